@@ -1,8 +1,12 @@
 //! What users stored with an earlier program opens whole, and goes on.
 //!
-//! Each archive in `e2e/tests/stored` is the folder of a cluster of three nodes as commit 45525cc, the
-//! first of disk format 1, left it: overwritten and trimmed until the cleaner had moved blocks, started
+//! Each archive in `e2e/tests/stored` is the folder of a cluster of three nodes as an earlier program
+//! left it: overwritten and trimmed until the cleaner had moved blocks, started
 //! twice, a volume grown, one leased. It is never made anew. A new level of the format adds one of its own.
+//!
+//! - `v1-*`: commit 45525cc, the first of disk format 1.
+//! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB on a 512-byte border of `two`,
+//!   is one entry of 257 blocks that no checkpoint covers.
 
 use ballast_api::v1 as api;
 use ballast_e2e::cluster::{Cluster, Options};
@@ -54,4 +58,9 @@ fn a_cluster_of_format_1_that_was_stopped() {
 #[test]
 fn a_cluster_of_format_1_that_was_killed_under_use() {
     opens_whole_and_goes_on("v1-killed", include_str!("stored/v1-killed.expected"));
+}
+
+#[test]
+fn a_cluster_of_level_2_that_was_killed_with_a_longest_entry_in_its_log() {
+    opens_whole_and_goes_on("level2-killed", include_str!("stored/level2-killed.expected"));
 }
