@@ -15,8 +15,17 @@ pub struct Accounts {
     pub live: BTreeSet<u64>,
 }
 
+/// What goes wrong with one read of a page that is whole on the disk.
+#[derive(Clone, Copy, Debug)]
+pub enum Mishap {
+    Error,
+    FlippedBit,
+}
+
 #[derive(Default)]
 pub struct Disk {
+    /// By a page's offset: each spoils one read.
+    pub mishaps: RefCell<BTreeMap<u64, Vec<Mishap>>>,
     pub pages: RefCell<BTreeMap<u64, Bytes>>,
     next: Cell<u64>,
     pub accounts: RefCell<Accounts>,
@@ -75,7 +84,16 @@ impl PageIo for Disk {
         }
         let pages = self.pages.borrow();
         let page = pages.get(&at.offset).ok_or_else(|| PageIoError("overwritten".into()))?;
-        Ok(page.slice(..at.length as usize))
+        let page = page.slice(..at.length as usize);
+        match self.mishaps.borrow_mut().get_mut(&at.offset).and_then(Vec::pop) {
+            None => Ok(page),
+            Some(Mishap::Error) => Err(PageIoError("timed out".into())),
+            Some(Mishap::FlippedBit) => {
+                let mut wrong = page.to_vec();
+                wrong[page.len() / 2] ^= 0x10;
+                Ok(wrong.into())
+            }
+        }
     }
 }
 

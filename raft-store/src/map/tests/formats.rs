@@ -107,7 +107,7 @@ fn pages_of_something_else_are_refused() {
 }
 
 /// A map with every kind of page on disk, its root, and its disk.
-async fn sample() -> (Rc<Disk>, Vec<u8>) {
+pub(super) async fn sample() -> (Rc<Disk>, Vec<u8>) {
     let disk = Rc::new(Disk::default());
     let map = ExtentMap::new(disk.clone(), &PageCache::new(1 << 20));
     let write = |sequence, start, count: u32| {
@@ -132,7 +132,7 @@ async fn sample() -> (Rc<Disk>, Vec<u8>) {
     (disk, root)
 }
 
-fn reboot(disk: &Disk) -> Rc<Disk> {
+pub(super) fn reboot(disk: &Disk) -> Rc<Disk> {
     disk.remember();
     Rc::new(disk.reboot(Accounts::default()))
 }

@@ -4,4 +4,5 @@ mod disk;
 mod formats;
 mod model;
 mod random;
+mod reread;
 mod resync;
