@@ -401,6 +401,19 @@ impl Cluster {
         }
     }
 
+    /// Waits until node 1's status has a reason of this code about this object.
+    ///
+    /// # Panics
+    /// When it does not come.
+    #[track_caller]
+    pub fn wait_for_reason(&self, code: &str, object: &str) {
+        let is_it = |it: &api::HealthReason| it.code == code && it.object == object;
+        wait::until_true(&format!("{code} of {object}"), 2 * READY, || {
+            let answer = self.ask(1, async |it| it.get_status(api::GetStatusRequest {}).await);
+            matches!(answer, Some(Ok(status)) if status.get_ref().reasons.iter().any(is_it))
+        });
+    }
+
     /// Reads the whole of `demo` from each node's own replica and compares.
     ///
     /// # Panics

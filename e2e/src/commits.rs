@@ -89,6 +89,11 @@ impl Commits {
         self.bench.wait(seconds)
     }
 
+    /// Ends it now as if its time were over, which pgbench learns by this signal.
+    pub fn end(&self) {
+        self.bench.signal(nix::sys::signal::Signal::SIGALRM);
+    }
+
     /// What pgbench said.
     pub fn said(&self) -> String {
         self.bench.log()

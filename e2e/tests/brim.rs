@@ -1,5 +1,8 @@
-//! Three file systems on one pool, one of them filled to the brim: the database on another one loses
+//! Three file systems on one pool; xfs, then ext4, fills it to the brim. The database on the third loses
 //! nothing and goes on, and after files were deleted and trimmed so does everything, without a remount.
+//!
+//! Room is made by the one whose writes do not wait just then: a file system that is held can't commit a
+//! deletion, and so has nothing to trim.
 
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::commits::Commits;
@@ -36,6 +39,15 @@ impl Used {
         Running::start(&self.home.path().join("dd.log"), &dd, false)
     }
 
+    /// Deletes a file, and gives its blocks back.
+    fn free(&self, name: &str) {
+        run("rm", &[&self.file(name)]);
+        // xfs frees blocks in the background, and until the journal has it they are in use: this waits for both.
+        run("fsfreeze", &["--freeze", &self.file("")]);
+        run("fsfreeze", &["--unfreeze", &self.file("")]);
+        run("fstrim", &[&self.file("")]);
+    }
+
     /// Unmounts it, and checks it.
     fn end(self, check: &[&str]) {
         self.mounted.unmount();
@@ -48,41 +60,44 @@ impl Used {
 fn a_database_goes_on_beside_a_volume_that_fills_the_pool() {
     let more = vec!["--pool-size".into(), "2GiB".into()];
     let cluster = Cluster::with("brim", &Options { nodes: 3, volume_mib: 512, more });
-    for (name, size) in [("filler", "4GiB"), ("old", "512MiB")] {
+    for (name, size) in [("xfs", "4GiB"), ("ext4", "512MiB")] {
         cluster.ballastctl(1, &["volume", "create", name, "--size", size, "--wait"]);
         cluster.wait_in_sync(name);
     }
-    let ext4 = ["mkfs.ext4", "-q", "-F"];
-    let data = Used::make(&cluster, "demo", &ext4);
+    let mkfs_ext4 = ["mkfs.ext4", "-q", "-F"];
+    let data = Used::make(&cluster, "demo", &mkfs_ext4);
     // Written once from end to end, and not trimmed: its blocks are the volume's from then on.
     let all = data.file("all");
     run("bash", &["-c", &format!("dd if=/dev/urandom of={all} bs=1M 2>&1; sync; rm {all}; sync")]);
-    let (old, filler) = (
-        Used::make(&cluster, "old", &ext4),
-        Used::make(&cluster, "filler", &["mkfs.xfs", "-q", "-f", "-K"]),
+    let (ext4, xfs) = (
+        Used::make(&cluster, "ext4", &mkfs_ext4),
+        Used::make(&cluster, "xfs", &["mkfs.xfs", "-q", "-f", "-K"]),
     );
-    assert_eq!(old.write("file", 300).wait(60), 0);
+    assert_eq!(ext4.write("file", 300).wait(60), 0);
     let server = Postgres::start(&data.home.path().join("files"), &data.home.path().join("log"));
     Commits::prepare(&server, &[0]);
-    let mut commits = Commits::start(&server, cluster.scratch.path(), "pgbench", 0, 60);
+    let mut commits = Commits::start(&server, cluster.scratch.path(), "pgbench", 0, 900);
 
-    let mut writer = filler.write("file", 750);
-    let held = || (1..=3).any(|id| cluster.metric(id, "ballast_writes_held") > 0);
-    until_true("the pool is full", 120, held);
-    let before = commits.returned();
-    until_true("commits beside a full pool", 30, || commits.returned() > before + 200);
-    assert!(writer.is_running(), "it is held: {}", writer.log());
-
-    run("rm", &[&old.file("file")]);
-    // Until the journal has it, the blocks are in use.
-    run("sync", &["-f", &old.file("")]);
-    run("fstrim", &[&old.file("")]);
-    assert_eq!(writer.wait(120), 0, "{}", writer.log());
-    assert_eq!(filler.write("last", 1).wait(60), 0, "without a remount");
+    for (name, fills, mib, frees) in [("xfs", &xfs, 750, &ext4), ("ext4", &ext4, 300, &xfs)] {
+        let mut writer = fills.write("file", mib);
+        let held = || (1..=3).any(|id| cluster.metric(id, "ballast_writes_held") > 0);
+        until_true(&format!("{name} has filled the pool"), 120, held);
+        cluster.wait_for_reason("writes-wait", name);
+        let before = commits.returned();
+        until_true("commits beside a full pool", 30, || commits.returned() > before + 200);
+        assert!(writer.is_running(), "{name} is held: {}", writer.log());
+        frees.free("file");
+        assert_eq!(writer.wait(120), 0, "{name}: {}", writer.log());
+    }
+    ext4.free("file");
+    for used in [&xfs, &ext4] {
+        assert_eq!(used.write("last", 1).wait(60), 0, "without a remount");
+    }
+    commits.end();
     assert_eq!(commits.wait(120), 0, "pgbench: {}", commits.said());
     commits.assert_there(&server);
     server.stop();
     data.end(&["e2fsck", "-f", "-n"]);
-    old.end(&["e2fsck", "-f", "-n"]);
-    filler.end(&["xfs_repair", "-n"]);
+    ext4.end(&["e2fsck", "-f", "-n"]);
+    xfs.end(&["xfs_repair", "-n"]);
 }
