@@ -19,6 +19,7 @@ mod csi_unstage;
 mod damage;
 mod deploy;
 mod dev;
+mod discard;
 mod export;
 mod failover;
 mod five;
