@@ -64,6 +64,11 @@ impl Cluster {
 }
 
 impl Asking {
+    /// The same daemons for so long from now, whatever is left of the call's time.
+    pub fn anew(&self, time: Duration) -> Asking {
+        Asking { client: self.client.clone(), deadline: Instant::now() + time }
+    }
+
     /// Asks until there is an answer or no time is left.
     ///
     /// # Errors

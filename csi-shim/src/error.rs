@@ -149,6 +149,27 @@ pub enum Refusal {
         /// Why.
         problem: String,
     },
+    /// `e2fsck` gave up.
+    #[error(
+        "volume {volume:?} can't be mounted: its file system has errors that need a person \
+         ({said}): run e2fsck on it"
+    )]
+    CheckFailed {
+        /// The volume.
+        volume: String,
+        /// How the check ended.
+        said: String,
+    },
+    /// A tool failed, or hangs, while the volume's writes find no room.
+    #[error("volume {volume:?} lacks room: {pools}. Make room first, it may be why: {seen}")]
+    RoomLacks {
+        /// The volume.
+        volume: String,
+        /// The cluster's words.
+        pools: String,
+        /// What the host saw. Its code holds: what is left to undo is the same.
+        seen: Box<Refusal>,
+    },
     /// The host did not do it.
     #[error(transparent)]
     Host(Box<HostError>),
@@ -257,6 +278,7 @@ impl Refusal {
             | Refusal::PublishedOnce { .. }
             | Refusal::DeviceWritable(_)
             | Refusal::FileSystemDead { .. }
+            | Refusal::CheckFailed { .. }
             | Refusal::ContentUnusable { .. } => Code::FailedPrecondition,
             Refusal::VolumeNotReady { .. } | Refusal::DeviceHeld { .. } => Code::Unavailable,
             Refusal::TokenInvalid(_) | Refusal::CallRunning(_) | Refusal::LeasesChanged(_) => {
@@ -269,6 +291,7 @@ impl Refusal {
                 HostError::VolumeDeleted(_) => Code::NotFound,
                 _ => Code::Internal,
             },
+            Refusal::RoomLacks { seen, .. } => seen.code(),
             Refusal::Cluster(status) => status.code(),
         }
     }

@@ -2,10 +2,12 @@
 //! could not be done while mounted. Calls in the order in which the kubelet makes them.
 
 use crate::csi_driver::{Csi, Driver, MIB, Used, block, bytes_of, code, is_mounted, mounted};
+use ballast_csi_shim::context::PublishContext;
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::{NodeGetVolumeStatsRequest, VolumeCapability};
-use ballast_e2e::process;
+use ballast_e2e::cluster::Options;
+use ballast_e2e::process::{self, Running};
 use tonic::Code;
 
 fn with_flags(fs_type: &str, flags: &[&str]) -> VolumeCapability {
@@ -222,4 +224,34 @@ fn a_raw_volume_has_statistics_by_any_of_its_paths() {
     process::run("umount", &[&own]);
     csi.unpublish(&used, "pod-1").expect("it is unpublished");
     csi.finish(&used);
+}
+
+/// The tool's own words would send a person to mend a file system that can't be written.
+#[test]
+fn a_check_that_fails_without_room_names_the_pools() {
+    let more = vec!["--pool-size".into(), "160MiB".into()];
+    let csi = Csi::with("csi-no-room", &Options { nodes: 3, volume_mib: 4, more });
+    let used = csi.create("big", 256, with_flags("ext4", &[]));
+    csi.stage(&used).expect("it is staged");
+    csi.unstage(&used).expect("it is unstaged");
+    let epoch = PublishContext::parse(&used.context).expect("the driver's own").epoch;
+    let uri = csi.cluster.uri_of(1, &format!("big@lease={epoch}"));
+    // All but the superblock: e2fsck fails at once, where a full pool would hold it for minutes.
+    process::run("qemu-io", &["-f", "raw", "-c", "write -P 0x77 4k 16M", &uri]);
+    let refused = || {
+        let refusal = csi.stage(&used).expect_err("the check fails");
+        assert_eq!(refusal.code(), Code::FailedPrecondition, "{refusal}");
+        assert!(refusal.message().contains("e2fsck"), "{refusal}");
+        refusal.message().to_owned()
+    };
+    assert!(!refused().contains("lacks room"), "there is room yet");
+
+    let fill = ["qemu-io", "-f", "raw", "-c", "write -P 0x77 16M 200M", &uri];
+    let _writer = Running::start(&csi.cluster.scratch.path().join("fill.log"), &fill, false);
+    csi.cluster.wait_for_reason("writes-wait", "big");
+    let message = refused();
+    for replica in csi.cluster.replicas("big") {
+        assert!(message.contains(&format!("pool {}", replica.pool_id)), "{message}");
+    }
+    Driver::assert_nothing_left(&csi);
 }

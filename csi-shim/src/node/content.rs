@@ -154,11 +154,8 @@ fn check_ext4(record: &Record, device: &Path) -> Result<(), Refusal> {
             Ok(())
         }
         _ => {
-            let problem = format!(
-                "its file system has errors that need a person ({}): run e2fsck on it",
-                tools::failed("e2fsck", &ended)
-            );
-            Err(unusable(record, &problem))
+            let said = tools::failed("e2fsck", &ended).to_string();
+            Err(Refusal::CheckFailed { volume: record.volume_id.clone(), said })
         }
     }
 }

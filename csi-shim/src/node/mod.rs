@@ -11,6 +11,7 @@ mod fill;
 mod journal;
 mod publish;
 mod record;
+mod room;
 mod stage;
 mod stats;
 mod unstage;

@@ -83,7 +83,13 @@ impl Csi {
     /// Starts three nodes and the driver.
     #[track_caller]
     pub fn start(test: &str) -> Csi {
-        let cluster = Cluster::with(test, &Options { volume_mib: 16, ..Options::default() });
+        Csi::with(test, &Options { volume_mib: 16, ..Options::default() })
+    }
+
+    /// Starts nodes as wanted, and the driver.
+    #[track_caller]
+    pub fn with(test: &str, options: &Options) -> Csi {
+        let cluster = Cluster::with(test, options);
         let driver = Driver::new(&cluster.scratch, "csi", "all", HOST);
         let mut csi = Csi { driver, cluster };
         csi.start_driver();
