@@ -215,6 +215,10 @@ fn alert_rules_are_valid_and_name_documented_metrics() {
     run("promtool", &["test", "rules", &rules.replace(".yaml", "-test.yaml")]);
     let documented = include_str!("../../docs/metrics.md");
     let text = fs::read_to_string(&rules).unwrap();
+    let cases = include_str!("../../deploy/prometheus/ballast-alerts-test.yaml");
+    for alert in text.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
+        assert!(cases.contains(&format!("alertname: {alert}\n")), "{alert} fires in no test");
+    }
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     for word in text.split(|c| !is_name(c)).filter(|word| word.starts_with("ballast_")) {
         let name = word.strip_suffix("_bucket").unwrap_or(word);

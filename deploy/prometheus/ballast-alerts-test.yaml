@@ -54,3 +54,239 @@ tests:
             exp_annotations:
               summary: "Volume db has no leader that a majority follows: its hosts wait"
               description: "Fewer than half of its replicas are up and see each other. Start their nodes; check the network between them."
+  - name: the only copy of a volume is gone with its node, and comes back
+    interval: 1m
+    input_series:
+      - {series: 'ballast_node_ready{job="a", instance="n1", shard="0"}', values: '1x10 stale _x18 1x10'}
+      - {series: 'ballast_node_ready{job="a", instance="n2", shard="0"}', values: '1x40'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="db"}', values: '1x10 stale _x18 1x10'}
+      # It has another replica.
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="web"}', values: '1x10 stale _x18 1x10'}
+      - {series: 'ballast_raft_leader{job="a", instance="n2", shard="0", volume="web"}', values: '0x40'}
+      # Deleted before the node went, and while it was away.
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="before"}', values: '1x8 stale'}
+      - {series: 'ballast_raft_leader{job="a", instance="n1", shard="0", volume="since"}', values: '1x10 stale'}
+      - {series: 'ballast_raft_leader{job="a", instance="n2", shard="0", volume="since"}', values: '1x15 stale'}
+      # A cluster that is gone as a whole.
+      - {series: 'ballast_node_ready{job="b", instance="n9", shard="0"}', values: '1x10 stale _x18 1x10'}
+      - {series: 'ballast_raft_leader{job="b", instance="n9", shard="0", volume="db"}', values: '1x10 stale _x18 1x10'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: BallastVolumeGone}
+      - {eval_time: 12m, alertname: BallastVolumeGone}
+      - {eval_time: 31m, alertname: BallastVolumeGone}
+      - eval_time: 25m
+        alertname: BallastVolumeGone
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, volume: db}
+            exp_annotations:
+              summary: "No replica of volume db runs: its hosts wait"
+              description: "The node or pool with its only replica is down, or all that have one: `ballastctl volume show` names them. Start them, or see docs/guide/recover.md."
+  - name: a pool is full for a while
+    interval: 1m
+    input_series:
+      - {series: 'ballast_pool_full{job="a", instance="n1", shard="0"}', values: '0x4 1x20 0x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastPoolNotWritable}
+      - {eval_time: 27m, alertname: BallastPoolNotWritable}
+      - eval_time: 5m
+        alertname: BallastPoolNotWritable
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Pool 0 of n1 is full: writes that add blocks to its volumes wait"
+              description: "Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads and overwriting go on."
+  - name: writes are held for a while
+    interval: 1m
+    input_series:
+      - {series: 'ballast_writes_held{job="a", instance="n1", shard="0"}', values: '0x4 7x20 0x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastWritesHeld}
+      - {eval_time: 27m, alertname: BallastWritesHeld}
+      - eval_time: 5m
+        alertname: BallastWritesHeld
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Writes that add blocks to volumes led by n1 wait for room"
+              description: "A pool of these volumes is full, or they have had their part of what was left: `ballastctl pool list` shows which. Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds)."
+  - name: hosts get errors, and those of a namesake in another cluster none
+    interval: 1m
+    input_series:
+      - {series: 'ballast_volume_errors_total{job="a", instance="n1", shard="0", volume="db", operation="write"}', values: '0x4 1+1x10 11x15'}
+      - {series: 'ballast_volume_errors_total{job="b", instance="n9", shard="0", volume="db", operation="write"}', values: '3x30'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BallastHostErrors}
+      - {eval_time: 25m, alertname: BallastHostErrors}
+      - eval_time: 10m
+        alertname: BallastHostErrors
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, volume: db}
+            exp_annotations:
+              summary: "Hosts of volume db get I/O errors"
+              description: "The log of the node that serves them says why."
+  - name: replicas differ until the blocks are overwritten
+    interval: 1m
+    input_series:
+      - {series: 'ballast_raft_differing_blocks{job="a", instance="n1", shard="0", volume="db"}', values: '0x4 2x20 0x5'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastReplicasDiffer}
+      - {eval_time: 27m, alertname: BallastReplicasDiffer}
+      - eval_time: 5m
+        alertname: BallastReplicasDiffer
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0", volume: db}
+            exp_annotations:
+              summary: "Replicas of db hold different blocks: n1 and another"
+              description: "Nothing is repaired, because nobody knows which is right. Keep the pools and the logs of all its nodes: docs/guide/scrub.md says what to do."
+  - name: no peer gives damaged blocks
+    interval: 1m
+    input_series:
+      - {series: 'ballast_scrub_unmended_blocks{job="a", instance="n1", shard="0"}', values: '0x4 3x20 0x5'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: BallastBlocksNotMended}
+      - {eval_time: 27m, alertname: BallastBlocksNotMended}
+      - eval_time: 20m
+        alertname: BallastBlocksNotMended
+        exp_alerts:
+          - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Disk 0 of n1 has damaged blocks that no other replica could give"
+              description: "Start the nodes that are down: the blocks are then repaired. If no node has them, the log names them."
+  - name: the start of a pool is not accepted
+    interval: 1m
+    input_series:
+      - {series: 'ballast_node_ready{job="a", instance="n1", shard="0"}', values: '1x4 0x20 1x5'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BallastNodeNotReady}
+      - {eval_time: 27m, alertname: BallastNodeNotReady}
+      - eval_time: 7m
+        alertname: BallastNodeNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Shard 0 of n1 does not serve"
+              description: "The cluster has not accepted its pool's start, or it hangs; or it is a further shard whose pool has failed. The node's log says why."
+  - name: a further shard has ended
+    interval: 1m
+    input_series:
+      - {series: 'ballast_shard_up{job="a", instance="n1", shard="1"}', values: '1x4 0x20 1x5'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BallastNodeNotReady}
+      - {eval_time: 27m, alertname: BallastNodeNotReady}
+      - eval_time: 7m
+        alertname: BallastNodeNotReady
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "1"}
+            exp_annotations:
+              summary: "Shard 1 of n1 does not serve"
+              description: "The cluster has not accepted its pool's start, or it hangs; or it is a further shard whose pool has failed. The node's log says why."
+  - name: a link is cut
+    interval: 1m
+    input_series:
+      - {series: 'ballast_peer_link_up{job="a", instance="n1", shard="0", peer="n2"}', values: '1x4 0x20 1x5'}
+    alert_rule_test:
+      - {eval_time: 6m, alertname: BallastPeerLinkDown}
+      - {eval_time: 27m, alertname: BallastPeerLinkDown}
+      - eval_time: 7m
+        alertname: BallastPeerLinkDown
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0", peer: n2}
+            exp_annotations:
+              summary: "n1 has no link to shard 0 of n2"
+              description: "The node is down, or its shard, or the network between the two is. Volumes on both have one replica less."
+  - name: a replica stays suspect
+    interval: 1m
+    input_series:
+      - {series: 'ballast_suspect_replicas{job="a", instance="n1", shard="0"}', values: '0x4 1x20 0x5'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: BallastReplicaSuspect}
+      - {eval_time: 27m, alertname: BallastReplicaSuspect}
+      - eval_time: 15m
+        alertname: BallastReplicaSuspect
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "n1 has replicas that may have forgotten what they acknowledged"
+              description: "They are brought up by a leader of a newer term by themselves. If that does not happen, the node's log says what is missing: a volume's replica gets a successor when the others are in sync, the cluster group's with `ballastctl pool replace`, an only copy with `ballastd recover`."
+  - name: a replica lags
+    interval: 1m
+    input_series:
+      - {series: 'ballast_raft_follower_lag_entries{job="a", instance="n1", shard="0", volume="db", peer="n2"}', values: '10000x4 10001x20 10000x5'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: BallastReplicaLags}
+      - {eval_time: 27m, alertname: BallastReplicaLags}
+      - eval_time: 10m
+        alertname: BallastReplicaLags
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0", volume: db, peer: n2}
+            exp_annotations:
+              summary: "The replica of db on n2 lags"
+              description: "Its disk or network is too slow, or it is being brought up after an outage."
+  - name: a damaged block is told for an hour
+    interval: 1m
+    input_series:
+      - {series: 'ballast_damaged_blocks_total{job="a", instance="n1", shard="0"}', values: '0x4 1x70'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastDamagedBlocks}
+      - {eval_time: 70m, alertname: BallastDamagedBlocks}
+      - eval_time: 60m
+        alertname: BallastDamagedBlocks
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Disk 0 of n1 returned damaged blocks"
+              description: "They are repaired from another replica (ballast_repaired_blocks_total). Check the disk."
+  - name: a scrub is overdue
+    interval: 1m
+    input_series:
+      - {series: 'ballast_scrub_unread_seconds{job="a", instance="n1", shard="0"}', values: '1500x4 1501x20 1500x5'}
+      - {series: 'ballast_scrub_period_seconds{job="a", instance="n1", shard="0"}', values: '1000x30'}
+      # Scrubbing is off here.
+      - {series: 'ballast_scrub_unread_seconds{job="a", instance="n2", shard="0"}', values: '9000x30'}
+      - {series: 'ballast_scrub_period_seconds{job="a", instance="n2", shard="0"}', values: '0x30'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastPoolNotScrubbed}
+      - {eval_time: 27m, alertname: BallastPoolNotScrubbed}
+      - eval_time: 5m
+        alertname: BallastPoolNotScrubbed
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Pool 0 of n1 was not read whole in its time"
+              description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map can't be read: see the node's log."
+  - name: a pool is nearly full
+    interval: 1m
+    input_series:
+      - {series: 'ballast_pool_free_bytes{job="a", instance="n1", shard="0"}', values: '16x4 14x20 16x5'}
+      - {series: 'ballast_pool_capacity_bytes{job="a", instance="n1", shard="0"}', values: '100x30'}
+    alert_rule_test:
+      - {eval_time: 14m, alertname: BallastPoolNearlyFull}
+      - {eval_time: 27m, alertname: BallastPoolNearlyFull}
+      - eval_time: 15m
+        alertname: BallastPoolNearlyFull
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
+            exp_annotations:
+              summary: "Pool 0 of n1 is nearly full"
+              description: "When it is full, programs that write anything new stand still, and get errors after some minutes. Delete volumes, or trim (fstrim) the file systems on them."
+  - name: writes are slow through one node, only reads through another
+    interval: 1m
+    input_series:
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n1", shard="0", operation="write", le="0.1"}', values: '0+950x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n1", shard="0", operation="write", le="1"}', values: '0+1000x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n1", shard="0", operation="write", le="+Inf"}', values: '0+1000x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="write", le="0.1"}', values: '0+995x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="write", le="1"}', values: '0+1000x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="write", le="+Inf"}', values: '0+1000x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="read", le="0.1"}', values: '0+0x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="read", le="1"}', values: '0+1000x20'}
+      - {series: 'ballast_command_seconds_bucket{job="a", instance="n2", shard="0", operation="read", le="+Inf"}', values: '0+1000x20'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: BallastWritesSlow}
+      - eval_time: 15m
+        alertname: BallastWritesSlow
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n1}
+            exp_annotations:
+              summary: "One write in a hundred through n1 takes longer than 100 ms"
+              description: "ballast_stage_seconds of the leading nodes tells where the time goes."

@@ -25,6 +25,23 @@ groups:
         annotations:
           summary: "Volume {{ $labels.volume }} has no leader that a majority follows: its hosts wait"
           description: "Fewer than half of its replicas are up and see each other. Start their nodes; check the network between them."
+      # The replica that was seen last vanished together with its shard: that of a deleted volume goes before.
+      # With no node left, BallastClusterDown says it once for all volumes.
+      - alert: BallastVolumeGone
+        expr: |
+          count by (job, volume) (
+            topk by (job, volume) (1, max_over_time(timestamp(ballast_raft_leader)[1d:1m]))
+              >= on (job, instance, shard) group_left ()
+                max by (job, instance, shard) (max_over_time(timestamp(ballast_node_ready)[1d:1m]))
+            unless on (job, instance, shard) ballast_node_ready
+          )
+          and on (job) ballast_node_ready
+          unless on (job, volume) ballast_raft_leader
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica of volume {{ $labels.volume }} runs: its hosts wait"
+          description: "The node or pool with its only replica is down, or all that have one: `ballastctl volume show` names them. Start them, or see docs/guide/recover.md."
       - alert: BallastPoolNotWritable
         expr: ballast_pool_full == 1
         labels: {severity: critical}
@@ -38,7 +55,7 @@ groups:
           summary: "Writes that add blocks to volumes led by {{ $labels.instance }} wait for room"
           description: "A pool of these volumes is full, or they have had their part of what was left: `ballastctl pool list` shows which. Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds)."
       - alert: BallastHostErrors
-        expr: sum by (volume) (rate(ballast_volume_errors_total[5m])) > 0
+        expr: sum by (job, volume) (rate(ballast_volume_errors_total[5m])) > 0
         for: 2m
         labels: {severity: critical}
         annotations:
@@ -105,7 +122,7 @@ groups:
           summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} is nearly full"
           description: "When it is full, programs that write anything new stand still, and get errors after some minutes. Delete volumes, or trim (fstrim) the file systems on them."
       - alert: BallastWritesSlow
-        expr: histogram_quantile(0.99, sum by (le, instance) (rate(ballast_command_seconds_bucket{operation="write"}[5m]))) > 0.1
+        expr: histogram_quantile(0.99, sum by (le, job, instance) (rate(ballast_command_seconds_bucket{operation="write"}[5m]))) > 0.1
         for: 10m
         labels: {severity: warning}
         annotations:
