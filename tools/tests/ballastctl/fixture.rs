@@ -179,6 +179,7 @@ impl World {
             created_at_ms: volume.created_at_ms,
             leader_node: leader,
             shard: volume.shard.0,
+            lease_revision: Some(volume.lease_revision),
             leases: volume.leases.iter().map(|it| lease(volume, it)).collect(),
             ..Default::default()
         };
@@ -368,6 +369,12 @@ impl Admin for Fixture {
             replicas: world.replicas(&volume),
             writers: world.writers(&volume),
         };
+        // After two looks of three at this one, somebody else comes first.
+        if volume.name == "busy" && volume.lease_revision % 3 != 2 {
+            let (host, seen_revision) = ("other".to_owned(), Some(volume.lease_revision));
+            let (volume, epoch) = (volume.id, Epoch(0));
+            world.apply(Command::ReleaseLease { volume, host, epoch, seen_revision })?;
+        }
         if self.makes_ready {
             world.make_ready(&volume)?;
         }
@@ -426,6 +433,7 @@ impl Admin for Fixture {
         let mode = lease_mode(request.mode());
         let v1::AcquireLeaseRequest { volume, host, read_only, force, reason, .. } = request;
         let (volume, at_ms) = (world.find(&volume)?.id, 1_700_000_060_000);
+        assert_eq!(request.seen_lease_revision.is_none(), force, "only force names no revision");
         let asked = AcquireLease {
             volume,
             host: host.clone(),
@@ -435,7 +443,7 @@ impl Admin for Fixture {
             reason,
             at_ms,
             unique_epoch: true,
-            seen_revision: None,
+            seen_revision: request.seen_lease_revision,
         };
         let Reply::Volume(volume) = world.apply(Command::AcquireLease(asked))? else {
             panic!("not a volume")
@@ -450,10 +458,12 @@ impl Admin for Fixture {
         request: Request<v1::ReleaseLeaseRequest>,
     ) -> Answer<v1::ReleaseLeaseResponse> {
         let mut world = self.world()?;
-        let v1::ReleaseLeaseRequest { volume, host, epoch, .. } = request.into_inner();
+        let v1::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision: seen_revision } =
+            request.into_inner();
+        assert!(seen_revision.is_some(), "it could be carried out late");
         let before = world.find(&volume)?;
         let (volume, epoch) = (before.id, Epoch(epoch));
-        let command = Command::ReleaseLease { volume, host, epoch, seen_revision: None };
+        let command = Command::ReleaseLease { volume, host, epoch, seen_revision };
         let Reply::Volume(after) = world.apply(command)? else { panic!("not a volume") };
         let released = after.leases.len() < before.leases.len();
         Ok(Response::new(v1::ReleaseLeaseResponse { released }))

@@ -142,6 +142,17 @@ fn leases_are_acquired_taken_and_released() {
 }
 
 #[test]
+fn attach_and_detach_ask_again_when_the_leases_have_moved_on() {
+    let node = Node::start();
+    done(&node, "volume create busy --size 16GiB --wait");
+    for _ in 0..2 {
+        done(&node, "volume attach busy --host host-1");
+        assert_eq!(done(&node, "volume detach busy --host host-1"), "released\n");
+    }
+    assert!(failed(&node, "volume detach gone --host host-1", 1).contains("does not exist"));
+}
+
+#[test]
 fn a_volume_is_verified() {
     let node = Node::start();
     for name in ["db", "bad"] {

@@ -1,7 +1,10 @@
 //! `ballastctl lease`, `volume attach` and `volume detach`: requests, and how leases are shown.
 
+use std::time::Instant;
+
 use ballast_api::{Client, v1};
 use serde::Serialize;
+use tonic::{Code, Status};
 
 use crate::cli::{AcquireLease, Cli, LeaseCommand, Mode, ReleaseLease};
 use crate::confirm;
@@ -45,7 +48,14 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
         Mode::Readers => v1::LeaseMode::Readers,
         Mode::Writers => v1::LeaseMode::Writers,
     });
-    let lease = client.acquire_lease(request).await?.lease;
+    let ask = async |volume, seen_lease_revision| {
+        let request = v1::AcquireLeaseRequest { volume, seen_lease_revision, ..request.clone() };
+        client.acquire_lease(request).await
+    };
+    let lease = match it.force {
+        true => ask(it.volume.clone(), None).await?.lease,
+        false => at_revision(cli, client, &it.volume, ask).await?.lease,
+    };
     let lease = Lease::from(lease.ok_or(Failure::AnswerIncomplete("lease"))?);
     let access = if lease.read_only { "ro," } else { "" };
     let export = format!("{}@{access}lease={}", lease.volume, lease.epoch);
@@ -54,10 +64,34 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
 
 /// Ends a host's lease; returns what to print.
 pub async fn release(cli: &Cli, client: &Client, it: &ReleaseLease) -> Result<String, Failure> {
-    let (volume, host, epoch) = (it.volume.clone(), it.host.clone(), it.epoch);
-    let request = v1::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision: None };
-    let released = client.release_lease(request).await?.released;
+    let ask = async |volume, seen_lease_revision| {
+        let (host, epoch) = (it.host.clone(), it.epoch);
+        let request = v1::ReleaseLeaseRequest { volume, host, epoch, seen_lease_revision };
+        client.release_lease(request).await
+    };
+    let released = at_revision(cli, client, &it.volume, ask).await?.released;
     Ok(show(cli, &Released { released }))
+}
+
+/// Asks with the volume's id and the revision of its leases, so that a request that was given up does
+/// nothing after a later one. Asks again when somebody else came first: one of those who compete wins each round.
+async fn at_revision<A>(
+    cli: &Cli,
+    client: &Client,
+    volume: &str,
+    ask: impl AsyncFn(String, Option<u64>) -> Result<A, Status>,
+) -> Result<A, Failure> {
+    let end = Instant::now() + cli.timeout;
+    let mut volume = volume.to_owned();
+    loop {
+        let seen = client.get_volume(v1::GetVolumeRequest { volume, fresh: true }).await?.volume;
+        let seen = seen.ok_or(Failure::AnswerIncomplete("volume"))?;
+        volume = seen.id;
+        match ask(volume.clone(), seen.lease_revision).await {
+            Err(status) if status.code() == Code::Aborted && Instant::now() < end => {}
+            answer => return Ok(answer?),
+        }
+    }
 }
 
 /// Asks whether a volume is to be taken from the hosts that have it.
