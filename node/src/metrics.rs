@@ -36,7 +36,7 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_cleaner_segments_total", "Segments that the cleaner emptied."),
     ("ballast_checkpoints_total", "Checkpoints made."),
     ("ballast_damaged_blocks_total", "Blocks on this disk whose checksum failed."),
-    ("ballast_damaged_pages_total", "Map pages whose checksum failed: the replica is replaced."),
+    ("ballast_damaged_pages_total", "Map pages that could not be read: a peer refills them."),
     (
         "ballast_damaged_headers_total",
         "Headers of batches and segments found damaged at the start.",

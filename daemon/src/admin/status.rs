@@ -196,8 +196,8 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
     }
     let (name, waits) = (&volume.name, waits.as_secs());
     let message = format!(
-        "writes of volume {name} have been waiting for room in a pool for {waits} s, and are refused in the \
-         end: delete or trim (`ballastctl pool list` says where)"
+        "writes of volume {name} have been waiting for room in a pool for {waits} s (pods wait on, other \
+         clients may be refused in the end): delete or trim (`ballastctl pool list` says where)"
     );
     reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
 }
@@ -377,8 +377,8 @@ fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
         add(
             "pool-full",
             format!(
-                "pool {id} of {on} is full: writes that add blocks to its volumes wait, and are refused \
-                 in the end; delete or trim"
+                "pool {id} of {on} is full: writes that add blocks to its volumes wait (pods wait on, \
+                 other clients may be refused in the end); delete or trim"
             ),
         );
     } else if free < pool.space.capacity_bytes / NEARLY_FULL_ONE_IN {

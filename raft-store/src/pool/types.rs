@@ -249,7 +249,7 @@ pub struct PoolStats {
     pub map_delta_bytes: u64,
     /// Blocks whose checksum failed.
     pub damaged_blocks: u64,
-    /// Pages of extent maps that failed theirs: their replicas are to be replaced.
+    /// Pages of extent maps that failed theirs: what they mapped is refilled from a peer.
     pub damaged_pages: u64,
     /// Headers of batches and segments that recovery found damaged.
     pub damaged_headers: u64,
