@@ -34,3 +34,16 @@ pub trait Clock {
     /// Returns after `duration` of the monotonic clock.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
 }
+
+/// The output of `future`, or `None` when it is not ready after `limit`; then it is dropped.
+pub async fn timeout<T>(
+    clock: &impl Clock,
+    limit: Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    tokio::select! {
+        biased;
+        output = future => Some(output),
+        () = clock.sleep(limit) => None,
+    }
+}

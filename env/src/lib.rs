@@ -11,6 +11,7 @@ pub mod clock;
 pub mod conformance;
 pub mod disk;
 pub mod entropy;
+pub mod knobs;
 pub mod linux;
 pub mod network;
 pub mod overlay;

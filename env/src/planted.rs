@@ -4,6 +4,8 @@
 //! constant `false` that the compiler removes together with the bug; `tidy` checks that nobody else
 //! overrides it.
 
+use crate::knobs::Knob;
+
 /// A mistake that one line of production code could hold; docs/simulator.md says how soon each is
 /// found.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -26,6 +28,12 @@ pub enum PlantedBug {
     EpochsAnew,
     /// A replica that may have lost something votes for nobody (hazard F6).
     IdleSuspects,
+    /// A replica is freed as soon as its successor is made (hazard 27).
+    EarlyFree,
+    /// A suspect is cleared by a commit of an older term.
+    EarlyClear,
+    /// A checkpoint does not say how far an installed difference has moved into the map.
+    InstallAnew,
 }
 
 /// Whether a bug is planted in this environment.
@@ -35,5 +43,12 @@ pub trait Planted {
     fn is_planted(&self, bug: PlantedBug) -> bool {
         let _ = bug;
         false
+    }
+
+    /// The value of `knob`, which is `usual` in the product.
+    #[inline]
+    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
+        let _ = knob;
+        usual
     }
 }

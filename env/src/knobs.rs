@@ -1,0 +1,30 @@
+//! Sizes and times that the simulator varies, so that a run of a few megabytes reaches what the
+//! product reaches with terabytes.
+//!
+//! Every other environment answers [`crate::planted::Planted::knob`] with the product's value, a constant
+//! to the compiler. No guarantee may depend on a knob.
+
+/// A size or time of the product.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Knob {
+    /// Recent payload in memory, in bytes.
+    LogCacheBytes,
+    /// Clean map pages in memory, in bytes.
+    MapCacheBytes,
+    /// Changed blocks that wait to be merged into map pages.
+    UnmergedBlocks,
+    /// Log between two checkpoints, in bytes.
+    CheckpointLogBytes,
+    /// Idle time before a stream is sealed, in milliseconds.
+    SealIdleMs,
+    /// Payload of one AppendEntries message, in bytes.
+    AppendBytes,
+    /// Payload of one page of a difference, in bytes.
+    DifferencePageBytes,
+    /// Largest install record, in bytes.
+    InstallRecordBytes,
+    /// Time that each range of an installed difference takes to move into the map, in milliseconds.
+    InstallPauseMs,
+    /// Time between two marks of a pool, in milliseconds.
+    RenewalMs,
+}
