@@ -222,7 +222,13 @@ impl Session {
         }
     }
 
-    /// `count` bytes came into what [`Want::Read`] gave.
+    /// Where to receive while the handshake waits for its caller, who reads only to notice that the
+    /// client has gone. `None` when the client has sent too much ahead.
+    pub fn read_ahead(&mut self) -> Option<&mut [u8]> {
+        Some(self.input.space(HANDSHAKE_INPUT_BYTES)).filter(|space| !space.is_empty())
+    }
+
+    /// `count` bytes came into what [`Want::Read`] or [`Session::read_ahead`] gave.
     ///
     /// # Panics
     /// When that is more than it gave: a bug of the caller.

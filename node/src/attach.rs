@@ -92,38 +92,35 @@ async fn admit<E: Env>(
 ) -> Result<AttachReplyV1, ExecuteError> {
     let refused = |code, node| Ok(AttachReplyV1 { code, node, ..AttachReplyV1::default() });
     let AttachV1 { attachment, node, epoch, .. } = ask;
-    loop {
-        family.group().pass().await?;
-        if epoch != 0 && !leases::is_in_force(inner, family, Epoch(epoch)).await? {
-            return refused(NOT_LEASED, 0);
-        }
-        let (writer, generation, size) = {
-            let state = family.state();
-            (state.writer(), state.generation(), state.size())
-        };
-        if ask.reads_only {
-            return Ok(AttachReplyV1 { code: DONE, node, generation: generation.0, size });
-        }
-        if let Some(writer) = writer
-            && writer.attachment.0 != attachment
-            && epoch == 0
-            && speaks_for(inner, writer).await
-        {
-            return refused(HELD, writer.node.0);
-        }
-        let seen_generation = generation.0;
-        let command = command::AttachV1 { attachment, node, seen_generation, epoch };
-        let reply = family.control(FamilyCommand::Attach(command)).await?;
-        match reply.why {
-            0 => {
-                let (generation, size) = (reply.generation, reply.size);
-                return Ok(AttachReplyV1 { code: DONE, node, generation, size });
-            }
-            refusal::NOT_LEASED => return refused(NOT_LEASED, 0),
-            refusal::LEASED => return refused(LEASED, 0),
-            // Another one came between: look again.
-            _ => {}
-        }
+    // An attachment that is made while this one waits may be its successor, of a host that has given
+    // up on this one. So it is not replaced here: the serving node asks again if its host still waits.
+    let ask_again = Err(ExecuteError::NotLeader { hint: Some(inner.config.node) });
+    let seen_generation = family.state().generation().0;
+    family.group().pass().await?;
+    if epoch != 0 && !leases::is_in_force(inner, family, Epoch(epoch)).await? {
+        return refused(NOT_LEASED, 0);
+    }
+    let (writer, generation, size) = {
+        let state = family.state();
+        (state.writer(), state.generation().0, state.size())
+    };
+    if ask.reads_only {
+        return Ok(AttachReplyV1 { code: DONE, node, generation, size });
+    }
+    if let Some(writer) = writer
+        && writer.attachment.0 != attachment
+        && epoch == 0
+        && speaks_for(inner, writer).await
+    {
+        return refused(HELD, writer.node.0);
+    }
+    let command = command::AttachV1 { attachment, node, seen_generation, epoch };
+    let reply = family.control(FamilyCommand::Attach(command)).await?;
+    match reply.why {
+        0 => Ok(AttachReplyV1 { code: DONE, node, generation: reply.generation, size: reply.size }),
+        refusal::NOT_LEASED => refused(NOT_LEASED, 0),
+        refusal::LEASED => refused(LEASED, 0),
+        _ => ask_again,
     }
 }
 

@@ -31,6 +31,7 @@ mod members;
 mod mend;
 mod meters;
 pub mod metrics;
+mod nbd_exports;
 pub mod nbd_lanes;
 mod nbd_sizes;
 mod nbd_target;

@@ -13,28 +13,23 @@ use std::rc::{Rc, Weak};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ballast_block::limits::{
-    NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX,
-};
-use ballast_block::{Epoch, IoError, IoReply, NodeId, ShardId};
-use ballast_cluster::{ReplicaState, Volume, VolumePhase};
+use ballast_block::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
+use ballast_block::{IoError, IoReply, ShardId};
 use ballast_env::Env;
 use ballast_env::network::Listener;
 use ballast_nbd::{
-    Access, CommandId, Event, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose,
-    Session, SuspendedHandshake, Want,
+    Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
 };
 use bytes::Buf;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 
-use crate::client::{AttachError, VolumeClient};
-use crate::config::NodeConfig;
-use crate::leases::{COPY_LAG_MAX, LeasePolicy};
-use crate::nbd_lanes::{self, Place};
+use crate::client::VolumeClient;
+use crate::nbd_exports::{Exports, Opened};
+use crate::nbd_lanes::Place;
 use crate::node::Inner;
-use crate::shards::{Arrival, HandOverError};
+use crate::shards::Arrival;
 
 /// Pause after an accept that failed, for want of file descriptors maybe.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -245,8 +240,7 @@ impl<E: Env> Connection<E> {
 
     async fn serve(&mut self, asked: Option<OpenExport>) -> io::Result<Served> {
         if let Some(open) = asked {
-            let opened = self.open_in_time(open, true).await;
-            self.session.export_opened(opened);
+            self.open(open, true).await?;
         }
         loop {
             self.note_growth();
@@ -257,8 +251,7 @@ impl<E: Env> Connection<E> {
                             flush(&mut self.stream, &mut self.session).await?;
                             return Ok(Served::Elsewhere(shard, open));
                         }
-                        let opened = self.open_in_time(open, false).await;
-                        self.session.export_opened(opened);
+                        self.open(open, false).await?;
                     }
                     event => self.handle(event),
                 }
@@ -283,22 +276,9 @@ impl<E: Env> Connection<E> {
 
     /// The shard of this node that serves the export, if it is another one and there.
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
-        let shard = self.volume_of(open).ok()?.shard;
+        let shard = self.exports().volume_of(open).ok()?.shard;
         let elsewhere = open.purpose == Purpose::Attach && shard != self.inner.shard();
         (elsewhere && self.inner.doors.door(shard).is_ok()).then_some(shard)
-    }
-
-    /// The shard that handed the client over may know the volume a moment earlier than this one.
-    async fn hear_of(&self, open: &OpenExport) {
-        let known = async {
-            let mut changes = self.inner.cluster.changes();
-            while self.volume_of(open).is_err() && changes.next().await {}
-        };
-        tokio::select! {
-            biased;
-            () = known => {}
-            () = self.inner.env.sleep(COPY_LAG_MAX) => {}
-        }
     }
 
     /// The only way out of a shard; what the client sent and was not looked at goes along.
@@ -362,7 +342,7 @@ impl<E: Env> Connection<E> {
     fn handle(&mut self, event: Event) {
         match event {
             Event::ListExports => {
-                let names = self.volume_names();
+                let names = self.exports().volume_names();
                 self.session.exports_listed(names);
             }
             Event::OpenExport(_) => unreachable!("taken by the caller"),
@@ -387,112 +367,43 @@ impl<E: Env> Connection<E> {
         }
     }
 
-    fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
-        if *self.inner.stopping.borrow() {
-            return Err(ListExportsError::ShuttingDown);
-        }
-        let state = self.inner.cluster.state();
-        let ready = state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
-        Ok(ready.map(|volume| volume.name.clone()).collect())
+    fn exports(&self) -> Exports<'_, E> {
+        Exports { inner: &self.inner, from: &self.from }
     }
 
-    /// The volume that a client means.
-    fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
-        let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
-        let name = match (&open.name.volume, names.len()) {
-            (Some(name), _) => name.clone(),
-            (None, 1) => names.remove(0),
-            (None, volumes) => return Err(OpenExportError::NotTheOnlyVolume { volumes }),
-        };
-        let state = self.inner.cluster.state();
-        state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
-    }
-
-    /// Opens an export, or refuses it when the volume has had no leader for too long.
-    async fn open_in_time(
-        &mut self,
-        open: OpenExport,
-        handed_over: bool,
-    ) -> Result<ExportInfo, OpenExportError> {
-        let (inner, asked) = (self.inner.clone(), open.clone());
-        let opening = async {
-            if handed_over {
-                self.hear_of(&open).await;
-            }
-            self.open(open).await
-        };
+    /// Opens an export, unless the client hangs up first: it may have attached through another node
+    /// by then, and this attachment would fence that one.
+    async fn open(&mut self, open: OpenExport, handed_over: bool) -> io::Result<()> {
+        let exports = Exports { inner: &self.inner, from: &self.from };
+        let fences = open.purpose == Purpose::Attach && open.name.access != Access::ReadOnly;
         let opened = tokio::select! {
             biased;
-            opened = opening => Some(opened),
-            () = inner.env.sleep(open_max(&inner.config)) => None,
+            error = hang_up(&mut self.stream, &mut self.session), if fences => return Err(error),
+            opened = exports.open_in_time(&open, handed_over) => opened,
         };
-        opened.unwrap_or_else(|| Err(self.no_leader(&asked)))
-    }
-
-    /// Why there is none, as far as this node sees.
-    fn no_leader(&self, open: &OpenExport) -> OpenExportError {
-        let volume = match self.volume_of(open) {
-            Ok(volume) => volume,
-            Err(error) => return error,
-        };
-        let inner = &self.inner;
-        let state = inner.cluster.state();
-        let replicas = state.replicas_of(volume.family);
-        let nodes = replicas.filter(|it| it.state == ReplicaState::Ready).map(|it| it.node);
-        let is_away =
-            |&node: &NodeId| node != inner.config.node && inner.links.peer(node).is_none();
-        let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
-        let unreachable = nodes.filter(is_away).map(name).collect::<Vec<_>>().join(", ");
-        let (from, volume) = (&self.from, volume.name);
-        tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
-        OpenExportError::NoQuorum { unreachable }
-    }
-
-    async fn open(&mut self, open: OpenExport) -> Result<ExportInfo, OpenExportError> {
-        let volume = self.volume_of(&open)?;
-        let read_only = open.name.access == Access::ReadOnly;
-        if open.purpose == Purpose::Describe {
-            // Nothing is attached: the size is what the cluster knows.
-            return Ok(export_info(volume.name, volume.size_bytes, read_only));
-        }
-        if volume.shard != self.inner.shard() {
-            let error = self.inner.doors.door(volume.shard).err();
-            let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
-            return Err(OpenExportError::NotServedHere { why: error.to_string() });
-        }
-        let epoch = open.name.lease.unwrap_or(Epoch(0));
-        if epoch == Epoch(0) && self.inner.config.leases == LeasePolicy::Required {
-            return Err(OpenExportError::LeaseNeeded);
-        }
-        let attach = || VolumeClient::open(self.inner.clone(), &volume.name, read_only, epoch);
-        let client = match open.name.lane {
-            None => attach().await.map(|client| Some(Rc::new(client))),
-            Some(lane) => {
-                let place = nbd_lanes::join(&self.inner, (volume.family, epoch), lane);
-                let client = place.attached(attach).await;
-                if matches!(client, Ok(Some(_))) {
-                    self.others_ended = place.ended().boxed_local();
-                    self.place = Some(place);
-                }
-                client
+        let info = opened.map(|Opened { info, client, place }| {
+            if let Some(place) = &place {
+                self.others_ended = place.ended().boxed_local();
             }
-        };
-        let client = client.map_err(|error| refusal(error, &volume))?;
-        let client = client.ok_or_else(|| OpenExportError::NotServedHere {
-            why: "another connection of this session has ended".to_owned(),
-        })?;
-        tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
-        let mut info = export_info(volume.name, client.size(), read_only);
-        info.multi_connection |= self.place.is_some();
-        let state = self.inner.cluster.state();
-        let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
-        self.inner.nbd_sizes.tell(volume.family, info.size, known);
-        drop(state);
-        self.attached.set(true);
-        self.holds = open.name.holds;
-        self.client = Some(client);
-        Ok(info)
+            self.attached.set(client.is_some());
+            (self.client, self.place, self.holds) = (client, place, open.name.holds);
+            info
+        });
+        self.session.export_opened(info);
+        Ok(())
     }
+}
+
+/// Returns when a client that waits in its handshake has gone. What it sends ahead is kept.
+async fn hang_up<S: AsyncRead + Unpin>(stream: &mut S, session: &mut Session) -> io::Error {
+    while let Some(space) = session.read_ahead() {
+        match stream.read(space).await {
+            Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
+            Ok(count) => session.received(count),
+            Err(error) => return error,
+        }
+    }
+    std::future::pending().await
 }
 
 fn poll_send<S: AsyncWrite + Unpin>(
@@ -551,32 +462,4 @@ async fn held<E: Env>(
         }
         result => result,
     }
-}
-
-fn refusal(error: AttachError, volume: &Volume) -> OpenExportError {
-    match error {
-        AttachError::VolumeUnknown(_) => OpenExportError::Unknown,
-        AttachError::Held(node) => {
-            OpenExportError::AlreadyAttached { holder: format!("a client of {node}") }
-        }
-        AttachError::NotLeased(epoch) => OpenExportError::LeaseNotInForce(epoch),
-        AttachError::Leased => OpenExportError::LeasedElsewhere { holder: holders(volume) },
-    }
-}
-
-/// How long a client waits until its export is open.
-fn open_max(config: &NodeConfig) -> Duration {
-    let elections = config.raft.election_max * NBD_OPEN_ELECTIONS;
-    let most = Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX - 1);
-    Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
-}
-
-/// Who holds the volume's leases, for people.
-fn holders(volume: &Volume) -> String {
-    let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
-    if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
-}
-
-fn export_info(name: String, size: u64, read_only: bool) -> ExportInfo {
-    ExportInfo { name, description: String::new(), size, read_only, multi_connection: read_only }
 }
