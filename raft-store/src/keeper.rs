@@ -248,7 +248,7 @@ impl<E: Env> Shared<E> {
         replicas.retain(|one| one.delta_bytes.get() > 0 || one.unmerged_blocks.get() > 0);
         replicas.sort_by_key(|one| std::cmp::Reverse(one.delta_bytes.get()));
         for replica in replicas {
-            let merged = replica.merge(replica.delta_bytes.get() / 2).await;
+            let merged = replica.merge(|bytes| bytes / 2).await;
             // Also without success: changes of blocks that are lost are gone.
             self.merged.notify_waiters();
             match merged {
@@ -264,7 +264,7 @@ impl<E: Env> Shared<E> {
     pub async fn merge_all(&self, target: usize) -> Result<(), CheckpointError> {
         let mut outcome = Ok(());
         for replica in self.all() {
-            outcome = outcome.and(replica.merge(target).await);
+            outcome = outcome.and(replica.merge(|_| target).await);
         }
         self.merged.notify_waiters();
         outcome
@@ -288,15 +288,20 @@ impl<E: Env> Shared<E> {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    pub(crate) async fn merge(&self, target: usize) -> Result<(), CheckpointError> {
+    /// Merges its map, and that of a difference, each down to `target` of its own unmerged bytes. One target for
+    /// both could be met by each as it is, and the keeper would go round without ever yielding.
+    pub(crate) async fn merge(
+        &self,
+        target: impl Fn(usize) -> usize,
+    ) -> Result<(), CheckpointError> {
         let before = self.map().delta_bytes();
-        let mut merged = self.map().merge(target).await;
+        let mut merged = self.map().merge(target(before)).await;
         if let Err(error) = &merged {
             self.note_map_damage(error);
         }
         let resync = self.resync.borrow().clone();
         if let Some(resync) = resync {
-            let aside = resync.map.merge(target).await;
+            let aside = resync.map.merge(target(resync.map.delta_bytes())).await;
             if let Err(error) = &aside {
                 self.note_resync_damage(&resync, error);
             }

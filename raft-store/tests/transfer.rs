@@ -71,7 +71,7 @@ fn an_install_is_all_or_nothing() {
         let expected = leader.content().await;
         let pin = leader.replica().pin();
         // One that a record can hold, and one that none can.
-        let long = Bytes::from([&state.state[..], &vec![7; TRANSFER_BYTES_MAX]].concat());
+        let long = Bytes::from([&state.state[..], &vec![7; 2 * TRANSFER_BYTES_MAX]].concat());
         let long = InstallState { state: long, ..state.clone() };
         let cases =
             [ResyncBase::Applied, ResyncBase::Empty].map(|base| [(base, &state), (base, &long)]);
@@ -265,5 +265,26 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
             let found = read(again.replica(), range(nth), RANGE).await.unwrap();
             assert!(found == blocks(RANGE, 7_000 + nth).to_vec(), "range {nth}");
         }
+    });
+}
+
+/// Each of the two maps has exactly half of the replica's unmerged bytes. A keeper that merges each down to half
+/// of the sum never ends, and never yields.
+#[test]
+fn a_map_and_a_difference_with_equal_changes_are_merged() {
+    run(async {
+        let (leader, follower) = (Node::new().await, Node::new().await);
+        let count = follower.pool.budget().unmerged_blocks as u32 / 2 + 1;
+        let entries = [write(0, 0, blocks(count, 1))];
+        leader.take(&entries).await;
+        let resync = follower.replica().resync(ResyncBase::Applied).await.unwrap();
+        let pin = leader.replica().pin();
+        let page = leader.replica().diff(&pin, Sequence(0), 0, TRANSFER_BYTES_MAX).await.unwrap();
+        resync.put(page.records).await.unwrap();
+        let aside = follower.pool.stats().map_delta_bytes;
+        follower.take(&entries).await;
+        assert_eq!(follower.pool.stats().map_delta_bytes, 2 * aside);
+        follower.env.sleep(Duration::from_secs(2)).await;
+        assert_eq!(follower.pool.stats().map_delta_bytes, 0);
     });
 }

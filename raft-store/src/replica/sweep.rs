@@ -122,7 +122,7 @@ impl<E: Env> ReplicaInner<E> {
             return Ok(Some(0));
         }
         // What the map has not merged yet it may free itself: that it does now, and not a second time.
-        self.merge(0).await?;
+        self.merge(|_| 0).await?;
         if !self.has_one_map() {
             return Ok(None);
         }
