@@ -230,7 +230,8 @@ impl ClusterState {
         let replicas = &self.replicas;
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
         let kept = volume.replicas.iter().filter(kept).count();
-        // While it is being made it is not known who its first members are.
+        // The replicas of a new volume each write its first members into their logs, and must agree on them
+        // (`node/src/forming.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
             return false;
         }

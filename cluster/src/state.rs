@@ -238,9 +238,8 @@ impl ClusterState {
         self.replicas_on(node).filter(move |replica| pools.contains(&replica.pool))
     }
 
-    /// The replica whose node initialises the family's Raft group, once all its replicas are ready:
-    /// the one with the lowest id, always, so that no two nodes ever do. `None` when there is
-    /// nothing to initialise: no such family, formed already, or being deleted.
+    /// The replica that campaigns first in a new family's Raft group, while all nodes are up. `None` when
+    /// there is no such family, or it is formed already, or being deleted.
     pub fn former(&self, family: FamilyId) -> Option<&Replica> {
         let volume = self.volume_of_family(family)?;
         if volume.phase != VolumePhase::Creating {

@@ -24,6 +24,7 @@ mod doubt;
 pub mod families;
 mod forgotten;
 mod format;
+mod forming;
 pub mod leases;
 pub mod leasing;
 pub mod level;

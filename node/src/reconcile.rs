@@ -14,13 +14,13 @@ use ballast_cluster::{
     Reply, Volume, VolumePhase,
 };
 use ballast_env::Env;
-use ballast_raft_store::types::Member;
+use ballast_env::clock::timeout;
 use ballast_volume::family::Family;
-use ballast_volume::group::Group;
 use ballast_volume::state::FoundingV1;
 
 use crate::admission;
 use crate::cluster_group::cluster_replica;
+use crate::forming;
 use crate::leases;
 use crate::node::Inner;
 use crate::report;
@@ -273,7 +273,11 @@ async fn create<E: Env>(inner: &Rc<Inner<E>>, replica: &Replica, volume: &Volume
     // The one that this one replaces takes no part any more. Its data stays for the time being.
     stop_others(inner, replica).await;
     let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes };
-    match inner.make_replica(replica.id, replica.family, volume.id, founding).await {
+    let made = async {
+        inner.make_replica(replica.id, replica.family, volume.id, founding).await?;
+        forming::begin_log(inner, replica).await.map_err(|error| error.to_string())
+    };
+    match made.await {
         Ok(()) => {
             let _ = inner.cluster.propose(&Command::ReplicaReady { replica: replica.id }).await;
         }
@@ -293,7 +297,7 @@ async fn keep<E: Env>(inner: &Rc<Inner<E>>, replica: &Replica, volume: &Volume) 
     }
     successor::free_predecessors(inner, replica).await;
     if volume.phase == VolumePhase::Creating {
-        form(inner, replica, volume).await;
+        forming::form(inner, replica).await;
     }
     bring_up(inner, volume).await;
 }
@@ -307,62 +311,15 @@ async fn stop_others<E: Env>(inner: &Rc<Inner<E>>, replica: &Replica) {
     }
 }
 
-/// Forms the family's Raft group once its replicas are there, or most of them while the nodes of the others are
-/// away; done by the lowest that is there. All are its first members, whoever forms it and when: one that is made
-/// later joins as any follower does that has been away.
-async fn form<E: Env>(inner: &Rc<Inner<E>>, own: &Replica, volume: &Volume) {
-    let all: Vec<Replica> = {
-        let state = inner.cluster.state();
-        // Formed meanwhile, it may have other members by now.
-        let now = state.volume_of_family(volume.family).map(|volume| volume.phase);
-        if now != Some(VolumePhase::Creating) {
-            return;
-        }
-        state.replicas_of(volume.family).copied().collect()
-    };
-    let answers = |node| node == inner.config.node || inner.links.peer(node).is_some();
-    if !can_form(&all, own, answers) {
-        return;
-    }
-    let members = all.iter().map(|it| (it.id.0, Member { node: it.node })).collect();
-    let family = inner.families.borrow().get(&volume.family).cloned();
-    let Some(family) = family else { return };
-    let group = family.group();
-    if group.initialize(members).await.is_ok() && has_begun(inner, group).await {
-        let formed = Command::FamilyFormed { family: volume.family };
-        let _ = inner.cluster.propose(&formed).await;
-    }
-}
-
-/// Whether a majority has the group's first entry, as far as is known soon. A volume that is called ready before could go
-/// with one disk.
-async fn has_begun<E: Env>(inner: &Inner<E>, group: &Group<E>) -> bool {
-    let mut applied = group.applied();
-    tokio::select! {
-        biased;
-        _ = applied.wait_for(Option::is_some) => {}
-        () = inner.env.sleep(ROUND_MAX) => {}
-    }
-    group.applied_id().is_some()
-}
-
-/// Whether it is for `own` to form the group of these replicas. `answers`: whether a node does.
-fn can_form(all: &[Replica], own: &Replica, answers: impl Fn(NodeId) -> bool) -> bool {
-    let all_but_away = all.iter().filter(|it| answers(it.node));
-    let (there, others): (Vec<&Replica>, Vec<&Replica>) =
-        all_but_away.partition(|it| it.state == ReplicaState::Ready);
-    let is_awaited = others.iter().any(|it| it.state == ReplicaState::Creating);
-    let first = there.iter().map(|it| it.id).min();
-    there.len() * 2 > all.len() && !is_awaited && first == Some(own.id)
-}
-
 /// The family's own log decides on the size that writes are checked against, and under which leases
 /// they are taken.
 async fn bring_up<E: Env>(inner: &Rc<Inner<E>>, volume: &Volume) {
     let family = inner.families.borrow().get(&volume.family).cloned();
     let leads = |family: &Family<E>| family.group().leading_term().is_some();
     let Some(family) = family.filter(leads) else { return };
-    if let Err(error) = leases::bring_up(inner, &family).await {
+    // A group that commits nothing must not keep the other volumes waiting.
+    if let Some(Err(error)) = timeout(&inner.env, ROUND_MAX, leases::bring_up(inner, &family)).await
+    {
         tracing::debug!(volume = volume.name, %error, "can't take size and leases over yet");
     }
 }
@@ -465,28 +422,6 @@ mod tests {
         }
         boots(&mut state, NODE, 1, (2, 101));
         assert!(knows(&state, pool(1), (2, 101)) && !knows(&state, pool(1), (1, 100)));
-    }
-
-    #[test]
-    fn a_group_forms_without_replicas_whose_nodes_are_away() {
-        let state = older();
-        let mut all: Vec<Replica> = state.replicas().copied().collect();
-        let formers = |all: &[Replica], away: &[u32]| -> Vec<u32> {
-            let answers = |node: NodeId| !away.contains(&node.0);
-            let formers = all.iter().filter(|own| can_form(all, own, answers));
-            formers.map(|replica| replica.node.0).collect()
-        };
-        let none: [u32; 0] = [];
-        all[1].state = ReplicaState::Ready;
-        assert_eq!(formers(&all, &[1, 3]), none, "one of three is no majority");
-        all[2].state = ReplicaState::Ready;
-        assert_eq!(formers(&all, &[]), none, "the first one will be there soon");
-        assert_eq!(formers(&all, &[1]), [2]);
-        all[0].state = ReplicaState::Lost;
-        assert_eq!(formers(&all, &[]), [2]);
-        all[0].state = ReplicaState::Ready;
-        assert_eq!(formers(&all, &[]), [1]);
-        assert_eq!(formers(&all, &[1]), [2], "the first one was made, and is away now");
     }
 
     #[test]

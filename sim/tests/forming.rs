@@ -6,7 +6,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
-use ballast_cluster::{LeaseMode, Replica, ReplicaState};
+use ballast_cluster::{LeaseMode, Replica, ReplicaState, VolumePhase};
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -73,6 +73,37 @@ fn a_volume_is_there_when_its_first_entry_is_durable() {
             play(seed, Sizes::default(), None, |scene| is_usable(scene, after_ms));
         }
     }
+}
+
+/// The lowest replica's node dies for good at some moment of the first election, or only its disk hangs.
+async fn is_made_by_the_others(scene: Scene, after_ms: u64, dies: bool) {
+    let name = volume_name(scene.volume());
+    let deleted = name.clone();
+    let deleted = scene.ask(N1, |node| async move { node.delete_volume(&deleted).await });
+    assert_eq!(deleted.await, Ok(true));
+    let (node, created) = (scene.node(N1), name.clone());
+    scene.machine(N1).inject(async move {
+        let _ = node.create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
+    });
+    scene.until("it is placed", || replicas(&scene, N1, &name).len() == 3).await;
+    let [first, second, last] = replicas(&scene, N1, &name)[..] else { panic!("three replicas") };
+    scene.world.sleep_ms(after_ms).await;
+    match dies {
+        true => scene.machine(first.node).crash(Crash::PowerLoss),
+        false => scene.hang_disk(last.node),
+    }
+    let phase = || scene.node(second.node).cluster_state().volume_by_name(&name).map(|it| it.phase);
+    scene.until_within(15_000, "it is ready", || phase() == Some(VolumePhase::Ready)).await;
+    writer(&scene, second.node).await;
+    scene.read_back(second.node).await;
+}
+
+#[test]
+fn a_new_volume_depends_on_no_single_node() {
+    for after_ms in 0..2 * FORMED_MS {
+        play(0, Sizes::default(), None, |scene| is_made_by_the_others(scene, after_ms, true));
+    }
+    play(0, Sizes::default(), None, |scene| is_made_by_the_others(scene, 0, false));
 }
 
 /// A node is away while the volume is made; when it is back it has its part, and another one may go.

@@ -28,7 +28,7 @@ use openraft::raft::{ClientWriteResult, VoteRequest};
 use openraft::type_config::alias::OneshotReceiverOf;
 use openraft::{Config, Raft, RaftNetworkFactory, SnapshotPolicy};
 use thiserror::Error;
-use tokio::sync::watch;
+use tokio::sync::{oneshot, watch};
 
 use crate::acks::{Acks, NotesAcks};
 use crate::machine::{DecodeStateError, Machine, StateMachine};
@@ -59,7 +59,7 @@ impl Default for RaftSettings {
             heartbeat: Duration::from_millis(150),
             election_min: Duration::from_millis(500),
             election_max: Duration::from_millis(700),
-            reads: Reads::Lease,
+            reads: Reads::default(),
         }
     }
 }
@@ -189,6 +189,7 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) gate: ReadGate<E>,
     pub(crate) acks: Acks,
     applied: Rc<watch::Sender<Option<LogId>>>,
+    started: Instant,
     /// Until then this process neither votes nor campaigns (hazard F4a).
     quiet_until: Instant,
     /// Whether it may campaign now.
@@ -248,6 +249,7 @@ impl<E: Env> Group<E> {
             gate,
             acks,
             applied,
+            started: start,
             quiet_until,
             campaigns: Cell::new(false),
             heard: Cell::new(start),
@@ -372,6 +374,20 @@ impl<E: Env> Group<E> {
                 Err(ProposeError::Stopped)
             }
         }
+    }
+
+    /// Starts the group's first election without waiting for a time-out, unless there was one.
+    pub async fn campaign_first(&self) {
+        let replica = &self.inner.replica;
+        if replica.health() == Health::Good && is_fresh(replica).await.unwrap_or(false) {
+            // A group that has stopped needs no leader.
+            let _ = self.inner.raft.trigger().elect(false).await;
+        }
+    }
+
+    /// For how long this member has been running.
+    pub fn uptime(&self) -> Duration {
+        self.inner.env.now().since(self.inner.started)
     }
 
     /// The term in which this replica leads, as far as it knows.
@@ -500,9 +516,17 @@ impl<E: Env> Group<E> {
     /// be applied afterwards, unless the replica is dropped.
     pub async fn stop(&self) {
         self.inner._tasks.borrow_mut().clear();
-        if let Err(error) = self.inner.raft.shutdown().await {
-            tracing::error!(family = %self.inner.replica.family(), %error, "group ended badly");
-        }
+        // In a task of its own, as the caller may be dropped: after a shutdown that was cut short, openraft
+        // panics in whoever uses the group next.
+        let (raft, family) = (self.inner.raft.clone(), self.inner.replica.family());
+        let (done, stopped) = oneshot::channel::<()>();
+        self.inner.env.spawn(async move {
+            if let Err(error) = raft.shutdown().await {
+                tracing::error!(%family, %error, "group ended badly");
+            }
+            drop(done);
+        });
+        let _ = stopped.await;
     }
 
     /// The last entry applied, as (term, index).
@@ -524,7 +548,8 @@ async fn is_fresh<E: Env>(replica: &Replica<E>) -> std::io::Result<bool> {
     use openraft::storage::{RaftLogReader, RaftLogStorage};
     let mut log = replica.log();
     let state = log.get_log_state().await?;
-    Ok(log.read_vote().await?.is_none() && state.last_log_id.is_none())
+    // The first entry is no leader's: each founding member writes it itself.
+    Ok(log.read_vote().await?.is_none() && state.last_log_id <= Some(log_id(0, 0)))
 }
 
 /// Lets the replica campaign when it may: after its first lease, and only while it is good.

@@ -27,6 +27,7 @@ use std::rc::Rc;
 use ballast_block::{BlockRange, BranchId, FamilyId, Payload, ReplicaId, Sequence};
 use ballast_env::Env;
 use bytes::Bytes;
+use openraft::storage::IOFlushed;
 
 pub use lost::LostBlocks;
 pub use resync::Resync;
@@ -41,7 +42,7 @@ pub use types::{
 use crate::log::Log;
 use crate::map::RunContent;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
-use crate::types::{Entry, LogId, Membership, StoredMembership};
+use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
 
 /// One family's copy on this pool. A cheap handle: clones share everything.
@@ -122,6 +123,19 @@ impl<E: Env> Replica<E> {
     /// [`PoolFailure`].
     pub async fn settle_log(&self) -> Result<bool, PoolFailure> {
         self.inner.settle_log().await
+    }
+
+    /// Writes the entry with which its group begins, unless its log has begun. Durable when it
+    /// returns. Only while the replica takes no part in its group.
+    ///
+    /// # Errors
+    /// [`PoolFailure`].
+    pub async fn begin_log(&self, members: Membership) -> Result<(), PoolFailure> {
+        if self.last().max(self.applied()).is_none() {
+            let first = Entry { log_id: log_id(0, 0), payload: EntryPayload::Membership(members) };
+            self.inner.clone().append_entries([first], IOFlushed::noop()).await?;
+        }
+        self.settle_log().await.map(drop)
     }
 
     /// What the last checkpoint (or install) had. The log holds the rest.
