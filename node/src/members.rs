@@ -13,14 +13,20 @@ use std::time::Duration;
 use ballast_block::{FamilyId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, Reply, VolumePhase};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::types::Member;
 use ballast_volume::group::Group;
+use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::leases;
 use crate::node::Inner;
 
 const ROUND: Duration = Duration::from_secs(1);
+
+/// How long a round waits for a change of members. One that takes longer stays in the log, and a later
+/// round finishes it: a group without a majority must not stop the repairs of the others.
+const CHANGE_MAX: Duration = Duration::from_secs(3);
 
 /// Every so many rounds a member of a group that is not what it should be asks whether its leader has
 /// heard of that.
@@ -42,7 +48,7 @@ pub(crate) async fn run<E: Env>(node: Weak<Inner<E>>) {
 /// `unsettled` has for how many rounds in turn a group that is led elsewhere was not what it should be.
 async fn round<E: Env>(inner: &Rc<Inner<E>>, unsettled: &mut BTreeMap<FamilyId, u32>) {
     if let Some(group) = inner.cluster.group() {
-        settle(group, wanted_of_cluster(inner, group)).await;
+        timeout(&inner.env, CHANGE_MAX, settle(group, wanted_of_cluster(inner, group))).await;
     }
     let families: Vec<_> = inner.families.borrow().values().cloned().collect();
     let mut before = std::mem::take(unsettled);
@@ -53,7 +59,7 @@ async fn round<E: Env>(inner: &Rc<Inner<E>>, unsettled: &mut BTreeMap<FamilyId, 
         }
         let Some(wanted) = wanted_of_family(inner, group) else { continue };
         if group.leading_term().is_some() {
-            settle(group, wanted).await;
+            timeout(&inner.env, CHANGE_MAX, settle(group, wanted)).await;
         } else if is_unsettled(group, &wanted) {
             let id = group.replica().family();
             let rounds = before.remove(&id).unwrap_or(0) + 1;
@@ -179,13 +185,21 @@ fn is_outdated(wanted: &BTreeMap<u64, Member>, known: &BTreeMap<u64, Member>) ->
         .any(|(id, old)| known.iter().any(|(other, member)| member.node == old.node && other > id))
 }
 
+/// Learners that were replaced in their turn before they became voters.
+fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTreeSet<u64> {
+    let is_replaced = |id: u64, node| known.range(id + 1..).any(|(_, later)| later.node == node);
+    let learners = known.iter().filter(|(id, _)| !voters.contains(id));
+    learners.filter(|(id, member)| is_replaced(**id, member.node)).map(|(id, _)| *id).collect()
+}
+
 /// One step towards `wanted`, if this node leads the group and it is not there yet.
 async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     if group.leading_term().is_none() {
         return;
     }
     let Members { voters, known, level, is_joint } = members_of(group);
-    if !is_joint && voters.iter().eq(wanted.keys()) {
+    let lost_learners = lost_learners(&voters, &known);
+    if !is_joint && voters.iter().eq(wanted.keys()) && lost_learners.is_empty() {
         return;
     }
     if is_outdated(&wanted, &known) {
@@ -196,10 +210,25 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
         return;
     }
     let family = group.replica().family();
+    if is_joint {
+        // Whoever began the change has judged it: it is finished, not turned round.
+        let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
+        if let Err(error) = group.raft().change_membership(finish, false).await {
+            tracing::warn!(%family, %error, "change of members not finished");
+        }
+        return;
+    }
     if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
         tracing::warn!(%family, replica = next, "a replacement joins as a learner");
         if let Err(error) = group.raft().add_learner(next, member, false).await {
             tracing::warn!(%family, replica = next, %error, "learner not added");
+        }
+        return;
+    }
+    if !lost_learners.is_empty() {
+        let change = ChangeMembers::RemoveNodes(lost_learners);
+        if let Err(error) = group.raft().change_membership(change, false).await {
+            tracing::warn!(%family, %error, "lost learners not removed");
         }
         return;
     }
@@ -216,7 +245,7 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
         .collect();
     // Lost ones without a successor on their node go when others can take their places.
     let shrinks = target.len() < wanted.len().min(voters.len());
-    if !is_joint && (shrinks || target == voters) {
+    if shrinks || target == voters {
         return;
     }
     match group.raft().change_membership(target.clone(), false).await {
