@@ -9,7 +9,7 @@ use ballast_block::{FamilyId, Feature, PoolId, ReplicaId};
 
 use crate::placement;
 use crate::state::{ClusterState, Outcome};
-use crate::view::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::view::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
 /// Numbers that the lost end of the log may have given out: ids, epochs, revisions. Far more than there
 /// can have been in the moments that the copy which is left lacks.
@@ -37,6 +37,14 @@ impl ClusterState {
             }
         }
         Outcome::done(true)
+    }
+
+    /// The leases of a volume that are older than a recovery which its group, at `lease_revision`, has not
+    /// heard of. The lost end of the log may have ended them.
+    pub fn leases_in_doubt(&self, volume: &Volume, lease_revision: u64) -> Vec<Lease> {
+        let is_recovered = volume.lease_revision > lease_revision + SKIPPED / 2;
+        let is_older = |lease: &&Lease| is_recovered && lease.epoch.0 + SKIPPED <= self.revision;
+        volume.leases.iter().filter(is_older).cloned().collect()
     }
 
     /// Whether an id was ever a replica's, or a member's of the cluster group, as far as this copy knows.

@@ -10,7 +10,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Epoch, FamilyId, NodeId, VolumeId};
-use ballast_cluster::{Lease, LeaseMode, Volume};
+use ballast_cluster::{Command, Lease, LeaseMode, Volume};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use ballast_volume::command::{
@@ -308,11 +308,34 @@ pub(crate) async fn bring_up<E: Env>(
         family.control(resize).await?;
     }
     if family.state().leases().revision() < volume.lease_revision {
+        release_revived(inner, family, &volume).await?;
         let grants = volume.leases.iter().map(grant).collect();
         let leases = SetLeasesV1 { revision: volume.lease_revision, grants };
         family.control(FamilyCommand::SetLeases(leases)).await?;
     }
     Ok(())
+}
+
+/// A cluster that was recovered from an old copy of its state may have leases that the family has ended
+/// since. Their holders stay fenced: the cluster releases them, and until then the family takes nothing over.
+async fn release_revived<E: Env>(
+    inner: &Inner<E>,
+    family: &Family<E>,
+    volume: &Volume,
+) -> Result<(), ExecuteError> {
+    let revision = family.state().leases().revision();
+    let mut revived = inner.cluster.state().leases_in_doubt(volume, revision);
+    if revived.is_empty() {
+        return Ok(());
+    }
+    // A new leader may not have applied the end of a lease yet.
+    family.group().pass().await?;
+    revived.retain(|lease| family.state().leases().grant(lease.epoch).is_none());
+    let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
+    tracing::warn!(volume = volume.name, host, %epoch, "a recovery revived a lease: it is released");
+    let release = Command::ReleaseLease { volume: volume.id, host, epoch, seen_revision: None };
+    let _ = inner.cluster.propose(&release).await;
+    Err(ExecuteError::Stopped)
 }
 
 /// Whether the family knows that lease, once it has heard what the cluster group decided. For the

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::path::Path;
 
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_cluster::LeaseMode;
 use ballast_node::recover::{Fate, RecoverError};
 use ballast_sim::ballast::{POOL, Sizes};
 use ballast_sim::machine::Crash;
@@ -245,4 +246,51 @@ async fn refused_while_it_is_not_needed(scene: Scene) {
 #[test]
 fn a_cluster_that_can_go_on_by_itself_is_left_alone() {
     holds(Sizes::default(), refused_while_it_is_not_needed);
+}
+
+/// A new disk dies, too, before it is filled.
+async fn a_learner_is_lost(scene: Scene) {
+    for _ in 0..2 {
+        let pool = scene.node(N3).pool().id();
+        scene.machine(N3).crash(Crash::PowerLoss);
+        scene.replace_pool(N3, ShardId(0), pool).await;
+        scene.start_node(N3);
+        scene.until("it is to be filled", || !learners(&scene).is_empty()).await;
+    }
+    scene.until("no learner is left", || learners(&scene).is_empty()).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_learner_whose_disk_was_lost_leaves_the_group() {
+    holds(Sizes::default(), a_learner_is_lost);
+}
+
+/// What is left is a volume that knows of a lease's end, and a copy of the cluster's state that does not.
+async fn the_state_is_older_than_a_fence(scene: Scene) {
+    scene.use_shard(ShardId(1));
+    let (fenced, next) = (scene.host(), scene.host());
+    assert!(fenced.take_lease(N1, LeaseMode::SingleNodeWriter, false, 10_000).await);
+    fenced.attach(N1).await;
+    scene.level().await;
+    let before = scene.world.disk(N3).image();
+    assert!(next.take_lease(N1, LeaseMode::SingleNodeWriter, true, 10_000).await);
+    next.attach(N1).await;
+    next.must_write(BLOCKS).await;
+    scene.level().await;
+    power_loss(&scene);
+    scene.world.disk(N3).restore_file(Path::new(POOL), Some(&before));
+    scene.recover(N3, &[N1, N2]).await.expect("it is left");
+    scene.start_node(N3);
+    scene.read_back(N3).await;
+    scene.world.sleep_ms(5_000).await;
+    assert!(!fenced.can_attach(N3).await, "its lease is in force again");
+    assert!(next.take_lease(N3, LeaseMode::SingleNodeWriter, false, 10_000).await);
+    next.attach(N3).await;
+    next.must_write(BLOCKS).await;
+}
+
+#[test]
+fn a_recovery_revives_no_lease() {
+    holds(Sizes { shards: 2, volumes: 2, ..Sizes::default() }, the_state_is_older_than_a_fence);
 }
