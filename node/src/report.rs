@@ -48,6 +48,10 @@ impl ReplicaReportV1 {
         if replica.suspect || replica.term != self.term || !votes {
             return false;
         }
+        // It may have restarted with less since its leader heard it last.
+        if self.asleep && replica.last_index < self.last_index {
+            return false;
+        }
         if self.says_level {
             return self.level.contains(&replica.replica);
         }
@@ -144,6 +148,7 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
         unmended: 0,
         waits_ms: 0,
         alone: false,
+        asleep: group.is_asleep(),
     }
 }
 
@@ -204,6 +209,9 @@ mod tests {
         assert!(!leader.says_in_sync(&of(4)), "it does not vote");
         assert!(!leader.says_in_sync(&ReplicaReportV1 { suspect: true, ..of(2) }));
         assert!(!leader.says_in_sync(&ReplicaReportV1 { term: 6, ..of(2) }));
+        let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
+        assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
+        assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
         let older = ReplicaReportV1 { level: Vec::new(), says_level: false, ..leader };
         assert!(older.says_in_sync(&of(3)));
         assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));

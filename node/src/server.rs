@@ -19,8 +19,8 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::calls::{
-    AttachV1, AttachmentV1, BlockV1, ClusterCallV1, DifferenceV1, FlagV1, MoveLeaderV1, MovedV1,
-    OfferV1, OperateV1, RoomV1, Tag, decode, encode_page,
+    AttachmentV1, BlockV1, ClusterCallV1, DifferenceV1, FlagV1, MoveLeaderV1, MovedV1, OfferV1,
+    OperateV1, RoomV1, Tag, decode, encode_page,
 };
 use crate::node::Inner;
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
@@ -31,7 +31,7 @@ use crate::peers::wire::Frame;
 use crate::quiesce::SleepV1;
 use crate::{
     admission, attach, compare, doubt, forgotten, leases, level, operate, quiesce, refill, report,
-    resync,
+    resync, successor,
 };
 
 type Answer = Result<(Bytes, Vec<Bytes>), PeerError>;
@@ -196,10 +196,7 @@ async fn dispatch<E: Env>(inner: Rc<Inner<E>>, peer: Identity, frame: Frame) -> 
         }
         Tag::Block => block(&inner, &frame, decode(body)?).await,
         Tag::Operate => operate_call(&inner, &frame, decode(body)?).await,
-        Tag::Attach => {
-            let ask: AttachV1 = decode(body)?;
-            message(&attach::attach_here(&inner, frame.family, ask).await)
-        }
+        Tag::Attach => message(&attach::attach_here(&inner, frame.family, decode(body)?).await),
         Tag::Detach => {
             let ask: AttachmentV1 = decode(body)?;
             message(&attach::detach_here(&inner, frame.family, ask).await)
@@ -233,6 +230,7 @@ async fn dispatch<E: Env>(inner: Rc<Inner<E>>, peer: Identity, frame: Frame) -> 
             let group = group_of(&inner, &frame)?;
             message(&compare::answer(&inner, &group, decode(body)?).await?)
         }
+        Tag::Retire => message(&successor::retire_here(&inner, frame.family, decode(body)?).await),
         Tag::Entry => doubt::answer(&inner, &frame, decode(body)?).await,
         Tag::Room => {
             let word: RoomV1 = decode(body)?;

@@ -1,20 +1,74 @@
 //! Replicas that can't be made good get successors: new ids on the same pool.
 //!
 //! Owns the order. A successor is asked for only when the group's leader says that a majority is in
-//! sync without the old one; that one's data is freed only when a committed membership has the new one
-//! and not the old one. Until then it may be the copy that is needed (hazard 27).
+//! sync without the old one; that one's data is freed only when a membership without it is committed.
+//! Until then it may be the copy that is needed (hazard 27).
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
+use std::time::Duration;
 
-use ballast_block::{FamilyId, ReplicaId};
+use ballast_block::{FamilyId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica as Stored;
 use ballast_volume::group::Group;
+use openraft::ChangeMembers;
+use prost::Message;
 
-use crate::calls::ReplicaReportV1;
+use crate::calls::{FlagV1, ReplicaReportV1, Tag, decode};
 use crate::node::Inner;
+use crate::peers::connection::{PeerError, UNKNOWN_CALL};
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
 use crate::report;
+
+/// Longest wait of a leader for its change of members; the next round asks again.
+const RETIRE_MAX: Duration = Duration::from_secs(3);
+
+/// Asks a leader whether a majority is in sync without a replica, by answers that it gets from now on.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct RetireV1 {
+    #[prost(uint64, tag = "1")]
+    replica: u64,
+    /// If so, the replica is to leave the group; yes then means that this is committed.
+    #[prost(bool, tag = "2")]
+    remove: bool,
+}
+
+/// Answers a [`RetireV1`]; no, unless this node leads the family.
+pub(crate) async fn retire_here<E: Env>(
+    inner: &Inner<E>,
+    family: FamilyId,
+    ask: RetireV1,
+) -> FlagV1 {
+    let Some(group) = inner.group(family) else { return FlagV1 { flag: false } };
+    let mut flag = group.has_majority_without(ReplicaId(ask.replica)).await;
+    if flag && ask.remove {
+        let change = ChangeMembers::RemoveVoters(BTreeSet::from([ask.replica]));
+        timeout(&inner.env, RETIRE_MAX, group.raft().change_membership(change, false)).await;
+        let applied = group.replica().membership();
+        flag = applied.log_id().is_some() && applied.voter_ids().all(|id| id != ask.replica);
+    }
+    FlagV1 { flag }
+}
+
+async fn retire<E: Env>(
+    inner: &Inner<E>,
+    family: FamilyId,
+    others: &Others,
+    ask: RetireV1,
+) -> bool {
+    let Some(leader) = others.leader else { return false };
+    let frame = Frame { family, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
+    match inner.links.call(leader, Lane::Control, frame, 2 * RETIRE_MAX).await {
+        // The report of an older program is all that it can say.
+        Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => !ask.remove,
+        reply => reply.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|it| it.flag),
+    }
+}
 
 /// Asks for a successor of a replica whose vote may be lost.
 pub(crate) async fn of_voteless<E: Env>(inner: &Inner<E>, group: &Group<E>) {
@@ -28,17 +82,14 @@ pub(crate) async fn of_voteless<E: Env>(inner: &Inner<E>, group: &Group<E>) {
 }
 
 /// Asks for a successor of a replica that the cluster knows here and the pool does not: the disk has
-/// lost the record that made it. One of a volume that is being made gets none: who its first members are
-/// is not known yet.
+/// lost the record that made it. The replicas of a volume do not change before it is ready.
 pub(crate) async fn of_missing<E: Env>(inner: &Inner<E>, replica: &Replica, volume: &Volume) {
-    if volume.phase == VolumePhase::Creating {
-        if inner.told_of.borrow_mut().insert(replica.id) {
-            tracing::error!(replica = %replica.id, volume = volume.name, "the pool has lost a replica while \
-                its volume was being made: delete the volume, and make it again");
-        }
-        return;
+    if volume.phase != VolumePhase::Creating {
+        ask(inner, replica.family, replica.id, "the pool does not have it any more").await;
+    } else if inner.told_of.borrow_mut().insert(replica.id) {
+        tracing::error!(replica = %replica.id, volume = volume.name, "the pool has lost a replica of a \
+            new volume: if the volume does not become ready without it, delete it and create it again");
     }
-    ask(inner, replica.family, replica.id, "the pool does not have it any more").await;
 }
 
 /// Asks, in every round, the cluster group for a successor of a replica that takes no part any more, if it can be missed.
@@ -48,7 +99,8 @@ async fn ask<E: Env>(inner: &Inner<E>, family: FamilyId, replica: ReplicaId, why
         tracing::error!(%replica, why, ?others, "a replica takes no part any more: it is replaced as \
             soon as a majority is in sync without it");
     }
-    if !others.have_majority() {
+    let ask = RetireV1 { replica: replica.0, remove: false };
+    if !others.have_majority() || !retire(inner, family, &others, ask).await {
         return tracing::debug!(%replica, ?others, "is still needed");
     }
     match inner.cluster.propose(&Command::ReplaceReplica { replica }).await {
@@ -85,15 +137,21 @@ pub(crate) async fn free_predecessors<E: Env>(inner: &Rc<Inner<E>>, replica: &Re
     }
 }
 
-/// Whether the old one has to go because the pool has no room for both, and can: everybody else is in
-/// sync.
+/// Where the pool has no room for both, the old one leaves the group before its successor is filled, if all
+/// others are in sync. Answers whether it has left. It took no part, so the group needs no member more than before.
 async fn gives_room<E: Env>(inner: &Inner<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
-    successor.is_cramped() && Others::of(inner, old.family(), old.id()).await.are_all()
+    if !successor.is_cramped() {
+        return inner.env.is_planted(PlantedBug::EarlyFree);
+    }
+    let others = Others::of(inner, old.family(), old.id()).await;
+    let ask = RetireV1 { replica: old.id().0, remove: true };
+    others.are_all() && retire(inner, old.family(), &others, ask).await
 }
 
 /// The voters of a group but one, as its leader sees them.
 #[derive(Debug, Default)]
 struct Others {
+    leader: Option<NodeId>,
     in_sync: usize,
     /// With the one.
     voters: usize,
@@ -105,14 +163,15 @@ impl Others {
         let members = reports.values().flat_map(|node| &node.replicas);
         let members: Vec<_> = members.filter(|it| it.family == family.0).collect();
         let leaders = members.iter().filter(|it| it.role == "leader");
-        let leader = leaders.max_by_key(|it| it.term);
-        leader.map_or_else(Self::default, |leader| Self::told_by(leader, &members, replica))
+        let Some(leader) = leaders.max_by_key(|it| it.term) else { return Self::default() };
+        let node = reports.iter().find(|(_, report)| report.replicas.contains(leader));
+        Self { leader: node.map(|(node, _)| *node), ..Self::told_by(leader, &members, replica) }
     }
 
     fn told_by(leader: &ReplicaReportV1, members: &[&ReplicaReportV1], replica: ReplicaId) -> Self {
         let others = members.iter().filter(|it| it.replica != replica.0);
         let in_sync = others.filter(|it| leader.says_in_sync(it)).count();
-        Self { in_sync, voters: leader.voters.len() }
+        Self { leader: None, in_sync, voters: leader.voters.len() }
     }
 
     fn have_majority(&self) -> bool {

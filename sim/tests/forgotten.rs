@@ -65,7 +65,12 @@ async fn until_in_sync(scene: &Scene, node: NodeId) {
 async fn a_follower_forgets(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     node_1_forgets(&scene, &writer).await;
+    let (group, written) = (scene.member(N2).group().clone(), scene.last_index(N2));
+    let third = scene.replica(N3);
+    let spare = scene.ask(N2, |_| async move { group.has_majority_without(third).await }).await;
+    assert!(!spare || scene.last_index(N1) >= written, "node 3 may be given up");
     until_in_sync(&scene, N1).await;
+    assert!(scene.last_index(N1) >= written, "it is called in sync without the write");
     scene.machine(N3).crash(Crash::PowerLoss);
     assert_eq!(writer.write(BLOCKS).within(30_000).await, Some(Outcome::Done));
     scene.end().await;

@@ -359,7 +359,7 @@ fn two_damaged_maps_of_three_stop_nobody() {
 
 /// A batch of node 3's log is lost, and the second places of its votes: it may have voted for anybody.
 /// Answers its replica.
-async fn lose_vote_at_3(scene: &Scene, writer: &ScriptHost) -> ReplicaId {
+pub async fn lose_vote_at_3(scene: &Scene, writer: &ScriptHost) -> ReplicaId {
     let (pool, disk, replica) = (Path::new(POOL), scene.world.disk(N3), scene.replica(N3));
     let before = disk.image();
     for _ in 0..4 {
@@ -384,6 +384,16 @@ async fn lose_vote_at_3(scene: &Scene, writer: &ScriptHost) -> ReplicaId {
     replica
 }
 
+/// Waits until node 3 has freed a replica, which must be no voter by then.
+pub async fn until_freed(scene: &Scene, replica: ReplicaId) {
+    scene.until("it is freed", || scene.node(N3).pool().replica(replica).is_none()).await;
+    let is_without = |node| {
+        let members = scene.member(node).group().replica().membership();
+        members.voter_ids().all(|id| id != replica.0)
+    };
+    assert!(is_without(N1) || is_without(N2), "a voter was freed");
+}
+
 /// A replica that may have lost its vote gets a successor once it can be missed; what it has stays until
 /// the group does without it.
 async fn a_vote_is_lost(scene: Scene) {
@@ -395,9 +405,8 @@ async fn a_vote_is_lost(scene: Scene) {
     scene.world.sleep_ms(15_000).await;
     assert_eq!(scene.replica(N3), before, "nobody can miss it");
     scene.start_node(N1);
+    until_freed(&scene, before).await;
     until_replaced(&scene, N3, before).await;
-    let is_freed = || scene.node(N3).pool().replica(before).is_none();
-    scene.until("what was replaced is freed", is_freed).await;
     scene.end().await;
 }
 
