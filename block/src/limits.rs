@@ -298,6 +298,10 @@ pub const UNMERGED_ONE_IN: u64 = 64;
 /// connection takes to come back. It holds what was overwritten since.
 pub const VIEW_KEPT_SECONDS: u64 = 60;
 
+/// How much a full pool may have grown since a view was taken, as a part of its capacity, before the view
+/// is dropped and its peer goes on with a newer one. Less than the cleaner needs to work in.
+pub const VIEW_GROWTH_ONE_IN: u64 = 64;
+
 /// Longest wait for entries that one replica has applied and another has not yet, in milliseconds: they
 /// are milliseconds apart, unless one of them hears no leader.
 pub const VIEW_WAIT_MS_MAX: u64 = 500;

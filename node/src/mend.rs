@@ -44,7 +44,6 @@ pub(crate) async fn run<E: Env>(node: Weak<Inner<E>>) {
         let Some(inner) = node.upgrade() else { return };
         let env = inner.env.clone();
         resync::drop_stale(&inner);
-        inner.views.drop_idle(env.now());
         let groups = inner.groups();
         for group in groups {
             mend_entries(&inner, &group, &mut held_up).await;
@@ -134,7 +133,7 @@ async fn give_up<E: Env>(inner: &Inner<E>, group: &Group<E>, id: LogId) {
     if group.leading_term().is_some() {
         group.set_unsendable(id.index);
     }
-    if group.purge_log(&inner.env, id).await {
+    if group.purge_log(id).await {
         tracing::warn!(replica = %replica.id(), %id,
             "nobody has a damaged log entry: the log is given up to there");
     }

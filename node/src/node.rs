@@ -508,16 +508,19 @@ pub(crate) fn checkpoint_of<E: Env>(pool: &Pool<E>) -> Checkpoint {
     })
 }
 
+/// Bounds what is kept only for peers that are behind: log entries, and views.
 async fn keep_retention<E: Env>(node: std::rc::Weak<Inner<E>>) {
     loop {
         let Some(inner) = node.upgrade() else { return };
         let env = inner.env.clone();
         let keep = inner.config.retention_bytes;
+        inner.transfers.make_room();
+        inner.views.make_room(env.now());
         let groups = inner.groups();
         let wanted = inner.pool.purge_wanted();
         drop(inner);
         // Side by side: one that hangs keeps no other from giving up its log.
-        futures_util::future::join_all(groups.iter().map(|one| one.trim_log(&env, keep))).await;
+        futures_util::future::join_all(groups.iter().map(|one| one.trim_log(keep))).await;
         tokio::select! {
             biased;
             () = wanted => {}

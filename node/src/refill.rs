@@ -96,10 +96,12 @@ impl<E: Env> Views<E> {
         Some(view.pin.clone())
     }
 
-    /// Takes back what nobody pulls from any more: it holds what was overwritten since.
-    pub(crate) fn drop_idle(&self, now: Instant) {
+    /// Takes back views that nobody pulls from, or that fill the pool: they hold what was overwritten since.
+    pub(crate) fn make_room(&self, now: Instant) {
         let kept = Duration::from_secs(VIEW_KEPT_SECONDS);
-        self.lent.borrow_mut().retain(|_, view| now.since(view.used) < kept);
+        self.lent
+            .borrow_mut()
+            .retain(|_, view| now.since(view.used) < kept && !view.pin.fills_pool());
     }
 }
 

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ballast_cluster::Reply;
 use ballast_env::Env;
+use ballast_env::knobs::Knob;
 
 use crate::node::{Inner, marks_of};
 use crate::reconcile::{booted, knows_this_start};
@@ -29,6 +30,7 @@ pub(crate) async fn run<E: Env>(node: Weak<Inner<E>>) {
             let pools = u32::try_from(inner.cluster.state().pools().count()).unwrap_or(u32::MAX);
             (inner.env.clone(), INTERVAL_MIN.max(INTERVAL_PER_POOL.saturating_mul(pools)))
         };
+        let pause = Duration::from_millis(env.knob(Knob::RenewalMs, pause.as_millis() as u64));
         // Spread, so that nodes that started together do not all come at once.
         env.sleep(pause.mul_f64(0.75 + (env.random_u64() % 1000) as f64 / 2000.0)).await;
         let Some(inner) = node.upgrade() else { return };

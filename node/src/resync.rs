@@ -13,6 +13,7 @@ use std::time::Duration;
 use ballast_block::{FamilyId, NodeId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DiffChange, DiffPage, ReadError, Replica, Resync, ResyncBase, ResyncError,
 };
@@ -47,6 +48,9 @@ const FULL_PAUSE: Duration = Duration::from_secs(5);
 /// How long what arrived of a broken difference is kept: longer than a connection takes to come back
 /// and a leader to be elected. It takes room on the pool.
 const KEPT_MAX: Duration = Duration::from_secs(60);
+
+/// The refusal of a page whose view was dropped. Part of the wire: the receiver goes by these words.
+const VIEW_DROPPED: &str = "transfer is over";
 
 fn refused(error: impl std::fmt::Display) -> PeerError {
     PeerError::Refused(error.to_string())
@@ -138,6 +142,9 @@ pub(crate) struct Incoming<E: Env> {
     /// What the replica had applied when it began.
     applied: Option<LogId>,
     reach: Reach,
+    /// In place, trims are pulled first, to make room: from this block on that is still to do. Once is enough,
+    /// as the pages with data have them, too.
+    holes_from: Option<u64>,
     /// The view that was pulled last.
     sequence: Sequence,
     /// If nothing goes on with it until then, it is dropped.
@@ -153,11 +160,12 @@ impl<E: Env> Incoming<E> {
         let resync = replica.resync(base).await.map_err(refused)?;
         let lost = replica.lost().filter(|_| resync.is_in_place());
         let (reach, applied) = (Reach::new(resync.since(), lost), replica.applied());
-        Ok(Self { resync, base, applied, reach, sequence, kept_until: Instant(0) })
+        let holes_from = resync.is_in_place().then_some(0);
+        Ok(Self { resync, base, applied, reach, holes_from, sequence, kept_until: Instant(0) })
     }
 }
 
-/// Keeps what arrived of a difference that broke. In place it is in the replica's map already.
+/// Keeps what arrived of a difference that broke. In place only how far it came needs keeping.
 fn keep<E: Env>(
     inner: &Inner<E>,
     replica: &Replica<E>,
@@ -165,10 +173,8 @@ fn keep<E: Env>(
     error: &PeerError,
 ) {
     tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the difference broke");
-    if !incoming.resync.is_in_place() {
-        incoming.kept_until = inner.env.now().after(KEPT_MAX);
-        inner.broken.borrow_mut().insert(replica.id(), incoming);
-    }
+    incoming.kept_until = inner.env.now().after(KEPT_MAX);
+    inner.broken.borrow_mut().insert(replica.id(), incoming);
 }
 
 /// The difference that broke, if the one to `to` can go on with it.
@@ -176,8 +182,11 @@ fn go_on<E: Env>(inner: &Inner<E>, replica: &Replica<E>, to: Sequence) -> Option
     let mut kept = inner.broken.borrow_mut().remove(&replica.id())?;
     // A new leader may not have applied all that was put aside: it would be there before its time.
     // And what the log brought meanwhile would be here twice.
-    if kept.sequence > to || kept.applied != replica.applied() {
+    if kept.sequence.max(kept.resync.since()) > to || kept.applied != replica.applied() {
         return None;
+    }
+    if kept.resync.is_in_place() {
+        kept.resync.reach(to);
     }
     kept.sequence = to;
     Some(kept)
@@ -188,7 +197,7 @@ pub(crate) fn drop_stale<E: Env>(inner: &Inner<E>) {
     let now = inner.env.now();
     let full = inner.pool.room().full;
     inner.broken.borrow_mut().retain(|replica, kept| {
-        let keep = now < kept.kept_until && !full;
+        let keep = now < kept.kept_until && (kept.resync.is_in_place() || !full);
         if !keep {
             tracing::info!(%replica, "nothing goes on with a broken difference: dropped");
         }
@@ -236,10 +245,7 @@ struct Pulling<'a, E: Env> {
 
 impl<E: Env> Pulling<'_, E> {
     async fn all(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
-        if incoming.resync.is_in_place() {
-            // What was trimmed makes room for what was written.
-            self.holes(&incoming.resync).await?;
-        }
+        self.holes(incoming).await?;
         let mut is_first = true;
         while let Some(gap) = incoming.reach.gap(self.sequence) {
             let page = self.page(gap, is_first, false).await?;
@@ -255,25 +261,25 @@ impl<E: Env> Pulling<'_, E> {
         Ok(())
     }
 
-    async fn holes(&self, resync: &Resync<E>) -> Result<(), Stopped> {
-        let mut gap = Gap { from: 0, end: None, since: resync.since() };
-        loop {
-            let mut page = self.page(gap, gap.from == 0, true).await?;
+    async fn holes(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+        while let Some(from) = incoming.holes_from {
+            let gap = Gap { from, end: None, since: incoming.resync.since() };
+            let mut page = self.page(gap, from == 0, true).await?;
             // An older sender gives everything.
             page.records.retain(|record| record.change == DiffChange::Hole);
-            resync.put(page.records).await.map_err(Stopped::NotTaken)?;
-            match page.next {
-                Some(next) => gap.from = next,
-                None => return Ok(()),
-            }
+            incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
+            incoming.holes_from = page.next;
         }
+        Ok(())
     }
 
     async fn page(&self, gap: Gap, is_first: bool, holes: bool) -> Result<DiffPage, Stopped> {
         let Gap { from: from_block, since, .. } = gap;
         let ask = DifferenceV1 { transfer: self.transfer, since: since.0, from_block, holes };
         match self.source.pull(ask).await {
-            Err(PeerError::Refused(reason)) if is_first && since > Sequence(0) => {
+            Err(PeerError::Refused(reason))
+                if is_first && since > Sequence(0) && !reason.contains(VIEW_DROPPED) =>
+            {
                 Err(Stopped::NoDifference(reason))
             }
             page => page.map_err(Stopped::Peer),
@@ -326,14 +332,15 @@ pub(crate) async fn page<E: Env>(
     let lent = || inner.views.get(ask.transfer, inner.env.now());
     let pin = inner.transfers.get(ask.transfer).or_else(lent);
     let pin = pin.filter(|pin| pin.replica().id() == of);
-    let pin = pin.ok_or_else(|| refused("transfer is over"))?;
+    let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
     let replica = pin.replica();
     let since = Sequence(ask.since);
+    let page_max = inner.env.knob(Knob::DifferencePageBytes, PAGE_BYTES_MAX);
     let mut rounds = 0;
     loop {
         let page = match ask.holes {
-            true => replica.diff_holes(&pin, since, ask.from_block, PAGE_BYTES_MAX).await,
-            false => replica.diff(&pin, since, ask.from_block, PAGE_BYTES_MAX).await,
+            true => replica.diff_holes(&pin, since, ask.from_block, page_max).await,
+            false => replica.diff(&pin, since, ask.from_block, page_max).await,
         };
         let damaged = match page {
             Ok(page) => {

@@ -9,6 +9,7 @@ use std::rc::Rc;
 
 use ballast_block::ReplicaId;
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
@@ -138,7 +139,10 @@ impl<E: Env> ReplicaInner<E> {
                 installed: resync.installed.get(),
                 map: Bytes::new(),
                 from_empty: resync.from_empty,
-                moved: resync.moved.get(),
+                moved: match self.shared.streams.env().is_planted(PlantedBug::InstallAnew) {
+                    true => 0,
+                    false => resync.moved.get(),
+                },
             }),
             resyncs: self.resyncs.get(),
             map_lost: self.lost.get().is_some(),

@@ -18,17 +18,17 @@ const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl<E: Env> Group<E> {
     /// Purges the log down to about `keep` bytes, if it holds more. Answers whether it did.
-    pub async fn trim_log(&self, env: &E, keep: u64) -> bool {
+    pub async fn trim_log(&self, keep: u64) -> bool {
         // Below the bound, too: the pool may be short, or the entries be old (hazard F3).
         match self.replica().purge_target(keep) {
-            Some(target) => self.purge_log(env, target).await,
+            Some(target) => self.purge_log(target).await,
             None => false,
         }
     }
 
     /// Purges the log up to `target`, which is applied and which the pool's last durable checkpoint
     /// covers. Who lacks any of it gets the difference. Answers whether it is asked for.
-    pub async fn purge_log(&self, env: &E, target: LogId) -> bool {
+    pub async fn purge_log(&self, target: LogId) -> bool {
         let raft = self.raft();
         let mut metrics = raft.metrics();
         let is_covered = |metrics: &RaftMetrics<TypeConfig>| {
@@ -51,7 +51,7 @@ impl<E: Env> Group<E> {
         let covered = tokio::select! {
             biased;
             covered = covered => covered,
-            () = env.sleep(SNAPSHOT_WAIT_MAX) => false,
+            () = self.env().sleep(SNAPSHOT_WAIT_MAX) => false,
         };
         if covered {
             self.inner.acks.want_gone(target.index);

@@ -85,6 +85,12 @@ impl<E: Env> Transfers<E> {
         self.pins.borrow().get(&transfer).cloned()
     }
 
+    /// Drops views that fill the pool: hosts' writes go before a peer that catches up. The peer keeps what
+    /// it has pulled, and is offered a newer view.
+    pub fn make_room(&self) {
+        self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
+    }
+
     fn begin(self: &Rc<Self>, pin: Rc<Pin<E>>) -> RunningTransfer<E> {
         let id = self.next.get();
         self.next.set(id + 1);

@@ -6,6 +6,7 @@ use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::APPEND_BYTES_MAX;
 use ballast_env::Env;
+use ballast_env::knobs::Knob;
 use futures_util::future::join_all;
 
 use crate::entry::{Body, Command, WriteData};
@@ -27,10 +28,11 @@ impl<E: Env> ReplicaInner<E> {
     pub async fn entries_with_payload(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.alive().map_err(io::Error::other)?;
         let mut slots: Vec<Slot> = Vec::new();
+        let most = self.shared.streams.env().knob(Knob::AppendBytes, APPEND_BYTES_MAX);
         let mut bytes = 0;
         for slot in self.log.borrow().range(start, end) {
             bytes += slot.blocks as usize * BLOCK_SIZE;
-            if slot.damaged || (bytes > APPEND_BYTES_MAX && !slots.is_empty()) {
+            if slot.damaged || (bytes > most && !slots.is_empty()) {
                 break;
             }
             slots.push(slot.clone());

@@ -13,6 +13,7 @@ use ballast_block::limits::{
 use ballast_block::{FamilyId, Payload, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
 use tokio::sync::{Mutex, Notify, watch};
 
 use crate::log::cache::PayloadCache;
@@ -113,14 +114,20 @@ pub(crate) fn count(counter: &Cell<u64>, more: u64) {
 
 impl<E: Env> Shared<E> {
     pub fn new(streams: StreamSet<E>, salvages: bool) -> Self {
+        let env = streams.env();
+        let mut budget = Budget::new(streams.segments().geometry());
+        budget.unmerged_blocks = env.knob(Knob::UnmergedBlocks, budget.unmerged_blocks);
+        budget.checkpoint_log = env.knob(Knob::CheckpointLogBytes, budget.checkpoint_log);
         Self {
             salvages,
             replicas: RefCell::default(),
             dropped: RefCell::default(),
-            cache: RefCell::new(PayloadCache::new(LOG_CACHE_BYTES_MAX)),
-            pages: PageCache::new(MAP_CACHE_BYTES_MAX),
+            cache: RefCell::new(PayloadCache::new(
+                env.knob(Knob::LogCacheBytes, LOG_CACHE_BYTES_MAX),
+            )),
+            pages: PageCache::new(env.knob(Knob::MapCacheBytes, MAP_CACHE_BYTES_MAX)),
             map_io: Rc::new(MapIo::new(streams.clone())),
-            budget: Budget::new(streams.segments().geometry()),
+            budget,
             delta_bytes: Cell::new(0),
             unmerged_blocks: Cell::new(0),
             untidy: Cell::new(false),
@@ -189,7 +196,7 @@ impl<E: Env> Shared<E> {
 
     /// What lives for certain: what is not merged may be dead already and does not count; the keeper
     /// merges until it is little.
-    fn settled_live(&self) -> u64 {
+    pub fn settled_live(&self) -> u64 {
         let live = self.streams.segments().counts().live_blocks;
         live.saturating_sub(self.unmerged_blocks.get())
     }

@@ -2,11 +2,14 @@
 //! into the replica's map.
 
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{AlignedBuf, BlockRange, Sequence};
 use ballast_env::Env;
+use ballast_env::knobs::Knob;
 
 use crate::entry::INLINE_BYTES_MAX;
 use crate::map::{MapError, PinId, ROOT_BRANCH};
@@ -23,8 +26,15 @@ const DRAIN_BLOCKS: usize = 4096;
 const ALL: u64 = u64::MAX;
 
 impl<E: Env> ReplicaInner<E> {
+    /// Whether an install can be switched in by a record.
+    pub fn fits_record(&self, encoded: &[u8]) -> bool {
+        encoded.len()
+            <= self.shared.streams.env().knob(Knob::InstallRecordBytes, TRANSFER_BYTES_MAX)
+    }
+
     /// `encoded`: an [`crate::replica::record::InstallV1`].
     pub async fn append_install(&self, encoded: &[u8]) -> Result<StreamPosition, PoolFailure> {
+        assert!(self.fits_record(encoded), "an install of {} bytes", encoded.len());
         let (class, kind) = (SpaceClass::Control, RecordKind::Install);
         let appended = if encoded.len() <= INLINE_BYTES_MAX {
             self.append_or_wait(class, kind, encoded, None, &[]).await?
@@ -161,6 +171,10 @@ impl<E: Env> ReplicaInner<E> {
             if in_turn && is_due {
                 blocks = 0;
                 self.map_room().await?;
+            }
+            let env = self.shared.streams.env();
+            if let pause_ms @ 1.. = env.knob(Knob::InstallPauseMs, 0) {
+                env.sleep(Duration::from_millis(pause_ms)).await;
             }
         }
         Ok(())

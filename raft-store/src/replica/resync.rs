@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{KEEPER_PERIOD_MS, TRANSFER_BYTES_MAX};
+use ballast_block::limits::KEEPER_PERIOD_MS;
 use ballast_block::{BlockRange, BranchId, Payload, Sequence};
 use ballast_env::Env;
 use prost::Message;
@@ -69,7 +69,7 @@ impl<E: Env> Resync<E> {
         self.state.in_place.get().is_some()
     }
 
-    /// For [`ResyncBase::Lost`]: what is put now is of a state at this sequence, which has all that the
+    /// For a resync in place: what is put now is of a state at this sequence, which has all that the
     /// replica had applied when the resync began.
     pub fn reach(&self, upto: Sequence) {
         assert!(self.is_in_place() && upto >= self.state.since, "an older state lacks changes");
@@ -161,7 +161,7 @@ impl<E: Env> Resync<E> {
             sequence: state.sequence.0,
         };
         let encoded = record.encode_to_vec();
-        if encoded.len() <= TRANSFER_BYTES_MAX {
+        if inner.fits_record(&encoded) {
             let at = inner.append_install(&encoded).await?;
             inner.switch(&state, &self.state);
             let durable = inner.shared.streams.durable(StreamId::Hot, at).await;

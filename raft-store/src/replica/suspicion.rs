@@ -5,6 +5,7 @@
 //! (`pool::open`); one that is told by its leader is made here.
 
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use prost::Message;
 
 use super::core::ReplicaInner;
@@ -138,7 +139,8 @@ impl<E: Env> Replica<E> {
         if term <= known {
             return Err(ClearSuspectError::OldTerm { term, known });
         }
-        if term_of(&commit) != term {
+        let env = self.inner.shared.streams.env();
+        if term_of(&commit) != term && !env.is_planted(PlantedBug::EarlyClear) {
             return Err(ClearSuspectError::OldCommit { term, commit });
         }
         let durable = self.inner.durable.get();

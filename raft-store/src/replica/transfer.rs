@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
+use ballast_block::limits::VIEW_GROWTH_ONE_IN;
 use ballast_block::{Payload, Sequence};
 use ballast_env::Env;
 use futures_util::future::join_all;
@@ -28,6 +29,8 @@ pub struct Pin<E: Env> {
     /// What the map did not know then, and how often it had lost something.
     lost: Option<LostBlocks>,
     losses: u64,
+    /// Live blocks of the pool then.
+    live_blocks: u64,
 }
 
 impl<E: Env> Pin<E> {
@@ -44,6 +47,15 @@ impl<E: Env> Pin<E> {
     /// The sequence of the view.
     pub fn sequence(&self) -> Sequence {
         self.sequence
+    }
+
+    /// Whether the pool has filled up, perhaps with overwritten blocks that only this view keeps.
+    pub fn fills_pool(&self) -> bool {
+        let shared = &self.replica.inner.shared;
+        let grown = shared.settled_live().saturating_sub(self.live_blocks);
+        self.replica.applied_sequence() > self.sequence
+            && grown > shared.budget.capacity_blocks / VIEW_GROWTH_ONE_IN
+            && shared.is_full()
     }
 }
 
@@ -72,7 +84,8 @@ impl<E: Env> Replica<E> {
         let id = map.pin(ROOT_BRANCH, sequence);
         let whole = !self.is_mixed();
         let (lost, losses) = (self.lost(), self.inner.losses.get());
-        Pin { replica: self.clone(), map, id, applied, sequence, whole, lost, losses }
+        let live_blocks = self.inner.shared.settled_live();
+        Pin { replica: self.clone(), map, id, applied, sequence, whole, lost, losses, live_blocks }
     }
 
     /// Changes with a sequence above `since` that `pin` shows, from block `from_block`, at most

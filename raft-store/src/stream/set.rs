@@ -14,6 +14,7 @@ use ballast_block::limits::{
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::Env;
 use ballast_env::disk::{Disk, File};
+use ballast_env::knobs::Knob;
 use ballast_env::spawn::OwnedTask;
 use bytes::Bytes;
 use thiserror::Error;
@@ -445,10 +446,11 @@ async fn idle<E: Env>(shared: &Shared<E>, stream: &Stream, unproven: bool) {
     if !unproven {
         return stream.wake.notified().await;
     }
+    let idle_ms = shared.env.knob(Knob::SealIdleMs, STREAM_SEAL_IDLE_MS);
     tokio::select! {
         biased;
         () = stream.wake.notified() => {}
-        () = shared.env.sleep(Duration::from_millis(STREAM_SEAL_IDLE_MS)) => {
+        () = shared.env.sleep(Duration::from_millis(idle_ms)) => {
             let mut queue = stream.queue.borrow_mut();
             if queue.is_empty() {
                 queue.append_seal(&shared.table, &shared.buffers);
