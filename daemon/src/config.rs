@@ -172,8 +172,10 @@ pub enum Leases {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReadPolicy {
-    /// Its lease, by its clock.
+    /// Its lease for the only writer on its own node, a majority for all others.
     #[default]
+    Auto,
+    /// Its lease, by its clock.
     Lease,
     /// A majority that is asked each time.
     ReadIndex,
@@ -181,7 +183,7 @@ pub enum ReadPolicy {
 
 impl Default for Volumes {
     fn default() -> Self {
-        let (leases, reads) = (Leases::Required, ReadPolicy::Lease);
+        let (leases, reads) = (Leases::Required, ReadPolicy::default());
         Self {
             leader_follows_writer: true,
             leases,

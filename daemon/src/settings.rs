@@ -86,6 +86,7 @@ impl Settings {
         node.nbd_listen = file.listen.nbd.into_iter().map(address).collect();
         node.raft = raft(&file.raft)?;
         node.raft.reads = match file.volumes.reads {
+            ReadPolicy::Auto => Reads::Auto,
             ReadPolicy::Lease => Reads::Lease,
             ReadPolicy::ReadIndex => Reads::ReadIndex,
         };

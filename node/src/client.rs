@@ -83,6 +83,10 @@ pub struct VolumeClient<E: Env> {
     /// take over from it.
     unreachable: Cell<Option<(NodeId, Instant)>>,
     turn: Cell<usize>,
+    /// Operations that leaders on other nodes have answered, and how many of those the replica here is
+    /// known to have applied.
+    answered_elsewhere: Cell<u64>,
+    applied_here: Cell<u64>,
     meter: Rc<VolumeMeter>,
 }
 
@@ -132,6 +136,8 @@ impl<E: Env> VolumeClient<E> {
             leader: Cell::new(None),
             unreachable: Cell::new(None),
             turn: Cell::new(0),
+            answered_elsewhere: Cell::new(0),
+            applied_here: Cell::new(0),
             meter,
         };
         if !read_only {
@@ -351,7 +357,7 @@ impl<E: Env> VolumeClient<E> {
     fn request(&self, operation: &Operation) -> Request<'_, E> {
         let number = self.next_request.get();
         self.next_request.set(number + 1);
-        if !matches!(operation, Operation::Read(_) | Operation::Status(_)) {
+        if !is_read(operation) {
             self.outstanding.borrow_mut().insert(number);
         }
         Request { client: self, number }
@@ -476,6 +482,12 @@ impl<E: Env> VolumeClient<E> {
         if target == self.inner.config.node {
             let family = self.inner.families.borrow().get(&self.family).cloned();
             let family = family.ok_or(ExecuteError::Stopped)?;
+            let elsewhere = self.answered_elsewhere.get();
+            if is_read(operation) && self.applied_here.get() < elsewhere {
+                // After a pause of this machine the replica here may trust a lease older than those answers.
+                family.group().pass_to_answer().await?;
+                self.applied_here.set(elsewhere);
+            }
             return family.execute(origin, operation.clone()).await;
         }
         let (message, payload) = operate::encode(&origin, operation);
@@ -483,7 +495,9 @@ impl<E: Env> VolumeClient<E> {
         let reply = self.inner.links.call(target, Lane::Data, frame, ATTEMPT_MAX).await;
         let reply = reply.map_err(|_| ExecuteError::Stopped)?;
         let message: OperateReplyV1 = decode(reply.body).map_err(|_| ExecuteError::Stopped)?;
-        operate::decode_reply(operation, message, &reply.payload)
+        let reply = operate::decode_reply(operation, message, &reply.payload)?;
+        meters::add(&self.answered_elsewhere, 1);
+        Ok(reply)
     }
 
     fn frame(&self, body: Bytes) -> Frame {
@@ -495,4 +509,8 @@ impl<E: Env> Drop for VolumeClient<E> {
     fn drop(&mut self) {
         self.let_go();
     }
+}
+
+fn is_read(operation: &Operation) -> bool {
+    matches!(operation, Operation::Read(_) | Operation::Status(_))
 }

@@ -9,6 +9,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ballast_block::{BlockRange, NodeId, ShardId};
+use ballast_cluster::LeaseMode;
 use ballast_env::planted::PlantedBug;
 use ballast_node::Reads;
 use ballast_sim::ballast::{POOL, Sizes, pool_of};
@@ -296,9 +297,15 @@ fn f4_a_read_that_asks_a_majority_needs_no_clock() {
     for seed in 0..SEEDS {
         let sizes = Sizes { reads: Reads::ReadIndex, ..Sizes::default() };
         play(seed, sizes, None, the_leaders_machine_is_paused);
+        play(seed, Sizes::default(), None, the_leaders_machine_is_paused);
     }
     // What the guide says of leases.
-    let found = failure(0, Sizes::default(), None, the_leaders_machine_is_paused);
+    let found = failure(
+        0,
+        Sizes { reads: Reads::Lease, ..Sizes::default() },
+        None,
+        the_leaders_machine_is_paused,
+    );
     assert!(found.is_some_and(|said| said.contains("was seen")), "a lease needs a clock that runs");
 }
 
@@ -499,5 +506,30 @@ fn f8_a_follower_that_hangs_pins_no_log() {
     for seed in 0..SEEDS {
         let sizes = Sizes { retention_bytes: RETENTION, ..Sizes::default() };
         play(seed, sizes, None, a_follower_hangs);
+    }
+}
+
+/// F4d. The only writer reads without a message on its leader's node; one that shares the volume, and so may
+/// miss another's write, does not.
+async fn a_writer_reads_after_a_pause(scene: Scene, mode: LeaseMode) {
+    let writer = scene.host();
+    assert!(writer.take_lease(N2, mode, false, 10_000).await);
+    writer.attach(N2).await;
+    scene.move_leader(N2).await;
+    writer.must_write(BLOCKS).await;
+    assert!(writer.read(BLOCKS).within(1_000).await.is_some());
+    scene.set_isolated(N2, true);
+    scene.machine(N2).pause();
+    scene.until("another leads", || scene.leader() != Some(N2)).await;
+    let read = writer.read(BLOCKS);
+    scene.machine(N2).resume();
+    assert_eq!(read.within(300).await.is_some(), mode == LeaseMode::SingleNodeWriter);
+    scene.end().await;
+}
+
+#[test]
+fn f4_only_a_sole_writer_reads_by_the_lease() {
+    for mode in [LeaseMode::SingleNodeWriter, LeaseMode::Writers] {
+        play(0, Sizes::default(), None, |scene| a_writer_reads_after_a_pause(scene, mode));
     }
 }

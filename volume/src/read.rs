@@ -10,6 +10,7 @@ use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{ReadContent, ReadError, ReadPart as StoredPart};
 
 use crate::family::{ExecuteError, Family, OperationReply};
+use crate::read_gate::Reads;
 use crate::stages;
 use crate::state::ROOT_BRANCH;
 
@@ -29,8 +30,7 @@ impl<E: Env> Family<E> {
         }
         let group = &self.inner.group;
         let start = group.env().now();
-        group.pass_to_answer().await?;
-        self.check_lease(origin)?;
+        self.pass_for(origin).await?;
         let parts = self.read_stored(blocks).await?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
@@ -43,8 +43,7 @@ impl<E: Env> Family<E> {
         range: BlockRange,
     ) -> Result<OperationReply, ExecuteError> {
         self.check_end(Some(range.end())).await?;
-        self.inner.group.pass_to_answer().await?;
-        self.check_lease(origin)?;
+        self.pass_for(origin).await?;
         let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
@@ -61,6 +60,24 @@ impl<E: Env> Family<E> {
         }
         self.inner.group.pass_to_answer().await?;
         if is_inside() { Ok(()) } else { Err(IoError::RangeOutside.into()) }
+    }
+
+    /// Returns when what is applied here may be shown to that attachment.
+    async fn pass_for(&self, origin: &Origin) -> Result<(), ExecuteError> {
+        let group = &self.inner.group;
+        let term = group.pass().await?;
+        if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
+            group.gate().confirm(term).await?;
+        }
+        self.check_lease(origin)
+    }
+
+    /// Whether all writes come from this attachment, through the leader's own node.
+    fn is_sole_local_writer(&self, origin: &Origin) -> bool {
+        let state = self.state();
+        state.writer().is_some_and(|writer| writer.attachment == origin.attachment)
+            && state.leases().grant(origin.epoch).is_none_or(|grant| !grant.shared)
+            && self.inner.group.leader_node() == Some(origin.holder)
     }
 
     /// Reads leave no trace in the log, so their lease is looked at where they are answered. Behind the

@@ -3,8 +3,8 @@
 //! Closed by default. Opens when this term's blank entry is applied and now < send time of the last
 //! quorum acknowledgement + 0.75 x lease; shut for the rest of the term when a transfer is called.
 //! Assumes clocks of bounded rate drift (0.25 of a lease covers 25%) that run while the process is
-//! stopped. A machine that is paused from outside may have one that stands still: with
-//! [`Reads::ReadIndex`] a host's reads don't rest on it.
+//! stopped. A machine that is paused from outside may have one that stands still: [`Reads`] says whose
+//! reads may rest on it.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -25,8 +25,11 @@ use crate::group::{GroupRaft, RaftSettings};
 /// What a host's read rests on.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// The leader's lease: no message, and a clock that never stands still.
+    /// The lease for a volume's only writer on the leader's node: nobody else can have written unless that one
+    /// is fenced. A majority for every other reader.
     #[default]
+    Auto,
+    /// The leader's lease: no message, and a clock that never stands still.
     Lease,
     /// A majority that follows the leader after the read came in: a round to it, shared by all reads that
     /// wait for one, and no clock.
@@ -165,7 +168,7 @@ impl<E: Env> ReadGate<E> {
     /// # Errors
     /// [`GateShut`], after a lease at most.
     pub async fn confirm(&self, term: u64) -> Result<(), GateShut> {
-        if self.reads == Reads::Lease {
+        if self.reads == Reads::Lease || self.env.is_planted(PlantedBug::SkippedReadGate) {
             return Ok(());
         }
         let start = self.env.now();

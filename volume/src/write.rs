@@ -5,6 +5,7 @@
 
 use std::rc::Rc;
 
+use ballast_block::checksum::crcs_at;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError, NodeId};
@@ -26,7 +27,8 @@ const COUNTED_BLOCKS_MAX: u64 = 4096;
 
 /// What a write puts over what is there.
 enum Over {
-    Data(Bytes),
+    /// With the checksums that were taken where it came in.
+    Data(Bytes, Rc<[u32]>),
     Zeroes,
 }
 
@@ -55,7 +57,7 @@ impl<E: Env> Family<E> {
             self.give_back(room, taken);
             return written;
         }
-        self.merge(origin, range, Over::Data(data)).await
+        self.merge(origin, range, Over::Data(data, crcs)).await
     }
 
     pub(crate) async fn zero(
@@ -186,7 +188,13 @@ impl<E: Env> Family<E> {
         let length = usize::try_from(range.length).expect("admitted");
         let target = &mut buffer[at..at + length];
         match over {
-            Over::Data(data) => target.copy_from_slice(&data),
+            Over::Data(data, crcs) => {
+                target.copy_from_slice(&data);
+                // The merged blocks get new checksums, which would cover damage in memory so far.
+                if !crcs_at(range.offset, target).eq(crcs.iter().copied()) {
+                    return Err(IoError::Damaged.into());
+                }
+            }
             Over::Zeroes => target.fill(0),
         }
         let origin = Origin { branch: ROOT_BRANCH, ..origin };
