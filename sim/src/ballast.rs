@@ -1,6 +1,10 @@
 //! Ballast itself as the simulated [`System`]: the production node on every machine.
 
+mod acts;
+mod bounds;
+mod copies;
 mod parts;
+mod promises;
 mod replace;
 mod standing;
 
@@ -13,11 +17,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::limits::{
-    APPEND_BYTES_MAX, FAMILY_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
-    PEER_QUEUE_BYTES_MAX, TRANSFER_BYTES_MAX,
-};
-use ballast_block::{BlockRange, ClusterId, Epoch, NodeId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{BlockRange, ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
@@ -43,7 +43,8 @@ use crate::host::workload::Lessor;
 use crate::machine::ip_of;
 use crate::oracle::stamp;
 use crate::rng::Rng;
-use crate::system::{Parts, ReplicaView, System, VolumeView};
+use crate::sizes::LEVEL_AT_ONCE_MS;
+use crate::system::{Act, Parts, ReplicaView, System, VolumeView};
 use crate::world::World;
 
 pub use crate::sizes::Sizes;
@@ -59,10 +60,6 @@ const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
 /// How often an empty disk is formatted, a second apart: longer than any fault of a disk lasts.
 const FORMAT_TRIES: u32 = 30;
-
-/// Requests of one leader that a follower has appended and not answered: the depth of the consensus
-/// library's pipeline, and two on their way through it.
-const UNFLUSHED_REQUESTS_MAX: usize = 66;
 
 /// The product.
 #[derive(Clone)]
@@ -155,12 +152,6 @@ impl Ballast {
         node.family(family)
     }
 
-    /// What ran on machine `id` is dead.
-    pub fn forget_dead(&self, id: NodeId) {
-        self.0.running.borrow_mut().retain(|(node, _), _| *node != id);
-        self.0.ended.borrow_mut().retain(|(node, _)| *node != id);
-    }
-
     /// The pool of a shard is gone from its machine, whose next start formats it anew; a first pool
     /// with the member of the cluster group that the cluster gave to the node's next one.
     pub fn reformat(&self, id: NodeId, shard: ShardId, replacement: Option<ReplicaId>) {
@@ -193,16 +184,6 @@ impl Ballast {
             }
             self.0.formatted.borrow_mut().insert((id, shard));
         }
-    }
-
-    /// Starts a process on another machine that has a copy of a node's first pool, as that node: what a
-    /// cloned virtual machine does. It has an address of its own.
-    pub async fn start_copy(&self, env: SimEnv, of: NodeId) -> Node<SimEnv> {
-        let mut config = self.config(of, ShardId(0));
-        config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
-        config.nbd_listen = Vec::new();
-        let only = shards::places(self.0.cluster, 1).pop().expect("one was asked for");
-        Node::start_at(env, config, only).await.expect("the copy is whole")
     }
 
     /// Takes the cluster up again on a machine whose node is stopped, without nodes that are lost: what
@@ -264,7 +245,6 @@ pub fn volume_name(index: usize) -> String {
 impl System for Ballast {
     async fn node(&self, env: SimEnv) {
         let id = env.node();
-        self.forget_dead(id);
         self.format(&env).await;
         let mut places = shards::places(self.0.cluster, self.0.sizes.shards as usize);
         for place in places.drain(1..) {
@@ -287,11 +267,18 @@ impl System for Ballast {
         env.sleep(RESTART_PAUSE).await;
     }
 
+    fn forget_dead(&self, id: NodeId) {
+        self.0.running.borrow_mut().retain(|(node, _), _| *node != id);
+        self.0.ended.borrow_mut().retain(|(node, _)| *node != id);
+    }
+
     async fn prepare(&self, world: &World) {
         world.note(format!("{:?}", self.0.sizes));
         let first = NodeId(1);
         let ready = |id| {
-            let is_ready = |shard| self.shard(id, shard).is_some_and(|node| node.is_ready());
+            let level = if self.takes_widest_writes() { Level::NEWEST } else { Level::FIRST };
+            let is_up = |node: Node<_>| node.is_ready() && node.cluster_state().level() >= level;
+            let is_ready = |shard| self.shard(id, shard).is_some_and(is_up);
             self.shards().all(is_ready)
         };
         while !self.nodes().all(ready) {
@@ -352,8 +339,32 @@ impl System for Ballast {
         self.tells_who_has_all() && self.shards().all(has_all_of)
     }
 
-    async fn replace_disk(&self, world: &World, id: NodeId, nth: usize) {
-        self.replace_pool(world, id, ShardId(nth as u32)).await;
+    async fn replace_disk(&self, world: &World, id: NodeId, nth: usize) -> bool {
+        self.replace_pool(world, id, ShardId(nth as u32)).await
+    }
+
+    fn serves(&self, id: NodeId, nth: usize) -> bool {
+        self.shard(id, ShardId(nth as u32)).is_some_and(|node| node.is_ready())
+    }
+
+    async fn act(&self, world: &World, id: NodeId, act: Act) {
+        // Shard 0 last: the others need it.
+        for shard in (0..self.0.sizes.shards).rev().map(ShardId) {
+            let there = world.clone();
+            self.call(world, id, shard, |node| acts::carry_out(there, node, act)).await;
+        }
+    }
+
+    async fn watch(&self, world: &World) -> String {
+        promises::watch(self, world).await
+    }
+
+    async fn try_copies(&self, world: &World) -> Option<String> {
+        self.admitted_copy(world).await
+    }
+
+    fn takes_widest_writes(&self) -> bool {
+        self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS
     }
 
     fn parts(&self, disk: &DiskState, pool: &Path) -> Parts {
@@ -406,8 +417,9 @@ impl System for Ballast {
         self.0.sizes.sleep_after < Duration::from_secs(1)
     }
 
-    fn needs_no_clock(&self) -> bool {
-        self.0.sizes.reads == Reads::ReadIndex
+    fn needs_no_clock(&self, writers: u32) -> bool {
+        let Sizes { reads, claims, .. } = self.0.sizes;
+        reads == Reads::ReadIndex || reads == Reads::Auto && writers == 1 && claims == 0
     }
 
     fn claims(&self, world: &World) -> Vec<Rc<Claim>> {
@@ -435,53 +447,14 @@ impl System for Ballast {
     }
 
     fn damage(&self, id: NodeId) -> Option<String> {
-        self.running_shards(id).iter().find_map(damage_on)
+        self.running_shards(id).iter().find_map(bounds::damage_on)
     }
 
     fn over_limit(&self, id: NodeId, calm: bool) -> Option<String> {
-        self.running_shards(id).iter().find_map(|node| over_limit_on(node, self.0.sizes, calm))
+        self.running_shards(id)
+            .iter()
+            .find_map(|node| bounds::over_limit_on(node, self.0.sizes, calm))
     }
-}
-
-fn damage_on(node: &Node<SimEnv>) -> Option<String> {
-    let (stats, recovery) = (node.pool().stats(), node.recovery());
-    let whole = stats.damaged_blocks == 0 && stats.suspects == 0;
-    let found = || {
-        let (shard, blocks, suspects) = (node.shard(), stats.damaged_blocks, stats.suspects);
-        format!("{shard}: {blocks} damaged blocks, {suspects} suspect replicas, {recovery:?}")
-    };
-    (!whole || recovery.damaged_entries > 0 || !recovery.suspects.is_empty()).then(found)
-}
-
-fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
-    let stats = node.pool().stats();
-    // Of what is claimed one may be deleted while the next one is there.
-    let families = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
-    // What may be proposed while the log is being trimmed comes on top.
-    let retained = families * (sizes.retention_bytes + FAMILY_INFLIGHT_BYTES_MAX as u64);
-    let pending = families as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);
-    let bounds = [
-        ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
-        ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),
-        // Small frames always fit.
-        ("queue to a peer", node.peer_queue_bytes(), PEER_QUEUE_BYTES_MAX + TRANSFER_BYTES_MAX),
-        ("not yet durable", stats.pending_bytes, pending),
-    ];
-    let shard = node.shard();
-    let over = |name, bytes, limit| format!("{shard}: {name}: {bytes} bytes, limit {limit}");
-    for (name, bytes, limit) in bounds {
-        if bytes > limit as u64 {
-            return Some(over(name, bytes, limit as u64));
-        }
-    }
-    if calm && stats.retained_bytes > retained {
-        return Some(over("retained log", stats.retained_bytes, retained));
-    }
-    let differing = node.scrubbed().differing;
-    if differing > 0 {
-        return Some(format!("{shard}: {differing} blocks differ between replicas"));
-    }
-    (stats.segments_free == 0).then(|| format!("{shard}: all segments are in use, reserves too"))
 }
 
 impl Ballast {
@@ -557,7 +530,7 @@ impl Ballast {
 /// A digest of all blocks. Blocks of zeros add nothing to it: whether a place was never written or
 /// holds zeros is no difference to a host.
 async fn digest(family: &Family<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
-    const STEP: u32 = 64;
+    const STEP: u32 = 256;
     let mut digest = 0_u64;
     let mut start = 0;
     while start < blocks {

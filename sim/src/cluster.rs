@@ -4,7 +4,8 @@
 //! (everything is mended, but for a node that is away for good in some of the runs; every host must
 //! get answers again within a bounded time, and all must finish), *read back* (every block that was
 //! ever written), *power loss* (all nodes at once; a random majority comes back, and every block is
-//! read again), *compare* (replicas at one log position have one content).
+//! read again), *compare* (replicas at one log position have one content), *copies* (of a node, which
+//! must not be let in).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -34,6 +35,9 @@ const CLAIMANTS: u32 = 2_000;
 /// How long replicas are compared before a rotten one is left out, in milliseconds of virtual time.
 const ROTTEN_MS: u64 = 15_000;
 
+/// In the second half of their steps hosts work at full speed only from so long before each fault, in milliseconds.
+const RUN_UP_MS: u64 = 40;
+
 /// How long the first start may take, in milliseconds of virtual time.
 const START_MS: u64 = 60_000;
 
@@ -59,6 +63,9 @@ pub enum Failure {
         /// What it counted.
         what: String,
     },
+    /// Guarantee **never-forgets**, before any host could notice.
+    #[error("never-forgets: {0}")]
+    Forgets(String),
     /// An assertion of the program failed.
     #[error("panic: {0}")]
     Panicked(String),
@@ -122,9 +129,14 @@ pub fn simulate<S: System>(system: S, seed: u64, plan: Plan, verbose: bool) -> R
     run(seed, |world| async move {
         world.trace().set_verbose(verbose);
         world.plant(plan.planted);
+        world.set_knobs(plan.knobs.clone());
         world.note(format!("{plan:?}"));
         let cluster = Cluster::new(system, world.clone(), plan);
-        let failure = cluster.phases().await.err();
+        let failure = tokio::select! {
+            biased;
+            ended = cluster.phases() => ended.err(),
+            broken = cluster.system.watch(&world) => Some(Failure::Forgets(broken)),
+        };
         if let Some(failure) = &failure {
             world.note(format!("FAILURE {failure}"));
         }
@@ -197,6 +209,7 @@ impl<S: System> Cluster<S> {
         let (rotten, whole) = (nemesis.rotten(), nemesis.whole());
         self.unharmed.set(rotten.is_none() && whole.is_none());
         self.liveness().await?;
+        self.until("what the nemesis has begun ends", || nemesis.is_idle()).await?;
         self.add_claim_readers();
         self.read_back("read back").await?;
         self.set_gone(away, false);
@@ -211,7 +224,13 @@ impl<S: System> Cluster<S> {
         }
         self.power_loss(rotten, whole).await?;
         self.compare(rotten).await?;
-        self.check_nodes(true)
+        self.check_nodes(true)?;
+        if self.unharmed.get()
+            && let Some(admitted) = self.system.try_copies(&self.world).await
+        {
+            return Err(Failure::Forgets(admitted));
+        }
+        Ok(())
     }
 
     fn nemesis(&self) -> Nemesis<S> {
@@ -220,7 +239,8 @@ impl<S: System> Cluster<S> {
         machines.extend(self.claimants.borrow().iter().copied());
         let answered = move || hosts.iter().map(|(_, host)| host.answered()).sum();
         let (system, world) = (self.system.clone(), self.world.clone());
-        let (nodes, faults) = (self.nodes.clone(), self.plan.faults.clone());
+        let (nodes, mut faults) = (self.nodes.clone(), self.plan.faults.clone());
+        faults.clocks_stop = self.system.needs_no_clock(self.plan.writers);
         let loses_one = self.plan.loses_one;
         Nemesis::new(system, world, nodes, machines, faults, Rc::new(answered), loses_one)
     }
@@ -261,6 +281,7 @@ impl<S: System> Cluster<S> {
             let mut mix = self.plan.mix.clone();
             (mix.leased, mix.fenced, mix.reader, mix.lanes) = (true, true, false, 0);
             (mix.blocks, mix.unit, mix.leave_after) = (USED_BLOCKS, BLOCK_SIZE_U64, 0);
+            mix.scattered = false;
             let rng = self.world.rng("host", u64::from(id.0));
             let lessor = self.system.lessor(&self.world, claim.index());
             let export = (life.number, name.as_str());
@@ -310,10 +331,14 @@ impl<S: System> Cluster<S> {
         let end = self.world.now_ms() + self.plan.safety_ms;
         let enough = || {
             self.answered() >= self.plan.steps && nemesis.made() >= self.plan.fault_count
-                || self.answered() >= 4 * self.plan.steps
+                || self.answered() >= 2 * self.plan.steps
         };
         while !enough() && self.world.now_ms() < end {
             self.world.sleep_ms(100).await;
+            if self.answered() >= self.plan.steps / 2 {
+                let until = nemesis.next_ms().saturating_sub(RUN_UP_MS);
+                self.hosts.borrow().iter().for_each(|(_, host)| host.idle_until(until));
+            }
             self.check_hosts()?;
             self.unharmed.set(nemesis.rotten().is_none() && nemesis.whole().is_none());
             self.check_nodes(false)?;
@@ -325,6 +350,7 @@ impl<S: System> Cluster<S> {
         let hosts: Vec<Rc<Host>> =
             self.hosts.borrow().iter().map(|(_, host)| host.clone()).collect();
         let before: Vec<u64> = hosts.iter().map(|host| host.answered()).collect();
+        hosts.iter().for_each(|host| host.idle_until(u64::MAX));
         self.until("every host gets answers again", || {
             hosts.iter().zip(&before).all(|(host, before)| host.answered() >= before + 3)
         })
@@ -341,20 +367,21 @@ impl<S: System> Cluster<S> {
 
     async fn read_back(&self, phase: &str) -> Result<(), Failure> {
         self.world.note(phase);
+        let longest = self.system.request_blocks_max();
         let mut hosts = self.hosts.borrow().clone();
         // The first of each volume: one attachment writes.
         hosts.dedup_by_key(|(_, host)| host.volume());
         for (id, host) in &hosts {
             let machine = self.world.machine(*id).expect("a host of the run");
             let host = host.clone();
-            machine.start(move |env| async move { host.read_back(&env).await });
+            machine.start(move |env| async move { host.read_back(&env, longest).await });
         }
         let running = |(id, _): &(NodeId, Rc<Host>)| {
             self.world.machine(*id).is_some_and(|host| host.is_running())
         };
         let what = format!("{phase}: every written block can be read");
         // A volume that fills its pools takes its time.
-        let reads: usize = hosts.iter().map(|(_, host)| host.unread()).sum();
+        let reads: usize = hosts.iter().map(|(_, host)| host.to_read_back(longest).len()).sum();
         let limit = self.plan.liveness_ms + 200 * reads as u64;
         self.until_within(limit, &what, || !hosts.iter().any(running)).await?;
         self.oracle.check_all()?;

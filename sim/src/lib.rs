@@ -9,6 +9,7 @@ pub mod claim;
 pub mod cluster;
 pub mod env;
 pub mod host;
+pub mod knobs;
 pub mod machine;
 pub mod nemesis;
 pub mod oracle;

@@ -1,11 +1,12 @@
 //! Who makes things go wrong during the safety phase, and who mends everything afterwards.
 //!
 //! Faults stay within what the product promises to survive: any number of nodes may be down or cut
-//! off at once (then nothing is served, and nothing may be lost), disks keep what they reported
-//! durable, and rot hits at most one node of a run, so that one copy of everything stays whole; or
-//! several, as `atlas` allows it.
+//! off at once (then nothing is served, and nothing may be lost), and damage hits at most one node
+//! of a run, so that one copy of everything stays whole; or several, as `atlas` allows it.
 
 mod atlas;
+mod faults;
+mod sequences;
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -17,70 +18,13 @@ use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::machine::Crash;
 use crate::nemesis::atlas::Atlas;
+use crate::nemesis::faults::DOWNS;
+pub use crate::nemesis::faults::{Fault, Faults};
+use crate::nemesis::sequences::Sequences;
 use crate::oracle::stamp;
 use crate::rng::Rng;
 use crate::system::System;
 use crate::world::World;
-
-/// Which faults happen, each with its weight (0: never), and how often any.
-#[derive(Clone, Debug, Default)]
-pub struct Faults {
-    /// Mean time between two faults in milliseconds; 0: no faults.
-    pub every_ms: u64,
-    /// Weights of the kinds, in their order.
-    pub weights: Vec<u64>,
-}
-
-/// A kind of fault.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Fault {
-    /// kill -9 of a node.
-    Kill,
-    /// A node loses power.
-    PowerLoss,
-    /// A node dies at one of its next effects on the outside world.
-    KillSoon,
-    /// All nodes lose power at once.
-    PowerLossOfAll,
-    /// SIGSTOP for a while; or the whole machine stands still, with its clocks, where that is survived.
-    Stop,
-    /// One direction between two machines is cut.
-    CutOneWay,
-    /// A node hears and is heard by nobody.
-    Isolate,
-    /// A link is slow.
-    SlowLink,
-    /// Connections between two machines are reset.
-    ResetConnections,
-    /// A disk answers nothing for a while.
-    StallDisk,
-    /// A disk is slow.
-    SlowDisk,
-    /// A bit of a stored block flips, on the rotten node; or of the data that it wrote last when its power
-    /// went.
-    Rot,
-    /// A node makes a checkpoint.
-    Checkpoint,
-    /// A node loses power when its checkpoint is durable.
-    CheckpointAndCrash,
-    /// A few operations of a disk take very long.
-    SlowWrites,
-    /// Writes to a disk fail.
-    FailWrites,
-    /// Reads of the rotten node's disk fail.
-    ReadErrors,
-    /// A node hears no other node, but its hosts.
-    IsolateFromNodes,
-    /// All nodes lose power at the moment of an answer, with slow disks.
-    PowerLossAfterAnswer,
-    /// Nodes lose power, and several of them blocks of all kinds; one node has all that may have been
-    /// answered, and loses nothing.
-    RotOnSeveral,
-    /// A node loses power, and its disk writes that it had confirmed; all others have all of them.
-    ForgetWrites,
-    /// A disk dies for good and is replaced by an empty one, when all others have all of it.
-    ReplaceDisk,
-}
 
 /// The shortest block that a host knows, in bytes.
 const SECTOR: usize = 512;
@@ -94,96 +38,6 @@ const DOWN_MS_MAX: u64 = 31_000;
 const MAIMED_MS_MAX: u64 = 20_000;
 /// The same when there are no more faults.
 const MAIMED_CALM_MS: u64 = 2_000;
-
-/// All kinds of faults.
-const FAULTS: [Fault; 19] = [
-    Fault::Kill,
-    Fault::PowerLoss,
-    Fault::KillSoon,
-    Fault::PowerLossOfAll,
-    Fault::Stop,
-    Fault::CutOneWay,
-    Fault::Isolate,
-    Fault::SlowLink,
-    Fault::ResetConnections,
-    Fault::StallDisk,
-    Fault::SlowDisk,
-    Fault::Rot,
-    Fault::Checkpoint,
-    Fault::CheckpointAndCrash,
-    Fault::SlowWrites,
-    Fault::FailWrites,
-    Fault::ReadErrors,
-    Fault::IsolateFromNodes,
-    Fault::PowerLossAfterAnswer,
-];
-
-/// Those after which somebody has to start nodes again.
-const DOWNS: [Fault; 6] = [
-    Fault::Kill,
-    Fault::PowerLoss,
-    Fault::KillSoon,
-    Fault::PowerLossOfAll,
-    Fault::CheckpointAndCrash,
-    Fault::PowerLossAfterAnswer,
-];
-
-/// Kinds in place of `Rot` and `ReadErrors`, in some of the seeds: by chance they would hit the last
-/// whole copy of something.
-const SPREAD: [Fault; 3] = [Fault::RotOnSeveral, Fault::ForgetWrites, Fault::ReplaceDisk];
-
-/// All kinds, in the order of their weights.
-fn kinds() -> impl Iterator<Item = Fault> {
-    FAULTS.into_iter().chain(SPREAD)
-}
-
-impl Faults {
-    /// A random choice.
-    pub fn of(rng: &Rng) -> Self {
-        let weight = |_| if rng.chance(500_000) { rng.between(1, 10) } else { 0 };
-        let every_ms = *rng.pick(&[0, 300, 1_500, 6_000]);
-        Self { every_ms, weights: FAULTS.iter().map(weight).collect() }
-    }
-
-    /// These, all with one weight.
-    pub fn only(faults: &[Fault], every_ms: u64) -> Self {
-        let weight = |fault| u64::from(faults.contains(&fault));
-        Self { every_ms, weights: kinds().map(weight).collect() }
-    }
-
-    /// The same with damage on several nodes in place of that on one, and often.
-    pub fn spread(&mut self, rng: &Rng) {
-        self.every_ms = if self.every_ms > 0 { self.every_ms } else { 1_500 };
-        self.weights.extend(SPREAD.map(|_| rng.between(5, 20)));
-    }
-
-    /// Whether damage hits several nodes.
-    fn are_spread(&self) -> bool {
-        self.weights.iter().skip(FAULTS.len()).any(|weight| *weight > 0)
-    }
-
-    /// What happens in place of `fault`: damage that is spread leaves none for one node alone.
-    fn within_budget(&self, fault: Fault) -> Fault {
-        match fault {
-            Fault::Rot | Fault::ReadErrors if self.are_spread() => Fault::RotOnSeveral,
-            fault => fault,
-        }
-    }
-
-    /// Whether there are any.
-    pub fn happen(&self) -> bool {
-        self.every_ms > 0 && self.weights.iter().any(|weight| *weight > 0)
-    }
-
-    fn pick(&self, rng: &Rng) -> Option<Fault> {
-        let mut left = rng.below(self.weights.iter().sum::<u64>().max(1));
-        kinds().zip(&self.weights).find_map(|(fault, weight)| {
-            let hit = left < *weight;
-            left = left.saturating_sub(*weight);
-            hit.then_some(fault)
-        })
-    }
-}
 
 /// Makes things go wrong.
 pub struct Nemesis<S> {
@@ -204,6 +58,9 @@ pub struct Nemesis<S> {
     atlas: Rc<Atlas<S>>,
     calm: Rc<Cell<bool>>,
     made: Cell<u64>,
+    next_ms: Cell<u64>,
+    /// Faults that were begun and have not ended.
+    running: Rc<Cell<u32>>,
     /// Answers that hosts got so far.
     answered: Rc<dyn Fn() -> u64>,
     /// Whether a node stays away when everything else is mended.
@@ -240,6 +97,8 @@ impl<S: System> Nemesis<S> {
             has_rotted: Cell::new(false),
             calm,
             made: Cell::new(0),
+            next_ms: Cell::new(0),
+            running: Rc::default(),
             answered,
             loses_one,
         }
@@ -252,6 +111,9 @@ impl<S: System> Nemesis<S> {
                 0 => 1_000,
                 every => self.rng.between(1, 2 * every),
             };
+            if self.faults.happen() {
+                self.next_ms.set(self.world.now_ms() + pause);
+            }
             self.world.sleep_ms(pause).await;
             if self.faults.every_ms > 0
                 && !self.calm.get()
@@ -260,6 +122,11 @@ impl<S: System> Nemesis<S> {
                 self.make(fault);
             }
         }
+    }
+
+    /// When the next fault happens, in the world's milliseconds; 0 in a run without faults.
+    pub fn next_ms(&self) -> u64 {
+        self.next_ms.get()
     }
 
     /// Faults so far.
@@ -288,8 +155,12 @@ impl<S: System> Nemesis<S> {
                 }
             }
             Fault::Stop => {
-                match self.system.needs_no_clock() {
-                    true => machine.pause(),
+                match self.faults.clocks_stop {
+                    true => {
+                        machine.pause();
+                        // A machine that has moved is found again by some sooner than by others.
+                        self.cut_from_nodes(node, duration + self.rng.below(500));
+                    }
                     false => machine.stop(),
                 }
                 self.world.after_ms(duration, move |_| machine.resume());
@@ -312,30 +183,45 @@ impl<S: System> Nemesis<S> {
                 }
             }
             Fault::Rot => self.rot(),
-            Fault::RotOnSeveral => {
-                tokio::task::spawn_local(self.atlas.clone().rot_on_several());
-            }
-            Fault::ForgetWrites => {
-                tokio::task::spawn_local(self.atlas.clone().forget_on_one());
-            }
-            Fault::ReplaceDisk => {
-                tokio::task::spawn_local(self.atlas.clone().replace_disk());
-            }
+            Fault::RotOnSeveral => self.begin(self.atlas.clone().rot_on_several()),
+            Fault::ForgetWrites => self.begin(self.atlas.clone().forget_on_one()),
+            Fault::ReplaceDisk => self.begin(self.atlas.clone().replace_disk()),
+            Fault::PutBack => self.begin(self.atlas.clone().put_back(duration)),
+            Fault::LoseVotes => self.begin(self.atlas.clone().lose_votes()),
+            Fault::MoveLeaders => self.begin(self.sequences().move_leaders(node)),
+            Fault::RestartInTurn => self.begin(self.sequences().restart_in_turn(duration)),
+            Fault::CrashInInstall => self.begin(self.sequences().crash_in_install(node)),
             Fault::Checkpoint => self.system.checkpoint(&self.world, node, || {}),
             Fault::CheckpointAndCrash => self.crash_after_checkpoint(node),
             Fault::SlowDisk | Fault::SlowWrites | Fault::FailWrites | Fault::ReadErrors => {
                 self.harm_disk(fault, node, duration);
             }
-            Fault::IsolateFromNodes => {
-                let others = self.nodes.iter().filter(|other| **other != node);
-                let all = others.flat_map(|other| [(node, *other), (*other, node)]);
-                self.cut(&all.collect::<Vec<_>>(), duration);
-            }
+            Fault::IsolateFromNodes => self.cut_from_nodes(node, duration),
             Fault::PowerLossAfterAnswer => self.lose_power_after_answer(),
         }
         if DOWNS.contains(&fault) {
             self.restart_later();
         }
+    }
+
+    /// Begins a fault that takes its time.
+    fn begin(&self, fault: impl Future<Output = ()> + 'static) {
+        let running = self.running.clone();
+        running.set(running.get() + 1);
+        tokio::task::spawn_local(async move {
+            fault.await;
+            running.set(running.get() - 1);
+        });
+    }
+
+    /// Whether all such faults have ended.
+    pub fn is_idle(&self) -> bool {
+        self.running.get() == 0
+    }
+
+    fn sequences(&self) -> Sequences<S> {
+        let (system, world) = (self.system.clone(), self.world.clone());
+        Sequences { system, world, nodes: self.nodes.clone(), calm: self.calm.clone() }
     }
 
     /// The one of a node's pools that a fault is to hit; `None`: all of them.
@@ -351,7 +237,10 @@ impl<S: System> Nemesis<S> {
         let mut node = node;
         let mut duration = duration;
         match fault {
-            Fault::SlowDisk => faults.latency_max_ms = self.rng.between(5, 200),
+            Fault::SlowDisk => {
+                faults.latency_max_ms = self.rng.between(5, 200);
+                faults.write_bytes_per_ms = *self.rng.pick(&[0, 1_500, 5_000]);
+            }
             Fault::SlowWrites => {
                 faults.tail_rate = self.rng.between(10_000, 300_000);
                 faults.tail_ms = *self.rng.pick(&[30, 300, 3_000]);
@@ -456,6 +345,12 @@ impl<S: System> Nemesis<S> {
         let others: Vec<NodeId> =
             self.nodes.iter().chain(&self.hosts).copied().filter(|other| *other != node).collect();
         *self.rng.pick(&others)
+    }
+
+    fn cut_from_nodes(&self, node: NodeId, duration: u64) {
+        let others = self.nodes.iter().filter(|other| **other != node);
+        let all = others.flat_map(|other| [(node, *other), (*other, node)]);
+        self.cut(&all.collect::<Vec<_>>(), duration);
     }
 
     fn cut(&self, links: &[(NodeId, NodeId)], duration: u64) {
@@ -584,6 +479,7 @@ fn restart_later<S: System>(system: &S, world: &World, nodes: &[NodeId], rng: &R
 pub fn start_if_down<S: System>(system: &S, world: &World, node: NodeId) {
     let machine = world.machine(node).expect("a node of the run");
     if !machine.is_running() && !machine.is_gone() {
+        system.forget_dead(node);
         let system = system.clone();
         machine.start(move |env| async move { system.node(env).await });
     }

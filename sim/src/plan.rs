@@ -4,9 +4,12 @@
 //! that some runs have only one and reach states which a mix of all would never reach.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::{DOUBT_SECONDS_MAX, TRANSFER_BYTES_MAX};
 use ballast_env::planted::PlantedBug;
 
+use crate::host::islands;
 use crate::host::workload::Mix;
+use crate::knobs::{self, Knobs};
 use crate::nemesis::Faults;
 use crate::rng::Rng;
 use crate::system::System;
@@ -14,18 +17,8 @@ use crate::system::System;
 /// Blocks of the largest volume that leaves room on every pool.
 const ROOMY_BLOCKS: u64 = 8 << 10;
 
-/// The stream that says in which seeds bits flip: the first one with which those seeds that tests and
-/// scripts name have none, and keep their history.
-const FLIPS_STREAM: u64 = 1123;
-
-/// The stream that says in which seeds hosts write sectors, chosen so as well.
-const SECTORS_STREAM: u64 = 40;
-
-/// The stream that says in which seeds a node never comes back, chosen so as well.
-const AWAY_STREAM: u64 = 86;
-
-/// The stream that says in which seeds damage hits several nodes, chosen so as well.
-const SPREAD_STREAM: u64 = 263;
+/// Requests of a run whose hosts make the largest ones: the oracle follows each of their sectors.
+const WIDEST_STEPS: u64 = 30;
 
 /// The options of one run.
 #[derive(Clone, Debug)]
@@ -34,6 +27,8 @@ pub struct Plan {
     pub nodes: u32,
     /// A bug that the programs are to have.
     pub planted: Option<PlantedBug>,
+    /// Sizes and times that differ from the product's.
+    pub knobs: Knobs,
     /// Hosts per volume that write, one at a time.
     pub writers: u32,
     /// Hosts per volume that only read.
@@ -65,7 +60,8 @@ impl Plan {
         let some = |low, high| rng.between(low, high);
         let volume_blocks = system.volumes().iter().map(|volume| volume.blocks).min();
         let volume_blocks = volume_blocks.expect("a system has a volume");
-        let (attaches, has_room) = (system.fences(), volume_blocks <= ROOMY_BLOCKS);
+        let mut mix = mix_of(&rng, system, volume_blocks);
+        let (attaches, has_room) = (system.fences(), mix.blocks <= ROOMY_BLOCKS);
         let shape = Rng::named(seed, "shape", 0);
         let leased = attaches && Rng::named(seed, "leases", 0).chance(330_000);
         let writers = if attaches { *shape.pick(&[1, 1, 2]) } else { 1 };
@@ -73,7 +69,6 @@ impl Plan {
         let leave_after = if writers > 1 { shape.between(5, 100) } else { 0 };
         // Who waits for another to leave by itself waits too long where each write waits for room.
         let writers = if has_room || leased { writers } else { 1 };
-        let mut mix = mix_of(&rng, system, volume_blocks);
         mix.leave_after = leave_after;
         mix.leased = leased;
         let lanes = Rng::named(seed, "host lanes", 0);
@@ -84,21 +79,23 @@ impl Plan {
             // A full pool refuses a write only after a while: who asks again sooner is never answered.
             mix.patience_ms = mix.patience_ms.max(15_000);
         }
-        if attaches && has_room && Rng::named(seed, "sectors", SECTORS_STREAM).below(5) == 0 {
-            mix.unit = 512;
+        if attaches && has_room && !mix.scattered {
+            draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), system);
         }
+        let own_steps = if mix.request_blocks_min > 1 { WIDEST_STEPS } else { some(300, 2_000) };
         let mut faults = Faults::of(&rng);
-        let spread = Rng::named(seed, "spread damage", SPREAD_STREAM);
+        let spread = Rng::named(seed, "spread damage", 0);
         // On a full pool there is no room for what its map has lost.
         if spread.below(4) == 0 && has_room && system.tells_who_has_all() {
             faults.spread(&spread);
         }
         let replicas = system.volumes().iter().map(|volume| volume.replicas).min();
-        let loses_one = Rng::named(seed, "away for good", AWAY_STREAM).below(4) == 0;
-        let flips = Rng::named(seed, "flips", FLIPS_STREAM);
+        let loses_one = Rng::named(seed, "away for good", 0).below(4) == 0;
+        let flips = Rng::named(seed, "flips", 0);
         Self {
             nodes: system.nodes(),
             planted: None,
+            knobs: knobs::of(seed),
             writers,
             readers,
             mix,
@@ -107,27 +104,48 @@ impl Plan {
             flip_rate: if flips.below(5) < 4 { 0 } else { *flips.pick(&[300, 10_000]) },
             loses_one: loses_one && attaches && replicas > Some(2),
             drift_ppm: *rng.pick(&[0, 50, 20_000]),
-            steps: steps.unwrap_or_else(|| some(300, 3_000)),
+            steps: steps.unwrap_or(own_steps),
             // Time must not end a run whose length was asked for: a stall of a second per answer is
             // far more than any fault causes.
             safety_ms: some(20_000, 120_000).max(steps.map_or(0, |steps| steps * 1_000)),
-            liveness_ms: 60_000,
+            // A replica in doubt waits for a node that is away.
+            liveness_ms: 60_000 + DOUBT_SECONDS_MAX * 1_000,
         }
+    }
+}
+
+/// In a fifth of the seeds hosts write sectors; in some of those, as many at once as are atomic.
+fn draw_sectors(mix: &mut Mix, rng: &Rng, system: &impl System) {
+    if rng.below(5) > 0 {
+        return;
+    }
+    mix.unit = 512;
+    if system.takes_widest_writes() && rng.below(4) == 0 {
+        let widest = TRANSFER_BYTES_MAX as u64 / mix.unit;
+        (mix.request_blocks_min, mix.request_blocks_max) = (widest - 8, widest);
+        (mix.blocks, mix.depth) = (widest + 8, 2);
     }
 }
 
 /// What each host does, as far as the run's own stream says it.
 fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
+    let scattered = volume_blocks == islands::VOLUME_BLOCKS;
+    // Of a scattered range only trims take more than one island.
+    let longest = if scattered { islands::HOST_BLOCKS / 6 } else { system.request_blocks_max() };
     Mix {
         depth: *rng.pick(&[1, 2, 4, 8, 16]),
         unit: BLOCK_SIZE_U64,
-        // All of a volume that does not fit the pools.
-        blocks: if volume_blocks > ROOMY_BLOCKS {
+        scattered,
+        blocks: if scattered {
+            islands::HOST_BLOCKS
+        } else if volume_blocks > ROOMY_BLOCKS {
+            // All of a volume that does not fit the pools.
             volume_blocks
         } else {
             *rng.pick(&[2, 8, 32, 64])
         },
-        request_blocks_max: rng.between(1, system.request_blocks_max()),
+        request_blocks_min: 1,
+        request_blocks_max: rng.between(1, longest),
         read_rate: rng.between(100_000, 800_000),
         zero_rate: *rng.pick(&[0, 20_000, 150_000]),
         pause_ms_max: *rng.pick(&[0, 5, 50]),

@@ -346,9 +346,6 @@ impl Scene {
     /// Starts the node's process, unless it runs, with a disk that works.
     pub fn start_node(&self, id: NodeId) {
         self.mend_disk(id);
-        if !self.machine(id).is_running() {
-            self.ballast.forget_dead(id);
-        }
         start_if_down(&self.ballast, &self.world, id);
     }
 

@@ -7,19 +7,11 @@ use ballast_node::Reads;
 use ballast_node::config::SLEEP_AFTER;
 use ballast_node::level::RISE_AFTER;
 
+use crate::host::islands;
 use crate::rng::Rng;
 
-/// The stream that says how many shards a seed has: the first one with which those seeds that tests,
-/// scripts and documents name keep one, and with it their history.
-const SHARDS_STREAM: u64 = 176;
-
-/// The stream that says how many claims a seed has, chosen so as well.
-const CLAIMS_STREAM: u64 = 34686;
-
-/// The streams that say in which seeds reads ask a majority, and in which idle volumes sleep soon, chosen
-/// so as well.
-const READS_STREAM: u64 = 11;
-const SLEEP_STREAM: u64 = 12;
+/// With this [`Sizes::level_after_ms`] the feature level has risen before the first volume is made.
+pub const LEVEL_AT_ONCE_MS: u64 = 120;
 
 /// Sizes of a simulated cluster.
 #[derive(Clone, Copy, Debug)]
@@ -68,7 +60,7 @@ impl Default for Sizes {
             claims: 0,
             no_space_patience: Duration::from_secs(NO_SPACE_SECONDS_MAX),
             level_after_ms: LEVEL_AFTER_MS,
-            reads: Reads::Lease,
+            reads: Reads::default(),
             scrub_period: None,
             sleep_after: SLEEP_AFTER,
         }
@@ -95,7 +87,7 @@ impl Sizes {
         ]);
         let mib = *rng.pick(&[1024, 1024, 256, 128, 96, 96]);
         let small = mib <= 128;
-        let shards = *Rng::named(seed, "shards", SHARDS_STREAM).pick(&[1, 1, 2]);
+        let shards = *Rng::named(seed, "shards", 0).pick(&[1, 1, 2]);
         Self {
             nodes,
             shards,
@@ -109,19 +101,21 @@ impl Sizes {
             volume_blocks: if small && rng.chance(300_000) && (replicas == 1 || replicas == nodes) {
                 16 << 10
             } else {
-                1 << 10
+                *rng.pick(&[1 << 10, 1 << 10, islands::VOLUME_BLOCKS])
             },
-            claims: *Rng::named(seed, "claims", CLAIMS_STREAM).pick(&[0, 0, 1]),
+            claims: *Rng::named(seed, "claims", 0).pick(&[0, 0, 1]),
             // Hosts are to see refusals, too, and their runs are short.
             no_space_patience: Duration::from_secs(3),
-            level_after_ms: LEVEL_AFTER_MS,
-            scrub_period: None,
-            reads: match Rng::named(seed, "reads", READS_STREAM).below(5) {
+            // Before the run, in its midst, or never.
+            level_after_ms: *rng.pick(&[LEVEL_AT_ONCE_MS, LEVEL_AT_ONCE_MS, 4_000, LEVEL_AFTER_MS]),
+            scrub_period: rng.chance(300_000).then_some(Duration::from_secs(4)),
+            reads: match Rng::named(seed, "reads", 0).below(5) {
                 0 => Reads::ReadIndex,
-                _ => Reads::Lease,
+                1 => Reads::Lease,
+                _ => Reads::Auto,
             },
             // Hosts of seeds never rest as long as those of the product.
-            sleep_after: match Rng::named(seed, "sleep", SLEEP_STREAM).below(5) {
+            sleep_after: match Rng::named(seed, "sleep", 0).below(5) {
                 0 => Duration::from_millis(300),
                 _ => SLEEP_AFTER,
             },

@@ -19,6 +19,11 @@ pub trait System: Clone + 'static {
     /// start, so what must survive lies on the simulated disk.
     fn node(&self, env: SimEnv) -> impl Future<Output = ()>;
 
+    /// What ran on `node` is dead: nothing of it may be used in the process that starts there now.
+    fn forget_dead(&self, node: NodeId) {
+        let _ = node;
+    }
+
     /// Once, after the first start of all nodes: makes the cluster and its volumes.
     fn prepare(&self, world: &World) -> impl Future<Output = ()>;
 
@@ -50,10 +55,40 @@ pub trait System: Clone + 'static {
     }
 
     /// Somebody gives up the pool of `node` that is the `nth` of [`System::pools`], and puts an empty disk in its
-    /// place.
-    fn replace_disk(&self, world: &World, node: NodeId, nth: usize) -> impl Future<Output = ()> {
+    /// place. Answers whether that was done.
+    fn replace_disk(&self, world: &World, node: NodeId, nth: usize) -> impl Future<Output = bool> {
         let _ = (world, node, nth);
+        std::future::ready(false)
+    }
+
+    /// Whether `node` says that the `nth` of its pools takes part in the cluster.
+    fn serves(&self, node: NodeId, nth: usize) -> bool {
+        let _ = (node, nth);
+        true
+    }
+
+    /// Somebody does this to `node`, whatever else goes wrong meanwhile.
+    fn act(&self, world: &World, node: NodeId, act: Act) -> impl Future<Output = ()> {
+        let _ = (world, node, act);
         std::future::ready(())
+    }
+
+    /// Guarantee **never-forgets**, as far as no host sees it: watches the nodes, and returns when one breaks it.
+    fn watch(&self, world: &World) -> impl Future<Output = String> {
+        let _ = world;
+        std::future::pending()
+    }
+
+    /// The last phase of a run, in a cluster where all is well: starts copies of a node. Answers which of
+    /// them was let in although it must not be.
+    fn try_copies(&self, world: &World) -> impl Future<Output = Option<String>> {
+        let _ = world;
+        std::future::ready(None)
+    }
+
+    /// Whether the largest write is atomic on any border of a sector.
+    fn takes_widest_writes(&self) -> bool {
+        false
     }
 
     /// What lies where in one of [`System::pools`].
@@ -100,8 +135,10 @@ pub trait System: Clone + 'static {
         false
     }
 
-    /// Whether hosts are answered right although the clocks of machines stand still now and then.
-    fn needs_no_clock(&self) -> bool {
+    /// Whether hosts are answered right although the clocks of machines stand still now and then, with so many
+    /// writers that take a volume from one another.
+    fn needs_no_clock(&self, writers: u32) -> bool {
+        let _ = writers;
         false
     }
 
@@ -118,6 +155,19 @@ pub trait System: Clone + 'static {
         let _ = (node, calm);
         None
     }
+}
+
+/// What is done to a node through its program.
+#[derive(Clone, Copy, Debug)]
+pub enum Act {
+    /// An administrator moves the leaders of all volumes to it.
+    TakeLeads,
+    /// It stops in order, as on SIGTERM.
+    Stop,
+    /// It gives up all log that it can: who is behind needs a difference.
+    PurgeLogs,
+    /// It cleans its pool and makes a checkpoint as soon as it is installing a difference, if that is soon.
+    CleanInInstall,
 }
 
 /// Where the blocks of each kind lie in a pool's file, those written first before others.

@@ -16,7 +16,7 @@ pub struct Trace {
     hash: Cell<u64>,
     events: Cell<u64>,
     verbose: Cell<bool>,
-    last: RefCell<VecDeque<String>>,
+    last: RefCell<VecDeque<(u64, String)>>,
 }
 
 impl Trace {
@@ -33,15 +33,15 @@ impl Trace {
         }
         self.hash.set(hash);
         self.events.set(self.events.get() + 1);
-        let line = format!("{at_ms:>8} ms  {text}");
+        let event = (at_ms, text);
         if self.verbose.get() {
-            eprintln!("{line}");
+            eprintln!("{}", line(&event));
         }
         let mut last = self.last.borrow_mut();
         if last.len() == LINES_KEPT {
             last.pop_front();
         }
-        last.push_back(line);
+        last.push_back(event);
     }
 
     /// The hash of all events so far.
@@ -57,6 +57,10 @@ impl Trace {
     /// The last `count` events, oldest first.
     pub fn tail(&self, count: usize) -> Vec<String> {
         let last = self.last.borrow();
-        last.iter().skip(last.len().saturating_sub(count)).cloned().collect()
+        last.iter().skip(last.len().saturating_sub(count)).map(line).collect()
     }
+}
+
+fn line((at_ms, text): &(u64, String)) -> String {
+    format!("{at_ms:>8} ms  {text}")
 }

@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
+use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
 use ballast_env::raft_runtime;
 use tokio::sync::Notify;
@@ -19,6 +20,7 @@ use tokio::time::Instant;
 
 use crate::env::disk::DiskState;
 use crate::env::network::NetState;
+use crate::knobs::Knobs;
 use crate::machine::{Machine, MachineOptions};
 use crate::rng::Rng;
 use crate::trace::Trace;
@@ -40,6 +42,7 @@ struct Inner {
     machines: RefCell<BTreeMap<NodeId, Machine>>,
     net: NetState,
     planted: Cell<Option<PlantedBug>>,
+    knobs: RefCell<Knobs>,
 }
 
 /// Builds a world from `seed`, runs `scenario` in it and returns what that returns.
@@ -83,6 +86,7 @@ impl World {
             machines: RefCell::default(),
             net: NetState::new(Rng::named(seed, "network", 0)),
             planted: Cell::new(None),
+            knobs: RefCell::default(),
         }))
     }
 
@@ -122,6 +126,16 @@ impl World {
     /// The planted bug.
     pub fn planted(&self) -> Option<PlantedBug> {
         self.0.planted.get()
+    }
+
+    /// Turns knobs in every program of the world.
+    pub fn set_knobs(&self, knobs: Knobs) {
+        self.0.knobs.replace(knobs);
+    }
+
+    /// The value of a knob that is turned.
+    pub fn turned(&self, knob: Knob) -> Option<u64> {
+        self.0.knobs.borrow().get(&knob).copied()
     }
 
     /// The seed of the run.

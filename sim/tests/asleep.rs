@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_env::knobs::Knob;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::env::SimEnv;
@@ -160,4 +161,34 @@ async fn sectors_are_written_side_by_side(scene: Scene) {
 #[test]
 fn h24_merges_of_one_block_wait_for_one_another() {
     holds(sectors_are_written_side_by_side);
+}
+
+/// While the leader reads the block that a sector is merged into, another leader writes the sector beside it.
+async fn the_lead_comes_back_during_a_merge(scene: Scene) {
+    scene.world.set_knobs([(Knob::LogCacheBytes, 0)].into());
+    scene.machine(N2).crash(Crash::Kill);
+    scene.start_node(N2);
+    scene.level().await;
+    scene.use_sectors();
+    let writer = scene.host();
+    writer.attach(N2).await;
+    scene.move_leader(N2).await;
+    writer.must_write(BlockRange::new(0, 8)).await;
+    scene.world.sleep_ms(1_000).await;
+    scene.world.disk(N2).delay_next_read(4_000);
+    let first = writer.write(BlockRange::new(0, 1));
+    scene.world.sleep_ms(100).await;
+    scene.move_leader(N1).await;
+    // From this one the serving node learns who leads: the next would wait behind the merge's lock.
+    writer.must_write(BlockRange::new(8, 8)).await;
+    writer.must_write(BlockRange::new(1, 1)).await;
+    scene.move_leader(N2).await;
+    assert!(!first.is_answered());
+    assert_eq!(first.within(10_000).await, Some(Outcome::Done));
+    scene.end().await;
+}
+
+#[test]
+fn h24_a_merge_is_proposed_in_the_term_in_which_it_read() {
+    play(0, Sizes::default(), None, the_lead_comes_back_during_a_merge);
 }

@@ -19,6 +19,7 @@ mod level;
 mod oracle;
 mod pools;
 mod recovery;
+mod repairs;
 mod retries;
 mod rot;
 mod runs;

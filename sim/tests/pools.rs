@@ -21,7 +21,7 @@ const SEEDS: u64 = 3;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
 /// A host that writes through node `through`, while node 2 leads.
-async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
+pub async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
     let writer = scene.host();
     writer.attach(through).await;
     scene.until("the leader follows its writer", || scene.leader() == Some(through)).await;
@@ -169,7 +169,7 @@ async fn pools_fill_and_are_trimmed(scene: Scene) {
 }
 
 /// Pools that are soon full, and a volume that does not fit them.
-fn small_pools() -> Sizes {
+pub fn small_pools() -> Sizes {
     let volume_blocks = (128 << 20) / 4096;
     Sizes { pool_bytes: 96 << 20, volume_blocks, ..Sizes::default() }
 }
@@ -346,4 +346,35 @@ async fn a_follower_is_stuck(scene: Scene) {
 #[test]
 fn what_waits_for_a_disk_that_hangs_is_bounded() {
     play(0, Sizes::default(), None, a_follower_is_stuck);
+}
+
+/// A host that keeps 32 MiB in flight on disks of that speed: answers never stop, and nothing is written twice.
+async fn all_pools_are_slow(scene: Scene, write_bytes_per_ms: u64) {
+    const MIB: u64 = 96;
+    let writer = writer(&scene, N2).await;
+    for node in scene.nodes() {
+        scene.world.disk(node).set_faults(DiskFaults { write_bytes_per_ms, ..Default::default() });
+    }
+    let (mut next, mut in_flight) = (0..MIB, Vec::new());
+    while !next.is_empty() || !in_flight.is_empty() {
+        let more = next.by_ref().take(32 - in_flight.len());
+        in_flight.extend(more.map(|mib| writer.write(BlockRange::new(mib * 256, 256))));
+        let answered = || in_flight.iter().position(Asked::is_answered);
+        scene.until_within(10_000, "the next answer", || answered().is_some()).await;
+        let done = in_flight.swap_remove(answered().expect("there is one"));
+        assert_eq!(done.within(0).await, Some(Outcome::Done));
+    }
+    for node in scene.nodes() {
+        let logged = scene.node(node).pool().stats().log_bytes_written >> 20;
+        assert!(logged < MIB + MIB / 10, "{node} logged {logged} MiB");
+    }
+    scene.end().await;
+}
+
+#[test]
+fn slow_pools_make_progress_and_write_nothing_twice() {
+    let sizes = Sizes { pool_bytes: 8 << 30, volume_blocks: 32 << 10, ..Sizes::default() };
+    for rate in [1_500, 5_000] {
+        play(0, sizes, None, |scene| all_pools_are_slow(scene, rate));
+    }
 }

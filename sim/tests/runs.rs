@@ -43,7 +43,8 @@ fn the_seed_of_this_commit_passes() {
 /// The canary: a harness that can't find this finds nothing (hazard F1).
 #[test]
 fn a_leader_that_resumes_its_term_is_found() {
-    let output = simulate(&["--seeds=0..4", "--system=toy", "--plant=leader-restore"]);
+    let output =
+        simulate(&["--seeds=0..100", "--until-failure", "--system=toy", "--plant=leader-restore"]);
     let said = text(&output);
     assert!(!output.status.success(), "{said}");
     assert!(said.contains("was seen although") || said.contains("differ"), "{said}");

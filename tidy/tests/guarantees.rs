@@ -33,10 +33,12 @@ fn every_guarantee_has_a_test_of_its_name() {
 #[test]
 fn only_the_simulator_plants_bugs() {
     let answers = ["env/src/planted.rs", "sim/src/env/mod.rs"];
-    let found: Vec<String> = rust_files()
-        .iter()
-        .filter(|file| functions(&mask(&file.text)).iter().any(|one| one.name == "is_planted"))
-        .map(|file| file.path.clone())
-        .collect();
-    assert_eq!(found, answers, "`is_planted` is answered elsewhere");
+    for name in ["is_planted", "knob"] {
+        let found: Vec<String> = rust_files()
+            .iter()
+            .filter(|file| functions(&mask(&file.text)).iter().any(|one| one.name == name))
+            .map(|file| file.path.clone())
+            .collect();
+        assert_eq!(found, answers, "`{name}` is answered elsewhere");
+    }
 }

@@ -14,11 +14,12 @@ impl Ballast {
     /// Takes a node's power, gives up the pool of a shard, and starts the node again with an empty disk in its
     /// place; with the old one if the cluster refuses. Asks until there is an answer: without one
     /// nobody knows whether the pool is given up.
-    pub(super) async fn replace_pool(&self, world: &World, id: NodeId, shard: ShardId) {
-        let Some(node) = self.shard(id, shard) else { return };
+    pub(super) async fn replace_pool(&self, world: &World, id: NodeId, shard: ShardId) -> bool {
+        let Some(node) = self.shard(id, shard) else { return false };
         let (pool, machine) = (node.identity().pool, world.machine(id).expect("a node"));
         machine.set_gone(true);
         let others: Vec<NodeId> = self.nodes().filter(|other| *other != id).collect();
+        let mut is_replaced = false;
         for &through in others.iter().cycle() {
             let asked = self.call(world, through, ShardId(0), move |node| async move {
                 node.replace_pool(id, pool, false).await
@@ -39,9 +40,11 @@ impl Ballast {
             world.note(format!("{id} has a new disk for {shard}"));
             world.disk(id).restore_file(&pool_of(shard), None);
             self.reformat(id, shard, member);
+            is_replaced = true;
             break;
         }
         machine.set_gone(false);
         start_if_down(self, world, id);
+        is_replaced
     }
 }

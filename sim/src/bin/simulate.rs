@@ -3,8 +3,9 @@
 //! Each seed runs in a process of its own, because the libraries below keep random state per
 //! process: only so does a seed replay exactly.
 
-use std::io::Read;
-use std::process::{Child, Command, ExitCode, Stdio};
+use std::process::{Command, ExitCode, Stdio};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ballast_env::planted;
@@ -32,6 +33,9 @@ struct Options {
     /// Seeds that run at the same time.
     #[arg(long, default_value_t = 1)]
     jobs: usize,
+    /// Start no further seed once one has failed.
+    #[arg(long)]
+    until_failure: bool,
     /// Print every event of --seed to standard error.
     #[arg(long)]
     verbose: bool,
@@ -88,6 +92,9 @@ enum PlantedBug {
     LooseFormatting,
     EpochsAnew,
     IdleSuspects,
+    EarlyFree,
+    EarlyClear,
+    InstallAnew,
     /// Of hosts: servers can't see that a request was asked again on another connection.
     HiddenMoves,
     /// Of the toy only.
@@ -131,6 +138,9 @@ impl RunOptions {
             PlantedBug::LooseFormatting => Some(planted::PlantedBug::LooseFormatting),
             PlantedBug::EpochsAnew => Some(planted::PlantedBug::EpochsAnew),
             PlantedBug::IdleSuspects => Some(planted::PlantedBug::IdleSuspects),
+            PlantedBug::EarlyFree => Some(planted::PlantedBug::EarlyFree),
+            PlantedBug::EarlyClear => Some(planted::PlantedBug::EarlyClear),
+            PlantedBug::InstallAnew => Some(planted::PlantedBug::InstallAnew),
             PlantedBug::HiddenMoves | PlantedBug::ForgetsVotes => None,
         }
     }
@@ -216,47 +226,34 @@ fn many(options: &Options) -> ExitCode {
         Some(hours) => started.elapsed().as_secs_f64() < hours * 3600.0,
         None => options.seeds.is_some(),
     };
-    let mut seeds = first..end;
-    let mut running: Vec<Child> = Vec::new();
-    let (mut passed, mut failed) = (0_u64, 0_u64);
-    loop {
-        while running.len() < options.jobs.max(1) && time_left() {
-            let Some(seed) = seeds.next() else { break };
-            running.push(start(seed, options));
+    let (next, passed, failed) = (AtomicU64::new(first), AtomicU64::new(0), AtomicU64::new(0));
+    // A thread for each job: a long seed keeps no other processor waiting.
+    let job = || {
+        while time_left() && !(options.until_failure && failed.load(Relaxed) > 0) {
+            let seed = next.fetch_add(1, Relaxed);
+            if seed >= end {
+                break;
+            }
+            let count = if run_apart(seed, options) { &passed } else { &failed };
+            count.fetch_add(1, Relaxed);
         }
-        if running.is_empty() {
-            break;
-        }
-        let child = running.remove(0);
-        if finish(child) {
-            passed += 1;
-        } else {
-            failed += 1;
-        }
-    }
+    };
+    std::thread::scope(|scope| (0..options.jobs.max(1)).for_each(|_| drop(scope.spawn(job))));
+    let (passed, failed) = (passed.into_inner(), failed.into_inner());
     println!("{passed} seeds passed, {failed} failed, in {:?}", started.elapsed());
     if failed > 0 || passed == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-fn start(seed: u64, options: &Options) -> Child {
+/// Runs a seed in a process of its own and prints what it said; whether it passed.
+fn run_apart(seed: u64, options: &Options) -> bool {
     let program = std::env::current_exe().expect("a running program has a path");
     let mut command = Command::new(program);
-    command.arg(format!("--seed={seed}")).args(options.run.arguments());
-    command.stdout(Stdio::piped()).stderr(Stdio::null());
-    command.spawn().expect("the program that runs can be run")
-}
-
-/// Waits for a seed and prints what it said; whether it passed.
-fn finish(mut child: Child) -> bool {
-    let mut said = String::new();
-    if let Some(mut output) = child.stdout.take() {
-        // What can't be read is told by the exit status.
-        let _ = output.read_to_string(&mut said);
-    }
-    let status = child.wait().expect("a child can be waited for");
+    command.arg(format!("--seed={seed}")).args(options.run.arguments()).stderr(Stdio::null());
+    let output = command.output().expect("the program that runs can be run");
+    let (said, status) = (String::from_utf8_lossy(&output.stdout), output.status);
     print!("{said}");
     if !status.success() && !said.contains("FAILED") {
-        println!("a seed ended with {status}; run it alone to see its panic");
+        println!("seed {seed} FAILED with {status}; run it alone to see why");
     }
     status.success()
 }

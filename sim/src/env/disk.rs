@@ -19,6 +19,9 @@
 //! Space is not modelled: a pool is one file of fixed size, and full is the pool's own word.
 
 mod damage;
+mod faults;
+
+pub use faults::{DiskFaults, Forgets};
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -40,61 +43,10 @@ use crate::world::World;
 
 /// What a disk writes whole or not at all, in bytes.
 const SECTOR: usize = 512;
+const BLOCK_SECTORS: usize = BLOCK_SIZE / SECTOR;
 
 /// Writes that count as a file's last ones.
 const LAST_WRITES: usize = 4;
-
-/// What goes wrong on a disk. Rates are chances in a million per operation.
-#[derive(Clone, Debug)]
-pub struct DiskFaults {
-    /// Shortest latency in milliseconds.
-    pub latency_min_ms: u64,
-    /// Longest latency in milliseconds.
-    pub latency_max_ms: u64,
-    /// Operations that take [`DiskFaults::tail_ms`] longer.
-    pub tail_rate: u64,
-    /// How much longer, in milliseconds.
-    pub tail_ms: u64,
-    /// Reads that fail.
-    pub read_error_rate: u64,
-    /// Writes that fail, and may be there in part.
-    pub write_error_rate: u64,
-    /// Planted bug: writes that are reported complete and never land.
-    pub lose_completed: u64,
-    /// Nothing of what is in flight at a crash is there.
-    pub lose_in_flight: bool,
-    /// Confirmed writes that a crash takes back, of those made since this is on; and all in flight.
-    pub forgets: Option<Forgets>,
-    /// The one file that all this is about; all others are well. `None`: all files.
-    pub only: Option<PathBuf>,
-}
-
-impl Default for DiskFaults {
-    fn default() -> Self {
-        Self {
-            latency_min_ms: 1,
-            latency_max_ms: 3,
-            tail_rate: 0,
-            tail_ms: 0,
-            read_error_rate: 0,
-            write_error_rate: 0,
-            lose_completed: 0,
-            lose_in_flight: false,
-            forgets: None,
-            only: None,
-        }
-    }
-}
-
-/// What a disk loses in a crash of what it had confirmed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Forgets {
-    /// Writes, counted from the last one back.
-    pub writes: usize,
-    /// Offset in the file from which on that is so. The first write below it ends the loss: what came
-    /// before that is kept.
-    pub from: u64,
-}
 
 /// A confirmed write: its offset, and what was there before, by block.
 type Undo = (u64, Vec<(u64, Option<Box<[u8]>>)>);
@@ -123,6 +75,10 @@ pub struct DiskState {
     stall: RefCell<Stall>,
     /// How much longer the next write takes, in milliseconds.
     next_write_ms: Cell<u64>,
+    /// The same of the next read.
+    next_read_ms: Cell<u64>,
+    /// When a disk of limited speed has written all that it was given, in the world's milliseconds.
+    busy_until_ms: Cell<u64>,
     /// Confirmed writes of each file that a crash may take back although nothing was said before.
     undo_kept: Cell<usize>,
     files: RefCell<BTreeMap<PathBuf, Rc<Content>>>,
@@ -157,6 +113,8 @@ impl DiskState {
             faults: RefCell::default(),
             stall: RefCell::default(),
             next_write_ms: Cell::new(0),
+            next_read_ms: Cell::new(0),
+            busy_until_ms: Cell::new(0),
             undo_kept: Cell::new(0),
             files: RefCell::default(),
         })
@@ -200,6 +158,18 @@ impl DiskState {
     /// Makes the next write, and only that, take `ms` milliseconds longer.
     pub fn delay_next_write(&self, ms: u64) {
         self.next_write_ms.set(ms);
+    }
+
+    /// Makes the next read, and only that, take `ms` milliseconds longer.
+    pub fn delay_next_read(&self, ms: u64) {
+        self.next_read_ms.set(ms);
+    }
+
+    /// How long so many bytes take behind those that were given before.
+    fn transfer_ms(&self, now_ms: u64, path: &Path, bytes: u64) -> u64 {
+        let rate @ 1.. = self.faults_of(path).write_bytes_per_ms else { return 0 };
+        self.busy_until_ms.set(self.busy_until_ms.get().max(now_ms) + bytes / rate);
+        self.busy_until_ms.get() - now_ms
     }
 
     /// What is stored, without latency and faults.
@@ -356,18 +326,22 @@ impl Content {
             last.pop_front();
         }
         let mut blocks = self.blocks.borrow_mut();
-        let sectors = parts.iter().flat_map(|part| part.chunks(SECTOR));
-        for (number, sector) in sectors.enumerate() {
-            if !kept(number as u64) {
+        let written = parts.iter().flat_map(|part| part.chunks(BLOCK_SIZE));
+        for (nth, new) in (0..).zip(written) {
+            let number = offset / BLOCK_SIZE_U64 + nth;
+            let kept: [bool; BLOCK_SECTORS] =
+                std::array::from_fn(|sector| kept(nth * BLOCK_SECTORS as u64 + sector as u64));
+            if !kept.contains(&true) {
                 continue;
             }
-            let at = offset + (number * SECTOR) as u64;
-            let block = blocks
-                .entry(at / BLOCK_SIZE_U64)
-                .or_insert_with(|| vec![0; BLOCK_SIZE].into_boxed_slice());
-            let inside = (at % BLOCK_SIZE_U64) as usize;
-            block[inside..inside + SECTOR].copy_from_slice(sector);
-            self.unreadable.borrow_mut().remove(&(at / BLOCK_SIZE_U64));
+            self.unreadable.borrow_mut().remove(&number);
+            if !kept.contains(&false) {
+                blocks.insert(number, new.into());
+                continue;
+            }
+            let block = blocks.entry(number).or_insert_with(|| vec![0; BLOCK_SIZE].into());
+            let sectors = block.chunks_mut(SECTOR).zip(new.chunks(SECTOR)).zip(kept);
+            sectors.filter(|(_, kept)| *kept).for_each(|((old, new), _)| old.copy_from_slice(new));
         }
     }
 
@@ -484,7 +458,7 @@ impl File for SimFile {
         offset: u64,
         mut buffer: AlignedBuf,
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static {
-        self.complete(0, move |_, disk, content| {
+        self.complete(self.disk.next_read_ms.take(), move |_, disk, content| {
             let outcome = disk.read(content, offset, &mut buffer);
             (outcome, buffer)
         })
@@ -514,7 +488,8 @@ impl File for SimFile {
             self.env.process().count_effect();
         }
         let node = self.disk.node;
-        let longer_ms = self.disk.next_write_ms.take();
+        let longer_ms = self.disk.next_write_ms.take()
+            + self.disk.transfer_ms(self.env.world().now_ms(), &content.path, length as u64);
         self.complete(longer_ms, move |world, disk, content| {
             checked?;
             let (_, parts) = content.in_flight.borrow_mut().remove(&number).expect("in flight");

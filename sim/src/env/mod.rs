@@ -16,6 +16,7 @@ use ballast_block::NodeId;
 use ballast_env::clock::{Clock, Instant};
 use ballast_env::disk::{Disk, OpenMode};
 use ballast_env::entropy::Entropy;
+use ballast_env::knobs::Knob;
 use ballast_env::network::{Address, Network};
 use ballast_env::planted::{Planted, PlantedBug};
 use ballast_env::raft_runtime;
@@ -89,6 +90,10 @@ impl Entropy for SimEnv {
 impl Planted for SimEnv {
     fn is_planted(&self, bug: PlantedBug) -> bool {
         self.world.planted() == Some(bug)
+    }
+
+    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
+        self.world.turned(knob).and_then(|value| value.try_into().ok()).unwrap_or(usual)
     }
 }
 

@@ -14,9 +14,11 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch};
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
+use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 
 use crate::env::SimEnv;
+use crate::host::islands;
 use crate::host::lanes::{Lanes, Numbering, Tag};
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Oracle, Outcome, Violation, WriteId, stamp};
@@ -29,6 +31,12 @@ const LEASE_PATIENCE: Duration = Duration::from_secs(12);
 const REST_EVERY_MS: u64 = 4_000;
 const REST_MS: u64 = 1_500;
 
+/// Mean time between two requests of a host that idles, in milliseconds.
+const IDLE_MS: u64 = 40;
+
+/// Reads in flight when everything is read back.
+const READ_BACK_DEPTH: usize = 16;
+
 /// What a host does, and how fast.
 #[derive(Clone, Debug)]
 pub struct Mix {
@@ -38,6 +46,10 @@ pub struct Mix {
     pub unit: u64,
     /// Blocks of the volume that it uses, from the start: few make conflicts likely.
     pub blocks: u64,
+    /// Whether those are scattered over the volume instead ([`islands`]).
+    pub scattered: bool,
+    /// Smallest request in blocks.
+    pub request_blocks_min: u64,
     /// Largest request in blocks.
     pub request_blocks_max: u64,
     /// Of a million requests, how many read.
@@ -120,6 +132,8 @@ pub struct Host {
     /// Answers at which it leaves.
     leave_at: Cell<u64>,
     in_flight: Cell<u64>,
+    /// See [`Host::idle_until`].
+    idle_until_ms: Cell<u64>,
     stopping: Cell<bool>,
     violation: RefCell<Option<Violation>>,
 }
@@ -153,6 +167,7 @@ impl Host {
             written: Cell::new(0),
             leave_at: Cell::new(u64::MAX),
             in_flight: Cell::new(0),
+            idle_until_ms: Cell::new(0),
             stopping: Cell::new(false),
             violation: RefCell::new(None),
         })
@@ -167,7 +182,9 @@ impl Host {
                     host.rest(&env).await;
                     host.one_request(&env).await;
                     let pause = host.rng.between(0, host.mix.pause_ms_max);
-                    env.sleep(Duration::from_millis(pause)).await;
+                    let idle = host.idle_until_ms.get().saturating_sub(env.world().now_ms());
+                    let idle = idle.min(host.rng.below(2 * IDLE_MS * host.mix.depth));
+                    env.sleep(Duration::from_millis(pause.max(idle))).await;
                 }
             }
         });
@@ -180,6 +197,11 @@ impl Host {
         if left > 0 {
             env.sleep(Duration::from_millis(left)).await;
         }
+    }
+
+    /// Makes few requests until that time of the world: many that meet no fault cost much and find little.
+    pub fn idle_until(&self, world_ms: u64) {
+        self.idle_until_ms.set(world_ms);
     }
 
     /// No new requests from now on.
@@ -217,38 +239,46 @@ impl Host {
         self.violation.borrow().clone()
     }
 
-    /// Reads everything that was ever written, until all of it could be read.
-    pub async fn read_back(&self, env: &SimEnv) {
-        for range in self.to_read_back() {
+    /// Reads everything that was ever written, `longest` blocks at a time, until all of it could be read.
+    pub async fn read_back(&self, env: &SimEnv, longest: u64) {
+        let ranges = futures_util::stream::iter(self.to_read_back(longest));
+        let read = |range| async move {
             while self.violation().is_none() && !self.read(env, range).await {
                 env.sleep(Duration::from_millis(100)).await;
             }
+        };
+        ranges.for_each_concurrent(READ_BACK_DEPTH, read).await;
+    }
+
+    /// The reads that [`Host::read_back`] makes: at least one, so that the volume is in use.
+    pub fn to_read_back(&self, longest: u64) -> Vec<BlockRange> {
+        let mut written = self.oracle.written(self.volume, longest as u32);
+        if self.mix.scattered {
+            written = written.into_iter().flat_map(islands::split).collect();
         }
-    }
-
-    /// Reads that [`Host::read_back`] makes.
-    pub fn unread(&self) -> usize {
-        self.to_read_back().len()
-    }
-
-    /// At least one block, so that the volume is in use.
-    fn to_read_back(&self) -> Vec<BlockRange> {
-        let written = self.oracle.written(self.volume, self.mix.request_blocks_max as u32);
         if written.is_empty() { vec![BlockRange::new(0, 1)] } else { written }
     }
 
     async fn one_request(&self, env: &SimEnv) {
-        let count = self.rng.between(1, self.mix.request_blocks_max.min(self.mix.blocks));
+        let count = self
+            .rng
+            .between(self.mix.request_blocks_min, self.mix.request_blocks_max.min(self.mix.blocks));
         let start = self.rng.below(self.mix.blocks - count + 1);
         let range = BlockRange::new(start, count as u32);
         let kind = self.rng.below(1_000_000);
         if kind < self.mix.read_rate || self.mix.reader {
-            self.read(env, range).await;
+            self.read(env, self.contiguous(range)).await;
         } else {
             let zeroes = kind < self.mix.read_rate + self.mix.zero_rate;
-            let range = if zeroes { self.one_moment(range) } else { range };
+            let range = if zeroes { self.one_moment(range) } else { self.contiguous(range) };
             self.write(env, range, zeroes).await;
         }
+    }
+
+    /// The longest part of `range` that is in one piece in the volume.
+    fn contiguous(&self, range: BlockRange) -> BlockRange {
+        let parts = islands::split(range).take_while(|_| self.mix.scattered);
+        parts.max_by_key(|part| part.count).unwrap_or(range)
     }
 
     /// What of `range` is trimmed in one moment: whole blocks of the product, or what lies in one. Those at
@@ -266,6 +296,7 @@ impl Host {
 
     /// Offset and length in bytes.
     fn bytes_of(&self, range: BlockRange) -> (u64, u32) {
+        let range = if self.mix.scattered { islands::place(range) } else { range };
         (range.start * self.mix.unit, range.count * self.mix.unit as u32)
     }
 

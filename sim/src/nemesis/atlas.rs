@@ -11,8 +11,9 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
+use ballast_raft_store::format::vote_slot::SlotNumber;
 
-use super::restart_later;
+use super::{restart_later, start_if_down};
 use crate::env::disk::{DiskFaults, Forgets};
 use crate::machine::Crash;
 use crate::rng::Rng;
@@ -21,6 +22,9 @@ use crate::world::World;
 
 /// How long a fault waits for a moment at which it may happen, in milliseconds.
 const PATIENCE_MS: u64 = 3_000;
+
+/// How long an administrator waits for a disk that was put back to be brought up, in milliseconds.
+const PUT_BACK_MS: u64 = 8_000;
 
 /// Most confirmed writes that a disk loses at once.
 pub const FORGOTTEN_MAX: usize = 4;
@@ -41,6 +45,8 @@ pub struct Atlas<S> {
     lose_slots: Vec<NodeId>,
     /// Whose disk was replaced. Until it has all again it has no say, and nobody else may lose his.
     replaced: Cell<Option<NodeId>>,
+    /// A copy of a disk is kept or in use: nothing else is harmed meanwhile.
+    has_copy: Cell<bool>,
     rng: Rng,
     has_harmed: Cell<bool>,
     calm: Rc<Cell<bool>>,
@@ -53,8 +59,19 @@ impl<S: System> Atlas<S> {
         let whole = *rng.pick(nodes);
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != whole).collect();
         let lose_slots = others.iter().copied().filter(|_| rng.chance(300_000)).collect();
-        let (replaced, has_harmed) = Default::default();
-        Rc::new(Self { system, world, whole, others, lose_slots, replaced, rng, has_harmed, calm })
+        let (replaced, has_copy, has_harmed) = Default::default();
+        Rc::new(Self {
+            system,
+            world,
+            whole,
+            others,
+            lose_slots,
+            replaced,
+            has_copy,
+            rng,
+            has_harmed,
+            calm,
+        })
     }
 
     /// The node that has a whole copy of everything, if others were harmed.
@@ -97,17 +114,7 @@ impl<S: System> Atlas<S> {
     /// A node loses power, and its disk the last writes that it had confirmed; or it had put the last one
     /// elsewhere, over something else.
     pub async fn forget_on_one(self: Rc<Self>) {
-        let may_forget = |node: &NodeId| !self.lose_slots.contains(node);
-        let candidates: Vec<NodeId> = self.others.iter().copied().filter(may_forget).collect();
-        if candidates.is_empty() {
-            return;
-        }
-        let node = *self.rng.pick(&candidates);
-        if !self.moment(|| self.can_be_missed(node)).await
-            || !self.world.machine(node).is_some_and(|node| node.is_running())
-        {
-            return;
-        }
+        let Some(node) = self.dispensable().await else { return };
         let (disk, pool) = (self.world.disk(node), self.pool());
         let misplaced = self.rng.chance(300_000);
         let last = disk.last_write(&pool).filter(|last| misplaced && *last >= SEGMENTS_OFFSET);
@@ -145,12 +152,64 @@ impl<S: System> Atlas<S> {
         }
     }
 
+    /// A disk is put back to what it was `age_ms` before. An administrator replaces it unless it is brought up.
+    pub async fn put_back(self: Rc<Self>, age_ms: u64) {
+        let Some(node) = self.dispensable().await else { return };
+        let pools = self.system.pools();
+        let nth = self.rng.below(pools.len() as u64) as usize;
+        let image = self.world.disk(node).image();
+        self.has_copy.set(true);
+        self.world.sleep_ms(age_ms).await;
+        if self.wait_for(|| self.can_be_missed(node)).await {
+            self.world.note(format!("{node} has pool {nth} put back"));
+            self.lose_power(node);
+            self.world.disk(node).restore_file(&pools[nth], Some(&image));
+            start_if_down(&self.system, &self.world, node);
+            self.world.sleep_ms(PUT_BACK_MS).await;
+            while !self.system.serves(node, nth) || !self.has_all(node) {
+                if self.can_be_missed(node)
+                    && self.system.replace_disk(&self.world, node, nth).await
+                {
+                    break;
+                }
+                self.world.sleep_ms(20).await;
+            }
+            self.replaced.set(Some(node));
+        }
+        self.has_copy.set(false);
+    }
+
+    /// A node loses a header of its log and its volumes' vote slots: those replicas need successors.
+    pub async fn lose_votes(self: Rc<Self>) {
+        let Some(node) = self.dispensable().await else { return };
+        self.lose_power(node);
+        let (disk, pool) = (self.world.disk(node), self.pool());
+        let parts = self.system.parts(&disk, &pool);
+        // The first slot is the cluster group's, whose member gets no successor.
+        let slots = parts.votes.iter().copied().filter(|at| *at != SlotNumber(0).offset());
+        for offset in slots.chain(self.one_of(&parts.heads)) {
+            disk.rot(&pool, offset);
+        }
+        self.world.note(format!("{node} loses its votes"));
+        self.replaced.set(Some(node));
+        self.restart();
+    }
+
+    /// A node that runs and may lose parts of its log, at a moment when all others have everything.
+    async fn dispensable(&self) -> Option<NodeId> {
+        let may_forget = |node: &NodeId| !self.lose_slots.contains(node);
+        let candidates: Vec<NodeId> = self.others.iter().copied().filter(may_forget).collect();
+        let node = (!candidates.is_empty()).then(|| *self.rng.pick(&candidates))?;
+        let may = self.moment(|| self.can_be_missed(node)).await;
+        (may && self.world.machine(node)?.is_running()).then_some(node)
+    }
+
     /// Whether the node whose disk was replaced last has all again.
     fn is_settled(&self) -> bool {
         if self.replaced.get().is_some_and(|node| self.has_all(node)) {
             self.replaced.set(None);
         }
-        self.replaced.get().is_none()
+        self.replaced.get().is_none() && !self.has_copy.get()
     }
 
     fn has_all(&self, node: NodeId) -> bool {
@@ -163,11 +222,16 @@ impl<S: System> Atlas<S> {
         others.all(|other| self.has_all(*other))
     }
 
-    /// Waits until it `may` happen; not for long, and not when all is to be calm.
+    /// Waits until it `may` happen, and earlier harm is over.
     async fn moment(&self, may: impl Fn() -> bool) -> bool {
+        self.wait_for(|| self.is_settled() && may()).await
+    }
+
+    /// Waits until it `may` happen; not for long, and not when all is to be calm.
+    async fn wait_for(&self, may: impl Fn() -> bool) -> bool {
         let end = self.world.now_ms() + PATIENCE_MS;
         while !self.calm.get() && self.world.now_ms() < end {
-            if self.is_settled() && may() {
+            if may() {
                 self.has_harmed.set(true);
                 return true;
             }

@@ -25,8 +25,11 @@ pub fn put(bytes: &mut [u8], volume: u64, block: u64, write: WriteId) {
         *place = number.to_le_bytes();
     }
     let fill = Rng::named(write.0, "stamp", block ^ volume.rotate_left(32));
+    // A progression of its own for each stamp: no two words are alike, and it costs as little as a copy.
+    let (mut word, step) = (fill.draw(), fill.draw() | 1);
     for place in bytes[HEADER..].as_chunks_mut::<8>().0 {
-        *place = fill.draw().to_le_bytes();
+        *place = word.to_le_bytes();
+        word = word.wrapping_add(step);
     }
 }
 

@@ -2,9 +2,11 @@
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
+use std::time::Duration;
 
 use ballast_block::{BlockRange, Epoch, NodeId};
 use ballast_cluster::LeaseMode;
+use ballast_env::clock::timeout;
 use ballast_node::leasing::LeaseAsk;
 use ballast_node::node::Node;
 
@@ -112,6 +114,17 @@ impl ScriptHost {
     /// Whether a node lets it in as a writer, asked once.
     pub async fn can_attach(&self, through: NodeId) -> bool {
         self.try_connect(through, &self.export()).await.is_some()
+    }
+
+    /// Asks a node to let it in as a writer, and hangs up after `patience_ms`.
+    pub async fn give_up_attaching(&self, through: NodeId, patience_ms: u64) {
+        let (env, export) = (self.env.clone(), self.export());
+        let target = self.ballast.nbd_address(through);
+        self.machine.inject(async move {
+            let connecting = NbdClient::connect(&env, &target, &export, true);
+            timeout(&env, Duration::from_millis(patience_ms), connecting).await;
+        });
+        self.pause(patience_ms).await;
     }
 
     /// Whether a node lets it in as a writer under that lease, whosever it is; asked once.

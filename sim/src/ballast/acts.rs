@@ -1,0 +1,47 @@
+//! What the nemesis has one shard of a node do: [`Act`].
+
+use ballast_node::node::Node;
+use ballast_raft_store::replica::Replica;
+
+use crate::env::SimEnv;
+use crate::system::Act;
+use crate::world::World;
+
+/// How long an install is waited for, in milliseconds.
+const INSTALL_MS: u64 = 4_000;
+
+/// Nothing here has to succeed: other faults happen meanwhile.
+pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
+    match act {
+        Act::TakeLeads => {
+            let volumes: Vec<_> = node.cluster_state().volumes().cloned().collect();
+            for volume in volumes.iter().filter(|volume| volume.shard == node.shard()) {
+                let _ = node.move_leader(&volume.name, node.identity().node).await;
+            }
+        }
+        Act::Stop => node.stop().await,
+        Act::PurgeLogs => {
+            let _ = node.pool().checkpoint().await;
+            for family in node.pool().replicas().iter().filter_map(|it| node.family(it.family())) {
+                family.group().trim_log(0).await;
+            }
+        }
+        Act::CleanInInstall => clean_in_install(&world, &node).await,
+    }
+}
+
+async fn clean_in_install(world: &World, node: &Node<SimEnv>) {
+    let (pool, end) = (node.pool(), world.now_ms() + INSTALL_MS);
+    while !pool.replicas().iter().any(Replica::is_draining) {
+        if world.now_ms() > end {
+            return;
+        }
+        world.sleep_ms(2).await;
+    }
+    // On a fuller pool its keeper may be cleaning, and a pool has one cleaner.
+    let stats = pool.stats();
+    if stats.segments_free > stats.segments * 3 / 4 {
+        let _ = pool.clean().await;
+    }
+    let _ = pool.checkpoint().await;
+}

@@ -1,0 +1,55 @@
+//! What no host sees of one node: damage that nobody made, and queues over their limits.
+
+use ballast_block::limits::{
+    APPEND_BYTES_MAX, FAMILY_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
+    PEER_QUEUE_BYTES_MAX, TRANSFER_BYTES_MAX,
+};
+use ballast_node::node::Node;
+
+use crate::env::SimEnv;
+use crate::sizes::Sizes;
+
+/// Requests of one leader that a follower has appended and not answered: the depth of the consensus
+/// library's pipeline, and two on their way through it.
+const UNFLUSHED_REQUESTS_MAX: usize = 66;
+
+pub(super) fn damage_on(node: &Node<SimEnv>) -> Option<String> {
+    let (stats, recovery) = (node.pool().stats(), node.recovery());
+    let whole = stats.damaged_blocks == 0 && stats.suspects == 0;
+    let found = || {
+        let (shard, blocks, suspects) = (node.shard(), stats.damaged_blocks, stats.suspects);
+        format!("{shard}: {blocks} damaged blocks, {suspects} suspect replicas, {recovery:?}")
+    };
+    (!whole || recovery.damaged_entries > 0 || !recovery.suspects.is_empty()).then(found)
+}
+
+pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
+    let stats = node.pool().stats();
+    // Of what is claimed one may be deleted while the next one is there.
+    let families = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
+    // What may be proposed while the log is being trimmed comes on top.
+    let retained = families * (sizes.retention_bytes + FAMILY_INFLIGHT_BYTES_MAX as u64);
+    let pending = families as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);
+    let bounds = [
+        ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
+        ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),
+        // Small frames always fit.
+        ("queue to a peer", node.peer_queue_bytes(), PEER_QUEUE_BYTES_MAX + TRANSFER_BYTES_MAX),
+        ("not yet durable", stats.pending_bytes, pending),
+    ];
+    let shard = node.shard();
+    let over = |name, bytes, limit| format!("{shard}: {name}: {bytes} bytes, limit {limit}");
+    for (name, bytes, limit) in bounds {
+        if bytes > limit as u64 {
+            return Some(over(name, bytes, limit as u64));
+        }
+    }
+    if calm && stats.retained_bytes > retained {
+        return Some(over("retained log", stats.retained_bytes, retained));
+    }
+    let differing = node.scrubbed().differing;
+    if differing > 0 {
+        return Some(format!("{shard}: {differing} blocks differ between replicas"));
+    }
+    (stats.segments_free == 0).then(|| format!("{shard}: all segments are in use, reserves too"))
+}

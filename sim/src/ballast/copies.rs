@@ -1,0 +1,63 @@
+//! Copies of a node that must not speak for it: a clone beside it, and its own past (hazard F5).
+
+use std::cell::RefCell;
+use std::net::SocketAddr;
+use std::rc::Rc;
+
+use ballast_block::{NodeId, ShardId};
+use ballast_env::knobs::Knob;
+use ballast_env::network::Address;
+use ballast_node::node::Node;
+use ballast_node::shards;
+
+use super::{Ballast, PEER_PORT};
+use crate::env::SimEnv;
+use crate::machine::{Crash, MachineOptions, ip_of};
+use crate::nemesis::start_if_down;
+use crate::system::System;
+use crate::world::World;
+
+const CLONE: NodeId = NodeId(101);
+
+/// Time in which a node that starts is let in, while all is well, in milliseconds.
+const ADMITTED_MS: u64 = 3_000;
+
+impl Ballast {
+    /// Starts a process on another machine that has a copy of a node's first pool, as that node: what a
+    /// cloned virtual machine does. It has an address of its own.
+    pub async fn start_copy(&self, env: SimEnv, of: NodeId) -> Node<SimEnv> {
+        let mut config = self.config(of, ShardId(0));
+        config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
+        config.nbd_listen = Vec::new();
+        let only = shards::places(self.0.cluster, 1).pop().expect("one was asked for");
+        Node::start_at(env, config, only).await.expect("the copy is whole")
+    }
+
+    /// See [`System::try_copies`]. Only where marks are renewed often: the product's take minutes.
+    pub(super) async fn admitted_copy(&self, world: &World) -> Option<String> {
+        let renewal_ms = world.turned(Knob::RenewalMs).filter(|_| self.0.sizes.nodes > 1)?;
+        world.note("copies");
+        world.sleep_ms(ADMITTED_MS).await;
+        let id = self.any_node(&world.rng("copies", 0));
+        let image = world.disk(id).image();
+        let machine = world.add_machine(CLONE, MachineOptions::default());
+        machine.disk().restore(Some(&image));
+        let clone = Rc::new(RefCell::new(None));
+        let (this, started) = (self.clone(), clone.clone());
+        machine.start(move |env| async move {
+            started.replace(Some(this.start_copy(env, id).await));
+            std::future::pending().await
+        });
+        world.sleep_ms(ADMITTED_MS).await;
+        if clone.borrow().as_ref().is_some_and(Node::is_ready) || !self.serves(id, 0) {
+            return Some(format!("a clone of {id} was let in while {id} was heard"));
+        }
+        machine.crash(Crash::Kill);
+        world.sleep_ms(3 * renewal_ms).await;
+        world.machine(id)?.crash(Crash::PowerLoss);
+        world.disk(id).restore(Some(&image));
+        start_if_down(self, world, id);
+        world.sleep_ms(ADMITTED_MS).await;
+        self.serves(id, 0).then(|| format!("{id} was put back by three marks, and is let in"))
+    }
+}

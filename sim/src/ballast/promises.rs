@@ -1,0 +1,106 @@
+//! Guarantee **never-forgets**, seen from inside: when a suspect counts again, and when a replica is freed.
+//!
+//! Either mistake loses data only together with further faults, which a run seldom has at the right
+//! moment. So the rule itself is checked, by looking at all replicas again and again.
+
+use std::collections::BTreeMap;
+
+use ballast_block::{FamilyId, ReplicaId};
+use ballast_node::node::Node;
+use ballast_raft_store::replica::{Health, Replica};
+use ballast_raft_store::types::{LogId, StoredMembership};
+
+use super::{Ballast, volume_name};
+use crate::env::SimEnv;
+use crate::world::World;
+
+/// Between two looks, in milliseconds; and the same while there is a suspect, which catches up in a few.
+const LOOK_MS: u64 = 20;
+const SUSPECT_LOOK_MS: u64 = 2;
+
+/// The newest that any replica of a group was seen to have applied.
+#[derive(Default)]
+struct Committed {
+    entry: Option<LogId>,
+    members: StoredMembership,
+}
+
+/// A replica at the last look.
+struct Seen {
+    family: FamilyId,
+    /// The process that had it.
+    incarnation: u64,
+    is_suspect: bool,
+    /// The last committed entry that it had on its disk while it was good.
+    owed: Option<LogId>,
+}
+
+#[derive(Default)]
+struct Promises {
+    groups: BTreeMap<FamilyId, Committed>,
+    replicas: BTreeMap<ReplicaId, Seen>,
+}
+
+/// Returns what was broken.
+pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
+    let mut promises = Promises::default();
+    loop {
+        let up = ballast.nodes().filter(|id| world.machine(*id).is_some_and(|it| it.is_running()));
+        let nodes: Vec<_> = up.flat_map(|id| ballast.running_shards(id)).collect();
+        let mut pause_ms = LOOK_MS;
+        for replica in nodes.iter().flat_map(|node| node.pool().replicas()) {
+            promises.note_applied(&replica);
+            if replica.health() != Health::Good {
+                pause_ms = SUSPECT_LOOK_MS;
+            }
+        }
+        for node in nodes {
+            let freed = promises.freed_early(&node, ballast.0.sizes.volumes);
+            if let Some(broken) = freed.or_else(|| promises.cleared_early(&node)) {
+                return broken;
+            }
+        }
+        world.sleep_ms(pause_ms).await;
+    }
+}
+
+impl Promises {
+    fn note_applied(&mut self, replica: &Replica<SimEnv>) {
+        let group = self.groups.entry(replica.family()).or_default();
+        if replica.applied() > group.entry {
+            *group = Committed { entry: replica.applied(), members: replica.membership() };
+        }
+    }
+
+    fn cleared_early(&mut self, node: &Node<SimEnv>) -> Option<String> {
+        let incarnation = node.identity().incarnation;
+        for replica in node.pool().replicas() {
+            let (id, family, has) = (replica.id(), replica.family(), replica.durable());
+            let is_suspect = replica.health() != Health::Good;
+            let before = self.replicas.get(&id);
+            let mut owed = before.and_then(|it| it.owed);
+            if !is_suspect {
+                if before.is_some_and(|it| it.is_suspect && it.incarnation == incarnation)
+                    && has < owed
+                {
+                    return Some(format!("{id} is cleared with {has:?}, and had {owed:?}"));
+                }
+                owed = owed.max(has.min(self.groups[&family].entry));
+            }
+            self.replicas.insert(id, Seen { family, incarnation, is_suspect, owed });
+        }
+        None
+    }
+
+    /// Of the first `volumes`, which nobody deletes.
+    fn freed_early(&mut self, node: &Node<SimEnv>, volumes: usize) -> Option<String> {
+        node.pool().dropped().into_iter().find_map(|id| {
+            let seen = self.replicas.remove(&id)?;
+            let name = node.cluster_state().volume_of_family(seen.family)?.name.clone();
+            let is_broken = seen.incarnation == node.identity().incarnation
+                && (0..volumes).any(|index| volume_name(index) == name)
+                && self.groups[&seen.family].members.voter_ids().any(|voter| voter == id.0);
+            is_broken.then(|| format!("{id} of {name} is freed while it is a voter"))
+        })
+    }
+}

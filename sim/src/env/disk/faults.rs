@@ -1,0 +1,58 @@
+//! What a disk can be told to do wrong.
+
+use std::path::PathBuf;
+
+/// What goes wrong on a disk. Rates are chances in a million per operation.
+#[derive(Clone, Debug)]
+pub struct DiskFaults {
+    /// Shortest latency in milliseconds.
+    pub latency_min_ms: u64,
+    /// Longest latency in milliseconds.
+    pub latency_max_ms: u64,
+    /// Operations that take [`DiskFaults::tail_ms`] longer.
+    pub tail_rate: u64,
+    /// How much longer, in milliseconds.
+    pub tail_ms: u64,
+    /// Bytes that it writes in a millisecond, one write after the other; 0 for no limit.
+    pub write_bytes_per_ms: u64,
+    /// Reads that fail.
+    pub read_error_rate: u64,
+    /// Writes that fail, and may be there in part.
+    pub write_error_rate: u64,
+    /// Planted bug: writes that are reported complete and never land.
+    pub lose_completed: u64,
+    /// Nothing of what is in flight at a crash is there.
+    pub lose_in_flight: bool,
+    /// Confirmed writes that a crash takes back, of those made since this is on; and all in flight.
+    pub forgets: Option<Forgets>,
+    /// The one file that all this is about; all others are well. `None`: all files.
+    pub only: Option<PathBuf>,
+}
+
+impl Default for DiskFaults {
+    fn default() -> Self {
+        Self {
+            latency_min_ms: 1,
+            latency_max_ms: 3,
+            tail_rate: 0,
+            tail_ms: 0,
+            write_bytes_per_ms: 0,
+            read_error_rate: 0,
+            write_error_rate: 0,
+            lose_completed: 0,
+            lose_in_flight: false,
+            forgets: None,
+            only: None,
+        }
+    }
+}
+
+/// What a disk loses in a crash of what it had confirmed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Forgets {
+    /// Writes, counted from the last one back.
+    pub writes: usize,
+    /// Offset in the file from which on that is so. The first write below it ends the loss: what came
+    /// before that is kept.
+    pub from: u64,
+}

@@ -1,0 +1,32 @@
+//! A host's blocks, scattered over a large volume in islands: little data, and yet many pages and
+//! leaves of the map, wide trims, and differences of many ranges.
+//!
+//! The oracle knows only the host's own, dense numbers.
+
+use ballast_block::BlockRange;
+
+const ISLANDS: u64 = 64;
+const ISLAND_BLOCKS: u64 = 16;
+
+/// From one island to the next, in blocks: no multiple of a map page, so that some lie on two.
+const STRIDE: u64 = 3_067;
+
+/// The blocks that a host has.
+pub const HOST_BLOCKS: u64 = ISLANDS * ISLAND_BLOCKS;
+
+/// The size of such a volume, in blocks.
+pub const VOLUME_BLOCKS: u64 = (ISLANDS * STRIDE).next_multiple_of(256);
+
+/// Where `range` lies in the volume, with all that is between its islands.
+pub fn place(range: BlockRange) -> BlockRange {
+    let at = |block| block / ISLAND_BLOCKS * STRIDE + block % ISLAND_BLOCKS;
+    BlockRange::new(at(range.start), (at(range.end() - 1) + 1 - at(range.start)) as u32)
+}
+
+/// The parts of `range` that lie in one island each.
+pub fn split(range: BlockRange) -> impl Iterator<Item = BlockRange> {
+    (range.start / ISLAND_BLOCKS..range.end().div_ceil(ISLAND_BLOCKS)).map(move |island| {
+        let start = range.start.max(island * ISLAND_BLOCKS);
+        BlockRange::new(start, (range.end().min((island + 1) * ISLAND_BLOCKS) - start) as u32)
+    })
+}

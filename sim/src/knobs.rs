@@ -1,0 +1,31 @@
+//! The values that a seed gives to the product's knobs.
+
+use std::collections::BTreeMap;
+
+use ballast_env::knobs::Knob;
+
+use crate::rng::Rng;
+
+/// Knobs that differ from the product's.
+pub type Knobs = BTreeMap<Knob, u64>;
+
+const CHOICES: [(Knob, &[u64]); 10] = [
+    (Knob::LogCacheBytes, &[0, 256 << 10]),
+    (Knob::MapCacheBytes, &[0, 16 << 10]),
+    (Knob::UnmergedBlocks, &[16, 128]),
+    (Knob::CheckpointLogBytes, &[256 << 10, 1 << 20]),
+    (Knob::SealIdleMs, &[2, 20]),
+    (Knob::AppendBytes, &[1, 64 << 10]),
+    (Knob::DifferencePageBytes, &[4 << 10, 64 << 10]),
+    (Knob::InstallRecordBytes, &[0]),
+    (Knob::InstallPauseMs, &[2, 30]),
+    (Knob::RenewalMs, &[1_000, 4_000]),
+];
+
+/// A third of the seeds run the product's values; in the others each knob is turned with a chance of a half.
+pub fn of(seed: u64) -> Knobs {
+    let rng = Rng::named(seed, "knobs", 0);
+    let rate = *rng.pick(&[0, 500_000, 500_000]);
+    let turned = CHOICES.iter().filter(|_| rng.chance(rate));
+    turned.map(|(knob, values)| (*knob, *rng.pick(values))).collect()
+}
