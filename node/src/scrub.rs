@@ -16,6 +16,7 @@ use ballast_block::limits::{
 };
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
 
 use crate::compare::{self, CantSay};
@@ -117,6 +118,14 @@ pub(crate) async fn read<E: Env>(
         if !families::mend_blocks(inner, replica, vec![damaged]).await {
             unmended.push(damaged.block);
         }
+    }
+    // What is reported as mended stays so through a crash.
+    if unmended.len() < seen.damaged.len() {
+        let problem = |error: CheckpointError| ReadError::Disk {
+            replica: replica.id(),
+            problem: error.to_string(),
+        };
+        inner.pool.checkpoint().await.map_err(problem)?;
     }
     let damaged = seen.damaged.len() as u64 + seen.renewed_pages;
     add(&inner.meters.scrubs.bytes, seen.bytes);

@@ -60,6 +60,7 @@ impl<E: Env> Shared<E> {
         }
         // Not earlier: a checkpoint that was being made may have referred to them.
         std::mem::take(&mut *self.drained.borrow_mut()).iter().for_each(|map| map.give_up());
+        self.repaired_since.set(None);
         let streams = self.streams.freeze();
         let dropped = self.dropped.borrow().iter().map(|id| id.0).collect();
         let frozen: Vec<Frozen<E>> = self.all().into_iter().map(ReplicaInner::freeze).collect();

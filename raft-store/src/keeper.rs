@@ -80,15 +80,21 @@ impl<E: Env> Shared<E> {
         Ok(gained)
     }
 
-    /// Whether a checkpoint is due: log or dirty map pages have grown that far, or what opening went by
-    /// is to be left behind.
+    /// Whether a checkpoint is due: log or dirty map pages have grown that far, blocks were repaired, or what
+    /// opening went by is to be left behind.
     fn wants_checkpoint(&self, pressure: Pressure) -> bool {
         let log = match pressure >= Pressure::Pressed {
             true => self.budget.checkpoint_log / 2,
             false => self.budget.checkpoint_log,
         };
         let dirty = || self.all().iter().map(|one| one.dirty_bytes()).sum::<usize>();
+        // Damage comes in heaps: the repairs of one period share a checkpoint.
+        let period = Duration::from_millis(KEEPER_PERIOD_MS);
         self.finds_again.get()
+            || self
+                .repaired_since
+                .get()
+                .is_some_and(|at| self.streams.env().now() >= at.after(period))
             || self.has_replayed.get()
             || self.streams.log_since_checkpoint() >= log
             || self.abandoned.borrow().iter().any(|map| !map.is_pinned())
@@ -248,10 +254,7 @@ impl<E: Env> Shared<E> {
         replicas.retain(|one| one.delta_bytes.get() > 0 || one.unmerged_blocks.get() > 0);
         replicas.sort_by_key(|one| std::cmp::Reverse(one.delta_bytes.get()));
         for replica in replicas {
-            let merged = replica.merge(|bytes| bytes / 2).await;
-            // Also without success: changes of blocks that are lost are gone.
-            self.merged.notify_waiters();
-            match merged {
+            match replica.merge(|bytes| bytes / 2).await {
                 Ok(()) => return true,
                 Err(error) => tracing::error!(%error, "a map can't be merged"),
             }
@@ -266,7 +269,6 @@ impl<E: Env> Shared<E> {
         for replica in self.all() {
             outcome = outcome.and(replica.merge(|_| target).await);
         }
-        self.merged.notify_waiters();
         outcome
     }
 

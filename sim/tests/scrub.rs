@@ -297,3 +297,35 @@ fn a_replica_that_is_behind_is_not_called_compared() {
         play(seed, Sizes::default(), None, one_is_behind);
     }
 }
+
+/// A host's read has blocks repaired that a checkpoint knows at their old places; then the node is killed.
+async fn a_crash_follows_a_repair(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    writer.must_write(BLOCKS).await;
+    scene.level().await;
+    let restart = async || {
+        scene.machine(N3).crash(Crash::Kill);
+        scene.start_node(N3);
+        scene.until("it serves", || scene.is_ready(N3)).await;
+        scene.world.sleep_ms(3_000).await;
+    };
+    let checkpoint = scene.ask(N3, |node| async move { node.pool().checkpoint().await });
+    checkpoint.await.expect("its disk is whole");
+    // So that it does not have the blocks in memory.
+    restart().await;
+    scene.move_leader(N3).await;
+    for at in payload_on(&scene, N3) {
+        assert!(scene.world.disk(N3).rot(Path::new(POOL), at));
+    }
+    assert!(writer.read(BLOCKS).within(5_000).await.flatten().is_some());
+    assert!(scene.node(N3).pool().stats().repaired_blocks >= 4);
+    scene.world.sleep_ms(3_000).await;
+    restart().await;
+    assert_eq!(damaged_on_3(&scene).await, 0);
+}
+
+#[test]
+fn a_repair_outlives_a_crash() {
+    play(0, Sizes::default(), None, a_crash_follows_a_repair);
+}

@@ -74,6 +74,8 @@ pub(crate) struct Shared<E: Env> {
     /// Opening went by more than a checkpoint, and none has been made since: with one damaged block more the next
     /// opening might see it otherwise.
     pub has_replayed: Cell<bool>,
+    /// Since when a block is repaired whose new place no checkpoint has: a crash would bring the damage back.
+    pub repaired_since: Cell<Option<Instant>>,
     /// Where the hot stream stood when the pool was opened.
     opened_at: u64,
     pub failure: watch::Receiver<Option<PoolFailed>>,
@@ -143,6 +145,7 @@ impl<E: Env> Shared<E> {
             full: Cell::new(false),
             finds_again: Cell::new(false),
             has_replayed: Cell::new(false),
+            repaired_since: Cell::new(None),
             opened_at: streams.hot_position(),
             failure: streams.failure(),
             counters: Counters::default(),

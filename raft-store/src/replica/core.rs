@@ -184,7 +184,11 @@ impl<E: Env> ReplicaInner<E> {
         let resync = self.resync.borrow().as_ref().map_or(0, |resync| resync.map.delta_bytes());
         let now = self.map.borrow().delta_bytes() + resync;
         let total = &self.shared.delta_bytes;
-        total.set(total.get() + now - self.delta_bytes.replace(now));
+        let before = self.delta_bytes.replace(now);
+        total.set(total.get() + now - before);
+        if now < before {
+            self.shared.merged.notify_waiters();
+        }
     }
 
     /// Map pages that wait for a checkpoint, a resync's too.
@@ -220,6 +224,8 @@ impl<E: Env> ReplicaInner<E> {
         self.unmerged_blocks.set(now);
         let total = &self.shared.unmerged_blocks;
         total.set(total.get() - blocks + now);
+        // Whoever has merged: the keeper that an apply has rung may find nothing left to do.
+        self.shared.merged.notify_waiters();
     }
 
     /// Appends a record of this replica, with its next operation number.

@@ -256,7 +256,8 @@ impl<E: Env> Replica<E> {
     }
 
     /// Replaces the bytes of a damaged block by `payload` (one block), wherever its record is by
-    /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable.
+    /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable; it is durable with the next
+    /// checkpoint, which the keeper makes within seconds.
     ///
     /// # Errors
     /// [`RepairError`].

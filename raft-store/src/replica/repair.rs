@@ -73,6 +73,8 @@ impl<E: Env> ReplicaInner<E> {
                 self.note_delta();
                 // Where it was is taken until the map is merged, and the cleaner has given that segment up.
                 self.shared.untidy.set(true);
+                let since = &self.shared.repaired_since;
+                since.set(since.get().or(Some(self.shared.streams.env().now())));
                 count(&self.shared.counters.repaired_blocks, 1);
             }
             None => segments.mark_dead(to, 1),

@@ -241,6 +241,8 @@ impl Host {
 
     /// Reads everything that was ever written, `longest` blocks at a time, until all of it could be read.
     pub async fn read_back(&self, env: &SimEnv, longest: u64) {
+        // Those connections died with its last process.
+        self.path.replace(None);
         let ranges = futures_util::stream::iter(self.to_read_back(longest));
         let read = |range| async move {
             while self.violation().is_none() && !self.read(env, range).await {

@@ -167,10 +167,11 @@ impl<S: System> Atlas<S> {
             start_if_down(&self.system, &self.world, node);
             self.world.sleep_ms(PUT_BACK_MS).await;
             while !self.system.serves(node, nth) || !self.has_all(node) {
-                if self.can_be_missed(node)
-                    && self.system.replace_disk(&self.world, node, nth).await
-                {
-                    break;
+                if self.can_be_missed(node) {
+                    if self.system.replace_disk(&self.world, node, nth).await {
+                        break;
+                    }
+                    self.world.sleep_ms(PUT_BACK_MS).await;
                 }
                 self.world.sleep_ms(20).await;
             }
