@@ -18,7 +18,8 @@ from pathlib import Path
 
 
 def make(name, arguments):
-    kinds = {"raw": Raw, "nbdkit": Nbdkit, "qemu-nbd": QemuNbd, "ceph": Ceph, "ours": Ours}
+    kinds = {"raw": Raw, "nbdkit": Nbdkit, "qemu-nbd": QemuNbd, "ceph": Ceph, "ours": Ours,
+             "before": Ours}
     return kinds[name](name, arguments)
 
 
@@ -250,7 +251,8 @@ class Ours(Target):
     def start(self):
         super().start()
         self.data = self.folder / "data"
-        self.spawn("dev", [str(self.arguments.binaries / "ballastd"), "dev",
+        programs = self.arguments.before if self.name == "before" else self.arguments.binaries
+        self.spawn("dev", [str(programs / "ballastd"), "dev",
                            "--data", str(self.data), "--nodes", "3",
                            "--pool-size", f"{self.arguments.size_mib * 10}MiB",
                            "--volume", f"vol={self.arguments.size_mib}MiB"])
