@@ -16,6 +16,7 @@ use ballast_node::wipe::Holds;
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
 use crate::error::DaemonError;
+use crate::logging::say;
 use crate::settings::Settings;
 use crate::{process, wipe};
 
@@ -46,7 +47,7 @@ impl Report {
                 ("wrong", text)
             }
         };
-        println!("{word:<6} {what}: {text}");
+        say(&format!("{word:<6} {what}: {text}"));
     }
 }
 

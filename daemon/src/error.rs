@@ -26,7 +26,7 @@ pub enum DaemonError {
     #[error(
         "the pool {0} is not there: see why its disk is missing. On a new node make it with `ballastd format \
          --config FILE --create SIZE`; where one was before, and is gone for good, run `ballastctl pool replace` on another node \
-         first"
+         first, and add --create SIZE to the command that it prints"
     )]
     PoolMissing(PathBuf),
     /// What is to be wiped is not what was named.

@@ -38,7 +38,9 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         check(&settings.shards[shard as usize], making)?;
     }
     for &shard in &wanted {
-        println!("{}", format(&settings.shards[shard as usize], ShardId(shard), making)?);
+        logging::say(
+            &format(&settings.shards[shard as usize], ShardId(shard), making)?.to_string(),
+        );
     }
     Ok(())
 }
@@ -63,7 +65,10 @@ fn wanted(arguments: &FormatArguments, shards: usize) -> Result<Vec<u32>, Daemon
 fn check(config: &NodeConfig, making: Making) -> Result<(), DaemonError> {
     let Making { create, overwrite_foreign, .. } = making;
     if create.is_some() && config.pool.exists() {
-        let exists = std::io::Error::from(std::io::ErrorKind::AlreadyExists);
+        let exists = std::io::Error::new(
+            std::io::ErrorKind::AlreadyExists,
+            "it already exists: leave --create out; if it holds a pool, `ballastd wipe` goes first",
+        );
         return Err(DaemonError::file("create", &config.pool)(exists));
     }
     if create.is_none() && !config.pool.exists() {

@@ -1,6 +1,7 @@
 //! Structured logs, to standard error.
 
 use std::io::IsTerminal;
+use std::io::Write;
 
 use tracing_subscriber::EnvFilter;
 
@@ -65,4 +66,9 @@ mod tests {
             assert!(check_level(level).is_err(), "{level}");
         }
     }
+}
+
+/// Prints a line for people. A reader that takes only the beginning is no reason to break off what is done.
+pub fn say(text: &str) {
+    let _ = writeln!(std::io::stdout(), "{text}");
 }

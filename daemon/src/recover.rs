@@ -3,7 +3,6 @@
 //! Owns what is said of it: the plan first, with what may be missing, and then, only when told so, the act.
 
 use std::fmt::Write as _;
-use std::io::{self, Write as _};
 
 use ballast_block::ReplicaId;
 use ballast_env::linux::LinuxShard;
@@ -11,7 +10,7 @@ use ballast_node::recover::{self, Fate, Group, Plan};
 
 use crate::cli::RecoverArguments;
 use crate::error::DaemonError;
-use crate::logging;
+use crate::logging::{self, say};
 use crate::settings::Settings;
 
 /// Prints what would be done on this node; does it if that was asked for.
@@ -24,6 +23,11 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let shards = &settings.shards;
     let plan = LinuxShard::run(async |env| recover::plan(&env, shards, &arguments.lost).await);
     let plan = plan.map_err(DaemonError::system("start a shard"))??;
+    if arguments.lost.is_empty() {
+        say(
+            "No --lost was given: this plan assumes that every disk that was not given up is still there.\n",
+        );
+    }
     say(tell(&plan).trim_end());
     if !plan.does_something() {
         say(&format!(
@@ -50,11 +54,6 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// To standard output. Who reads only the beginning of it is no reason to break off what is done.
-fn say(text: &str) {
-    let _ = writeln!(io::stdout(), "{text}");
-}
-
 /// The plan, for people.
 fn tell(plan: &Plan) -> String {
     let width = plan.groups.iter().map(|group| group.name.len()).max().unwrap_or(0).max(8);
@@ -74,8 +73,13 @@ fn tell(plan: &Plan) -> String {
     if plan.does_something() {
         text += "\nWhat is taken up goes back to its last entry here, or on another node that is left. What was \
                  written after that, and was answered by lost nodes alone, is missing: check file systems and \
-                 databases as after a power loss.\nThe lost disks must never be started again: they would \
+                 databases as after a power loss.\nLeases go back, too: a host that was fenced since then may hold one again. \
+                 Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
                  form the old cluster beside this one.\n";
+    }
+    if matches!(plan.groups[0].fate, Fate::TakenUp(_)) {
+        text += "The cluster is at feature level 2 or higher afterwards, whatever `level_max` says: programs that know \
+                 only level 1 can't open its pools.\n";
     }
     text
 }
@@ -99,7 +103,8 @@ fn fate(plan: &Plan, group: &Group) -> String {
 fn new_disks(plan: &Plan) -> String {
     let line = |(node, number): &(String, ReplicaId)| {
         format!(
-            "\n{node} gets a new disk: `ballastd format --config FILE --replacement {}`, then start it.",
+            "\n{node} gets a new disk: `ballastd format --config FILE --replacement {}` (with --create SIZE, too, \
+             where the pool is a file), then start it.",
             number.0
         )
     };

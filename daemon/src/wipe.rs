@@ -8,6 +8,7 @@ use ballast_node::wipe::{self, Holds};
 
 use crate::cli::WipeArguments;
 use crate::error::DaemonError;
+use crate::logging::say;
 
 /// What stands for the id of a pool whose id can't be read.
 const DAMAGED: &str = "damaged";
@@ -28,7 +29,7 @@ pub fn run(arguments: &WipeArguments) -> Result<(), DaemonError> {
     let wiped = LinuxShard::run(async |env| wipe::wipe(&env, path, holds).await);
     match wiped.map_err(DaemonError::system("start a shard"))? {
         Ok(Ok(())) => {
-            println!("wiped: {}", describe(&holds));
+            say(&format!("wiped: {}", describe(&holds)));
             Ok(())
         }
         Ok(Err(now)) => Err(problem(format!("holds {} by now: nothing was done", describe(&now)))),

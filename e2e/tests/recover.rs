@@ -45,7 +45,15 @@ fn a_cluster_is_taken_up_from_its_last_disk() {
     let lost = ["--lost", "node-1", "--lost", "node-2"];
     let busy = ballastd(&cluster, 3, "recover", &lost);
     assert!(!busy.status.success(), "its node runs");
-    cluster.kill_all();
+    cluster.kill(1);
+    cluster.kill(2);
+    let replace = ["pool", "replace", "--node", "1", "--force", "--reason", "gone", "--yes"];
+    let (program, grpc) =
+        (scratch::program("ballastctl").display().to_string(), cluster.node(3).grpc);
+    let refused = output(&program, &[&["--endpoint", &grpc], &replace[..]].concat());
+    let text = String::from_utf8_lossy(&refused.stderr);
+    assert!(text.contains("ballastd recover"), "{text}");
+    cluster.kill(3);
     for id in [1, 2] {
         fs::remove_file(pool(&cluster, id)).expect("the pool file is there");
     }
@@ -57,6 +65,7 @@ fn a_cluster_is_taken_up_from_its_last_disk() {
     let before = changed();
     let plan = said(&ballastd(&cluster, 3, "recover", &lost));
     assert!(plan.contains("demo") && plan.contains("Nothing was written"), "{plan}");
+    assert!(plan.contains("level_max") && plan.contains("Leases go back"), "{plan}");
     assert_eq!(before, changed());
     let unnamed = ballastd(&cluster, 3, "recover", &["--lost", "node-9"]);
     let text = String::from_utf8_lossy(&unnamed.stderr);

@@ -12,7 +12,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{NodeId, PoolId, ReplicaId};
+use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{Command, Past, Pool, PoolState};
 use ballast_env::Env;
 
@@ -103,8 +103,9 @@ fn take_place<E: Env>(inner: &Inner<E>, peer: &Identity) -> Result<(), Refusal> 
         && inner.links.hears(peer.node, process)
     {
         return Err(format!(
-            "pool {pool} is in use by an earlier start, which is heard: this one has a copy of it, or \
-             its disk is attached twice; stop it, and never start it again"
+            "pool {pool} is in use by an earlier start, which is heard. After a power loss that ends within \
+             seconds; if it lasts, this one has a copy of it, or its disk is attached twice: then stop it, \
+             and never start it again"
         )
         .into());
     }
@@ -159,6 +160,15 @@ fn known_pool<E: Env>(inner: &Inner<E>, peer: &Identity) -> Result<Option<Pool>,
     };
     if expected {
         return Ok(None);
+    }
+    if let Some(node) =
+        state.node(peer.node).filter(|node| node.replacing && inner.shard() == ShardId(0))
+    {
+        let (pool, name, number) = (peer.pool, &node.name, node.cluster_member().0);
+        return Err(format!(
+            "pool {pool} is not the one that {name} is to have: it was not made with --replacement {number}. If \
+             `ballastctl status` names that number, too, stop that node, `ballastd wipe` this pool, and format it with that number"
+        ).into());
     }
     let text = format!(
         "pool {} is not the one that {} is known by ({}): if that one is lost, replace it: \

@@ -371,10 +371,9 @@ async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -
         Fate::TakenUp(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
-        // Its first entry is its own: alone it would serve zeroes in the place of the volume.
-        Fate::TakenUp(_)
-            if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) =>
-        {
+        // A first entry is its own: alone it would serve zeroes in the place of the volume. Without one it
+        // does not even know its group.
+        _ if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) => {
             Fate::Unfit("it was still being made: it has nothing of the volume".to_owned())
         }
         Fate::TakenUp(left) => fit(replica).map_or(Fate::TakenUp(left), Fate::Unfit),

@@ -214,7 +214,7 @@ async fn not_taken<E: Env>(
 ) -> PeerError {
     match &error {
         ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
-            "replica can't catch up: delete or trim volumes that are on this pool, or replace it by \
+            "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
             a larger one (`ballastctl pool replace`)"),
         error => tracing::warn!(replica = %replica.id(), %error, "difference not taken"),
     }

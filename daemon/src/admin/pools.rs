@@ -15,6 +15,7 @@ use tonic::Status;
 
 use super::picture::Picture;
 use super::service::find_node;
+use super::status::answering_and_needed;
 use super::volumes;
 use crate::shard::LinuxNode;
 
@@ -50,6 +51,14 @@ pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Resul
     let pool = *picture.state.pool(id).expect("it was found there");
     if *force && reason.is_empty() {
         return Err(Status::invalid_argument("force needs a reason: say why the loss is taken"));
+    }
+    let (answering, needed) = answering_and_needed(picture);
+    if answering < needed && pool.state != PoolState::Lost {
+        return Err(Status::failed_precondition(format!(
+            "no pool can be given up, not even by force, while the cluster has no majority: {answering} of the {needed} \
+             nodes that it needs answer. Start the others; if their disks are gone for good, format nothing and use \
+             `ballastd recover` (docs/guide/recover.md)"
+        )));
     }
     if *force {
         check_is_no_last_copy(picture, &pool)?;

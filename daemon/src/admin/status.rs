@@ -99,19 +99,25 @@ fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+/// How many nodes answer, and how many the cluster group needs.
+pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
     let answering = picture.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
     let leader = picture.leader(FamilyId::CLUSTER);
     // Fewer than all nodes have a member after a recovery.
     let voters = leader.map_or(0, |(_, report)| report.voters.len());
     let members = if voters == 0 { picture.configured.len() } else { voters };
-    let wanted = members / 2 + 1;
-    if answering >= wanted && leader.is_some() {
+    (answering, members / 2 + 1)
+}
+
+fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, wanted) = answering_and_needed(picture);
+    if answering >= wanted && picture.leader(FamilyId::CLUSTER).is_some() {
         return;
     }
     let message = format!(
         "the cluster group has no leader among the {answering} of {} nodes that answer; {wanted} \
-         must run and see each other: volumes can't be created, changed or deleted",
+         must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
+         format nothing and see docs/guide/recover.md",
         picture.configured.len()
     );
     reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
@@ -168,10 +174,17 @@ fn unavailable(picture: &Picture, volume: &Volume) -> String {
             all.len()
         );
     }
+    let is_filling = |it: &&&Replica| picture.report(it).is_some_and(|it| it.role == "learner");
+    let filling = all.iter().filter(is_filling).count();
     let away = all.iter().filter(|it| picture.report(it).is_none());
     let away: Vec<&str> = away.map(|it| picture.name_of(it.node)).collect();
     let (answer, all) = (all.len() - away.len(), all.len());
     match answer * 2 > all {
+        true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
+            "{answer} of {all} replicas of volume {name} answer, {filling} of them not filled yet, and hosts wait: start {}, \
+             or see docs/guide/recover.md",
+            away.join(" and ")
+        ),
         true => format!(
             "volume {name} has no leader although {answer} of its {all} replicas answer, and hosts wait: one is being \
              chosen, which takes some seconds; if it lasts, check the network between their nodes, and see \
@@ -286,8 +299,8 @@ fn nodes(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     for node in picture.state.nodes() {
         if picture.node_report(node.id).is_none() {
             let message = format!(
-                "node {} does not answer at {}: start it, or check the network between; if its disk is gone for good, \
-                 `ballastctl pool replace`",
+                "node {} does not answer at {}: start it, or check the network between; if it runs, its log says why it \
+                 is refused; if its disk is gone for good, `ballastctl pool replace`",
                 node.name, node.peer_address
             );
             reasons.push(reason(api::ClusterHealth::Degraded, "node-down", &node.name, message));
