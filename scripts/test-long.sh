@@ -1,16 +1,15 @@
 #!/usr/bin/env bash
-# The long tier: hours. Real processes with the long counts, the simulator for an hour on new
-# seeds, every fuzz target for ten minutes. Ends with a summary for docs/testing.md.
+# The long tier: hours. Real processes with the long counts, 10,000 new seeds of the
+# simulator, every fuzz target for ten minutes. Ends with a summary.
 #
 #   test-long.sh [STAGE...]     processes, simulator, fuzz (all)
 #
-# Environment: BALLAST_SIM_HOURS     how long to simulate (1)
+# Environment: BALLAST_SIM_HOURS     simulate for so long instead
 #              BALLAST_FUZZ_SECONDS  how long to fuzz each target (600)
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 logs=target/test-logs/long
-sim_hours=${BALLAST_SIM_HOURS:-1}
 fuzz_seconds=${BALLAST_FUZZ_SECONDS:-600}
 stages=("$@")
 ((${#stages[@]})) || stages=(processes simulator fuzz)
@@ -39,7 +38,10 @@ processes() {
 simulator() {
     stage sim-build cargo build --profile sim -p ballast-sim --bin simulate --locked
     # Other seeds than last time; a failed one prints the command that replays it.
-    stage simulator target/sim/simulate --hours "$sim_hours" --jobs "$(nproc)" --first "$(date +%s)"
+    local first=$(($(date +%s) * 100))
+    local seeds=(--seeds "$first..$((first + 10000))")
+    [[ -z ${BALLAST_SIM_HOURS:-} ]] || seeds=(--hours "$BALLAST_SIM_HOURS" --first "$first")
+    stage simulator target/sim/simulate "${seeds[@]}" --jobs "$(nproc)"
     stage million-steps target/sim/simulate --seed "$(date +%s)" --steps 1000000 --limit 7200
 }
 

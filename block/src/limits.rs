@@ -149,6 +149,9 @@ pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
 /// Bytes of one disk write of a stream: bounds how long others wait behind it.
 pub const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 
+/// Blocks of one replica that are remembered as applied with damaged payload: all that two crashes can tear.
+pub const TORN_BLOCKS_MAX: usize = 2 * BATCH_WRITE_BYTES_MAX / BLOCK_SIZE;
+
 /// Disk operations of one shard in flight at the kernel: more wait their turn. Deep enough for any
 /// one device queue, and it keeps the completion queue (twice as long) from ever overflowing.
 pub const RING_OPERATIONS_MAX: u32 = 256;

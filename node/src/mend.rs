@@ -58,14 +58,18 @@ pub(crate) async fn run<E: Env>(node: Weak<Inner<E>>) {
     }
 }
 
-/// Repairs what the cleaner could not move. It may have to wait for room, so nothing else waits for it.
-pub(crate) async fn help_cleaner<E: Env>(node: Weak<Inner<E>>) {
+/// Repairs what the cleaner could not move, and what a crash tore. It may have to wait for room, so nothing else waits for it.
+pub(crate) async fn repair_blocks<E: Env>(node: Weak<Inner<E>>) {
     loop {
         let Some(inner) = node.upgrade() else { return };
         let env = inner.env.clone();
         for replica in inner.pool.replicas() {
             for block in replica.take_unmoved() {
                 families::mend_blocks(&inner, &replica, vec![block]).await;
+            }
+            // Without a leader the peers are away, or have not applied it yet.
+            if inner.group(replica.family()).is_some_and(|group| group.followed_term().is_some()) {
+                families::mend_blocks(&inner, &replica, replica.torn_blocks().await).await;
             }
         }
         drop(inner);

@@ -328,7 +328,7 @@ impl<E: Env> Node<E> {
         self.keep(keep_retention(weak()));
         self.keep(quiesce::run(weak()));
         self.keep(mend::run(weak()));
-        self.keep(mend::help_cleaner(weak()));
+        self.keep(mend::repair_blocks(weak()));
         if let Some(period) = self.inner.config.scrub_period {
             self.keep(scrub::run(weak(), period));
         }

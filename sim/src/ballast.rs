@@ -71,6 +71,8 @@ struct Inner {
     running: RefCell<BTreeMap<(NodeId, ShardId), Node<SimEnv>>>,
     /// Further shards that have ended in a process that goes on.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
+    /// Pools that have applied a write which a crash tore: a read may meet it before it is repaired.
+    torn: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that were made.
     formatted: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Members of the cluster group to make the next first pools of nodes with.
@@ -89,6 +91,7 @@ impl Ballast {
             cluster: ClusterId::from_random(id),
             running: RefCell::default(),
             ended: RefCell::default(),
+            torn: RefCell::default(),
             formatted: RefCell::default(),
             replacements: RefCell::default(),
             checkpoints: Cell::new(0),
@@ -136,6 +139,12 @@ impl Ballast {
     /// All shards that run on machine `id` now.
     fn running_shards(&self, id: NodeId) -> Vec<Node<SimEnv>> {
         self.shards().filter_map(|shard| self.shard(id, shard)).collect()
+    }
+
+    fn note_torn(&self, id: NodeId) {
+        let torn =
+            self.running_shards(id).into_iter().filter(|it| it.pool().stats().torn_applied > 0);
+        self.0.torn.borrow_mut().extend(torn.map(|node| (id, node.shard())));
     }
 
     /// The shard of a volume, as machine `id` knows it.
@@ -208,6 +217,7 @@ impl Ballast {
         ended.spawn(async move {
             let tasks = LocalSet::new();
             tasks.run_until(this.further(&env, place)).await;
+            this.note_torn(key.0);
             this.0.running.borrow_mut().remove(&key);
             this.0.ended.borrow_mut().insert(key);
         });
@@ -268,6 +278,7 @@ impl System for Ballast {
     }
 
     fn forget_dead(&self, id: NodeId) {
+        self.note_torn(id);
         self.0.running.borrow_mut().retain(|(node, _), _| *node != id);
         self.0.ended.borrow_mut().retain(|(node, _)| *node != id);
     }
@@ -447,7 +458,9 @@ impl System for Ballast {
     }
 
     fn damage(&self, id: NodeId) -> Option<String> {
-        self.running_shards(id).iter().find_map(bounds::damage_on)
+        self.note_torn(id);
+        let is_torn = |node: &Node<_>| self.0.torn.borrow().contains(&(id, node.shard()));
+        self.running_shards(id).iter().find_map(|node| bounds::damage_on(node, is_torn(node)))
     }
 
     fn over_limit(&self, id: NodeId, calm: bool) -> Option<String> {

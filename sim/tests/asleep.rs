@@ -192,3 +192,22 @@ async fn the_lead_comes_back_during_a_merge(scene: Scene) {
 fn h24_a_merge_is_proposed_in_the_term_in_which_it_read() {
     play(0, Sizes::default(), None, the_lead_comes_back_during_a_merge);
 }
+
+async fn a_suspect_is_asked_to_sleep(scene: Scene) {
+    scene.move_leader(N2).await;
+    scene.world.sleep_ms(1_000).await;
+    let group = scene.member(N1).group().clone();
+    let (term, index) = group.applied_id().expect("it follows");
+    let sleeps = scene.ask(N1, move |_| async move {
+        let last = group.replica().last().expect("it has a log");
+        group.replica().suspect_of_forgetting(term, last).await.expect("its disk works");
+        group.sleep_under(term, index)
+    });
+    assert!(!sleeps.await);
+    scene.end().await;
+}
+
+#[test]
+fn a_suspect_keeps_its_group_awake() {
+    play(0, Sizes::default(), None, a_suspect_is_asked_to_sleep);
+}

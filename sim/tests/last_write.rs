@@ -11,6 +11,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::oracle::stamp::origin;
 use ballast_sim::scene::{Scene, ScriptHost, play};
+use ballast_sim::system::{Act, System};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -148,4 +149,30 @@ fn a_write_that_was_torn_everywhere_keeps_nobody_from_serving() {
             play(seed, Sizes::default(), None, |scene| torn_everywhere(scene, away));
         }
     }
+}
+
+/// The others have committed the write and given up its entry when the follower is back: it applies what it has.
+async fn a_torn_write_is_applied(scene: Scene) {
+    let writer = writer_at_2(&scene).await;
+    let before = image(&scene, N3);
+    writer.must_write(LAST).await;
+    let has_it = || payload(&scene, N3, &before).len() == LAST.count as usize;
+    scene.until("node 3 has the write", has_it).await;
+    scene.world.sleep_ms(20).await;
+    scene.machine(N3).crash(Crash::PowerLoss);
+    rot(&scene, N3, &before);
+    for node in [N1, N2] {
+        scene.ballast.act(&scene.world, node, Act::PurgeLogs).await;
+    }
+    scene.world.sleep_ms(5_000).await;
+    scene.start_node(N3);
+    scene.world.sleep_ms(10_000).await;
+    assert_eq!(scene.node(N3).pool().stats().torn_applied, 1);
+    assert_eq!(crate::scrub::damaged_on_3(&scene).await, 0, "it waits for a scrub");
+    scene.end().await;
+}
+
+#[test]
+fn a_torn_write_that_others_committed_is_repaired_without_a_read() {
+    play(0, Sizes::default(), None, a_torn_write_is_applied);
 }

@@ -62,7 +62,7 @@ fn payload_on(scene: &Scene, node: NodeId) -> Vec<u64> {
 }
 
 /// Blocks that node 3 has, damaged on its disk: by reading all of it.
-async fn damaged_on_3(scene: &Scene) -> usize {
+pub async fn damaged_on_3(scene: &Scene) -> usize {
     let replica = scene.member(N3).group().replica().clone();
     let read = scene.ask(N3, move |_| async move {
         let (mut at, mut damaged) = (0, 0);

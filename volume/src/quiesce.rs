@@ -92,6 +92,8 @@ impl<E: Env> Group<E> {
                 && metrics.last_log_index == Some(last)
                 && metrics.last_applied.is_some_and(|id| id.index == last)
         };
+        // A suspect is cleared by a heartbeat, and none would come.
+        let agrees = agrees && self.replica().health() == Health::Good;
         if agrees {
             self.sleep();
         }

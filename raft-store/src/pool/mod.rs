@@ -324,6 +324,7 @@ impl<E: Env> Pool<E> {
             damaged_superblocks: counters.damaged_superblocks.get(),
             damaged_votes: counters.damaged_votes.get(),
             repaired_blocks: counters.repaired_blocks.get(),
+            torn_applied: counters.torn_applied.get(),
             suspects: suspects as u64,
         }
     }

@@ -98,6 +98,7 @@ pub(crate) struct Counters {
     pub damaged_superblocks: Cell<u64>,
     pub damaged_votes: Cell<u64>,
     pub repaired_blocks: Cell<u64>,
+    pub torn_applied: Cell<u64>,
 }
 
 /// A read of a host, until it is dropped: what is less urgent gives way to it.

@@ -259,6 +259,8 @@ pub struct PoolStats {
     pub damaged_votes: u64,
     /// Blocks repaired.
     pub repaired_blocks: u64,
+    /// Writes that were applied with damaged payload.
+    pub torn_applied: u64,
     /// Replicas that are suspect.
     pub suspects: u64,
 }

@@ -13,7 +13,7 @@ impl<E: Env> ReplicaInner<E> {
     pub fn apply_write(&self, id: LogId, branch: BranchId, sequence: Sequence) {
         let log = self.log.borrow();
         let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);
-        let Some(Slot { entry, place, .. }) = slot else {
+        let Some(Slot { entry, place, damaged, .. }) = slot else {
             panic!("{}: apply of {id}, which the log does not hold", self.descriptor.replica)
         };
         let EntryPayload::Normal(command) = &entry.payload else {
@@ -23,6 +23,9 @@ impl<E: Env> ReplicaInner<E> {
             panic!("{}: apply of {id} as a write, which it is not", self.descriptor.replica)
         };
         self.map.borrow().write(branch, sequence, *range, *place, crcs);
+        if *damaged {
+            self.note_torn(branch, sequence, range.start, crcs);
+        }
         let blocks = u64::from(range.count);
         drop(log);
         self.note_changed(blocks);

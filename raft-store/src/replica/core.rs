@@ -68,6 +68,8 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub marked: Cell<Option<SuspectV1>>,
     /// Damaged blocks that keep their segments from being cleaned.
     pub unmoved: RefCell<Vec<DamagedBlock>>,
+    /// Blocks of entries that were applied with damaged payload, until they are known to be whole or overwritten.
+    pub torn: RefCell<Vec<DamagedBlock>>,
     /// While records are replayed: the last entry read and its batch, unless something was lost since.
     pub reached: Cell<Option<(StreamPosition, LogId)>>,
     /// While records are replayed: the highest entry read since the checkpoint, kept or not,
@@ -141,6 +143,7 @@ impl<E: Env> ReplicaInner<E> {
             stands_until: Cell::new(None),
             marked: Cell::new(None),
             unmoved: RefCell::default(),
+            torn: RefCell::default(),
             reached: Cell::new(None),
             highest: Cell::new(None),
             has_others: Cell::new(false),

@@ -19,6 +19,7 @@ pub(crate) mod saved;
 mod scrub;
 mod suspicion;
 pub(crate) mod sweep;
+mod torn;
 mod transfer;
 mod types;
 

@@ -13,14 +13,15 @@ use crate::sizes::Sizes;
 /// library's pipeline, and two on their way through it.
 const UNFLUSHED_REQUESTS_MAX: usize = 66;
 
-pub(super) fn damage_on(node: &Node<SimEnv>) -> Option<String> {
+pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
     let (stats, recovery) = (node.pool().stats(), node.recovery());
-    let whole = stats.damaged_blocks == 0 && stats.suspects == 0;
+    let has_payload = stats.damaged_blocks == 0 && recovery.damaged_entries == 0;
+    let whole = (has_payload || is_torn) && stats.suspects == 0;
     let found = || {
         let (shard, blocks, suspects) = (node.shard(), stats.damaged_blocks, stats.suspects);
         format!("{shard}: {blocks} damaged blocks, {suspects} suspect replicas, {recovery:?}")
     };
-    (!whole || recovery.damaged_entries > 0 || !recovery.suspects.is_empty()).then(found)
+    (!whole || !recovery.suspects.is_empty()).then(found)
 }
 
 pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {

@@ -1,0 +1,56 @@
+//! Blocks of writes that were applied with damaged payload: mostly a crash tore them here, and a majority
+//! committed them elsewhere.
+//!
+//! Nobody reads on a follower, so until its next scrub such a block would have one copy less than it
+//! seems. The list is in memory only: what a second crash takes from it is left to the scrub.
+
+use ballast_block::limits::TORN_BLOCKS_MAX;
+use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_env::Env;
+
+use crate::map::RunContent;
+use crate::pool::shared::count;
+use crate::replica::core::ReplicaInner;
+use crate::replica::{DamagedBlock, ReadError, Replica};
+
+impl<E: Env> ReplicaInner<E> {
+    /// Some of these blocks, from `start` on, are damaged.
+    #[cold]
+    pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
+        count(&self.shared.counters.torn_applied, 1);
+        let mut torn = self.torn.borrow_mut();
+        let room = TORN_BLOCKS_MAX - torn.len();
+        let blocks = (start..).zip(crcs).take(room);
+        torn.extend(blocks.map(|(block, &crc)| DamagedBlock { branch, block, sequence, crc }));
+    }
+
+    /// Whether that version is the block's newest, and damaged.
+    async fn is_torn(&self, block: DamagedBlock) -> Result<bool, ReadError> {
+        let runs = self.lookup(block.branch, None, BlockRange::new(block.block, 1)).await?;
+        match runs.into_iter().next().map(|run| run.what) {
+            Some(RunContent::Data { first, versions })
+                if versions[0].sequence == block.sequence =>
+            {
+                let (_, bad) = self.read_payload(first, &[block.crc]).await?;
+                Ok(!bad.is_empty())
+            }
+            _ => Ok(false),
+        }
+    }
+}
+
+impl<E: Env> Replica<E> {
+    /// Blocks that were applied with damaged payload and still have it, to be repaired.
+    pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
+        let (listed, mut torn) = (self.inner.torn.borrow().clone(), Vec::new());
+        for block in listed {
+            match self.inner.is_torn(block).await {
+                Ok(true) => torn.push(block),
+                Ok(false) => self.inner.torn.borrow_mut().retain(|other| *other != block),
+                // The map is being mended; the next call looks again.
+                Err(_) => break,
+            }
+        }
+        torn
+    }
+}
