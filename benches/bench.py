@@ -207,20 +207,14 @@ def arguments_from(words):
     parser.add_argument("--idle-seconds", type=int, default=20, help="0 leaves the idle row out")
     parser.add_argument("--idle-volumes", type=int, default=100)
     parser.add_argument("--binaries", type=Path, default=HERE.parent / "target" / "release")
-    parser.add_argument("--before", type=Path,
-                        help="folder with another ballastd: compare with that, not with peers")
-    arguments = parser.parse_args(words)
-    if arguments.before:
-        arguments.targets, arguments.idle_seconds = "before,ours", 0
-    return arguments
+    return parser.parse_args(words)
 
 
 def measure(arguments, running, writer, flush, splits):
     base_us = fio_base_us()
     for round_number in range(1, arguments.rounds + 1):
         for work in arguments.works.split(","):
-            # Who comes second may find the disk busy with what the first one wrote.
-            for target in running if round_number % 2 else reversed(running):
+            for target in running:
                 if work in REWRITTEN:
                     rewrite(target, arguments.size_mib)
                 before = target.stage_totals()
@@ -247,8 +241,7 @@ def main():
             running.append(target)
             target.start()
             fill(target, arguments.size_mib)
-        rows = arguments.out / ("compared.csv" if arguments.before else "speed.csv")
-        with rows.open("w", newline="") as file:
+        with (arguments.out / "speed.csv").open("w", newline="") as file:
             writer = csv.DictWriter(file, COLUMNS, lineterminator="\n")
             writer.writeheader()
             measure(arguments, running, writer, file.flush, facts["split"])
@@ -261,9 +254,6 @@ def main():
     finally:
         for target in running:
             target.stop()
-    if arguments.before:
-        print(report.compared(rows))
-        return
     (arguments.out / "facts.json").write_text(json.dumps(facts, indent=1) + "\n")
     report.write(arguments.out)
 

@@ -172,24 +172,6 @@ def plot(table, works, targets):
     return "\n".join([*parts, "</svg>", ""])
 
 
-def compared(path: Path) -> str:
-    """Ratios of `ours` to `before`, taken within each round."""
-    with path.open(newline="") as file:
-        rows = list(csv.DictReader(file))
-
-    def ratio(work: str, column: str) -> str:
-        ours, before = ([float(row[column]) for row in rows
-                         if (row["work"], row["target"]) == (work, target)]
-                        for target in ("ours", "before"))
-        ratios = [new / old for new, old in zip(ours, before, strict=True)]
-        return f"{statistics.median(ratios):.2f} ({min(ratios):.2f} to {max(ratios):.2f})"
-
-    works = dict.fromkeys(row["work"] for row in rows)
-    lines = [f"| {TITLES[work]} | {ratio(work, 'iops')} | {ratio(work, 'server_us_per_io')} |"
-             for work in works]
-    return "\n".join(["| work | IOPS | server CPU per I/O |", "|---|--:|--:|", *lines])
-
-
 def write(folder):
     with (folder / "speed.csv").open(newline="") as file:
         rows = list(csv.DictReader(file))

@@ -3,6 +3,7 @@
 # replicas beside its peers, all on this machine, interleaved, medians over rounds.
 #
 #   benches/run.sh [--rounds 5] [--seconds 3] [--targets raw,nbdkit,qemu-nbd,ceph,ours] [...]
+#   benches/run.sh --before FOLDER [...]     ratios to the ballastd in that folder instead
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 8 works x 5 targets x 5 rounds x (seconds + 2), and some minutes more to set up: a quarter of
@@ -13,4 +14,5 @@ if [[ " $* " != *" --help "* ]]; then
     scripts/install-test-tools.sh --bench
     cargo build --release --locked -p ballast-daemon -p ballast-tools
 fi
+[[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
 exec python3 benches/bench.py "$@"

@@ -18,8 +18,7 @@ from pathlib import Path
 
 
 def make(name, arguments):
-    kinds = {"raw": Raw, "nbdkit": Nbdkit, "qemu-nbd": QemuNbd, "ceph": Ceph, "ours": Ours,
-             "before": Ours}
+    kinds = {"raw": Raw, "nbdkit": Nbdkit, "qemu-nbd": QemuNbd, "ceph": Ceph, "ours": Ours}
     return kinds[name](name, arguments)
 
 
@@ -251,8 +250,7 @@ class Ours(Target):
     def start(self):
         super().start()
         self.data = self.folder / "data"
-        programs = self.arguments.before if self.name == "before" else self.arguments.binaries
-        self.spawn("dev", [str(programs / "ballastd"), "dev",
+        self.spawn("dev", [str(self.arguments.binaries / "ballastd"), "dev",
                            "--data", str(self.data), "--nodes", "3",
                            "--pool-size", f"{self.arguments.size_mib * 10}MiB",
                            "--volume", f"vol={self.arguments.size_mib}MiB"])
