@@ -240,7 +240,7 @@ impl<S: System> Cluster<S> {
         let answered = move || hosts.iter().map(|(_, host)| host.answered()).sum();
         let (system, world) = (self.system.clone(), self.world.clone());
         let (nodes, mut faults) = (self.nodes.clone(), self.plan.faults.clone());
-        faults.clocks_stop = self.system.needs_no_clock(self.plan.writers);
+        faults.clocks_stop |= self.system.needs_no_clock(self.plan.writers);
         let loses_one = self.plan.loses_one;
         Nemesis::new(system, world, nodes, machines, faults, Rc::new(answered), loses_one)
     }

@@ -86,62 +86,81 @@ fn nothing_lost_when_full() {
     }
 }
 
+/// A seed fails with the bug and passes without it. `first` is the one that found it last: a change of the
+/// product changes the seeds' histories, and then those behind it are tried.
 #[track_caller]
-fn is_found(bug: &str, seed: &str) {
-    let (good, said) = simulate(&[&format!("--plant={bug}"), &format!("--seed={seed}")]);
-    assert!(!good && said.contains("FAILED"), "{bug} was not found: {said}");
+fn is_found(bug: &str, first: u64, options: &str) {
+    let options: Vec<&str> = options.split_whitespace().collect();
+    let (plant, seeds) = (format!("--plant={bug}"), format!("--seeds={first}..{}", first + 200));
+    let (_, said) = simulate(&[&[&plant, &seeds, "--until-failure"], &options[..]].concat());
+    let failed = said.lines().find(|line| line.contains("FAILED"));
+    let seed = failed.and_then(|line| line.split(' ').nth(1));
+    let seed = seed.unwrap_or_else(|| panic!("{bug} was not found: {said}"));
+    let (good, said) = simulate(&[&["--seed", seed], &options[..]].concat());
+    assert!(good, "it fails without {bug}, too: {said}");
 }
 
 #[test]
 fn acknowledging_before_the_flush_is_found() {
-    is_found("early-ack", "15");
+    is_found("early-ack", 0, "");
 }
 
 #[test]
 fn a_leader_that_resumes_its_term_is_found() {
-    is_found("leader-restore", "50");
+    is_found("leader-restore", 2, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
 }
 
 #[test]
 fn a_skipped_read_gate_is_found() {
-    is_found("skipped-read-gate", "50");
+    is_found("skipped-read-gate", 4, "--faults=isolate-from-nodes --every=2000");
 }
 
 #[test]
 fn a_cleaner_that_frees_a_live_block_is_found() {
-    is_found("live-block-freed", "11");
+    is_found("live-block-freed", 15, "");
+}
+
+#[test]
+fn a_checkpoint_above_the_durable_watermark_is_found() {
+    is_found("early-checkpoint", 5, "--faults=checkpoint-and-crash,slow-disk --every=400");
 }
 
 #[test]
 fn formatting_that_is_bound_to_nobody_is_found() {
-    is_found("loose-formatting", "10");
+    is_found("loose-formatting", 7, "--claims=1");
 }
 
-/// Damage on two nodes, and a third that is whole: together they can lead.
-#[test]
-fn suspects_that_vote_for_nobody_are_found() {
-    let (good, said) = simulate(&["--plant=idle-suspects", "--seeds=19..40", "--jobs=2"]);
-    assert!(!good && said.contains("FAILED"), "idle-suspects was not found: {said}");
-}
-
-/// A host of a deleted volume writes into the one that has its name, or reads it.
 #[test]
 fn epochs_that_begin_anew_with_a_volume_are_found() {
-    is_found("epochs-anew", "16");
+    is_found("epochs-anew", 7, "--claims=1");
 }
 
-/// A ghost write: a request whose copy on another connection was answered arrives after all.
+#[test]
+fn suspects_that_vote_for_nobody_are_found() {
+    is_found("idle-suspects", 8, "--faults=rot-on-several");
+}
+
+#[test]
+fn a_replica_that_is_freed_while_it_votes_is_found() {
+    is_found("early-free", 0, "--faults=lose-votes");
+}
+
+#[test]
+fn a_suspect_that_is_cleared_too_early_is_found() {
+    is_found("early-clear", 30, "--faults=rot-on-several,forget-writes,slow-link --every=700");
+}
+
+#[test]
+fn an_install_that_begins_anew_after_a_crash_is_found() {
+    is_found("install-anew", 26, "--faults=crash-in-install --every=5000");
+}
+
 #[test]
 fn a_request_that_moves_unseen_between_connections_is_found() {
-    is_found("hidden-moves", "32");
+    is_found("hidden-moves", 16, "");
 }
 
-/// With these faults only: among all others they meet too seldom.
 #[test]
-fn a_checkpoint_above_the_durable_watermark_is_found() {
-    let faults = ["--faults=checkpoint-and-crash,slow-disk", "--every=400", "--seed=22"];
-    let (good, said) = simulate(&faults);
-    assert!(good, "{said}");
-    let (good, said) = simulate(&[&faults[..], &["--plant=early-checkpoint"]].concat());
-    assert!(!good && said.contains("FAILED"), "early-checkpoint was not found: {said}");
+fn a_lease_on_a_clock_that_stands_still_is_found() {
+    is_found("trusted-clock", 0, "--faults=stop --every=2000");
 }

@@ -97,6 +97,8 @@ enum PlantedBug {
     InstallAnew,
     /// Of hosts: servers can't see that a request was asked again on another connection.
     HiddenMoves,
+    /// Of administrators: reads rest on the lease although clocks stand still with their machines.
+    TrustedClock,
     /// Of the toy only.
     ForgetsVotes,
 }
@@ -110,6 +112,7 @@ impl RunOptions {
             plan.faults = Faults::only(&self.faults, self.every);
             plan.fault_count = 20;
         }
+        plan.faults.clocks_stop = matches!(self.plant, Some(PlantedBug::TrustedClock));
     }
 
     /// The options as they must be given again.
@@ -141,7 +144,7 @@ impl RunOptions {
             PlantedBug::EarlyFree => Some(planted::PlantedBug::EarlyFree),
             PlantedBug::EarlyClear => Some(planted::PlantedBug::EarlyClear),
             PlantedBug::InstallAnew => Some(planted::PlantedBug::InstallAnew),
-            PlantedBug::HiddenMoves | PlantedBug::ForgetsVotes => None,
+            PlantedBug::HiddenMoves | PlantedBug::TrustedClock | PlantedBug::ForgetsVotes => None,
         }
     }
 
