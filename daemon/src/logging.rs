@@ -53,6 +53,11 @@ fn filter(level: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(format!("{QUIET},{level}")).map_err(|_| wrong())
 }
 
+/// Prints a line for people. A reader that takes only the beginning is no reason to break off what is done.
+pub fn say(text: &str) {
+    let _ = writeln!(std::io::stdout(), "{text}");
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -66,9 +71,4 @@ mod tests {
             assert!(check_level(level).is_err(), "{level}");
         }
     }
-}
-
-/// Prints a line for people. A reader that takes only the beginning is no reason to break off what is done.
-pub fn say(text: &str) {
-    let _ = writeln!(std::io::stdout(), "{text}");
 }
