@@ -162,5 +162,9 @@ fn a_request_that_moves_unseen_between_connections_is_found() {
 
 #[test]
 fn a_lease_on_a_clock_that_stands_still_is_found() {
-    is_found("trusted-clock", 0, "--faults=stop --every=2000");
+    is_found(
+        "trusted-clock",
+        3,
+        "--readers=4 --steps=6000 --faults=stop,move-leaders --every=2000",
+    );
 }

@@ -54,6 +54,9 @@ struct RunOptions {
     /// Names under which volumes are made, formatted and deleted, in place of the seed's own number.
     #[arg(long)]
     claims: Option<usize>,
+    /// Hosts that only read, for each volume, in place of the seed's own number.
+    #[arg(long)]
+    readers: Option<u32>,
     /// What runs on the nodes.
     #[arg(long, value_enum, default_value = "node")]
     system: SystemName,
@@ -107,6 +110,7 @@ impl RunOptions {
     fn adjust(&self, plan: &mut Plan) {
         plan.planted = self.planted();
         plan.mix.moves_hidden = matches!(self.plant, Some(PlantedBug::HiddenMoves));
+        plan.readers = self.readers.unwrap_or(plan.readers);
         plan.flip_rate = self.flips.unwrap_or(plan.flip_rate);
         if !self.faults.is_empty() {
             plan.faults = Faults::only(&self.faults, self.every);
@@ -120,6 +124,7 @@ impl RunOptions {
         let mut arguments = vec![format!("--system={}", name_of(self.system))];
         arguments.extend(self.steps.map(|steps| format!("--steps={steps}")));
         arguments.extend(self.claims.map(|claims| format!("--claims={claims}")));
+        arguments.extend(self.readers.map(|readers| format!("--readers={readers}")));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
         arguments.extend(self.plant.map(|bug| format!("--plant={}", name_of(bug))));
         if !self.faults.is_empty() {
