@@ -91,6 +91,8 @@ def main() -> None:
     own, rest = parser.parse_known_args(sys.argv[1:])
     options = bench.arguments_from(rest)
     options.work_dir.mkdir(parents=True, exist_ok=True)
+    # Pools of ten times the volume need no time to give room back.
+    bench.FILL_PAUSE = 0
     rounds = defaultdict(list)
     for number in range(options.rounds):
         ratios = one_round(number, options, own.before)

@@ -87,7 +87,7 @@ def split_table(facts):
     lines = [f"Steps of {TITLES['w4k-qd1']}, Ballast:", "", "| node, step | mean us | times |",
              "|---|--:|--:|"]
     for step, found in sorted(steps.items()):
-        us, times = (statistics.median(values) for values in zip(*found))
+        us, times = (statistics.median(values) for values in zip(*found, strict=True))
         lines.append(f"| {step} | {number(us)} | {times:,.0f} |")
     return [*lines, ""]
 

@@ -14,6 +14,7 @@ packages=(
     nftables iproute2                              # cut networks
     prometheus                                     # promtool, checks /metrics
     qemu-system-x86 busybox-static cpio kmod       # a stock kernel as a client
+    shellcheck python3-pip                         # scripts/lint.sh
     xz-utils dash socat binutils
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
 )

@@ -157,6 +157,7 @@ export BALLAST_SIM_SEED=${BALLAST_SIM_SEED:-$(commit_seed)}
 
 stage tools scripts/install-test-tools.sh
 stage format cargo fmt --all --check
+stage lint scripts/lint.sh
 test_stage tidy cargo test -p ballast-tidy
 stage dependencies cargo deny check --hide-inclusion-graph bans licenses sources
 stage clippy cargo clippy --workspace --all-targets --locked -- -D warnings

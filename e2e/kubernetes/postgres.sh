@@ -1,4 +1,5 @@
 # PostgreSQL in place of the official image, run once in a Debian (scripts/kubernetes.sh): user and folders as that has them, and its entrypoint.
+# shellcheck shell=sh
 groupadd -g 999 postgres
 useradd -u 999 -g 999 -d /var/lib/postgresql -s /bin/bash postgres
 mkdir -p /etc/postgresql-common

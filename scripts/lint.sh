@@ -1,0 +1,13 @@
+#!/usr/bin/env bash
+# Lints what is not Rust: shell scripts, and the Python of the benchmarks with its types.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")/.."
+
+ruff=0.17.8 mypy=1.15.0
+tools=$PWD/target/python-tools/ruff-$ruff-mypy-$mypy
+[[ -x $tools/bin/ruff ]] ||
+    python3 -m pip install --quiet --target "$tools" "ruff==$ruff" "mypy==$mypy"
+
+git ls-files -z '*.sh' .ci/run deploy/package/kubectl-ballast | xargs -0 shellcheck --severity=warning
+"$tools/bin/ruff" check --no-cache --select E,F,W,B --line-length 100 benches
+PYTHONPATH=$tools python3 -m mypy --cache-dir "$tools/cache" benches/*.py
