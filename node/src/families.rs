@@ -145,7 +145,7 @@ impl<E: Env> Inner<E> {
         if !self.changing.borrow_mut().insert(family) {
             return;
         }
-        let net = raft_net(&self.env, &self.links, &self.transfers, family, replica.id());
+        let net = raft_net(&self.env, &self.links, &self.transfers, replica.clone());
         let around = Rc::new(Around { inner: Rc::downgrade(self), family });
         let started = Family::start(
             self.env.clone(),

@@ -92,11 +92,12 @@ async fn mend_entries<E: Env>(
     for id in damaged.into_iter().take(ENTRIES_PER_ROUND) {
         let payload = match fetch(inner, group, id).await {
             Ok(payload) => payload,
-            Err(Unfetched { .. }) if replica.applied() < Some(id) => {
-                ahead = ahead.or(Some(id));
+            Err(Unfetched { is_any_heard, .. }) if replica.applied() < Some(id) => {
+                // Who is back may have it applied, and a leader that has stepped aside asks no more.
+                ahead = ahead.or(is_any_heard.then_some(id));
                 continue;
             }
-            Err(Unfetched { are_all_heard }) => {
+            Err(Unfetched { are_all_heard, .. }) => {
                 // It does not hinder a follower: that may wait for those who are not heard.
                 if are_all_heard || group.leading_term().is_some() {
                     applied = Some(id);
@@ -159,21 +160,22 @@ async fn step_aside<E: Env>(group: &Group<E>, id: LogId) {
 /// No member has an entry, of those that are heard.
 struct Unfetched {
     are_all_heard: bool,
+    is_any_heard: bool,
 }
 
 async fn fetch<E: Env>(inner: &Inner<E>, group: &Group<E>, id: LogId) -> Result<Bytes, Unfetched> {
-    let mut are_all_heard = true;
+    let (mut are_all_heard, mut is_any_heard) = (true, false);
     for member in others(inner, group) {
         match doubt::ask(inner, group.replica(), member, id, FETCH_MAX).await {
             Ok(Told::Payload(payload)) => return Ok(payload),
-            Ok(Told::Committed | Told::Nothing) => {}
+            Ok(Told::Committed | Told::Nothing) => is_any_heard = true,
             Err(error) => {
                 are_all_heard = false;
                 tracing::debug!(?member, %error, "no copy of a damaged log entry");
             }
         }
     }
-    Err(Unfetched { are_all_heard })
+    Err(Unfetched { are_all_heard, is_any_heard })
 }
 
 /// The payload of exactly that entry, if this replica has it and it is a write.

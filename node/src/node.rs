@@ -472,8 +472,7 @@ async fn start_member<E: Env>(
     transfers: &Rc<Transfers<E>>,
 ) -> Result<ClusterMember<E>, StartNodeError> {
     let replica = cluster_member(pool).expect("found when the identity was made");
-    let id = replica.id();
-    let net = raft_net(env, links, transfers, FamilyId::CLUSTER, id);
+    let net = raft_net(env, links, transfers, replica.clone());
     let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
     let checkpoint = checkpoint_of(pool);
     let group =
@@ -486,14 +485,12 @@ pub(crate) fn raft_net<E: Env>(
     env: &E,
     links: &Rc<Links<E>>,
     transfers: &Rc<Transfers<E>>,
-    family: FamilyId,
-    from: ReplicaId,
+    replica: Replica<E>,
 ) -> RaftNet<E> {
     RaftNet {
         env: env.clone(),
         links: links.clone(),
-        family,
-        from,
+        replica,
         transfers: transfers.clone(),
         acks: Acks::default(),
     }

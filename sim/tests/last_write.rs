@@ -176,3 +176,32 @@ async fn a_torn_write_is_applied(scene: Scene) {
 fn a_torn_write_that_others_committed_is_repaired_without_a_read() {
     play(0, Sizes::default(), None, a_torn_write_is_applied);
 }
+
+/// One disk is dead. Node 2 is elected with an entry that has rotted and that it has not applied; node 1 has it
+/// applied, in its map alone, and its log is the shorter one from that election on.
+async fn a_leader_cannot_send_what_its_follower_has(scene: Scene) {
+    let writer = writer_at_2(&scene).await;
+    scene.machine(N3).crash(Crash::PowerLoss);
+    let before = image(&scene, N2);
+    writer.must_write(LAST).await;
+    scene.world.sleep_ms(300).await;
+    scene.machine(N2).crash(Crash::PowerLoss);
+    rot(&scene, N2, &before);
+    scene.ballast.act(&scene.world, N1, Act::PurgeLogs).await;
+    scene.member(N1).group().raft().runtime_config().tick(false);
+    scene.start_node(N2);
+    scene.until("node 2 leads", || scene.leader() == Some(N2)).await;
+    let replica = scene.member(N2).group().replica().clone();
+    assert!(replica.damaged_entries().last().copied() > replica.applied());
+    scene.member(N1).group().raft().runtime_config().tick(true);
+    writer.attach(N2).await;
+    writer.must_write(OTHER).await;
+    scene.read_back(N2).await;
+}
+
+#[test]
+fn a_dead_disk_and_a_rotten_entry_on_the_next_leader_stop_nobody() {
+    for seed in 0..SEEDS {
+        play(seed, Sizes::default(), None, a_leader_cannot_send_what_its_follower_has);
+    }
+}

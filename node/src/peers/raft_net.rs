@@ -11,11 +11,11 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
-use ballast_raft_store::replica::Pin;
+use ballast_raft_store::replica::{Pin, Replica};
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
 use ballast_volume::snapshot::GroupSnapshot;
@@ -116,10 +116,8 @@ pub struct RaftNet<E: Env> {
     pub env: E,
     /// Links to all peers.
     pub links: Rc<Links<E>>,
-    /// The group's family.
-    pub family: FamilyId,
-    /// This node's replica of it.
-    pub from: ReplicaId,
+    /// This node's replica of the group.
+    pub replica: Replica<E>,
     /// Where views are kept while a peer pulls them.
     pub transfers: Rc<Transfers<E>>,
     /// When members followed this replica, if it leads.
@@ -137,8 +135,7 @@ impl<E: Env> RaftNet<E> {
         RaftClient {
             env: self.env.clone(),
             links: self.links.clone(),
-            family: self.family,
-            from: self.from,
+            replica: self.replica.clone(),
             to: ReplicaId(target),
             node: member.node,
             lane,
@@ -165,8 +162,7 @@ impl<E: Env> RaftNetworkFactory<TypeConfig> for RaftNet<E> {
 pub struct RaftClient<E: Env> {
     env: E,
     links: Rc<Links<E>>,
-    family: FamilyId,
-    from: ReplicaId,
+    replica: Replica<E>,
     to: ReplicaId,
     node: NodeId,
     lane: Lane,
@@ -185,7 +181,7 @@ fn undecodable(error: codec::DecodeMessageError) -> RPCError<TypeConfig> {
 impl<E: Env> RaftClient<E> {
     fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
         let plain = Frame::plain(kind, id, body);
-        Frame { family: self.family, from: self.from, to: self.to, ..plain }
+        Frame { family: self.replica.family(), from: self.replica.id(), to: self.to, ..plain }
     }
 
     async fn call(&self, lane: Lane, body: Bytes, limit: Duration) -> Rpc<Bytes> {
@@ -219,6 +215,15 @@ impl<E: Env> RaftClient<E> {
             _ => {}
         }
         Ok(result)
+    }
+
+    /// Where a request is empty because the next entry is damaged here, makes it ask whether the member has that
+    /// entry already. Else a leader that has not applied it could never commit, nor the member be elected.
+    fn skip_damaged(&self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
+        let prev = request.prev_log_id.filter(|_| request.entries.is_empty());
+        let damaged = prev.and_then(|prev| self.replica.damaged_entry_after(prev));
+        request.prev_log_id = damaged.or(request.prev_log_id);
+        damaged.is_some()
     }
 
     fn asked(&self, term: u64) -> Asked {
@@ -316,7 +321,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         let transfer = self.transfers.begin(pin);
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
         let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0 };
-        tracing::info!(family = %self.family, to = %self.to, index = ?snapshot.meta.last_log_id,
+        tracing::info!(family = %self.replica.family(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering the difference");
         let reply = tokio::select! {
             biased;
@@ -400,6 +405,8 @@ struct Sent {
     bytes: usize,
     /// The index of the first entry, if there is one.
     first: Option<u64>,
+    /// See [`RaftClient::skip_damaged`].
+    skips: bool,
 }
 
 /// Whether this request is empty because entries up to `unsendable` can't be read: a stream that
@@ -466,11 +473,12 @@ impl<E: Env> OpenStream<E> {
             let mut requests = Requests { input: &mut input, held: None, last: None, timer: None };
             loop {
                 shared.turn().await;
-                let Some(request) = requests.next(&member.env).await else { break };
+                let Some(mut request) = requests.next(&member.env).await else { break };
                 if waits_for(&request, member.acks.unsendable()) {
                     *shared.error.borrow_mut() = Some(PeerError::BehindRetention);
                     break;
                 }
+                let skips = member.skip_damaged(&mut request);
                 let (body, payload) = codec::encode_append(&request);
                 let bytes = match request.entries.is_empty() {
                     true => 0,
@@ -484,7 +492,7 @@ impl<E: Env> OpenStream<E> {
                     member.acks.note_commit(asked.sent, commit.index);
                 }
                 let first = request.entries.first().map(|entry| entry.log_id.index);
-                let sent = Sent { asked, bytes, first };
+                let sent = Sent { asked, bytes, first, skips };
                 shared.unanswered.borrow_mut().push_back(sent);
                 shared.sent.set(shared.sent.get() + 1);
                 let frame = Frame { body, payload, ..template.clone() };
@@ -495,6 +503,10 @@ impl<E: Env> OpenStream<E> {
                     break;
                 }
                 shared.changed.notify_one();
+                if skips {
+                    // The next stream begins behind what the member then has.
+                    break;
+                }
             }
             let _ = out.send(Frame { kind: Kind::AppendEnd, ..template });
             shared.ended.set(true);
@@ -546,11 +558,17 @@ impl<E: Env> OpenStream<E> {
         self.progress.since.set(now);
         let sent = self.progress.unanswered.borrow_mut().pop_front();
         self.progress.received.notify_one();
-        let Some(Sent { asked, .. }) = sent else {
+        let Some(Sent { asked, skips, .. }) = sent else {
             return Err(unreachable(&PeerError::Refused("an answer to nothing".into())));
         };
         self.progress.round_trip.record(now.since(asked.sent).as_secs_f64());
-        self.client.take(asked, &reply.body)
+        match self.client.take(asked, &reply.body)? {
+            // openraft has not asked for that entry, and must not search by this answer.
+            Err(StreamAppendError::Conflict(_)) if skips => {
+                Err(unreachable(&PeerError::BehindRetention))
+            }
+            result => Ok(result),
+        }
     }
 }
 

@@ -322,6 +322,12 @@ impl<E: Env> Replica<E> {
         log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id).collect()
     }
 
+    /// The entry that follows `prev` in the log, if its payload is damaged here.
+    pub fn damaged_entry_after(&self, prev: LogId) -> Option<LogId> {
+        let log = self.inner.log.borrow();
+        log.get(prev.index + 1).filter(|slot| slot.damaged).map(|slot| slot.entry.log_id)
+    }
+
     /// Gives a damaged retained entry its payload back. Durable when it returns.
     ///
     /// # Errors
