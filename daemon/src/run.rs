@@ -93,6 +93,7 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
     let http = listen("metrics (listen.metrics)", settings.metrics).await?;
     let node = settings.first().node;
     let configured = settings.first().founders.clone().into();
+    let nbd_listen = settings.first().nbd_listen.clone().into();
     let overcommit_percent = settings.overcommit_percent;
     let shards = start_shards(settings, &metrics)?;
     let first = shards.first().expect("a node has a shard").clone();
@@ -101,6 +102,7 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
         shards: shards.clone().into(),
         node,
         configured,
+        nbd_listen,
         overcommit_percent,
         stopping: is_stopping,
     };

@@ -19,6 +19,7 @@ use std::time::Duration;
 use ballast_api::v1::admin_server::AdminServer;
 use ballast_block::NodeId;
 use ballast_block::limits::ADMIN_REQUEST_BYTES_MAX;
+use ballast_env::network::Address;
 use ballast_node::config::Founder;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
@@ -41,6 +42,8 @@ pub struct Access {
     pub node: NodeId,
     /// All nodes of its configuration.
     pub configured: Arc<[Founder]>,
+    /// Where it listens for NBD clients.
+    pub nbd_listen: Arc<[Address]>,
     /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.
@@ -51,6 +54,12 @@ impl Access {
     /// Whether the node has started and is not stopping.
     pub fn is_serving(&self) -> bool {
         self.first().is_serving() && !*self.stopping.borrow()
+    }
+
+    /// Where it listens for NBD clients on TCP.
+    pub fn nbd_addresses(&self) -> Vec<String> {
+        let on_tcp = self.nbd_listen.iter().filter(|address| matches!(address, Address::Tcp(_)));
+        on_tcp.map(Address::to_string).collect()
     }
 
     /// Shard 0, which has a part in the cluster group.

@@ -271,6 +271,7 @@ impl Picture {
             capacity_bytes: capacity,
             used_bytes: used,
             version: version.to_owned(),
+            nbd_addresses: Vec::new(),
         }
     }
 

@@ -252,7 +252,10 @@ impl Admin for Service {
         _request: Request<api::ListNodesRequest>,
     ) -> Result<Response<api::ListNodesResponse>, Status> {
         let picture = self.picture().await?;
-        let nodes = picture.state.nodes().map(|node| picture.node(node)).collect();
+        let mut nodes: Vec<_> = picture.state.nodes().map(|node| picture.node(node)).collect();
+        if let Some(own) = nodes.iter_mut().find(|node| node.id == self.access.node.0) {
+            own.nbd_addresses = self.access.nbd_addresses();
+        }
         Ok(Response::new(api::ListNodesResponse { nodes }))
     }
 
