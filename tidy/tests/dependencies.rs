@@ -23,7 +23,7 @@ const MAY_USE: [(&str, &[&str]); 17] = [
     ("api", &["block"]),
     ("csi-shim", &["block", "api"]),
     ("sim", &["block", "env", "raft-store", "volume", "cluster", "nbd", "nvme-tcp", "node"]),
-    ("tools", &["block", "env", "raft-store", "volume", "cluster", "api"]),
+    ("tools", &["block", "env", "raft-store", "volume", "cluster", "api", "csi-shim"]),
     ("tidy", &[]),
     ("e2e", &["*"]),
     ("benches", &["*"]),

@@ -1,9 +1,10 @@
 //! Generic netlink, as far as the kernel's NBD client needs it: requests with attributes, their
 //! answers, and one group of notices.
 
-use std::os::fd::{AsRawFd, OwnedFd};
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
 
+use netlink_sys::protocols::NETLINK_GENERIC;
 use nix::errno::Errno;
 use nix::sys::socket::{
     AddressFamily, MsgFlags, NetlinkAddr, SockFlag, SockProtocol, SockType, bind, connect, recv,
@@ -103,15 +104,8 @@ impl Family {
     /// `ENOENT` when the family has no such group.
     pub fn listen(self, group: &str) -> Result<Notices, Errno> {
         let number = self.groups.iter().find(|(name, _)| name == group).ok_or(Errno::ENOENT)?.1;
-        // Groups up to 32 are a bit mask of the address.
-        let mask = 1u32.checked_shl(number.wrapping_sub(1)).ok_or(Errno::ENOENT)?;
-        let socket = socket(
-            AddressFamily::Netlink,
-            SockType::Raw,
-            SockFlag::SOCK_CLOEXEC,
-            SockProtocol::NetlinkGeneric,
-        )?;
-        bind(socket.as_raw_fd(), &NetlinkAddr::new(0, mask))?;
+        let socket = join(NETLINK_GENERIC, number);
+        let socket = socket.map_err(|error| Errno::try_from(error).unwrap_or(Errno::EIO))?;
         Ok(Notices { family: Family { socket, ..self } })
     }
 
@@ -131,6 +125,15 @@ impl Family {
         }
         Ok(messages)
     }
+}
+
+/// A socket that is a member of a group. The mask in a socket's address ends at group 32, and a host with many
+/// modules gives out higher numbers.
+fn join(protocol: isize, group: u32) -> std::io::Result<OwnedFd> {
+    let mut socket = netlink_sys::Socket::new(protocol)?;
+    socket.bind_auto()?;
+    socket.add_membership(group)?;
+    socket.as_fd().try_clone_to_owned()
 }
 
 /// Notices of a group.
@@ -207,5 +210,14 @@ mod tests {
     fn the_kernel_knows_its_control_family_and_not_others() {
         Family::open("nlctrl").unwrap();
         assert_eq!(Family::open("no-such").unwrap_err(), Errno::ENOENT);
+    }
+
+    /// Generic netlink has so many groups only with many modules; routing always has.
+    #[test]
+    fn a_group_above_32_is_joined() {
+        use netlink_sys::protocols::NETLINK_ROUTE;
+        join(NETLINK_ROUTE, 33).unwrap();
+        assert!(join(NETLINK_ROUTE, 10_000).is_err(), "the kernel is told the number");
+        Family::open("nlctrl").unwrap().listen("notify").unwrap();
     }
 }
