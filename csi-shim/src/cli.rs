@@ -9,6 +9,8 @@ use tracing_subscriber::EnvFilter;
 
 use crate::NODE_TOPOLOGY_KEY;
 use crate::context::Address;
+use crate::limits::TOPOLOGY_VALUE_BYTES_MAX;
+use crate::names::{is_topology_key, is_topology_value};
 
 /// The CSI driver of Ballast.
 #[derive(Clone, Debug, Parser)]
@@ -47,7 +49,7 @@ pub struct Cli {
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = parse_address)]
     pub nbd_address: Vec<Address>,
     /// The port on which the cluster's nodes serve NBD, told to the nodes that stage.
-    #[arg(long, value_name = "PORT", default_value_t = 10809,
+    #[arg(long, value_name = "PORT", default_value_t = crate::servers::NBD_PORT,
           value_parser = clap::value_parser!(u16).range(1..))]
     pub nbd_port: u16,
     /// Which hosts the controller publishes to.
@@ -116,15 +118,25 @@ fn parse_endpoint(text: &str) -> Result<PathBuf, String> {
     }
 }
 
+/// The kubelet makes labels of segments, and does not register a driver with one that can't be a label.
 fn parse_segment(text: &str) -> Result<(String, String), String> {
+    let rule = format!(
+        "up to {TOPOLOGY_VALUE_BYTES_MAX} letters, digits, '-', '_' and '.', with a letter or \
+         digit at both ends"
+    );
     match text.split_once('=') {
         Some((NODE_TOPOLOGY_KEY, _)) => {
             Err(format!("{NODE_TOPOLOGY_KEY} is always --node-id: leave it out"))
         }
-        Some((key, value)) if !key.is_empty() && !value.is_empty() => {
-            Ok((key.to_owned(), value.to_owned()))
+        None | Some(("", _) | (_, "")) => Err("use KEY=VALUE".to_owned()),
+        Some((key, _)) if !is_topology_key(key) => Err(format!(
+            "Kubernetes takes no label with the key {key:?}: use {rule}, alone or behind a DNS \
+             name in lower case and '/'"
+        )),
+        Some((_, value)) if !is_topology_value(value) => {
+            Err(format!("Kubernetes takes no label with the value {value:?}: use {rule}"))
         }
-        _ => Err("use KEY=VALUE".to_owned()),
+        Some((key, value)) => Ok((key.to_owned(), value.to_owned())),
     }
 }
 
@@ -142,7 +154,11 @@ fn parse_level(text: &str) -> Result<String, String> {
     }
 }
 
-pub(crate) fn parse_address(text: &str) -> Result<Address, String> {
+/// An NBD address on a command line.
+///
+/// # Errors
+/// What to type instead.
+pub fn parse_address(text: &str) -> Result<Address, String> {
     Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
 }
 
@@ -181,6 +197,25 @@ mod tests {
             let error = refused.expect_err(wrong).to_string();
             let option = wrong.split(' ').next().expect("a word");
             assert!(error.contains(option), "{wrong}: {error}");
+        }
+    }
+
+    #[test]
+    fn a_segment_is_what_kubernetes_takes_as_a_label() {
+        let (name, prefix) = ("n".repeat(63), "p".repeat(253));
+        let longest = format!("{prefix}/{name}={name}");
+        for right in ["a=1", "Rack_1.b=Row-2_c.D", "topology.kubernetes.io/zone=eu-1a", &longest] {
+            parse_segment(right).expect(right);
+        }
+        let (name, prefix) = (format!("{name}n"), format!("{prefix}p/a"));
+        for key in [
+            "-a", "a b", "/a", "a/", "a/b/c", "A.io/b", "a..io/b", "a-.io/b", "a_b/c", &name,
+            &prefix,
+        ] {
+            assert!(parse_segment(&format!("{key}=v")).expect_err(key).contains("the key"));
+        }
+        for value in ["-a", "a.", "a b", "a/b", "a=b", "zürich", &name] {
+            assert!(parse_segment(&format!("k={value}")).expect_err(value).contains("the value"));
         }
     }
 }

@@ -74,9 +74,14 @@ impl PublishContext {
 
     /// The name of the NBD export: only under this lease does it open.
     pub fn export(&self) -> String {
-        let read_only = if self.read_only { "ro," } else { "" };
-        format!("{}@{read_only}lease={}", self.volume, self.epoch)
+        export_name(&self.volume, self.read_only, self.epoch)
     }
+}
+
+/// The name of a volume's NBD export under a lease.
+pub fn export_name(volume: &str, read_only: bool, epoch: u64) -> String {
+    let access = if read_only { "ro," } else { "" };
+    format!("{volume}@{access}lease={epoch}")
 }
 
 /// Reads a list of addresses, separated by commas.

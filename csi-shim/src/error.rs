@@ -205,6 +205,14 @@ pub enum Refusal {
          storage use volumes with --hosts any"
     )]
     HostUnknown(String),
+    /// A name that the specification allows, and no host can have.
+    #[error("there is no node {host:?}: give the --node-id of one, which has at most {max} bytes")]
+    HostImpossible {
+        /// What was given.
+        host: String,
+        /// The longest name.
+        max: usize,
+    },
     /// It is being made.
     #[error("volume {name:?} is still being created: {waits_for}")]
     VolumeNotReady {
@@ -268,9 +276,10 @@ impl Refusal {
             Refusal::VolumeDiffers { .. }
             | Refusal::StagedDiffers(_)
             | Refusal::PublishedDiffers { .. } => Code::AlreadyExists,
-            Refusal::VolumeUnknown(_) | Refusal::HostUnknown(_) | Refusal::NotAt { .. } => {
-                Code::NotFound
-            }
+            Refusal::VolumeUnknown(_)
+            | Refusal::HostUnknown(_)
+            | Refusal::HostImpossible { .. }
+            | Refusal::NotAt { .. } => Code::NotFound,
             Refusal::AddressMissing
             | Refusal::LeaseOld { .. }
             | Refusal::NotStaged(_)

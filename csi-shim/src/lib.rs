@@ -17,11 +17,13 @@ pub mod identity;
 pub mod limits;
 pub mod link;
 pub mod locks;
+pub mod map;
 pub mod modes;
 pub mod names;
 pub mod node;
 pub mod parameters;
 pub mod serve;
+pub mod servers;
 pub mod size;
 pub mod steps;
 

@@ -79,6 +79,10 @@ pub const REPAIR_TIME: Duration = Duration::from_secs(2);
 /// its volume's log: more at once would be a burst on the nodes that are left.
 pub const REPAIRS_AT_ONCE: usize = 8;
 
+/// How long a repair counts among those: one that goes well takes less, and one that waits for a silent server
+/// is no work for the others.
+pub const TURN_TIME: Duration = Duration::from_secs(1);
+
 /// Bytes of a device that a file system may leave unused: the last group of an ext4 that is too small for its own
 /// tables is left out, and those take up to 6 MiB. More, and the device has grown since.
 pub const UNFILLED_BYTES: u64 = 8 << 20;
@@ -92,6 +96,18 @@ pub const NODE_ID_BYTES_MAX: usize = 256;
 /// The longest value of a topology segment: orchestrators make labels of them.
 pub const TOPOLOGY_VALUE_BYTES_MAX: usize = 63;
 
+/// The longest prefix of a topology segment's key: a DNS name.
+pub const TOPOLOGY_PREFIX_BYTES_MAX: usize = 253;
+
 /// How long the cluster may take to say whether a volume is deleted, when a server does not know it: an
 /// election and some. Without an answer the device goes on waiting.
 pub const DELETED_TIME: Duration = Duration::from_secs(5);
+
+/// How long a mapped device may be open before it counts as in use: udev looks at one after each change.
+pub const GLANCE_TIME: Duration = Duration::from_secs(3);
+
+/// How long a node may take to say what a command can do without: it waits a second for a peer that is silent.
+pub const ASIDE_TIME: Duration = Duration::from_secs(4);
+
+/// Bytes of a keeper's log above which it begins anew: some hours without any server.
+pub const KEEPER_LOG_BYTES_MAX: u64 = 4 << 20;

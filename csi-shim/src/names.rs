@@ -7,7 +7,7 @@
 use ballast_block::limits::NAME_BYTES_MAX;
 use uuid::Uuid;
 
-use crate::limits::TOPOLOGY_VALUE_BYTES_MAX;
+use crate::limits::{TOPOLOGY_PREFIX_BYTES_MAX, TOPOLOGY_VALUE_BYTES_MAX};
 
 /// Before the hash.
 const MARK: &str = "-x";
@@ -44,6 +44,28 @@ pub fn topology_value(host: &str) -> String {
     let readable = readable.trim_matches(|c: char| !c.is_ascii_alphanumeric());
     let readable = if readable.is_empty() { "host" } else { readable };
     format!("{readable}-{:032x}", fnv(host.as_bytes()))
+}
+
+/// Whether Kubernetes takes a text, which is not empty, as the value of a label.
+pub fn is_topology_value(text: &str) -> bool {
+    text.len() <= TOPOLOGY_VALUE_BYTES_MAX && is_word(text, "-_.")
+}
+
+/// Whether Kubernetes takes a text as the key of a label. It bounds the prefix as a whole, not its parts.
+pub fn is_topology_key(text: &str) -> bool {
+    let Some((prefix, name)) = text.split_once('/') else { return is_topology_value(text) };
+    prefix.len() <= TOPOLOGY_PREFIX_BYTES_MAX
+        && !prefix.contains(|c: char| c.is_ascii_uppercase())
+        && prefix.split('.').all(|part| is_word(part, "-"))
+        && is_topology_value(name)
+}
+
+/// Letters and digits, and between them any of `inner`.
+fn is_word(text: &str, inner: &str) -> bool {
+    let plain = |c: char| c.is_ascii_alphanumeric();
+    text.starts_with(plain)
+        && text.ends_with(plain)
+        && text.chars().all(|c| plain(c) || inner.contains(c))
 }
 
 /// Whether a text is a volume's id: that is a UUID in its usual form, and nothing else.

@@ -160,7 +160,7 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
 }
 
 /// Asks the cluster, from any thread.
-fn is_deleted(cluster: Cluster) -> IsDeleted {
+pub(crate) fn is_deleted(cluster: Cluster) -> IsDeleted {
     let runtime = tokio::runtime::Handle::current();
     Box::new(move |volume_id| {
         let (asking, volume_id) = (cluster.within(DELETED_TIME), volume_id.to_owned());

@@ -19,7 +19,7 @@ use crate::wait;
 pub const HOST: &str = "10.0.2.2";
 
 /// Programs of ours that the guest has.
-const PROGRAMS: [&str; 2] = ["ballast-csi", "ballastd"];
+const PROGRAMS: [&str; 3] = ["ballast-csi", "ballastctl", "ballastd"];
 
 /// Ports of the guest (scripts/kernel-guest.sh).
 const RELAY: u16 = 9000;

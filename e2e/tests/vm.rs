@@ -448,3 +448,79 @@ END
     assert!(!log.contains("WARN"), "{log}");
     guest.run("kill -9 $(cat /var/lib/node/pid); rm -rf /var/lib/node");
 }
+
+/// `ballastctl` in the guest: how its command lines begin, and the one that maps `demo`.
+fn ballastctl(host: &InGuest) -> (String, String) {
+    let ((daemons, nbd), state) = (host.addresses(), host.file("state/map"));
+    let ctl = format!("BALLAST_MAP_DIR={state} ballastctl --endpoint {daemons}");
+    let map = format!("{ctl} volume map demo --nbd-address {nbd}");
+    (ctl, map)
+}
+
+/// Beside a volume of the driver: each device is repaired by its owner alone.
+#[test]
+fn a_mapped_volume_outlives_its_server_and_its_keeper() {
+    let mut host = InGuest::start("vm-map");
+    let used = mounted_in_guest(&host);
+    let ((ctl, map), folder) = (ballastctl(&host), host.file("mapped"));
+    let before = host.console().len();
+    let device = host.run(&map).trim().to_owned();
+    assert!(device.starts_with("/dev/nbd"), "{device}");
+    host.run(&format!("mkfs.ext4 -q {device}\nmkdir -p {folder}\nmount {device} {folder}"));
+    for keeper_dies in [false, true] {
+        let writers = [&folder, &host.file("pod")].map(|folder| Writer::start(&host, folder));
+        let serving = host.serving();
+        if keeper_dies {
+            host.run("kill -9 $(pidof ballastctl)");
+            let listed = format!("{ctl} volume mapped");
+            until_true("its end", 30, || host.run(&listed).contains("no-keeper"));
+        }
+        host.cluster.signal(serving, Signal::SIGKILL);
+        if keeper_dies {
+            assert_eq!(host.run(&map).trim(), device);
+        }
+        writers.iter().for_each(Writer::goes_on);
+        writers.iter().for_each(|writer| writer.stop("a mapped volume and a pod's"));
+        host.cluster.kill(serving);
+        host.cluster.restart(serving);
+        ["demo", "data"].iter().for_each(|volume| host.cluster.wait_in_sync(volume));
+    }
+    assert!(!host.console()[before..].contains("demo@"), "the driver leaves it alone");
+    let log = host.run(&format!("cat {}", host.file("state/map/demo/keeper.log")));
+    assert!(log.matches("connected again").count() >= 2 && !log.contains("data@"), "{log}");
+    host.run(&format!("{ctl} volume resize demo --size 32MiB\n{map}"));
+    assert_eq!(host.run(&format!("blockdev --getsize64 {device}")).trim(), (32 * MIB).to_string());
+    assert!(host.run(&format!("! {ctl} volume unmap demo")).contains("mounted at"));
+    host.run(&format!("umount {folder}\ne2fsck -f -n {device}\n{ctl} volume unmap {device}"));
+    take_down(host, &used);
+}
+
+#[test]
+fn a_mapping_is_made_anew_after_its_lease_and_ends_without_any_server() {
+    let mut host = InGuest::start("vm-map-ends");
+    let (ctl, map) = ballastctl(&host);
+    let write = |device: &str| format!("echo text | dd of={} conv=fsync,notrunc", device.trim());
+    let device = host.run(&map);
+    host.run(&write(&device));
+    host.run(&format!("{ctl} lease acquire demo --host other --force --reason test --yes"));
+    host.run(&format!("! {}", write(&device)));
+    assert!(host.run(&format!("{ctl} volume mapped")).contains("lease-ended"));
+    host.run(&format!("{ctl} lease release demo --host other"));
+    let device = host.run(&format!("{map} --read-only"));
+    assert_eq!(host.run(&format!("head -c 4 {device}")), "text");
+    host.run(&format!("! {}", write(&device)));
+    host.run(&format!("{ctl} volume unmap demo"));
+
+    let device = host.run(&map);
+    host.cluster.kill_all();
+    host.run(&format!("({}) >/dev/console 2>&1 &", write(&device)));
+    let waits = "cat /proc/$(pidof dd)/status || true";
+    until_true("a write that waits", 30, || host.run(waits).contains("D (disk sleep)"));
+    assert!(host.run(&format!("! {ctl} volume unmap demo")).contains("is in use"));
+    let said = host.run(&format!("! {ctl} volume unmap demo --force --timeout 2"));
+    assert!(said.contains("its lease was not given back"), "{said}");
+    (1..=3).for_each(|node| host.cluster.start_node(node));
+    (1..=3).for_each(|node| host.cluster.wait_node(node));
+    host.run(&format!("{ctl} volume unmap demo"));
+    host.end();
+}

@@ -13,7 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Attacher, Attachment, State};
-use crate::host::{HostError, disks, files, mounts, poll, within};
+use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::link::{self, fuse};
 use crate::steps::{self, Step};
 
@@ -100,19 +100,7 @@ impl FuseAttacher {
 
     /// The processes that serve the file; the word with its name is on their command line.
     fn links(&self, attachment: &Attachment) -> Vec<(Pid, Vec<String>)> {
-        let file = self.file_of(attachment).display().to_string();
-        let entries = std::fs::read_dir("/proc").into_iter().flatten().flatten();
-        let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
-        let words = |pid: i32| -> Option<(Pid, Vec<String>)> {
-            let line = std::fs::read(format!("/proc/{pid}/cmdline")).ok()?;
-            let words: Vec<String> = line
-                .split(|byte| *byte == 0)
-                .map(|word| String::from_utf8_lossy(word).into_owned())
-                .collect();
-            let is_link = words.iter().any(|word| word == link::SUBCOMMAND);
-            (is_link && words.contains(&file)).then_some((Pid::from_raw(pid), words))
-        };
-        pids.filter_map(words).collect()
+        processes::running(link::SUBCOMMAND, &self.file_of(attachment))
     }
 }
 

@@ -4,6 +4,7 @@
 //! connection is lost. Then requests wait (`DEAD_CONNECTION_SECONDS`), and the watcher here gives the kernel a
 //! connection to another server (`watch`). What is attached is told by each device's `backend` in /sys.
 
+mod crew;
 mod given_up;
 mod grow;
 mod kept;
@@ -58,6 +59,8 @@ pub struct KernelAttacher {
 }
 
 struct Shared {
+    /// Whose devices are watched.
+    owner: String,
     /// What a later life has to know.
     keeper: Keeper,
     /// The devices that this life of the process has touched.
@@ -80,11 +83,12 @@ pub fn is_there() -> bool {
 
 impl KernelAttacher {
     /// Keeps its files below `folder`, gives each device so many connections, or as many as suit this
-    /// kernel, and watches over them until the process ends.
+    /// kernel, and watches over those of this owner until the process ends.
     ///
     /// # Errors
     /// When the kernel has no NBD client.
     pub fn new(
+        owner: &str,
         folder: &Path,
         connections: Option<u16>,
         is_deleted: IsDeleted,
@@ -101,11 +105,25 @@ impl KernelAttacher {
         let notices =
             Family::open(FAMILY).and_then(|family| family.listen(NOTICES)).map_err(none)?;
         let (held, keeper) = (Mutex::default(), Keeper::new(folder));
-        let given_up = GivenUp::in_earlier_lives(&keeper);
-        let shared = Arc::new(Shared { keeper, held, given_up, connections, is_deleted });
+        let given_up = GivenUp::in_earlier_lives(owner, &keeper);
+        let owner = owner.to_owned();
+        let shared = Arc::new(Shared { owner, keeper, held, given_up, connections, is_deleted });
         let watcher = Arc::clone(&shared);
         std::thread::spawn(move || watch::watch(&watcher, &notices));
         Ok(KernelAttacher { shared })
+    }
+
+    /// One that repairs nothing: to find, and to take away, what another process watches over.
+    pub fn unwatching(owner: &str, folder: &Path) -> KernelAttacher {
+        let shared = Shared {
+            owner: owner.to_owned(),
+            keeper: Keeper::new(folder.join("attach")),
+            held: Mutex::default(),
+            given_up: GivenUp::default(),
+            connections: 1,
+            is_deleted: Box::new(|_| false),
+        };
+        KernelAttacher { shared: Arc::new(shared) }
     }
 }
 
@@ -363,7 +381,7 @@ impl Attacher for KernelAttacher {
     }
 
     fn state(&self, attachment: &Attachment) -> Result<State, HostError> {
-        let of_volume = format!("ballast/{}/", attachment.volume_id);
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
         let found = devices().into_iter().find(|(_, backend)| backend.starts_with(&of_volume));
         Ok(match found {
             None => State::None,
@@ -373,7 +391,7 @@ impl Attacher for KernelAttacher {
     }
 
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
-        let of_volume = format!("ballast/{}/", attachment.volume_id);
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
         let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
         Ok(found.map(|(index, _)| path_of(index)).collect())
     }
@@ -427,7 +445,7 @@ impl Attacher for KernelAttacher {
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
         self.shared.keeper.end(&attachment.volume_id);
-        let of_volume = format!("ballast/{}/", attachment.volume_id);
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
         let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
         let found: Vec<(u32, String)> = found.collect();
         for (index, backend) in &found {

@@ -13,9 +13,15 @@ use crate::cli::Nbd;
 use crate::context::Address;
 use crate::host::{HostError, superblock};
 
+/// The owner of the CSI driver's attachments.
+pub const DRIVER: &str = "ballast";
+
 /// What to attach.
 #[derive(Clone, Debug)]
 pub struct Attachment {
+    /// Who looks after it: [`DRIVER`], or a mapping. The kernel's devices are the whole host's, and nobody touches
+    /// those of another owner.
+    pub owner: String,
     /// The volume's id.
     pub volume_id: String,
     /// The NBD export, which names the lease.
@@ -110,7 +116,7 @@ pub fn choose(
     program: &Path,
     is_deleted: IsDeleted,
 ) -> Result<Box<dyn Attacher>, HostError> {
-    let kernel = || kernel::KernelAttacher::new(folder, connections, is_deleted);
+    let kernel = || kernel::KernelAttacher::new(DRIVER, folder, connections, is_deleted);
     match nbd {
         Nbd::Kernel => Ok(Box::new(kernel()?)),
         Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel()?)),

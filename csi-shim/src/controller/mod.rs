@@ -7,7 +7,7 @@ mod capacity;
 mod create;
 mod expand;
 mod list;
-mod publish;
+pub(crate) mod publish;
 
 use std::collections::BTreeSet;
 

@@ -7,21 +7,20 @@
 //! one. So each request names what it goes by (the revision of the volume's leases, the epoch that is
 //! given back), and what is overtaken does nothing however late it comes.
 
-use std::collections::BTreeMap;
-
 use ballast_api::{Client, v1 as api};
+use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use tonic::Code;
 
 use super::{ControllerService, Hosts};
 use crate::cluster::Asking;
-use crate::context::{Address, PublishContext};
+use crate::context::PublishContext;
 use crate::error::{Refusal, required, required_host};
-use crate::modes;
 use crate::steps::{self, Step};
 use crate::v1::{
     ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
     ControllerUnpublishVolumeRequest, ControllerUnpublishVolumeResponse,
 };
+use crate::{modes, servers};
 
 impl ControllerService {
     /// Takes a lease for the host.
@@ -51,17 +50,24 @@ impl ControllerService {
         steps::reached(Step::LeaseTaken);
         let lease = answer.lease.ok_or(Refusal::AnswerIncomplete("lease"))?;
         let volume = answer.volume.ok_or(Refusal::AnswerIncomplete("volume"))?;
+        let address = |node: &api::Node| servers::beside_peers(node, self.nbd_port);
         let context = PublishContext {
             volume: volume.name.clone(),
             epoch: lease.epoch,
             mode: lease.mode(),
             read_only: lease.read_only,
-            addresses: addresses(host, volume.leader_node, &replicas, &nodes, self.nbd_port),
+            addresses: servers::ranked(host, volume.leader_node, &replicas, &nodes, address),
         };
         Ok(ControllerPublishVolumeResponse { publish_context: context.to_map() })
     }
 
     fn check_host(&self, host: &str, nodes: &[api::Node]) -> Result<(), Refusal> {
+        if host.len() > HOST_NAME_BYTES_MAX {
+            return Err(Refusal::HostImpossible {
+                host: host.to_owned(),
+                max: HOST_NAME_BYTES_MAX,
+            });
+        }
         let known = match &self.hosts {
             Hosts::Any => true,
             Hosts::Known(more) => more.contains(host) || nodes.iter().any(|n| n.name == host),
@@ -77,14 +83,7 @@ impl ControllerService {
     ) -> Result<ControllerUnpublishVolumeResponse, Refusal> {
         let id = required("volume_id", &request.volume_id)?;
         let _held = self.locks.hold(id)?;
-        let volume = match asking.volume_now(id).await {
-            // What is gone is published nowhere.
-            Err(Refusal::VolumeUnknown(_)) => None,
-            found => Some(found?.0),
-        };
-        for (host, epoch) in volume.iter().flat_map(|volume| to_end(volume, &request.node_id)) {
-            give_back(asking, id, host, epoch).await?;
-        }
+        end_leases(asking, id, &request.node_id).await?;
         steps::reached(Step::LeaseReleased);
         Ok(ControllerUnpublishVolumeResponse {})
     }
@@ -92,7 +91,7 @@ impl ControllerService {
 
 /// Takes a lease, and answers with the volume's replicas, too. If the leases change meanwhile, another
 /// controller may be in charge by now: then the caller decides whether this is still wanted.
-async fn take_lease(
+pub(crate) async fn take_lease(
     asking: &Asking,
     mut acquire: api::AcquireLeaseRequest,
 ) -> Result<(api::AcquireLeaseResponse, Vec<api::Replica>), Refusal> {
@@ -103,6 +102,19 @@ async fn take_lease(
         async move { client.acquire_lease(acquire).await }
     };
     Ok((asking.ask(take).await?, replicas))
+}
+
+/// Ends a host's lease of a volume, or all of the volume's when no host is named.
+pub(crate) async fn end_leases(asking: &Asking, id: &str, host: &str) -> Result<(), Refusal> {
+    let volume = match asking.volume_now(id).await {
+        // What is gone is published nowhere.
+        Err(Refusal::VolumeUnknown(_)) => None,
+        found => Some(found?.0),
+    };
+    for (host, epoch) in volume.iter().flat_map(|volume| to_end(volume, host)) {
+        give_back(asking, id, host, epoch).await?;
+    }
+    Ok(())
 }
 
 /// What is to end, as it was when the call came: the host's lease, or all that there are if no host is
@@ -135,60 +147,5 @@ async fn give_back(asking: &Asking, id: &str, host: &str, epoch: u64) -> Result<
             Err(refusal) if refusal.code() == Code::Aborted && asking.pause().await => {}
             answer => return answer.map(drop),
         }
-    }
-}
-
-/// Where the volume is served, the best first: on the host itself, by its leader, by its other
-/// replicas, by the rest. A node tells its peers where it is, and serves NBD there too.
-fn addresses(
-    host: &str,
-    leader: u32,
-    replicas: &[api::Replica],
-    nodes: &[api::Node],
-    nbd_port: u16,
-) -> Vec<Address> {
-    let mut ranked = BTreeMap::new();
-    for node in nodes {
-        let Some((name, _)) = node.peer_address.rsplit_once(':') else { continue };
-        let Ok(address) = Address::parse(&format!("{name}:{nbd_port}")) else { continue };
-        let rank = if node.name == host {
-            0
-        } else if node.id == leader {
-            1
-        } else if replicas.iter().any(|replica| replica.node == node.id) {
-            2
-        } else {
-            3
-        };
-        ranked.insert((rank, node.id), address);
-    }
-    ranked.into_values().collect()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_nearest_address_comes_first_and_nodes_without_one_not_at_all() {
-        let node = |id: u32, name: &str, peer_address: &str| api::Node {
-            id,
-            name: name.to_owned(),
-            peer_address: peer_address.to_owned(),
-            ..Default::default()
-        };
-        let nodes = [
-            node(1, "a", "10.0.0.1:7500"),
-            node(2, "b", "10.0.0.2:7500"),
-            node(3, "c", ""),
-            node(4, "d", "10.0.0.4:7500"),
-            node(5, "e", "[fd00::5]:7500"),
-        ];
-        let replica = |node| api::Replica { node, ..Default::default() };
-        let replicas = [replica(2), replica(3), replica(4)];
-        let order: Vec<String> =
-            addresses("e", 4, &replicas, &nodes, 10809).iter().map(Address::to_string).collect();
-        let expected = ["[fd00::5]:10809", "10.0.0.4:10809", "10.0.0.2:10809", "10.0.0.1:10809"];
-        assert_eq!(order, expected);
     }
 }

@@ -7,6 +7,7 @@ pub mod disks;
 pub mod files;
 pub mod mounts;
 pub mod netlink;
+pub mod processes;
 pub mod release;
 pub mod superblock;
 pub mod tools;

@@ -16,6 +16,7 @@ use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{self, Read};
 use std::path::PathBuf;
+use std::process::ExitCode;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,6 +61,20 @@ pub struct LinkCli {
     /// Seconds without a server after which requests fail.
     #[arg(long, default_value_t = 600)]
     pub patience: u64,
+}
+
+/// The process, given the words behind [`SUBCOMMAND`].
+pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
+    let name = std::ffi::OsString::from(SUBCOMMAND);
+    let cli = LinkCli::parse_from(std::iter::once(name).chain(words));
+    crate::serve::start_logging("info");
+    match run(&cli) {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            eprintln!("{error}");
+            ExitCode::from(error.exit_code())
+        }
+    }
 }
 
 /// Serves until the file is unmounted.

@@ -11,6 +11,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::context::Address;
+use crate::limits::ANSWER_TIME;
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -111,6 +112,27 @@ pub struct Export {
 pub async fn connect(address: &Address, export: &str) -> Result<Export, ConnectError> {
     let silent = || ConnectError::Silent(address.clone());
     tokio::time::timeout(HANDSHAKE_TIME, handshake(address, export)).await.map_err(|_| silent())?
+}
+
+/// As [`connect`], for a client that asks again what a lost session left without an answer. It is spared the
+/// errors that time mends, such as that of a full pool: a file system would take them for a broken disk.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn connect_holding(address: &Address, export: &str) -> Result<Export, ConnectError> {
+    let joint = if export.contains('@') { ',' } else { '@' };
+    match connect(address, &format!("{export}{joint}hold")).await {
+        // A storage node of an earlier version does not know the word.
+        Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
+            connect(address, export).await
+        }
+        opened => opened,
+    }
+}
+
+/// Whether a server greets in time, or has too many clients to.
+pub async fn lives(address: &Address) -> bool {
+    greet(address, ANSWER_TIME).await.map_or_else(|error| error.is_closed_door(), |()| true)
 }
 
 /// Has a server greet, within so much time, and says good-bye.

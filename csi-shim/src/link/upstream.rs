@@ -12,6 +12,7 @@ use tokio::time::Instant;
 
 use super::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES};
 use crate::context::Address;
+use crate::limits::GREETING_TIME;
 
 /// Between two rounds over all servers.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -43,6 +44,7 @@ enum FromTask {
     Opened(Export),
     Reply { cookie: u64, error: u32, data: Vec<u8> },
     Lost(String),
+    Silent,
     Refused(String),
 }
 
@@ -80,7 +82,7 @@ impl Upstream {
         let start = Instant::now();
         loop {
             for address in self.addresses.clone() {
-                match nbd::connect(&address, &self.export).await {
+                match nbd::connect_holding(&address, &self.export).await {
                     Ok(export) => {
                         let size = export.size;
                         self.open(export);
@@ -139,6 +141,12 @@ impl Upstream {
                     tracing::warn!(reason, "connection lost: looking for a server");
                     self.search();
                 }
+                FromTask::Silent => {
+                    tracing::warn!("the server does not greet: looking for another");
+                    // It comes last: it would take its time.
+                    self.addresses.rotate_left(1);
+                    self.search();
+                }
                 FromTask::Opened(export) => {
                     let size = export.size;
                     tracing::info!(server = %export.address, size, "connected");
@@ -164,6 +172,7 @@ impl Upstream {
         let (requests, to_send) = mpsc::unbounded_channel();
         let (reader, writer) = export.stream.into_split();
         self.tasks.spawn(write_all(writer, to_send));
+        self.tasks.spawn(watch(export.address, sender.clone()));
         self.tasks.spawn(read_all(reader, sender));
         (self.events, self.requests, self.lost_at) = (events, Some(requests), None);
     }
@@ -185,7 +194,7 @@ async fn find(
 ) {
     loop {
         for address in &addresses {
-            let event = match nbd::connect(address, &export).await {
+            let event = match nbd::connect_holding(address, &export).await {
                 Ok(export) => FromTask::Opened(export),
                 Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
                     FromTask::Refused(error.to_string())
@@ -200,6 +209,18 @@ async fn find(
             return;
         }
         tokio::time::sleep(PAUSE).await;
+    }
+}
+
+/// A server that hangs, or has lost its power, closes no connection.
+async fn watch(server: Address, events: mpsc::UnboundedSender<FromTask>) {
+    loop {
+        tokio::time::sleep(GREETING_TIME).await;
+        if !nbd::lives(&server).await {
+            // Without a receiver the connection has ended anyway.
+            let _ = events.send(FromTask::Silent);
+            return;
+        }
     }
 }
 

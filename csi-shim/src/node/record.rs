@@ -101,6 +101,7 @@ impl Record {
     /// What the attacher needs.
     pub fn attachment(&self) -> Attachment {
         Attachment {
+            owner: crate::attach::DRIVER.to_owned(),
             volume_id: self.volume_id.clone(),
             export: self.export.clone(),
             addresses: context::parse_addresses(&self.addresses).unwrap_or_default(),

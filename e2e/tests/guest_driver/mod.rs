@@ -92,11 +92,7 @@ impl InGuest {
     pub fn start_node_stopping_at(&self, step: Option<Step>) {
         let stop_at = step.map(|step| format!("export {}={step:?};", steps::STOP_AT));
         let stop_at = stop_at.unwrap_or_default();
-        let nodes = self.cluster.nodes();
-        let daemons: Vec<&str> = nodes.iter().map(|node| &node.grpc[..]).collect();
-        let daemons = daemons.join(",").replace("127.0.0.1", vm::HOST);
-        let nbd: Vec<&str> = self.servers.iter().map(|(_, address)| &address[..]).collect();
-        let nbd = nbd.join(",");
+        let (daemons, nbd) = self.addresses();
         let connections = self.connections.map(|count| format!("--nbd-connections {count}"));
         let connections = connections.unwrap_or_default();
         let (state, pid) = (self.file("state"), self.file("node.pid"));
@@ -111,6 +107,15 @@ impl InGuest {
             let request = NodeGetInfoRequest {};
             self.node(async |mut it| it.node_get_info(request).await).is_ok()
         });
+    }
+
+    /// The nodes as the guest reaches them, with commas between: for administration, and for NBD.
+    pub fn addresses(&self) -> (String, String) {
+        let nodes = self.cluster.nodes();
+        let daemons: Vec<&str> = nodes.iter().map(|node| &node.grpc[..]).collect();
+        let daemons = daemons.join(",").replace("127.0.0.1", vm::HOST);
+        let nbd: Vec<&str> = self.servers.iter().map(|(_, address)| &address[..]).collect();
+        (daemons, nbd.join(","))
     }
 
     /// Kills the node's service.

@@ -24,7 +24,7 @@ pub(super) struct GivenUp(Mutex<BTreeMap<String, Option<Pin>>>);
 
 impl GivenUp {
     /// Those that an earlier life gave up since the host was started, as far as nobody else has them.
-    pub(super) fn in_earlier_lives(keeper: &Keeper) -> GivenUp {
+    pub(super) fn in_earlier_lives(owner: &str, keeper: &Keeper) -> GivenUp {
         let given_up = GivenUp::default();
         for volume_id in keeper.volumes() {
             let Some((index, boot)) = keeper.read(&volume_id).given_up else { continue };
@@ -38,7 +38,7 @@ impl GivenUp {
                     continue;
                 }
             };
-            let of_volume = format!("ballast/{volume_id}/");
+            let of_volume = sysfs::of_volume(owner, &volume_id);
             match sysfs::backend_of(index) {
                 Some(backend) if !backend.starts_with(&of_volume) => {
                     tracing::error!(index, volume_id, backend, "was given up, and is another's");

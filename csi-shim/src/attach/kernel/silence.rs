@@ -10,9 +10,9 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use super::crew::at_once;
 use super::kept::Ends;
 use super::sysfs::{self, ours, path_of, queues};
-use super::watch::at_once;
 use super::{Shared, Streams, can_be_read, sockets};
 use crate::context::Address;
 use crate::host::{HostError, tools};
@@ -74,8 +74,8 @@ impl Shared {
     fn by_server<'a>(&self, devices: impl Iterator<Item = &'a u32>) -> BTreeMap<Address, Vec<u32>> {
         let mut servers = BTreeMap::<_, Vec<u32>>::new();
         for index in devices {
-            let server =
-                ours(*index).and_then(|(volume_id, _)| self.keeper.read(&volume_id).server);
+            let server = ours(&self.owner, *index)
+                .and_then(|(volume_id, _)| self.keeper.read(&volume_id).server);
             server.into_iter().for_each(|it| servers.entry(it).or_default().push(*index));
         }
         servers

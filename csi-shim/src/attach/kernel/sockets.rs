@@ -20,7 +20,7 @@ use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS};
 use crate::context::Address;
 use crate::host::HostError;
 use crate::host::netlink::{attribute, nested};
-use crate::limits::{ANSWER_TIME, PROBE_SECONDS, SEND_SECONDS};
+use crate::limits::{PROBE_SECONDS, SEND_SECONDS};
 use crate::link::nbd::{self, Command, ConnectError, Export, Meaning};
 
 /// Connections to one server, past their handshakes, in the order of the kernel's queues.
@@ -105,8 +105,7 @@ pub(super) fn size_at(address: &Address, export: &str) -> Result<u64, ConnectErr
 /// Whether a server greets in time. The disks that are behind it have no part in that.
 pub(super) fn greets(address: &Address) -> bool {
     let Ok(runtime) = runtime() else { return true };
-    let greeted = runtime.block_on(nbd::greet(address, ANSWER_TIME));
-    greeted.map_or_else(|error| error.is_closed_door(), |()| true)
+    runtime.block_on(nbd::lives(address))
 }
 
 /// The export for reading only, under the same lease.
@@ -121,13 +120,7 @@ fn reading(export: &str) -> String {
 async fn open_at(address: &Address, names: &[String]) -> Result<Opened, ConnectError> {
     let mut exports = Vec::new();
     for name in names {
-        let export = match nbd::connect(address, &holding(name)).await {
-            // A storage node of an earlier version tells the kernel of errors that time would mend.
-            Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
-                nbd::connect(address, name).await?
-            }
-            opened => opened?,
-        };
+        let export = nbd::connect_holding(address, name).await?;
         limit(&export).map_err(|error| ConnectError::Io(address.clone(), error.into()))?;
         exports.push(export);
     }
@@ -141,12 +134,6 @@ fn limit(Export { stream, .. }: &Export) -> nix::Result<()> {
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &PROBE_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &PROBE_SECONDS)
-}
-
-/// The export for a client that asks again what a lost session left without an answer, as the kernel does.
-fn holding(export: &str) -> String {
-    let joint = if export.contains('@') { ',' } else { '@' };
-    format!("{export}{joint}hold")
 }
 
 /// What the connections ask for, each time in a session that never was.
@@ -238,7 +225,7 @@ mod tests {
 
     fn attachment(export: &str, read_only: bool) -> Attachment {
         let (volume_id, export) = ("v".to_owned(), export.to_owned());
-        Attachment { volume_id, export, addresses: Vec::new(), read_only }
+        Attachment { owner: String::new(), volume_id, export, addresses: Vec::new(), read_only }
     }
 
     #[test]

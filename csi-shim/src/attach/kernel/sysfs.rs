@@ -8,7 +8,12 @@ use crate::host::release;
 
 /// What `backend` says of a device of ours.
 pub(super) fn backend(attachment: &Attachment) -> String {
-    format!("ballast/{}/{}", attachment.volume_id, attachment.export)
+    of_volume(&attachment.owner, &attachment.volume_id) + &attachment.export
+}
+
+/// How the `backend` of an owner's device of this volume begins, under any lease.
+pub(super) fn of_volume(owner: &str, volume_id: &str) -> String {
+    format!("{owner}/{volume_id}/")
 }
 
 /// The devices that the kernel has, with what their `backend` says.
@@ -30,10 +35,10 @@ pub(super) fn backend_of(index: u32) -> Option<String> {
     devices().into_iter().find(|(it, _)| *it == index).map(|(_, backend)| backend)
 }
 
-/// The volume's id and the export of a device, if it is one of ours.
-pub(super) fn ours(index: u32) -> Option<(String, String)> {
+/// The volume's id and the export of a device, if it is this owner's.
+pub(super) fn ours(owner: &str, index: u32) -> Option<(String, String)> {
     let backend = backend_of(index)?;
-    let (volume_id, export) = backend.strip_prefix("ballast/")?.split_once('/')?;
+    let (volume_id, export) = backend.strip_prefix(owner)?.strip_prefix('/')?.split_once('/')?;
     Some((volume_id.to_owned(), export.to_owned()))
 }
 

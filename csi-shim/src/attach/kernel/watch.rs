@@ -2,27 +2,31 @@
 //! connections again for those that went on with one.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::{Mutex, PoisonError, TryLockError};
+use std::sync::mpsc::{self, Receiver};
+use std::sync::{Arc, TryLockError};
 use std::time::Instant;
 
 use nix::errno::Errno;
 
 use super::super::Attachment;
+use super::crew::Crew;
 use super::silence::Silences;
 use super::sysfs::{self, devices, ours, queues, quiet_at};
-use super::{INDEX, LINK_DEAD, Shared, Streams, locked, time_out};
+use super::{INDEX, LINK_DEAD, Shared, Streams, time_out};
 use crate::context::Address;
 use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
-use crate::limits::{CHANGE_TIME, LOOK_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, UNUSED_TIME};
+use crate::limits::{CHANGE_TIME, LOOK_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
 
-/// What is to be done about a device.
-#[derive(Clone, Copy, PartialEq, Eq)]
+/// What is to be done about a device, the most pressing last.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ToDo {
-    /// It may have lost its connections.
-    Look,
+    /// It is to have several connections again.
+    Widen,
     /// It, or its server, has been silent for a while.
     Ask,
+    /// It may have lost its connections.
+    Look,
     /// It has.
     Repair,
 }
@@ -35,72 +39,87 @@ struct Narrow {
     seen: Option<String>,
 }
 
-/// Watches for ever.
-pub(super) fn watch(shared: &Shared, notices: &Notices) {
-    let all = || devices().into_iter().collect::<BTreeMap<u32, String>>();
-    // With what it is the device of: its number may be another's before its turn comes.
-    let look = |(index, backend)| (index, (ToDo::Look, backend));
-    let mut to_do: BTreeMap<u32, (ToDo, String)> = all().into_iter().map(look).collect();
-    let (mut narrow, mut silences) = (BTreeMap::new(), Silences::new());
-    let mut looked = Instant::now();
+/// Watches for ever. Waits for nothing but notices: all that can hang has a thread of its own.
+pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
+    // By number and backend: a number may be another volume's before its turn comes.
+    let mut to_do = BTreeMap::<(u32, String), ToDo>::new();
+    let mut crew = Crew::<Option<(String, ToDo)>>::new(REPAIRS_AT_ONCE, TURN_TIME);
+    let silent = listen_for_silence(Arc::clone(shared));
+    let (mut narrow, mut looked) = (BTreeMap::new(), Instant::now());
+    let mut suspects = shared.own_devices();
     loop {
-        let left = at_once(REPAIRS_AT_ONCE, to_do, |(index, (what, backend))| {
-            let left = shared.attend(index, what, &backend);
-            left.map(|what| (index, (what, backend)))
-        });
-        to_do = left.into_iter().flatten().collect();
+        let mut note = |device, what: ToDo| {
+            to_do.entry(device).and_modify(|noted| *noted = what.max(*noted)).or_insert(what);
+        };
+        suspects.into_iter().for_each(|device| note(device, ToDo::Look));
+        let unattended = silent.try_iter().filter(|(index, _)| !crew.has(*index));
+        unattended.for_each(|device| note(device, ToDo::Ask));
+        for (index, left) in crew.ended() {
+            left.into_iter().for_each(|(backend, what)| note((index, backend), what));
+        }
         if looked.elapsed() >= UNUSED_TIME {
             looked = Instant::now();
-            for index in all().into_keys().filter(|index| !to_do.contains_key(index)) {
-                shared.widen(index, &mut narrow);
+            for (index, backend) in shared.own_devices() {
+                if !crew.has(index) && shared.is_to_widen(index, &mut narrow) {
+                    note((index, backend), ToDo::Widen);
+                }
             }
         }
-        let suspects = match notices.next(LOOK_TIME) {
+        for ((index, backend), what) in std::mem::take(&mut to_do) {
+            if crew.has(index) {
+                to_do.insert((index, backend), what);
+                continue;
+            }
+            let shared = Arc::clone(shared);
+            crew.start(index, move || {
+                shared.attend(index, what, &backend).map(|left| (backend, left))
+            });
+        }
+        suspects = shared.next_suspects(notices);
+    }
+}
+
+/// Tells of devices that may have a dead server. It takes seconds to find that one does not greet.
+fn listen_for_silence(shared: Arc<Shared>) -> Receiver<(u32, String)> {
+    let (tell, told) = mpsc::channel();
+    std::thread::spawn(move || {
+        let mut silences = Silences::new();
+        loop {
+            std::thread::sleep(LOOK_TIME);
+            let all = shared.own_devices();
+            for index in silences.among(&shared, &all) {
+                if tell.send((index, all[&index].clone())).is_err() {
+                    return;
+                }
+            }
+        }
+    });
+    told
+}
+
+impl Shared {
+    /// The devices to watch, with their backends.
+    fn own_devices(&self) -> BTreeMap<u32, String> {
+        let own = format!("{}/", self.owner);
+        devices().into_iter().filter(|(_, backend)| backend.starts_with(&own)).collect()
+    }
+
+    /// Waits a moment for the kernel to name devices that have lost a connection.
+    fn next_suspects(&self, notices: &Notices) -> BTreeMap<u32, String> {
+        match notices.next(LOOK_TIME) {
             Ok(notices) => {
                 let dead = notices.iter().filter(|(command, _)| *command == LINK_DEAD);
                 let index = |attributes| netlink::find(attributes, INDEX)?.try_into().ok();
                 let dead = dead.filter_map(|(_, it)| index(it)).map(u32::from_le_bytes);
                 let dead: BTreeSet<u32> = dead.collect();
-                all().into_iter().filter(|(index, _)| dead.contains(index)).collect()
+                self.own_devices().into_iter().filter(|(index, _)| dead.contains(index)).collect()
             }
             // Some were lost: look at all.
-            Err(Errno::ENOBUFS) => all(),
+            Err(Errno::ENOBUFS) => self.own_devices(),
             Err(_) => BTreeMap::new(),
-        };
-        for (index, what) in suspects.into_iter().map(look) {
-            to_do.entry(index).or_insert(what);
-        }
-        let all = all();
-        for index in silences.among(shared, &all) {
-            to_do.entry(index).or_insert((ToDo::Ask, all[&index].clone()));
         }
     }
-}
 
-/// Does the work for each, for so many at a time, and returns what came of it when all is done.
-pub(super) fn at_once<T: Send, R: Send>(
-    most: usize,
-    all: impl IntoIterator<Item = T>,
-    work: impl Fn(T) -> R + Sync,
-) -> Vec<R> {
-    let all: Vec<T> = all.into_iter().collect();
-    let workers = most.min(all.len());
-    let (waiting, done) = (Mutex::new(all), Mutex::new(Vec::new()));
-    std::thread::scope(|scope| {
-        for _ in 0..workers {
-            scope.spawn(|| {
-                loop {
-                    let Some(next) = locked(&waiting).pop() else { return };
-                    let result = work(next);
-                    locked(&done).push(result);
-                }
-            });
-        }
-    });
-    done.into_inner().unwrap_or_else(PoisonError::into_inner)
-}
-
-impl Shared {
     /// Does what is to be done about a device, and returns what is left of that.
     fn attend(&self, index: u32, what: ToDo, backend: &str) -> Option<ToDo> {
         let held = self.device(index);
@@ -110,12 +129,13 @@ impl Shared {
             // It is being changed: afterwards is early enough to look.
             Err(TryLockError::WouldBlock) => return Some(what),
         };
-        let (volume_id, export) = ours(index)?;
+        let (volume_id, export) = ours(&self.owner, index)?;
         let is_another = sysfs::backend_of(index).as_deref() != Some(backend);
         if is_another || self.given_up.has(&volume_id) || self.keeper.has_ended(&volume_id) {
             return None;
         }
         let is_well = match what {
+            ToDo::Widen => return self.widen(&mut streams, index, &volume_id),
             ToDo::Look => !self.is_lost(index, &volume_id, &streams),
             ToDo::Ask => {
                 !self.is_cut_off(&volume_id, &streams) && !self.has_no_server(&volume_id, &export)
@@ -146,10 +166,10 @@ impl Shared {
         connections: u16,
         addresses: Vec<Address>,
     ) -> bool {
-        let Some((volume_id, export)) = ours(index) else { return true };
+        let Some((volume_id, export)) = ours(&self.owner, index) else { return true };
         tracing::info!(index, export, connections, "looking for a server");
-        let attachment =
-            Attachment { read_only: export.contains("@ro"), addresses, volume_id, export };
+        let (owner, read_only) = (self.owner.clone(), export.contains("@ro"));
+        let attachment = Attachment { owner, read_only, addresses, volume_id, export };
         let connections = if attachment.read_only { queues(index) } else { connections };
         let repaired = self.reconnect(streams, index, &attachment, connections, REPAIR_TIME);
         let export = attachment.export;
@@ -167,15 +187,21 @@ impl Shared {
         }
     }
 
-    /// Gives a device that went on with one connection as many as it has queues, when nobody has used
-    /// it for a while.
-    fn widen(&self, index: u32, narrow: &mut BTreeMap<u32, Narrow>) {
-        let Some((volume_id, export)) = ours(index) else { return };
+    /// Gives a device as many connections as it has queues, unless it is in use by now. Returns what is left to do.
+    fn widen(&self, streams: &mut Streams, index: u32, volume_id: &str) -> Option<ToDo> {
+        quiet_at(index)?;
+        let addresses = self.keeper.read(volume_id).addresses;
+        (!self.repair(streams, index, queues(index), addresses)).then_some(ToDo::Repair)
+    }
+
+    /// Whether a device went on with one connection of several, and nobody has used it for a while.
+    fn is_to_widen(&self, index: u32, narrow: &mut BTreeMap<u32, Narrow>) -> bool {
+        let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
         if self.given_up.has(&volume_id) || self.keeper.has_ended(&volume_id) {
-            return;
+            return false;
         }
         let held = self.device(index);
-        let Ok(mut streams) = held.try_lock() else { return };
+        let Ok(streams) = held.try_lock() else { return false };
         let has = match streams.len() {
             0 => self.keeper.read(&volume_id).ends.len(),
             known => known,
@@ -185,43 +211,17 @@ impl Shared {
         let is_narrow = has != 0 && has != usize::from(wants);
         if !is_narrow || wants <= 1 || wants != queues(index) || export.contains("@ro") {
             narrow.remove(&index);
-            return;
+            return false;
         }
         let now = Instant::now();
         let fresh = Narrow { not_before: now + CHANGE_TIME, seen: None };
         let device = narrow.entry(index).or_insert(fresh);
         let quiet = quiet_at(index);
         let unused = quiet.is_some() && quiet == std::mem::replace(&mut device.seen, quiet.clone());
-        if unused && now >= device.not_before {
+        let is_due = unused && now >= device.not_before;
+        if is_due {
             device.not_before = now + CHANGE_TIME;
-            let addresses = self.keeper.read(&volume_id).addresses;
-            if !self.repair(&mut streams, index, wants, addresses.clone()) {
-                self.repair(&mut streams, index, 1, addresses);
-            }
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::Barrier;
-    use std::sync::atomic::{AtomicUsize, Ordering};
-
-    use super::*;
-
-    #[test]
-    fn so_many_at_a_time_and_no_more() {
-        let (together, at_work, most) = (Barrier::new(3), AtomicUsize::new(0), AtomicUsize::new(0));
-        let mut done = at_once(3, 0..9, |it| {
-            most.fetch_max(at_work.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            // Passed only by three that are at work together.
-            together.wait();
-            at_work.fetch_sub(1, Ordering::SeqCst);
-            it * 2
-        });
-        done.sort_unstable();
-        assert_eq!(done, [0, 2, 4, 6, 8, 10, 12, 14, 16]);
-        assert_eq!(most.load(Ordering::SeqCst), 3);
-        assert!(at_once(3, [], |_: u32| ()).is_empty());
+        is_due
     }
 }

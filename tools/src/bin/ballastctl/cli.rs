@@ -15,6 +15,7 @@ Examples:
   ballastctl -o json volume list
   ballastctl volume move-leader db --node 2
   ballastctl volume verify db
+  ballastctl volume map db
   ballastctl volume attach db --host host-1
   ballastctl lease list
   ballastctl volume delete db --yes
@@ -67,7 +68,7 @@ pub enum Format {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create, list, show, delete and resize volumes, attach and detach them, move their leaders
+    /// Create, list, show, delete and resize volumes, map them on this host, attach and detach them, move their leaders
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Say which host may use a volume, and in which way
@@ -174,6 +175,8 @@ pub enum VolumeCommand {
     /// End a host's use of a volume: as `lease release`
     #[command(after_help = "Example:\n  ballastctl volume detach db --host host-1")]
     Detach(ReleaseLease),
+    #[command(flatten)]
+    Map(crate::map::MapCommand),
 }
 
 /// `ballastctl lease ...`

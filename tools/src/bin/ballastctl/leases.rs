@@ -3,6 +3,8 @@
 use std::time::Instant;
 
 use ballast_api::{Client, v1};
+use ballast_csi_shim::context::{Address, export_name};
+use ballast_csi_shim::servers;
 use serde::Serialize;
 use tonic::{Code, Status};
 
@@ -57,9 +59,18 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
         false => at_revision(cli, client, &it.volume, ask).await?.lease,
     };
     let lease = Lease::from(lease.ok_or(Failure::AnswerIncomplete("lease"))?);
-    let access = if lease.read_only { "ro," } else { "" };
-    let export = format!("{}@{access}lease={}", lease.volume, lease.epoch);
-    Ok(show(cli, &Granted { lease, export }))
+    let export = export_name(&lease.volume, lease.read_only, lease.epoch);
+    let uri = server(client).await.map(|server| format!("nbd://{server}/{export}"));
+    Ok(show(cli, &Granted { lease, export, uri }))
+}
+
+/// Where a node serves NBD: the one that answers, unless it is too old to say. The lease is granted by now, and is
+/// shown also when nobody answers.
+async fn server(client: &Client) -> Option<Address> {
+    let nodes = client.list_nodes(v1::ListNodesRequest {}).await.ok()?.nodes;
+    let doubt =
+        |node: &&v1::Node| (node.nbd_addresses.is_empty(), node.liveness() != v1::NodeLiveness::Up);
+    servers::of_node(nodes.iter().min_by_key(doubt)?, &nodes)
 }
 
 /// Ends a host's lease; returns what to print.
@@ -129,6 +140,8 @@ struct Granted {
     lease: Lease,
     /// The NBD export to open under it.
     export: String,
+    /// The same at one of the nodes; `null` when no address is known.
+    uri: Option<String>,
 }
 
 /// `ballastctl lease release`, `volume detach`.
@@ -184,6 +197,7 @@ impl Answer for Granted {
         ];
         shown.extend(lease.reason.iter().map(|reason| ("By force", reason.clone())));
         shown.push(("NBD export", self.export.clone()));
+        shown.extend(self.uri.iter().map(|uri| ("NBD URI", uri.clone())));
         fields(&shown)
     }
 }

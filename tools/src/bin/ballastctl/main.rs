@@ -9,6 +9,7 @@ mod confirm;
 mod create;
 mod find;
 mod leases;
+mod map;
 mod render;
 mod run;
 mod size;
@@ -26,6 +27,9 @@ use crate::cli::Cli;
 use crate::run::Failure;
 
 fn main() -> ExitCode {
+    if let Some(ended) = ballast_csi_shim::map::run_as_helper() {
+        return ended;
+    }
     let cli = Cli::parse();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,

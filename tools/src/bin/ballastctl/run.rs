@@ -75,6 +75,9 @@ pub enum Failure {
     /// As before.
     #[error("the cluster is unavailable, or a volume is")]
     Unavailable(String),
+    /// A volume was not mapped, or not unmapped.
+    #[error(transparent)]
+    Map(#[from] ballast_csi_shim::map::MapError),
     /// The process can't run.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] std::io::Error),
@@ -205,6 +208,7 @@ async fn volume(
         VolumeCommand::Verify { volume } => verify::volume(cli, client, volume).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
         VolumeCommand::Detach(release) => leases::release(cli, client, release).await,
+        VolumeCommand::Map(command) => Ok(crate::map::run(cli, command).await?),
     }
 }
 

@@ -1,0 +1,45 @@
+//! The host's processes, as /proc shows them. Found anew each time: a number that was kept may be another's.
+
+use std::fs;
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+
+use nix::sys::stat::{major, minor};
+use nix::unistd::Pid;
+
+fn all() -> impl Iterator<Item = Pid> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw)
+}
+
+/// Those that run this subcommand for this path, with the words of their command lines.
+pub fn running(subcommand: &str, path: &Path) -> Vec<(Pid, Vec<String>)> {
+    let path = path.display().to_string();
+    let with_words = |pid| {
+        let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let words: Vec<String> =
+            String::from_utf8_lossy(&line).split('\0').map(str::to_owned).collect();
+        let runs_it = words.iter().any(|word| word == subcommand);
+        (runs_it && words.contains(&path)).then_some((pid, words))
+    };
+    all().filter_map(with_words).collect()
+}
+
+/// Those that have a block device open, or a partition of it, with their names.
+pub fn having_open(device: &Path) -> Vec<(Pid, String)> {
+    let has_it = |pid: &Pid| {
+        let mut open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+        open.any(|descriptor| is_part_of(&descriptor.path(), device) == Some(true))
+    };
+    let name = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
+    all().filter(has_it).map(|pid| (pid, name(pid).trim().to_owned())).collect()
+}
+
+fn is_part_of(descriptor: &Path, device: &Path) -> Option<bool> {
+    // Other files are not asked what they are: their file system may wait for a server.
+    descriptor.read_link().ok().filter(|file| file.starts_with("/dev"))?;
+    let number = descriptor.metadata().ok().filter(|it| it.file_type().is_block_device())?.rdev();
+    let place =
+        fs::read_link(format!("/sys/dev/block/{}:{}", major(number), minor(number))).ok()?;
+    Some(place.iter().any(|part| Some(part) == device.file_name()))
+}

@@ -1,0 +1,145 @@
+//! The keeper: the process that makes a mapping's device and stays with it, as the CSI driver does with its own.
+//!
+//! Never on the path of a write. Without it the device goes on, but the kernel's client gets no other server.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::RawFd;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::record::Record;
+use super::{MapError, device};
+use crate::attach::fuse::FuseAttacher;
+use crate::attach::kernel::KernelAttacher;
+use crate::attach::{Attacher, IsDeleted};
+use crate::cluster::Cluster;
+use crate::host::{HostError, files, poll, processes};
+use crate::limits::{DEVICE_TIME, KEEPER_LOG_BYTES_MAX, LOOK_TIME};
+use crate::serve;
+
+/// The word on the command line that makes a keeper of this program. The mapping's folder follows.
+pub(super) const SUBCOMMAND: &str = "keep-mapped";
+
+/// The line that a keeper prints when it has the device. Any other says why it has not.
+const READY: &str = "ready";
+
+const LOG: &str = "keeper.log";
+
+/// This program, which keepers and links run.
+pub(super) fn program() -> Result<PathBuf, HostError> {
+    std::env::current_exe().map_err(HostError::file(Path::new("/proc/self/exe"), "read"))
+}
+
+/// The keeper of this folder, and those of its children that do not run their own program yet.
+pub(super) fn find(folder: &Path) -> Vec<Pid> {
+    processes::running(SUBCOMMAND, folder).into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// Starts one and waits for its word. All that it does before has a bound.
+pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
+    let (program, path) = (program()?, folder.join(LOG));
+    let log = File::options().create(true).append(true).open(&path);
+    let log = log.map_err(HostError::file(&path, "made"))?;
+    let mut command = Command::new(&program);
+    // In its caller's folder it would keep that file system from being unmounted.
+    command.arg(SUBCOMMAND).arg(folder).current_dir("/");
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
+    let mut child = command.spawn().map_err(HostError::file(&program, "run"))?;
+    let said = BufReader::new(child.stdout.take().expect("it is piped")).lines().next();
+    let why = match said {
+        Some(Ok(line)) if line == READY => return Ok(()),
+        Some(Ok(line)) => line,
+        _ => "its keeper was killed".to_owned(),
+    };
+    Err(MapError::NotAttached { volume: volume.to_owned(), why })
+}
+
+/// Ends the keeper, if there is one. It has nothing to put in order.
+pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
+    let gone = poll(DEVICE_TIME, || {
+        let keepers = find(folder);
+        for pid in &keepers {
+            // It may have ended by now.
+            let _ = kill(*pid, Signal::SIGKILL);
+        }
+        keepers.is_empty().then_some(())
+    });
+    let what = format!("the keeper of {}", folder.display());
+    gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })?;
+    files::remove_target(&folder.join(LOG))
+}
+
+/// The process. Returns only when it can't begin.
+pub(super) fn main(folder: &Path) -> ExitCode {
+    leave_caller();
+    serve::start_logging("info");
+    if let Err(error) = run(folder.to_owned()) {
+        tracing::error!(%error, "no device");
+        say(&error.to_string());
+    }
+    ExitCode::FAILURE
+}
+
+/// A keeper outlives its caller's terminal, and must not hold a pipe or lock of the script that called.
+fn leave_caller() {
+    // Refused only to the leader of a group, which is on its own already.
+    let _ = nix::unistd::setsid();
+    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open: Vec<RawFd> = open.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    for inherited in open.into_iter().filter(|descriptor| *descriptor > 2) {
+        // One of them was the list itself.
+        let _ = nix::unistd::close(inherited);
+    }
+}
+
+fn say(line: &str) {
+    // Who started this process may have been interrupted.
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+fn run(folder: PathBuf) -> Result<(), MapError> {
+    let missing = || HostError::Unexpected(format!("{} holds no mapping", folder.display()));
+    let record = Record::read(&folder)?.ok_or_else(missing)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| HostError::Unexpected(error.to_string()))?;
+    runtime.block_on(async {
+        let is_deleted = serve::is_deleted(Cluster::new(&record.endpoints)?);
+        let kept = tokio::task::spawn_blocking(move || keep(&folder, &record, is_deleted)).await;
+        kept.map_err(|error| HostError::Unexpected(error.to_string()))?
+    })
+}
+
+fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
+    let attacher: Box<dyn Attacher> = match record.kernel {
+        true => Box::new(KernelAttacher::new(&record.holder, folder, None, is_deleted)?),
+        false => Box::new(FuseAttacher::new(folder, &program()?)),
+    };
+    let attachment = record.attachment();
+    // To attach is to replace a device that does not answer, and one that was handed out may be mounted.
+    let device = match device::working(folder, record)? {
+        Some(device) => device,
+        None if record.whole => {
+            return Err(HostError::Unexpected("it has just ended".to_owned()).into());
+        }
+        None => attacher.attach(&attachment)?,
+    };
+    say(READY);
+    loop {
+        if let Ok(Some(Record { size_bytes, .. })) = Record::read(folder)
+            && device::size(&device).is_some_and(|size| size < size_bytes)
+            && let Err(error) = attacher.grow(&attachment, size_bytes)
+        {
+            tracing::warn!(%error, size_bytes, "has not grown yet");
+        }
+        let log = folder.join(LOG);
+        if log.metadata().is_ok_and(|log| log.len() > KEEPER_LOG_BYTES_MAX) {
+            // The device matters more than its log.
+            let _ = File::create(log);
+        }
+        std::thread::sleep(LOOK_TIME);
+    }
+}

@@ -1,0 +1,328 @@
+//! Mappings: volumes as block devices of a host without an orchestrator, for `ballastctl volume map`.
+//!
+//! A mapping is a record, a lease, and a device with its keeper: made in this order, taken away in the reverse
+//! one. Never formats or mounts, and never touches a lease or device of anybody else. Calls block their thread: they
+//! are for a command that does nothing else. `docs/guide/plain-host.md` is the page for users.
+
+mod device;
+mod error;
+mod keeper;
+mod lease;
+mod record;
+
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+
+use crate::cli::Nbd;
+use crate::cluster::{Asking, Cluster};
+use crate::context::Address;
+use crate::error::Refusal;
+use crate::host::{HostError, mounts, poll};
+use crate::limits::ASIDE_TIME;
+use crate::{link, names};
+pub use error::MapError;
+use record::{Locked, Record};
+
+/// Runs this process as a keeper or a link, if it was started as one. A program that maps calls this before all else.
+pub fn run_as_helper() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    match words.next()?.to_str()? {
+        keeper::SUBCOMMAND => Some(keeper::main(Path::new(&words.next()?))),
+        link::SUBCOMMAND => Some(link::main(words)),
+        _ => None,
+    }
+}
+
+/// What to map.
+#[derive(Debug)]
+pub struct Wanted<'a> {
+    /// The volume's name or id.
+    pub volume: &'a str,
+    /// For reading only, beside other readers.
+    pub read_only: bool,
+    /// How it becomes a device.
+    pub nbd: Nbd,
+    /// Where it is served; none: where the cluster says.
+    pub addresses: &'a [Address],
+}
+
+/// How a mapping is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// All of it is there.
+    Mapped,
+    /// The device is there, its keeper is not.
+    NoKeeper,
+    /// The device is there and fenced.
+    LeaseEnded,
+    /// There is no device that works: the host was restarted, or a process was killed.
+    Down,
+}
+
+/// A volume that is mapped, or was.
+#[derive(Debug)]
+pub struct Mapping {
+    /// Its name.
+    pub volume: String,
+    /// Its id.
+    pub volume_id: String,
+    /// Its device, in order or not.
+    pub device: Option<PathBuf>,
+    /// Bytes of the device.
+    pub size_bytes: Option<u64>,
+    /// For reading only.
+    pub read_only: bool,
+    /// By the kernel's NBD client, not by a link.
+    pub kernel: bool,
+    /// The host of its lease.
+    pub holder: String,
+    /// The epoch of its lease.
+    pub epoch: u64,
+    /// The servers that it can go on at.
+    pub addresses: Vec<String>,
+    /// How it is.
+    pub condition: Condition,
+}
+
+/// What came of [`Mappings::map`].
+#[derive(Debug)]
+pub struct Made {
+    /// The mapping.
+    pub mapping: Mapping,
+    /// The volume could do without a node, but this host reaches no second one.
+    pub lacks_spare: bool,
+}
+
+/// The mappings of this host.
+#[derive(Debug)]
+pub struct Mappings {
+    state: PathBuf,
+    /// For each wait by itself: what has failed for want of time must still be undone.
+    time: Duration,
+}
+
+impl Mappings {
+    /// Those that are kept in this folder.
+    ///
+    /// # Errors
+    /// [`MapError::NotRoot`].
+    pub fn new(state: &Path, time: Duration) -> Result<Mappings, MapError> {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(MapError::NotRoot);
+        }
+        // Paths are compared with the kernel's, which has no links in them.
+        let state = std::path::absolute(state).map_err(HostError::file(state, "found"))?;
+        Ok(Mappings { state: mounts::resolve(&state), time })
+    }
+
+    /// Maps a volume of the cluster at these endpoints, or completes the mapping that it has.
+    ///
+    /// # Errors
+    /// [`MapError`]. A device that worked before still does.
+    pub async fn map(&self, endpoints: &[String], wanted: &Wanted<'_>) -> Result<Made, MapError> {
+        let asking = Cluster::new(endpoints)?.within(self.time);
+        let found = asking.find(wanted.volume).await?.filter(|(it, _)| names::is_label(&it.name));
+        let (volume, _) = found.ok_or_else(|| MapError::NoVolume(wanted.volume.to_owned()))?;
+        let volume = asking.ready(volume).await?;
+        let locked = Locked::new(&self.state, &volume.name, self.time)?;
+        let folder = &locked.folder;
+        let (volume, replicas) = asking.anew(self.time).volume_now(&volume.id).await?;
+        let record = match self.resume(folder, endpoints, &volume, wanted).await? {
+            Some(record) => record,
+            None => {
+                self.make(folder, &asking.anew(self.time), endpoints, &volume.id, wanted).await?
+            }
+        };
+        let lacks_spare = replicas.len() > 1 && lease::reached(&record).await < 2;
+        Ok(Made { mapping: describe(folder, record)?, lacks_spare })
+    }
+
+    /// Goes on with the mapping that is there, or takes away what is left of one.
+    async fn resume(
+        &self,
+        folder: &Path,
+        endpoints: &[String],
+        volume: &api::Volume,
+        wanted: &Wanted<'_>,
+    ) -> Result<Option<Record>, MapError> {
+        let Some(mut record) = Record::read(folder)? else { return Ok(None) };
+        let differs = |how| Err(MapError::Differs { volume: volume.name.clone(), how });
+        let device = match device::working(folder, &record)? {
+            Some(_) if record.volume_id != volume.id => {
+                return differs("from another cluster, or from before it was deleted");
+            }
+            Some(device) if lease::is_in_force(&record, volume) => device,
+            _ => {
+                device::remove(folder, &record, self.time)
+                    .map_err(|why| MapError::Dead(why.into()))?;
+                self.forget(folder, &record, endpoints).await?;
+                return Ok(None);
+            }
+        };
+        match (record.read_only, wanted.read_only, record.kernel, wanted.nbd) {
+            (true, false, ..) => return differs("for reading only"),
+            (false, true, ..) => return differs("for writing"),
+            (.., false, Nbd::Kernel) => return differs("through FUSE"),
+            (.., true, Nbd::Fuse) => return differs("by the kernel's NBD client"),
+            _ => {}
+        }
+        if keeper::find(folder).is_empty() {
+            keeper::start(folder, &record.volume)?;
+        }
+        if record.size_bytes < volume.size_bytes {
+            record.size_bytes = volume.size_bytes;
+            record.write(folder)?;
+        }
+        let grown = poll(self.time, || device::size(&device).filter(|it| *it >= volume.size_bytes));
+        let what = format!("the growth of {}", device.display());
+        grown.ok_or(HostError::Slow { what, after: self.time })?;
+        Ok(Some(record))
+    }
+
+    /// Makes a mapping, or leaves nothing.
+    async fn make(
+        &self,
+        folder: &Path,
+        asking: &Asking,
+        endpoints: &[String],
+        volume_id: &str,
+        wanted: &Wanted<'_>,
+    ) -> Result<Record, MapError> {
+        let (volume, replicas) = asking.volume_now(volume_id).await?;
+        lease::refuse_leased(&volume, wanted.read_only)?;
+        let addresses = match wanted.addresses {
+            [] => lease::addresses(asking, endpoints, &volume, &replicas).await?,
+            given => given.to_vec(),
+        };
+        let mut record = Record {
+            volume: volume.name,
+            volume_id: volume.id,
+            holder: lease::new_holder()?,
+            epoch: 0,
+            read_only: wanted.read_only,
+            kernel: device::is_by_kernel(wanted.nbd)?,
+            size_bytes: volume.size_bytes,
+            endpoints: endpoints.to_vec(),
+            addresses: addresses.iter().map(Address::to_string).collect(),
+            whole: false,
+        };
+        let Err(why) = bring(folder, &asking.anew(self.time), &mut record).await else {
+            return Ok(record);
+        };
+        let undone = async {
+            device::remove_by_force(folder, &record)?;
+            self.forget(folder, &record, &[]).await
+        };
+        Err(match undone.await {
+            Ok(()) => why,
+            Err(left) => MapError::NotUndone { why: why.into(), left: left.into() },
+        })
+    }
+
+    /// Ends the mapping of a volume (its name or id) or device, and answers whether there was one. With `force`, what
+    /// has not reached a node is given up. `endpoints` are asked when those that it was mapped with do not answer.
+    ///
+    /// # Errors
+    /// [`MapError`]. Asked again it goes on.
+    pub async fn unmap(
+        &self,
+        endpoints: &[String],
+        what: &str,
+        force: bool,
+    ) -> Result<bool, MapError> {
+        let Some(name) = self.name_of(what)? else { return Ok(false) };
+        let locked = Locked::new(&self.state, &name, self.time)?;
+        let Some(record) = Record::read(&locked.folder)? else { return Ok(false) };
+        match force {
+            true => device::remove_by_force(&locked.folder, &record)?,
+            false => device::remove(&locked.folder, &record, self.time)?,
+        }
+        self.forget(&locked.folder, &record, endpoints).await?;
+        Ok(true)
+    }
+
+    fn name_of(&self, what: &str) -> Result<Option<String>, MapError> {
+        if names::is_label(what) && !names::is_volume_id(what) {
+            return Ok(self.state.join(what).exists().then(|| what.to_owned()));
+        }
+        let device = Some(mounts::resolve(Path::new(what)));
+        for folder in record::folders(&self.state)? {
+            let Some(record) = Record::read(&folder)? else { continue };
+            if record.volume_id == what || device::any(&folder, &record)? == device {
+                return Ok(Some(record.volume));
+            }
+        }
+        Ok(None)
+    }
+
+    /// Ends a mapping that has no device any more.
+    async fn forget(
+        &self,
+        folder: &Path,
+        record: &Record,
+        endpoints: &[String],
+    ) -> Result<(), MapError> {
+        lease::give_back(record, endpoints, self.time).await?;
+        Ok(Record::remove(folder)?)
+    }
+
+    /// All of them, by name. Where the cluster does not answer soon, as this host sees them.
+    ///
+    /// # Errors
+    /// When the folder can't be read.
+    pub async fn list(&self) -> Result<Vec<Mapping>, MapError> {
+        let (mut all, mut silent) = (Vec::new(), Vec::new());
+        for folder in record::folders(&self.state)? {
+            let Some(record) = Record::read(&folder)? else { continue };
+            let mut mapping = describe(&folder, record.clone())?;
+            if mapping.condition != Condition::Down && !silent.contains(&record.endpoints) {
+                let asking = Cluster::new(&record.endpoints)?.within(ASIDE_TIME);
+                match asking.volume_now(&record.volume_id).await {
+                    Ok((volume, _)) if lease::is_in_force(&record, &volume) => {}
+                    Ok(_) | Err(Refusal::VolumeUnknown(_)) => {
+                        mapping.condition = Condition::LeaseEnded
+                    }
+                    Err(_) => silent.push(record.endpoints),
+                }
+            }
+            all.push(mapping);
+        }
+        Ok(all)
+    }
+}
+
+async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<(), MapError> {
+    record.write(folder)?;
+    record.epoch = lease::take(asking, record).await?;
+    record.write(folder)?;
+    keeper::start(folder, &record.volume)?;
+    Record { whole: true, ..record.clone() }.write(folder)?;
+    record.whole = true;
+    Ok(())
+}
+
+fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
+    let condition = match device::working(folder, &record)? {
+        None => Condition::Down,
+        Some(_) if keeper::find(folder).is_empty() => Condition::NoKeeper,
+        Some(_) => Condition::Mapped,
+    };
+    let device = device::any(folder, &record)?;
+    let size_bytes = device.as_deref().and_then(device::size);
+    let Record { volume, volume_id, holder, epoch, read_only, kernel, addresses, .. } = record;
+    Ok(Mapping {
+        volume,
+        volume_id,
+        device,
+        size_bytes,
+        read_only,
+        kernel,
+        holder,
+        epoch,
+        addresses,
+        condition,
+    })
+}

@@ -1,0 +1,94 @@
+//! Where the nodes of a cluster serve NBD, and which of them a host tries first. Asks nobody.
+
+use std::net::SocketAddr;
+
+use ballast_api::v1 as api;
+
+use crate::context::Address;
+
+/// NBD's own port.
+pub const NBD_PORT: u16 = 10809;
+
+/// This port of the host where a node's peers reach it.
+pub fn beside_peers(node: &api::Node, port: u16) -> Option<Address> {
+    let (host, _) = node.peer_address.rsplit_once(':')?;
+    Address::parse(&format!("{host}:{port}")).ok()
+}
+
+/// Where one of these nodes serves. A node tells that of itself only: one that was not asked is taken to have the
+/// port of one that was.
+pub fn of_node(node: &api::Node, all: &[api::Node]) -> Option<Address> {
+    match listener(node) {
+        // Such an address would name the host that connects to it.
+        Some(it) if it.ip().is_unspecified() || it.ip().is_loopback() => {
+            beside_peers(node, it.port())
+        }
+        Some(it) => Address::parse(&it.to_string()).ok(),
+        None => beside_peers(node, all.iter().find_map(listener).map_or(NBD_PORT, |it| it.port())),
+    }
+}
+
+fn listener(node: &api::Node) -> Option<SocketAddr> {
+    let all = node.nbd_addresses.iter().filter_map(|text| text.parse::<SocketAddr>().ok());
+    all.min_by_key(|it| it.ip().is_loopback())
+}
+
+/// Where a volume is served, the best first: on the host itself, by its leader, by its other replicas, by the rest.
+pub fn ranked(
+    host: &str,
+    leader: u32,
+    replicas: &[api::Replica],
+    nodes: &[api::Node],
+    address: impl Fn(&api::Node) -> Option<Address>,
+) -> Vec<Address> {
+    let mut nodes: Vec<&api::Node> = nodes.iter().collect();
+    nodes.sort_by_key(|node| {
+        let has_replica = replicas.iter().any(|replica| replica.node == node.id);
+        (node.name != host, node.id != leader, !has_replica, node.id)
+    });
+    nodes.into_iter().filter_map(address).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_nearest_address_comes_first_and_nodes_without_one_not_at_all() {
+        let node = |id: u32, name: &str, peer_address: &str| api::Node {
+            id,
+            name: name.to_owned(),
+            peer_address: peer_address.to_owned(),
+            ..Default::default()
+        };
+        let nodes = [
+            node(1, "a", "10.0.0.1:7500"),
+            node(2, "b", "10.0.0.2:7500"),
+            node(3, "c", ""),
+            node(4, "d", "10.0.0.4:7500"),
+            node(5, "e", "[fd00::5]:7500"),
+        ];
+        let replica = |node| api::Replica { node, ..Default::default() };
+        let replicas = [replica(2), replica(3), replica(4)];
+        let order: Vec<String> =
+            ranked("e", 4, &replicas, &nodes, |node| beside_peers(node, 10809))
+                .iter()
+                .map(Address::to_string)
+                .collect();
+        let expected = ["[fd00::5]:10809", "10.0.0.4:10809", "10.0.0.2:10809", "10.0.0.1:10809"];
+        assert_eq!(order, expected);
+    }
+
+    #[test]
+    fn a_node_serves_where_it_says_and_others_on_the_same_port() {
+        let both = |told: &[&str]| {
+            let node = |id| api::Node { peer_address: format!("n{id}:7430"), ..Default::default() };
+            let mut all = [1, 2].map(node);
+            all[0].nbd_addresses = told.iter().map(|it| it.to_string()).collect();
+            all.each_ref().map(|node| of_node(node, &all).unwrap().to_string())
+        };
+        assert_eq!(both(&[]), ["n1:10809", "n2:10809"]);
+        assert_eq!(both(&["[::]:9"]), ["n1:9", "n2:9"]);
+        assert_eq!(both(&["127.0.0.1:8", "10.1.0.1:9"]), ["10.1.0.1:9", "n2:9"]);
+    }
+}

@@ -1,0 +1,332 @@
+//! `ballastctl volume map` on this host, through the link. The kernel's client is in `vm.rs`.
+
+use std::fs::{self, File};
+use std::io::Write;
+use std::path::Path;
+use std::process::Output;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::cluster::{Cluster, MIB, Options};
+use ballast_e2e::filesystem::Mounted;
+use ballast_e2e::process::{self, Running, run};
+use ballast_e2e::scratch::{self, Scratch};
+use ballast_e2e::wait::until_true;
+use nix::sys::signal::Signal;
+use serde_json::{Value, json};
+
+use crate::csi_driver::{Csi, block};
+
+const MAP: &str = "volume map demo --nbd fuse";
+const UNMAP: &str = "volume unmap demo";
+
+/// A host, as far as mappings go: a folder for them. All have the name of this machine.
+struct Host {
+    home: Scratch,
+    endpoints: String,
+}
+
+impl Host {
+    fn new(name: &str, cluster: &Cluster) -> Host {
+        let endpoints: Vec<String> = cluster.nodes().into_iter().map(|node| node.grpc).collect();
+        Host { home: Scratch::new(&format!("map-host-{name}")), endpoints: endpoints.join(",") }
+    }
+
+    /// Runs ballastctl behind these words of `env`.
+    fn output(&self, before: &[&str], line: &str) -> Output {
+        let state = format!("BALLAST_MAP_DIR={}", self.home.file("state"));
+        let program = scratch::program("ballastctl").display().to_string();
+        let mut words = [&[&*state], before, &[&program, "--endpoint", &self.endpoints]].concat();
+        words.extend(line.split(' '));
+        process::output("env", &words)
+    }
+
+    #[track_caller]
+    fn done(&self, line: &str) -> String {
+        let output = self.output(&[], line);
+        assert!(output.status.success(), "{line}: {output:?}");
+        String::from_utf8_lossy(&output.stdout).trim().to_owned()
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.done(&format!("{line} -o json"))).expect("it is JSON")
+    }
+
+    #[track_caller]
+    fn refused(&self, line: &str, words: &str) -> String {
+        refusal(&self.output(&[], line), words)
+    }
+
+    #[track_caller]
+    fn mapping(&self) -> Value {
+        self.json("volume mapped")["mappings"][0].clone()
+    }
+
+    fn mount(&self, device: &str) -> Mounted {
+        Mounted::mount(device, &self.home.path().join("files"))
+    }
+
+    /// Kills the process that runs this subcommand.
+    #[track_caller]
+    fn kill(&self, subcommand: &str) {
+        let mut all = process::with_argument_below(self.home.path()).into_iter();
+        let found = all.find(|pid| process::word_after(*pid, subcommand).is_some());
+        process::kill_and_wait(found.expect(subcommand));
+    }
+
+    /// Leaves what a reboot does: files.
+    fn lose_power(&self) {
+        process::with_argument_below(self.home.path()).into_iter().for_each(process::kill_and_wait);
+        let listed = run("losetup", &["-nO", "NAME,BACK-FILE"]);
+        for line in listed.lines().filter(|line| line.contains(&self.home.file(""))) {
+            process::output("losetup", &["-d", line.split(' ').next().expect("a name")]);
+        }
+        scratch::unmount_below(self.home.path());
+    }
+
+    #[track_caller]
+    fn assert_nothing_left(&self) {
+        assert_eq!(process::with_argument_below(self.home.path()), [0; 0]);
+        assert_eq!(run("find", &[&self.home.file("state"), "-mindepth", "1"]), "");
+        assert!(!run("losetup", &["-a"]).contains(&self.home.file("")));
+        until_true("no lease", 20, || self.json("lease list")["leases"] == json!([]));
+    }
+}
+
+impl Drop for Host {
+    fn drop(&mut self) {
+        self.lose_power();
+    }
+}
+
+#[track_caller]
+fn refusal(output: &Output, words: &str) -> String {
+    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    assert!(output.status.code() == Some(1) && said.contains(words), "{words}: {output:?}");
+    said
+}
+
+fn start(test: &str, nodes: u32) -> (Cluster, Host) {
+    let more = vec!["--pool-size".into(), "512MiB".into()];
+    let cluster = Cluster::with(&format!("map-{test}"), &Options { nodes, volume_mib: 128, more });
+    let host = Host::new(test, &cluster);
+    (cluster, host)
+}
+
+fn write(device: &str, text: &str) -> std::io::Result<()> {
+    let mut file = File::options().write(true).open(device)?;
+    file.write_all(text.as_bytes())?;
+    file.sync_all()
+}
+
+#[track_caller]
+fn assert_holds(device: &str, text: &str) {
+    assert_eq!(run("head", &["-c", &text.len().to_string(), device]), text);
+}
+
+fn numbered(block: usize) -> String {
+    format!("{block:4095}\n")
+}
+
+#[test]
+fn a_file_system_outlives_a_server_that_dies_or_hangs() {
+    const BLOCKS: usize = 400;
+    let (mut cluster, host) = start("loss", 3);
+    for signal in [Signal::SIGKILL, Signal::SIGSTOP] {
+        let device = host.done(MAP);
+        let addresses = host.mapping()["nbd_addresses"].clone();
+        assert_eq!(addresses.as_array().map(Vec::len), Some(3), "{addresses}");
+        let first = addresses[0].as_str().expect("an address");
+        let serving = cluster.nodes().iter().find(|it| it.nbd.contains(first)).expect("a node").id;
+        run("mkfs.ext4", &["-q", "-F", &device]);
+        let mounted = host.mount(&device);
+        let (path, written) = (host.home.file("files/blocks"), AtomicUsize::new(0));
+        std::thread::scope(|scope| {
+            scope.spawn(|| {
+                let mut file = File::create(&path).expect("it is made");
+                for block in 0..BLOCKS {
+                    file.write_all(numbered(block).as_bytes()).expect("it is written");
+                    file.sync_all().expect("it is on the volume");
+                    written.fetch_add(1, Ordering::SeqCst);
+                }
+            });
+            until_true("writes", 60, || written.load(Ordering::SeqCst) >= 20);
+            cluster.signal(serving, signal);
+            assert!(written.load(Ordering::SeqCst) < BLOCKS, "lost under writes");
+        });
+        mounted.unmount();
+        assert!(link_log(&host).contains("connected"), "it went on at another node");
+        cluster.kill(serving);
+        host.done(&format!("volume unmap {device}"));
+
+        let device = host.done(MAP);
+        run("e2fsck", &["-f", "-n", &device]);
+        let mounted = host.mount(&device);
+        assert!(
+            fs::read_to_string(&path).expect("it is read")
+                == (0..BLOCKS).map(numbered).collect::<String>()
+        );
+        mounted.unmount();
+        host.done(UNMAP);
+        cluster.restart(serving);
+        cluster.wait_in_sync("demo");
+    }
+    host.assert_nothing_left();
+}
+
+fn link_log(host: &Host) -> String {
+    run("find", &[&host.home.file("state"), "-name", "link.log", "-exec", "cat", "{}", "+"])
+}
+
+#[test]
+fn twice_is_harmless_and_a_device_in_use_stays() {
+    let (_cluster, host) = start("twice", 1);
+    let [device, second] = std::thread::scope(|scope| {
+        [(); 2].map(|()| scope.spawn(|| host.done(MAP))).map(|it| it.join().expect("it is mapped"))
+    });
+    assert_eq!(device, second);
+    assert_eq!(host.json(MAP)["mapping"], host.mapping());
+    host.refused(&format!("{MAP} --read-only"), "is mapped for writing");
+    run("mkfs.ext4", &["-q", &device]);
+    let mounted = host.mount(&device);
+    host.refused(UNMAP, &format!("mounted at {}", host.home.file("files")));
+    host.done("volume resize demo --size 160MiB");
+    assert_eq!(host.done(MAP), device);
+    assert_eq!(host.mapping()["size_bytes"], 160 * MIB);
+    mounted.unmount();
+    let open = File::open(&device).expect("it is opened");
+    host.refused(UNMAP, &format!("open in process {}", std::process::id()));
+    write(&device, "text").expect("a refusal has changed nothing");
+
+    host.refused(&format!("{UNMAP} --force"), "does not work any more");
+    write(&device, "more").expect_err("it was cut off");
+    host.refused(MAP, "is in use");
+    drop(open);
+    assert_eq!(host.json(UNMAP)["unmapped"], true);
+    assert_eq!(host.json(UNMAP)["unmapped"], false);
+    host.assert_nothing_left();
+}
+
+#[test]
+fn a_mapping_comes_back_after_kills_and_a_reboot() {
+    let (mut cluster, host) = start("again", 1);
+    let device = host.done(MAP);
+    let before = host.mapping();
+    host.kill("keep-mapped");
+    assert_eq!(host.mapping()["state"], "no-keeper");
+    write(&device, "kept").expect("the device goes on");
+    assert_eq!(host.json(MAP)["mapping"], before);
+    for fault in [|host: &Host| host.kill("fuse-link"), Host::lose_power] {
+        fault(&host);
+        assert_eq!(host.mapping()["state"], "down");
+        assert_holds(&host.done(MAP), "kept");
+    }
+    cluster.kill(1);
+    host.refused(&format!("{UNMAP} --timeout 3"), "its lease was not given back");
+    cluster.restart(1);
+    host.done(UNMAP);
+    host.assert_nothing_left();
+}
+
+#[test]
+fn hosts_of_one_name_keep_each_other_out_and_readers_share() {
+    let (cluster, host) = start("first", 1);
+    let other = Host::new("second", &cluster);
+    let device = host.done(MAP);
+    write(&device, "first").expect("it is written");
+    let read = format!("{MAP} --read-only");
+    other.refused(&read, "is leased to");
+    let said = other.refused(MAP, "is leased to");
+    let remedy = said.split('`').nth(1).expect("a command");
+    other.done(remedy.trim_start_matches("ballastctl "));
+    let taken = other.done(MAP);
+    write(&device, "stale").expect_err("it is fenced");
+    assert_eq!(host.mapping()["state"], "lease-ended");
+    host.done(UNMAP);
+    assert_holds(&taken, "first");
+    write(&taken, "second").expect("its lease has stayed");
+    other.done(UNMAP);
+
+    for device in [host.done(&read), other.done(&read)] {
+        assert_holds(&device, "second");
+        write(&device, "third").expect_err("it is read-only");
+    }
+    host.done(UNMAP);
+    other.done(UNMAP);
+    other.assert_nothing_left();
+}
+
+#[test]
+fn what_the_csi_driver_has_on_this_host_is_left_alone() {
+    let csi = Csi::start("map-csi");
+    let host = Host::new("csi", &csi.cluster);
+    let used = csi.create("data", 16, block(Mode::SingleNodeWriter));
+    csi.stage(&used).expect("it is staged");
+    let pod = csi.publish(&used, "pod").expect("it is published");
+    // The lease that a driver takes which has this machine's name.
+    host.done(&format!("volume attach demo --host {}", run("uname", &["-n"]).trim()));
+    let leases = host.json("lease list");
+    for volume in ["data", "demo"] {
+        host.refused(&format!("volume map {volume} --nbd fuse"), "is leased to");
+        assert_eq!(host.json(&format!("volume unmap {volume} --force"))["unmapped"], false);
+    }
+    assert_eq!(host.json("lease list"), leases);
+    write(&pod, "text").expect("the pod goes on");
+    csi.unpublish(&used, "pod").expect("it is unpublished");
+    csi.finish(&used);
+}
+
+#[test]
+fn a_map_that_fails_says_why_and_leaves_nothing() {
+    let (_cluster, host) = start("fails", 1);
+    host.refused("volume map typo", "there is no volume \"typo\"");
+    // It must still get to the program, wherever that was built.
+    let user =
+        ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
+    refusal(&host.output(&user, MAP), "run it with sudo");
+    let no_tools = format!("PATH={}", host.home.file("nothing"));
+    if !Path::new("/sys/module/nbd").exists() {
+        refusal(&host.output(&[&no_tools], "volume map demo --nbd kernel"), "modprobe nbd");
+    }
+    // The last step fails: there are a lease, a keeper and a link by then.
+    refusal(&host.output(&[&no_tools], MAP), "losetup");
+    host.assert_nothing_left();
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").expect("there are free ports");
+    let silent = silent.local_addr().expect("it is bound").to_string();
+    host.refused(&format!("{MAP} --nbd-address {silent}"), &silent);
+    host.assert_nothing_left();
+}
+
+#[test]
+fn a_full_pool_is_a_wait_and_no_error() {
+    let (mut cluster, host) = start("full", 1);
+    cluster.kill(1);
+    let config = cluster.data().join("node-1/config.toml");
+    let text = fs::read_to_string(&config).expect("it is there");
+    fs::write(&config, text.replace("[volumes]", "[volumes]\nno_space_seconds = 0"))
+        .expect("it is ours");
+    cluster.restart(1);
+    let to = format!("of={}", host.done(MAP));
+    host.done("volume create filler --size 512MiB --replicas 1 --wait");
+    let filler = cluster.uri_of(1, "filler");
+    let filled = process::output("qemu-io", &["-f", "raw", "-c", "write -P 7 0 512M", &filler]);
+    assert!(!filled.status.success(), "other clients hear of it");
+    let dd = ["dd", "if=/dev/urandom", &to, "bs=1M", "count=128", "oflag=direct"];
+    let mut writer = Running::start(&host.home.path().join("dd.log"), &dd, false);
+    until_true("a write that is held", 120, || {
+        assert!(writer.is_running(), "{}", writer.log());
+        link_log(&host).contains("connection lost")
+    });
+    host.done("volume delete filler --yes");
+    assert_eq!(writer.wait(120), 0, "{}", writer.log());
+    host.done(UNMAP);
+}
+
+#[test]
+fn attach_prints_a_uri_that_opens() {
+    let (_cluster, host) = start("uri", 1);
+    let granted = host.json("volume attach demo --host elsewhere");
+    let size = run("nbdinfo", &["--size", granted["uri"].as_str().expect("a URI")]);
+    assert_eq!(size.trim(), (128 * MIB).to_string());
+}
