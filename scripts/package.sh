@@ -4,7 +4,7 @@
 #
 #   package.sh [FOLDER]     where they go (target/package)
 #
-# Environment: BALLAST_PROGRAMS  a folder that has the programs already; without it they are built (release)
+# Environment: BALLAST_PROGRAMS  a folder that has the programs already; without it they are built (release, static)
 set -euo pipefail
 umask 022
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
@@ -16,9 +16,14 @@ machine=$(uname -m)
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
 
-from=${BALLAST_PROGRAMS:-target/release}
-if [[ -z ${BALLAST_PROGRAMS:-} ]]; then
-    cargo build --release --locked -p ballast-daemon -p ballast-tools
+from=${BALLAST_PROGRAMS:-}
+if [[ -z $from ]]; then
+    # With a target named, the flags are not for macros and build scripts, which can't be static.
+    triple=$machine-unknown-linux-gnu
+    flags=(-Ctarget-feature=+crt-static "-Clink-arg=$PWD/deploy/package/lookup.c" "-Clink-arg=-Wl,-u,__nss_configure_lookup")
+    CARGO_ENCODED_RUSTFLAGS=$(IFS=$'\x1f' && echo "${flags[*]}") \
+        cargo build --release --locked --target "$triple" -p ballast-daemon -p ballast-tools "${programs[@]/#/--bin=}"
+    from=${CARGO_TARGET_DIR:-target}/$triple/release
 fi
 
 # A section for a command, and one for each of its own commands: all that --help says.
@@ -64,8 +69,8 @@ tar -C "$root" --sort=name --owner=0 --group=0 --numeric-owner --mtime="@$SOURCE
     gzip -9n >"$tarball"
 echo "$tarball"
 
-# The oldest C library that has all that the programs ask of it.
-glibc=$(objdump -T "$root"/usr/bin/ballast{d,ctl,-inspect} | grep -o 'GLIBC_[0-9.]*' | sort -uV | tail -n 1)
+# The oldest C library that has all that the programs ask of it; none for static ones.
+glibc=$(objdump -p "${programs[@]/#/$root/usr/bin/}" | sed -n 's/.* GLIBC_\([0-9.]*\)$/\1/p' | sort -uV | tail -n 1)
 case $machine in x86_64) architecture=amd64 ;; aarch64) architecture=arm64 ;; *) architecture=$machine ;; esac
 mkdir "$root/DEBIAN"
 cat >"$root/DEBIAN/control" <<CONTROL
@@ -74,13 +79,13 @@ Version: $version
 Architecture: $architecture
 Maintainer: Ballast maintainers
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
-Depends: libc6 (>= ${glibc#GLIBC_}), libgcc-s1
 Section: admin
 Priority: optional
 Description: replicated block storage
  Storage node (ballastd), administration (ballastctl) and the offline look at a pool (ballast-inspect).
  Volumes are kept on several nodes by Raft, and served to hosts over NBD.
 CONTROL
+[[ -z $glibc ]] || echo "Depends: libc6 (>= $glibc), libgcc-s1" >>"$root/DEBIAN/control"
 cat >"$root/DEBIAN/postinst" <<'SCRIPT'
 #!/bin/sh
 # A node goes on with the program that it runs until it is restarted: one node after the other, by hand.
@@ -92,7 +97,14 @@ cat >"$root/DEBIAN/prerm" <<'SCRIPT'
 set -e
 if [ "$1" = remove ] && [ -d /run/systemd/system ]; then systemctl stop ballastd.service; fi
 SCRIPT
-chmod 755 "$root"/DEBIAN/{postinst,prerm}
+cat >"$root/DEBIAN/postrm" <<'SCRIPT'
+#!/bin/sh
+# Configuration and pools are the administrator's, and stay.
+set -e
+if [ "$1" = purge ]; then rm -f /etc/systemd/system/multi-user.target.wants/ballastd.service; fi
+if [ -d /run/systemd/system ]; then systemctl daemon-reload; fi
+SCRIPT
+chmod 755 "$root"/DEBIAN/{postinst,prerm,postrm}
 package=$out/ballast_${version}_$architecture.deb
 dpkg-deb --root-owner-group --build "$root" "$package" >/dev/null
 echo "$package"

@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# The long tier: hours. Real processes with the long counts, 10,000 new seeds of the
+# The long tier: hours. Real processes with the long counts, Kubernetes, the packages, 10,000 new seeds of the
 # simulator, every fuzz target for ten minutes. Ends with a summary.
 #
-#   test-long.sh [STAGE...]     processes, simulator, fuzz (all)
+#   test-long.sh [STAGE...]     processes, packages, simulator, fuzz (all)
 #
 # Environment: BALLAST_SIM_HOURS     simulate for so long instead
 #              BALLAST_FUZZ_SECONDS  how long to fuzz each target (600)
@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 logs=target/test-logs/long
 fuzz_seconds=${BALLAST_FUZZ_SECONDS:-600}
 stages=("$@")
-((${#stages[@]})) || stages=(processes simulator fuzz)
+((${#stages[@]})) || stages=(processes packages simulator fuzz)
 summary=() failed=0
 mkdir -p "$logs"
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
@@ -33,6 +33,13 @@ processes() {
         cargo test --release -p ballast-e2e --locked --no-fail-fast -- --test-threads=1 --nocapture
     # What the tests measured: stalls and recovery times.
     grep -aE '(stall|ready after|resident).*[0-9]' "$logs/processes.log" || true
+}
+
+packages() {
+    rm -rf target/package
+    stage package scripts/package.sh
+    stage tarball deploy/check/package.sh target/package/*.tar.gz
+    stage deb deploy/check/package.sh target/package/*.deb
 }
 
 simulator() {
