@@ -324,6 +324,23 @@ fn a_full_pool_is_a_wait_and_no_error() {
 }
 
 #[test]
+fn a_full_disk_of_the_host_ends_no_link_and_keeps_no_lease() {
+    let (mut cluster, host) = start("disk", 1);
+    let (state, filler) = (host.home.file("state"), host.home.file("state/filler"));
+    run("mount", &["--mkdir", "-t", "tmpfs", "-o", "size=1m", "tmpfs", &state]);
+    let device = host.done(MAP);
+    // A log has room up to the end of its last page.
+    run("find", &[&state, "-name", "*.log", "-exec", "truncate", "-s", "0", "{}", "+"]);
+    fs::write(&filler, vec![1; 2 << 20]).expect_err("the disk is full");
+    cluster.kill(1);
+    cluster.restart(1);
+    write(&device, "text").expect("the link goes on without its log");
+    host.done(UNMAP);
+    fs::remove_file(&filler).expect("it is there");
+    host.assert_nothing_left();
+}
+
+#[test]
 fn attach_prints_a_uri_that_opens() {
     let (_cluster, host) = start("uri", 1);
     let granted = host.json("volume attach demo --host elsewhere");

@@ -7,7 +7,7 @@ use ballast_csi_shim::steps::{OF_KERNEL, Step};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::volume_usage::Unit;
 use ballast_e2e::process;
-use ballast_e2e::vm::Guest;
+use ballast_e2e::vm::{self, Guest};
 use ballast_e2e::wait::until_true;
 use nix::sys::signal::Signal;
 use tonic::Code;
@@ -469,7 +469,10 @@ fn a_mapped_volume_outlives_its_server_and_its_keeper() {
     host.run(&format!("mkfs.ext4 -q {device}\nmkdir -p {folder}\nmount {device} {folder}"));
     for keeper_dies in [false, true] {
         let writers = [&folder, &host.file("pod")].map(|folder| Writer::start(&host, folder));
-        let serving = host.serving();
+        let server = host.run(&format!("sed -n 3p {}/*", host.file("state/map/demo/attach")));
+        let server = server.trim().replace(vm::HOST, "127.0.0.1");
+        let nodes = host.cluster.nodes();
+        let serving = nodes.iter().find(|node| node.nbd.contains(&server)).expect("a node").id;
         if keeper_dies {
             host.run("kill -9 $(pidof ballastctl)");
             let listed = format!("{ctl} volume mapped");

@@ -87,7 +87,12 @@ pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapE
 
 fn cut_off(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostError> {
     if record.whole {
-        Record { whole: false, ..record.clone() }.write(folder)?;
+        let ending = Record { whole: false, ..record.clone() };
+        match ending.write(folder) {
+            // A full disk of this host must not keep the volume from all others.
+            Err(HostError::File { error, .. }) if error.kind() == ErrorKind::StorageFull => {}
+            written => written?,
+        }
     }
     // First the keeper, which would connect the device again.
     keeper::stop(folder)?;
