@@ -70,9 +70,14 @@ impl Host {
     /// Kills the process that runs this subcommand.
     #[track_caller]
     fn kill(&self, subcommand: &str) {
+        process::kill_and_wait(self.pid(subcommand));
+    }
+
+    #[track_caller]
+    fn pid(&self, subcommand: &str) -> u32 {
         let mut all = process::with_argument_below(self.home.path()).into_iter();
         let found = all.find(|pid| process::word_after(*pid, subcommand).is_some());
-        process::kill_and_wait(found.expect(subcommand));
+        found.expect(subcommand)
     }
 
     /// Leaves what a reboot does: files.
@@ -217,6 +222,12 @@ fn a_mapping_comes_back_after_kills_and_a_reboot() {
     assert_eq!(host.mapping()["state"], "no-keeper");
     write(&device, "kept").expect("the device goes on");
     assert_eq!(host.json(MAP)["mapping"], before);
+    let stopped = host.pid("keep-mapped");
+    process::send(stopped, Signal::SIGSTOP);
+    until_true("a stopped keeper", 20, || process::is_stopped(stopped));
+    assert_eq!(host.mapping()["state"], "no-keeper");
+    assert_eq!(host.json(MAP)["mapping"], before);
+    assert_ne!(host.pid("keep-mapped"), stopped);
     for fault in [|host: &Host| host.kill("fuse-link"), Host::lose_power] {
         fault(&host);
         assert_eq!(host.mapping()["state"], "down");
@@ -346,4 +357,145 @@ fn attach_prints_a_uri_that_opens() {
     let granted = host.json("volume attach demo --host elsewhere");
     let size = run("nbdinfo", &["--size", granted["uri"].as_str().expect("a URI")]);
     assert_eq!(size.trim(), (128 * MIB).to_string());
+}
+
+#[test]
+fn who_opens_the_device_during_the_flush_loses_no_write() {
+    let (_cluster, host) = start("late", 1);
+    let device = host.done(MAP);
+    // A flush that lasts as long as this test holds a lock.
+    let (tool, gate) = (host.home.file("blockdev"), host.home.file("gate"));
+    let real = run("which", &["blockdev"]);
+    let script =
+        format!("#!/bin/sh\ntouch {gate}.reached\nexec flock {gate} {} \"$@\"\n", real.trim());
+    run("sh", &["-c", "printf %s \"$1\" >$0 && chmod +x $0", &tool, &script]);
+    let path = format!("PATH={}:{}", host.home.file(""), std::env::var("PATH").expect("it is set"));
+    std::thread::scope(|scope| {
+        let lock = File::create(&gate).expect("it is made");
+        lock.lock().expect("it is ours");
+        let unmap = scope.spawn(|| host.output(&[&path], UNMAP));
+        until_true("the flush", 60, || Path::new(&format!("{gate}.reached")).exists());
+        let mut late = File::options().write(true).open(&device).expect("it is opened");
+        drop(lock);
+        refusal(&unmap.join().expect("it ends"), "open in process");
+        late.write_all(b"late").expect("it is written");
+    });
+    assert_eq!(host.mapping()["state"], "mapped");
+    host.done(UNMAP);
+    assert_holds(&host.done(MAP), "late");
+}
+
+#[test]
+fn users_without_a_descriptor_in_dev_lose_no_write() {
+    const IN_MEMORY: &str = "import mmap, os, signal, sys
+memory = mmap.mmap(os.open(sys.argv[1], os.O_RDWR), 4096)
+os.closerange(3, 64)
+memory[:6] = b'memory'
+print('written', flush=True)
+signal.pause()";
+    let (_cluster, host) = start("unseen", 1);
+    let device = host.done(MAP);
+    let log = host.home.path().join("user.log");
+    let user = Running::start(&log, &["python3", "-c", IN_MEMORY, &device], false);
+    until_true("a write to memory", 60, || user.log().contains("written"));
+    host.refused(UNMAP, "open in process");
+    drop(user);
+    assert_holds(&device, "memory");
+
+    let node = host.home.file("nodes/disk");
+    run("mount", &["--mkdir", "-t", "tmpfs", "tmpfs", &host.home.file("nodes")]);
+    run("cp", &["-a", &device, &node]);
+    let mut unseen = File::options().write(true).open(&node).expect("it is opened");
+    host.refused(UNMAP, "can't be seen");
+    unseen.write_all(b"unseen").expect("it is written");
+    drop(unseen);
+    host.done(UNMAP);
+    assert_holds(&host.done(MAP), "unseen");
+}
+
+#[test]
+fn a_map_from_another_mount_namespace_leaves_no_device() {
+    let (_cluster, host) = start("namespace", 1);
+    // The copies of other tests' mounts would keep their devices in use.
+    let alone = "findmnt -rno TARGET | grep \"^$0/\" | tac | xargs -r umount -cil; exec \"$@\"";
+    let all = host.home.path().parent().expect("it has one").display().to_string();
+    for unmap in [UNMAP, "volume unmap demo --force"] {
+        let mapped = host.output(&["unshare", "-m", "sh", "-c", alone, &all], MAP);
+        assert!(mapped.status.success(), "{mapped:?}");
+        let device = host.mapping()["device"].as_str().expect("a device").to_owned();
+        host.done(unmap);
+        let backing = format!("{}/loop/backing_file", device.replace("/dev", "/sys/block"));
+        until_true("no device", 20, || fs::read_to_string(&backing).unwrap_or_default() != "/\n");
+        host.assert_nothing_left();
+    }
+}
+
+#[test]
+fn a_server_of_another_cluster_is_skipped() {
+    let ((mut cluster, host), (_foreign, other)) = (start("own", 1), start("foreign", 1));
+    let theirs = other.done(MAP);
+    write(&theirs, "theirs").expect("it is written");
+    let wrong = other.mapping()["nbd_addresses"][0].as_str().expect("an address").to_owned();
+    let uri = cluster.uri_of(1, "demo");
+    let right = uri.split('/').nth(2).expect("an address");
+    let device = host.done(&format!("{MAP} --nbd-address {wrong},{right}"));
+    assert_eq!(host.mapping()["epoch"], other.mapping()["epoch"], "only the id tells them apart");
+    let skips = || link_log(&host).matches("serves another volume").count();
+    let at_first = skips();
+    assert!(at_first > 0, "it was not skipped: {}", link_log(&host));
+    cluster.kill(1);
+    until_true("a search that skips it", 60, || skips() > at_first);
+    cluster.restart(1);
+    write(&device, "ours").expect("it is written");
+    assert!(!link_log(&other).contains("connection lost"), "nobody was fenced");
+    for (host, text) in [(&host, "ours"), (&other, "theirs")] {
+        host.done(UNMAP);
+        assert_holds(&host.done(MAP), text);
+    }
+}
+
+#[test]
+fn a_lease_is_not_forgotten_at_the_word_of_another_cluster() {
+    let ((mut cluster, mut host), (_foreign, other)) = (start("lender", 1), start("stranger", 1));
+    let device = host.done(MAP);
+    cluster.kill(1);
+    let own = std::mem::replace(&mut host.endpoints, other.endpoints.clone());
+    for line in [UNMAP, MAP] {
+        host.refused(&format!("{line} --timeout 5"), "is of another cluster");
+    }
+    for what in [&*device, "demo/", ""] {
+        host.refused(&format!("volume unmap {what}"), "may hold a lease: demo");
+    }
+    cluster.restart(1);
+    host.done(UNMAP);
+    host.endpoints = own;
+    host.assert_nothing_left();
+
+    // Its own cluster is believed when it knows the volume no more.
+    host.done(MAP);
+    let holder = host.mapping()["host"].as_str().expect("a name").to_owned();
+    host.done(&format!("volume detach demo --host {holder}"));
+    host.done("volume delete demo --yes");
+    host.done(UNMAP);
+    host.assert_nothing_left();
+}
+
+#[test]
+fn a_damaged_state_folder_keeps_no_lease() {
+    let (_cluster, host) = start("damaged", 1);
+    let device = host.done(MAP);
+    let broken = host.home.path().join("state/broken");
+    fs::create_dir(&broken).expect("it is made");
+    fs::write(broken.join("mapping.json"), "{").expect("it is written");
+    assert_eq!(host.mapping()["state"], "mapped");
+    run("chmod", &["500", &host.home.file("state/demo"), &host.home.file("state/demo/attach")]);
+    let bound = ["setpriv", "--bounding-set=-dac_override", "--inh-caps=-dac_override"];
+    let output = host.output(&bound, &format!("volume unmap {device} --force"));
+    let said = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && said.contains("broken/mapping.json"), "{output:?}");
+    assert_eq!(host.mapping()["state"], "down");
+    until_true("no lease", 20, || host.json("lease list")["leases"] == json!([]));
+    fs::remove_dir_all(broken).expect("it is there");
+    host.done(UNMAP);
+    host.assert_nothing_left();
 }

@@ -47,6 +47,14 @@ impl FuseAttacher {
         self.folder_of(attachment).join("volume")
     }
 
+    /// Takes the loop device away and leaves the link, so that no write is lost.
+    ///
+    /// # Errors
+    /// [`HostError::Slow`] when it is open: it works on, and goes when it is closed.
+    pub fn remove_device(&self, attachment: &Attachment) -> Result<(), HostError> {
+        disks::remove_loops(&self.file_of(attachment))
+    }
+
     fn start_link(&self, attachment: &Attachment) -> Result<(), HostError> {
         let (folder, file) = (self.folder_of(attachment), self.file_of(attachment));
         files::make_folder(&folder)?;
@@ -56,6 +64,11 @@ impl FuseAttacher {
         let mut command = Command::new(&self.program);
         command.arg(link::SUBCOMMAND).arg("--file").arg(&file);
         command.args(["--export", &attachment.export]);
+        // A link can't ask whether its volume is deleted. The driver's learn it from the refusal of their lease by
+        // a new volume of that name, and their pods get errors at once.
+        if attachment.owner != super::DRIVER {
+            command.args(["--volume-id", &attachment.volume_id]);
+        }
         for address in &attachment.addresses {
             command.args(["--address", address.as_str()]);
         }

@@ -66,6 +66,18 @@ pub fn remove_loops(file: &Path) -> Result<(), HostError> {
     })
 }
 
+/// Has a loop device go with its last user, if its file has lost its name: the kernel calls a file "/" that was
+/// mounted in a namespace which has ended.
+///
+/// # Errors
+/// When losetup fails.
+pub fn remove_nameless_loop(device: &Path) -> Result<(), HostError> {
+    if loops_on(Path::new("/"))?.iter().any(|nameless| nameless == device) {
+        tools::must("losetup", &["--detach", &device.display().to_string()], TOOL_TIME)?;
+    }
+    Ok(())
+}
+
 /// Lets a loop device see that its file has grown.
 ///
 /// # Errors

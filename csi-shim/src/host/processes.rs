@@ -25,12 +25,25 @@ pub fn running(subcommand: &str, path: &Path) -> Vec<(Pid, Vec<String>)> {
     all().filter_map(with_words).collect()
 }
 
-/// Those that have a block device open, or a partition of it, with their names.
+/// Whether a signal or a debugger has stopped a process.
+pub fn is_stopped(pid: Pid) -> bool {
+    let stat = fs::read_to_string(format!("/proc/{pid}/stat")).unwrap_or_default();
+    stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['T', 't']))
+}
+
+/// Those that have a block device open or in their memory, or a partition of it, with their names.
 pub fn having_open(device: &Path) -> Vec<(Pid, String)> {
-    let has_it = |pid: &Pid| {
-        let mut open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
+    let is_among = |pid: &Pid, list: &str| {
+        let mut open = fs::read_dir(format!("/proc/{pid}/{list}")).into_iter().flatten().flatten();
         open.any(|descriptor| is_part_of(&descriptor.path(), device) == Some(true))
     };
+    // One read spares most processes a look at each of their libraries.
+    let maps_a_device = |pid: &Pid| {
+        let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
+        String::from_utf8_lossy(&maps).contains(" /dev/")
+    };
+    let has_it =
+        |pid: &Pid| is_among(pid, "fd") || (maps_a_device(pid) && is_among(pid, "map_files"));
     let name = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
     all().filter(has_it).map(|pid| (pid, name(pid).trim().to_owned())).collect()
 }

@@ -52,6 +52,9 @@ pub struct LinkCli {
     /// The NBD export.
     #[arg(long)]
     pub export: String,
+    /// The volume's id: a server that names another is skipped.
+    #[arg(long)]
+    pub volume_id: Option<String>,
     /// Servers, the best first.
     #[arg(long = "address", value_parser = crate::cli::parse_address, required = true)]
     pub addresses: Vec<Address>,
@@ -84,7 +87,7 @@ pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
 pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut upstream = Upstream::new(&cli.export, &cli.addresses);
+        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), &cli.addresses);
         // The mount says that the link is ready: no sooner than a server is there.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;

@@ -1,6 +1,6 @@
 //! The client's side of NBD: the handshake, and the layout of requests and replies.
 //!
-//! Fixed newstyle with `GO`, simple replies: all that a block device needs, and what the kernel's
+//! Fixed newstyle with `INFO` and `GO`, simple replies: all that a block device needs, and what the kernel's
 //! client understands. See `docs/nbd.md` for the servers' side.
 
 use std::io::ErrorKind;
@@ -12,6 +12,7 @@ use tokio::net::TcpStream;
 
 use crate::context::Address;
 use crate::limits::ANSWER_TIME;
+use crate::names::is_volume_id;
 
 const GREETING: u64 = 0x4e42_444d_4147_4943;
 const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
@@ -22,6 +23,7 @@ const REPLY_MAGIC: u32 = 0x6744_6698;
 const FIXED_NEWSTYLE: u16 = 1;
 const NO_ZEROES: u16 = 2;
 const OPTION_ABORT: u32 = 2;
+const OPTION_INFO: u32 = 6;
 const OPTION_GO: u32 = 7;
 const REPLY_ACK: u32 = 1;
 const REPLY_INFO: u32 = 3;
@@ -32,6 +34,7 @@ const ERROR_UNKNOWN: u32 = REPLY_ERROR + 6;
 /// In the words of a server that is asked for an export under a lease that has ended.
 const LEASE_OVER: &str = "is not in force";
 const INFO_EXPORT: u16 = 0;
+const INFO_DESCRIPTION: u16 = 2;
 
 /// An option's answer is words for people, at most.
 const OPTION_REPLY_BYTES_MAX: u32 = 64 << 10;
@@ -63,6 +66,19 @@ pub enum ConnectError {
     /// Not what NBD says.
     #[error("{0} is no NBD server of the kind that is needed: {1}")]
     Protocol(Address, &'static str),
+    /// The name is that of another volume there.
+    #[error(
+        "{address} is not used: it serves another volume of this name ({found}, not {wanted}), so \
+         it is of another cluster or the volume was made anew"
+    )]
+    OtherVolume {
+        /// Who serves it.
+        address: Address,
+        /// The id of its volume.
+        found: String,
+        /// The id of ours.
+        wanted: String,
+    },
     /// The server does not open the export.
     #[error("{address} refuses the export {export:?}: {message}")]
     Refused {
@@ -105,13 +121,19 @@ pub struct Export {
     pub sent: u64,
 }
 
-/// Opens an export at one server.
+/// Opens an export at one server, unless that says that it is not the volume of this id.
 ///
 /// # Errors
 /// [`ConnectError`].
-pub async fn connect(address: &Address, export: &str) -> Result<Export, ConnectError> {
+pub async fn connect(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
     let silent = || ConnectError::Silent(address.clone());
-    tokio::time::timeout(HANDSHAKE_TIME, handshake(address, export)).await.map_err(|_| silent())?
+    tokio::time::timeout(HANDSHAKE_TIME, handshake(address, export, volume_id))
+        .await
+        .map_err(|_| silent())?
 }
 
 /// As [`connect`], for a client that asks again what a lost session left without an answer. It is spared the
@@ -119,15 +141,40 @@ pub async fn connect(address: &Address, export: &str) -> Result<Export, ConnectE
 ///
 /// # Errors
 /// [`ConnectError`].
-pub async fn connect_holding(address: &Address, export: &str) -> Result<Export, ConnectError> {
+pub async fn connect_holding(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
     let joint = if export.contains('@') { ',' } else { '@' };
-    match connect(address, &format!("{export}{joint}hold")).await {
+    match connect(address, &format!("{export}{joint}hold"), volume_id).await {
         // A storage node of an earlier version does not know the word.
         Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
-            connect(address, export).await
+            connect(address, export, volume_id).await
         }
         opened => opened,
     }
+}
+
+/// Asks a server whether an export is the volume of this id, and opens nothing.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn identify(
+    address: &Address,
+    export: &str,
+    volume_id: &str,
+) -> Result<(), ConnectError> {
+    let asked = async {
+        let (mut stream, flags) = greeting(address).await?;
+        let hello = [&flags.to_be_bytes()[..], &question(OPTION_INFO, export)].concat();
+        ask(&mut stream, &hello, address, export, Some(volume_id)).await?;
+        // It has answered, whatever it makes of this.
+        let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
+        Ok(())
+    };
+    let asked = tokio::time::timeout(ANSWER_TIME, asked).await;
+    asked.map_err(|_| ConnectError::Silent(address.clone()))?
 }
 
 /// Whether a server greets in time, or has too many clients to.
@@ -142,10 +189,7 @@ pub async fn lives(address: &Address) -> bool {
 pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError> {
     let greeted = async {
         let (mut stream, flags) = greeting(address).await?;
-        let mut hello = flags.to_be_bytes().to_vec();
-        hello.extend(OPTION_MAGIC.to_be_bytes());
-        hello.extend(OPTION_ABORT.to_be_bytes());
-        hello.extend(0u32.to_be_bytes());
+        let hello = [&flags.to_be_bytes()[..], &option(OPTION_ABORT, &[])].concat();
         // It lives, whatever it makes of this.
         let _ = stream.write_all(&hello).await;
         Ok(())
@@ -179,45 +223,82 @@ async fn greeting(address: &Address) -> Result<(TcpStream, u32), ConnectError> {
     Ok((stream, u32::from(offered & (FIXED_NEWSTYLE | NO_ZEROES))))
 }
 
-async fn handshake(address: &Address, export: &str) -> Result<Export, ConnectError> {
+fn option(kind: u32, data: &[u8]) -> Vec<u8> {
+    let length = data.len() as u32;
+    [&OPTION_MAGIC.to_be_bytes()[..], &kind.to_be_bytes(), &length.to_be_bytes(), data].concat()
+}
+
+/// `INFO` or `GO`. Both ask for the description, which is the volume's id.
+fn question(kind: u32, export: &str) -> Vec<u8> {
+    let mut data = (export.len() as u32).to_be_bytes().to_vec();
+    data.extend(export.as_bytes());
+    data.extend(1u16.to_be_bytes());
+    data.extend(INFO_DESCRIPTION.to_be_bytes());
+    option(kind, &data)
+}
+
+async fn handshake(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
+    let (mut stream, flags) = greeting(address).await?;
+    let (mut hello, mut sent) = (flags.to_be_bytes().to_vec(), 0);
+    // GO would fence the rightful user of another volume before it says which that is.
+    if volume_id.is_some() {
+        hello.extend(question(OPTION_INFO, export));
+        ask(&mut stream, &hello, address, export, volume_id).await?;
+        sent = hello.len();
+    }
+    hello.extend(question(OPTION_GO, export));
+    let (size, flags) = ask(&mut stream, &hello[sent..], address, export, volume_id).await?;
+    Ok(Export { stream, address: address.clone(), size, flags, sent: hello.len() as u64 })
+}
+
+/// Sends a question, and returns the export's size and flags.
+async fn ask(
+    stream: &mut TcpStream,
+    question: &[u8],
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<(u64, u16), ConnectError> {
     let failed = |error| ConnectError::Io(address.clone(), error);
     let wrong = |what| ConnectError::Protocol(address.clone(), what);
-    let (mut stream, flags) = greeting(address).await?;
-    let name_bytes = u32::try_from(export.len()).map_err(|_| wrong("the name is too long"))?;
-    let mut hello = flags.to_be_bytes().to_vec();
-    hello.extend(OPTION_MAGIC.to_be_bytes());
-    hello.extend(OPTION_GO.to_be_bytes());
-    hello.extend((name_bytes + 6).to_be_bytes());
-    hello.extend(name_bytes.to_be_bytes());
-    hello.extend(export.as_bytes());
-    hello.extend(0u16.to_be_bytes());
-    stream.write_all(&hello).await.map_err(failed)?;
+    stream.write_all(question).await.map_err(failed)?;
     let mut found = None;
     loop {
         if stream.read_u64().await.map_err(failed)? != OPTION_REPLY_MAGIC {
-            return Err(wrong("its answer to GO can't be read"));
+            return Err(wrong("its answer can't be read"));
         }
         let _option = stream.read_u32().await.map_err(failed)?;
         let kind = stream.read_u32().await.map_err(failed)?;
         let length = stream.read_u32().await.map_err(failed)?;
         if length > OPTION_REPLY_BYTES_MAX {
-            return Err(wrong("its answer to GO is too long"));
+            return Err(wrong("its answer is too long"));
         }
         let mut data = vec![0; length as usize];
         stream.read_exact(&mut data).await.map_err(failed)?;
         match (kind, found) {
-            (REPLY_INFO, _) => found = parse_export(&data).or(found),
-            (REPLY_ACK, Some((size, flags))) => {
-                let (address, sent) = (address.clone(), hello.len() as u64);
-                return Ok(Export { stream, address, size, flags, sent });
-            }
+            (REPLY_INFO, _) => match (parse_volume_id(&data), volume_id) {
+                (Some(found), Some(wanted)) if found != wanted => {
+                    let (found, wanted) = (found.to_owned(), wanted.to_owned());
+                    return Err(ConnectError::OtherVolume {
+                        address: address.clone(),
+                        found,
+                        wanted,
+                    });
+                }
+                _ => found = parse_export(&data).or(found),
+            },
+            (REPLY_ACK, Some(found)) => return Ok(found),
             (kind, _) if kind & REPLY_ERROR != 0 => {
                 let message = String::from_utf8_lossy(&data).into_owned();
                 let meaning = meaning(kind, &message);
                 let (address, export) = (address.clone(), export.to_owned());
                 return Err(ConnectError::Refused { address, export, message, meaning });
             }
-            _ => return Err(wrong("it answers GO with something else")),
+            _ => return Err(wrong("it answers with something else")),
         }
     }
 }
@@ -230,6 +311,12 @@ fn meaning(kind: u32, message: &str) -> Meaning {
         ERROR_POLICY if message.contains(LEASE_OVER) => Meaning::LeaseOver,
         _ => Meaning::NotNow,
     }
+}
+
+/// A storage node of an earlier version tells none.
+fn parse_volume_id(data: &[u8]) -> Option<&str> {
+    let text = data.strip_prefix(&INFO_DESCRIPTION.to_be_bytes())?;
+    std::str::from_utf8(text).ok().filter(|text| is_volume_id(text))
 }
 
 fn parse_export(data: &[u8]) -> Option<(u64, u16)> {
@@ -300,5 +387,49 @@ mod tests {
         info.extend(3u16.to_be_bytes());
         assert_eq!(parse_export(&info), Some((7, 3)));
         assert_eq!(parse_export(&info[..11]), None);
+    }
+
+    /// Serves one client, and returns its options and how many bytes it sent.
+    async fn serve(listener: tokio::net::TcpListener, id: Option<&str>) -> (Vec<u32>, u64) {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").await.unwrap();
+        stream.read_u32().await.unwrap();
+        let (mut options, mut bytes) = (Vec::new(), 4);
+        while stream.read_u64().await.is_ok() {
+            let option = stream.read_u32().await.unwrap();
+            let mut data = vec![0; stream.read_u32().await.unwrap() as usize];
+            stream.read_exact(&mut data).await.unwrap();
+            assert!(data.ends_with(&[0, 1, 0, 2]), "the description is asked for");
+            options.push(option);
+            bytes += 16 + data.len() as u64;
+            let reply = |kind: u32, data: &[u8]| {
+                let head = [option, kind, data.len() as u32].map(u32::to_be_bytes).concat();
+                [&OPTION_REPLY_MAGIC.to_be_bytes()[..], &head, data].concat()
+            };
+            let told = id.map(|id| reply(REPLY_INFO, format!("\0\x02{id}").as_bytes()));
+            let all =
+                [reply(REPLY_INFO, &[0; 12]), told.unwrap_or_default(), reply(REPLY_ACK, &[])];
+            stream.write_all(&all.concat()).await.unwrap();
+        }
+        (options, bytes)
+    }
+
+    #[tokio::test]
+    async fn another_volume_is_never_opened_and_one_without_an_id_is() {
+        let own = "11111111-1111-4111-8111-111111111111";
+        let other = "22222222-2222-4222-8222-222222222222";
+        for told in [None, Some(""), Some(own), Some(other)] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+            let server = tokio::spawn(serve(listener, told));
+            let sent = connect_holding(&address, "db@lease=1", Some(own)).await.map(|it| it.sent);
+            let (options, bytes) = server.await.unwrap();
+            if told == Some(other) {
+                assert!(matches!(sent, Err(ConnectError::OtherVolume { .. })), "{sent:?}");
+                assert_eq!(options, [OPTION_INFO]);
+            } else {
+                assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));
+            }
+        }
     }
 }

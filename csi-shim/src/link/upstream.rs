@@ -1,6 +1,6 @@
 //! The connection to a server that is there, found again whenever it is lost.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -51,6 +51,7 @@ enum FromTask {
 /// The connection.
 pub struct Upstream {
     export: String,
+    volume_id: Option<String>,
     addresses: VecDeque<Address>,
     /// Tasks of the present connection, or of the search for the next; ended when dropped.
     tasks: JoinSet<()>,
@@ -62,9 +63,10 @@ pub struct Upstream {
 
 impl Upstream {
     /// Connects nowhere yet.
-    pub fn new(export: &str, addresses: &[Address]) -> Upstream {
+    pub fn new(export: &str, volume_id: Option<&str>, addresses: &[Address]) -> Upstream {
         Upstream {
             export: export.to_owned(),
+            volume_id: volume_id.map(str::to_owned),
             addresses: addresses.iter().cloned().collect(),
             tasks: JoinSet::new(),
             events: mpsc::unbounded_channel().1,
@@ -82,7 +84,8 @@ impl Upstream {
         let start = Instant::now();
         loop {
             for address in self.addresses.clone() {
-                match nbd::connect_holding(&address, &self.export).await {
+                match nbd::connect_holding(&address, &self.export, self.volume_id.as_deref()).await
+                {
                     Ok(export) => {
                         let size = export.size;
                         self.open(export);
@@ -183,21 +186,32 @@ impl Upstream {
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
         self.events = events;
-        self.tasks.spawn(find(self.export.clone(), self.addresses.clone(), sender));
+        self.tasks.spawn(find(
+            self.export.clone(),
+            self.volume_id.clone(),
+            self.addresses.clone(),
+            sender,
+        ));
     }
 }
 
 async fn find(
     export: String,
+    volume_id: Option<String>,
     addresses: VecDeque<Address>,
     events: mpsc::UnboundedSender<FromTask>,
 ) {
+    let mut warned_of = BTreeSet::new();
     loop {
         for address in &addresses {
-            let event = match nbd::connect_holding(address, &export).await {
+            let event = match nbd::connect_holding(address, &export, volume_id.as_deref()).await {
                 Ok(export) => FromTask::Opened(export),
                 Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
                     FromTask::Refused(error.to_string())
+                }
+                Err(error @ ConnectError::OtherVolume { .. }) if warned_of.insert(address) => {
+                    tracing::warn!(%error, "trying the next server");
+                    continue;
                 }
                 Err(error) => {
                     tracing::debug!(%error, "not this server");

@@ -4,12 +4,13 @@ use std::fs::File;
 use std::io::ErrorKind;
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use nix::fcntl::OFlag;
+use nix::unistd::Pid;
 
 use super::record::Record;
-use super::{MapError, keeper};
+use super::{MapError, keeper, warn};
 use crate::attach::fuse::FuseAttacher;
 use crate::attach::kernel::{self, KernelAttacher};
 use crate::attach::{Attacher, State};
@@ -61,44 +62,99 @@ pub(super) fn size(device: &Path) -> Option<u64> {
 
 /// Takes the device and its keeper away, if nobody uses it and what was written gets to a node within this time.
 pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(), MapError> {
-    let mut claimed = None;
-    if let Some(device) = any(folder, record)? {
-        refuse_used(folder, record, &device)?;
+    let Some(device) = any(folder, record)? else { return remove_by_force(folder, record) };
+    refuse_used(record, &device, || user_or_claim(folder, &device))?;
+    let claimed = claim(&device)?;
+    settle(folder, record, &device, time)?;
+    note_whole(folder, record, false);
+    // The host's disk may have taken its time over that.
+    settle(folder, record, &device, time).inspect_err(|_| note_whole(folder, record, true))?;
+    keeper::stop(folder)?;
+    if record.kernel {
+        attacher(folder, record)?.abort(&record.attachment())?;
+        drop(claimed);
+    } else {
+        drop(claimed);
+        // The kernel knows users that /proc does not show. The link serves them until the device is gone.
+        match FuseAttacher::new(folder, &keeper::program()?).remove_device(&record.attachment()) {
+            Err(HostError::Slow { .. }) => {
+                let user =
+                    "by a process that can't be seen; it goes when that closes it".to_owned();
+                return Err(MapError::InUse { volume: record.volume.clone(), device, user });
+            }
+            removed => removed?,
+        }
+    }
+    detach(folder, record)
+}
+
+/// Returns when a claimed device had no user and then nothing to write. A claim keeps only mounts out: others may
+/// open the device and write while a flush waits.
+fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Result<(), MapError> {
+    let (start, devices) = (Instant::now(), [device.to_owned()]);
+    loop {
+        let (is_last, before) = (start.elapsed() > time, release::completed(&devices));
+        refuse_used(record, device, || user(folder, device))?;
         // By another process: one that waits for a server can't end. An error means that no write will ever land.
         match tools::run("blockdev", &["--flushbufs", &device.display().to_string()], time) {
-            Err(HostError::Slow { .. }) => return Err(MapError::Unwritten(record.volume.clone())),
+            Err(HostError::Slow { .. }) => break,
             ended => drop(ended?),
         }
-        claimed = claim(&device)?;
+        if release::completed(&devices) == before {
+            return Ok(());
+        }
+        if is_last {
+            break;
+        }
     }
-    let attacher = cut_off(folder, record)?;
-    drop(claimed);
-    Ok(attacher.detach(&record.attachment())?)
+    Err(MapError::Unwritten(record.volume.clone()))
 }
 
 /// Makes all requests fail, which frees whoever waits for one, and takes the device away once nobody uses it.
 pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapError> {
-    let attacher = cut_off(folder, record)?;
-    if let Some(device) = any(folder, record)? {
-        refuse_used(folder, record, &device).map_err(|used| MapError::Dead(used.into()))?;
-    }
-    Ok(attacher.detach(&record.attachment())?)
-}
-
-fn cut_off(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostError> {
-    if record.whole {
-        let ending = Record { whole: false, ..record.clone() };
-        match ending.write(folder) {
-            // A full disk of this host must not keep the volume from all others.
-            Err(HostError::File { error, .. }) if error.kind() == ErrorKind::StorageFull => {}
-            written => written?,
-        }
-    }
+    note_whole(folder, record, false);
     // First the keeper, which would connect the device again.
     keeper::stop(folder)?;
-    let attacher = attacher(folder, record)?;
-    attacher.abort(&record.attachment())?;
-    Ok(attacher)
+    let before = any(folder, record)?;
+    attacher(folder, record)?.abort(&record.attachment())?;
+    if let Some(device) = before.filter(|_| !record.kernel) {
+        // A link in a mount namespace of its own takes that along, a moment after its end.
+        poll(GLANCE_TIME, || {
+            (has_mount(folder) || matches!(any(folder, record), Ok(None))).then_some(())
+        });
+        disks::remove_nameless_loop(&device)?;
+    }
+    if let Some(device) = any(folder, record)? {
+        refuse_used(record, &device, || user_or_claim(folder, &device))
+            .map_err(|used| MapError::Dead(used.into()))?;
+    }
+    detach(folder, record)
+}
+
+fn has_mount(folder: &Path) -> bool {
+    mounts::all().is_ok_and(|all| all.iter().any(|mount| mount.target.starts_with(folder)))
+}
+
+/// Notes whether a device that was whole still is. A disk of this host that takes no writes must not keep the volume
+/// from all others.
+fn note_whole(folder: &Path, record: &Record, whole: bool) {
+    if record.whole
+        && let Err(error) = (Record { whole, ..record.clone() }).write(folder)
+    {
+        warn(&error);
+    }
+}
+
+fn detach(folder: &Path, record: &Record) -> Result<(), MapError> {
+    let (attacher, attachment) = (attacher(folder, record)?, record.attachment());
+    match attacher.detach(&attachment) {
+        // Only files are left.
+        Err(error @ HostError::File { .. }) if attacher.state(&attachment)? == State::None => {
+            warn(&error)
+        }
+        detached => detached?,
+    }
+    Ok(())
 }
 
 /// While this is open nobody can mount the device.
@@ -114,10 +170,14 @@ fn claim(device: &Path) -> Result<Option<File>, HostError> {
     }
 }
 
-fn refuse_used(folder: &Path, record: &Record, device: &Path) -> Result<(), MapError> {
+fn refuse_used(
+    record: &Record,
+    device: &Path,
+    user: impl Fn() -> Result<Option<String>, HostError>,
+) -> Result<(), MapError> {
     let mut found = Ok(None);
     poll(GLANCE_TIME, || {
-        found = user(folder, device);
+        found = user();
         (!matches!(found, Ok(Some(_)))).then_some(())
     });
     let Some(user) = found? else { return Ok(()) };
@@ -131,11 +191,18 @@ fn user(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
         return Ok(Some(format!("mounted at {}", mount.target.display())));
     }
     let (open, keepers) = (processes::having_open(device), keeper::find(folder));
-    if let Some((pid, name)) = open.iter().find(|(pid, _)| !keepers.contains(pid)) {
+    if let Some((pid, name)) =
+        open.iter().find(|(pid, _)| *pid != Pid::this() && !keepers.contains(pid))
+    {
         return Ok(Some(format!("open in process {pid}, {name:?}")));
     }
-    if let Some(above) = disks::loops_on(device)?.first() {
-        return Ok(Some(format!("under {}", above.display())));
+    Ok(disks::loops_on(device)?.first().map(|above| format!("under {}", above.display())))
+}
+
+/// The same for a device that this process has not claimed.
+fn user_or_claim(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
+    if let Some(user) = user(folder, device)? {
+        return Ok(Some(user));
     }
     let claimed = "by a partition's or a container's mount, LVM, swap or the like: see `lsblk`";
     Ok(release::is_held(device)?.then(|| claimed.to_owned()))

@@ -57,6 +57,18 @@ pub enum MapError {
          `ballastctl volume unmap {volume}` when the cluster answers"
     )]
     LeaseStays { volume: String, why: Box<Refusal> },
+    #[error(
+        "volume {volume:?} has no device here, but its lease was not given back ({endpoint} is of \
+         another cluster): run `ballastctl volume unmap {volume}` with an --endpoint of its own \
+         cluster; if that is gone for good, remove {folder:?}"
+    )]
+    OtherCluster { volume: String, endpoint: String, folder: PathBuf },
+    #[error(
+        "{what:?} is neither a volume's name nor the device of a mapping: see `ballastctl volume \
+         mapped`{}",
+        by_name(.without_device)
+    )]
+    NoMapping { what: String, without_device: Vec<String> },
     #[error("{why}; and not all was undone: {left}")]
     NotUndone { why: Box<MapError>, left: Box<MapError> },
     #[error(
@@ -70,4 +82,14 @@ pub enum MapError {
     Cluster(#[from] Refusal),
     #[error(transparent)]
     Host(#[from] HostError),
+}
+
+fn by_name(volumes: &[String]) -> String {
+    match volumes {
+        [] => String::new(),
+        _ => format!(
+            "; unmap by name what has no device and may hold a lease: {}",
+            volumes.join(", ")
+        ),
+    }
 }

@@ -12,7 +12,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::record::Record;
-use super::{MapError, device};
+use super::{MapError, device, warn};
 use crate::attach::fuse::FuseAttacher;
 use crate::attach::kernel::KernelAttacher;
 use crate::attach::{Attacher, IsDeleted};
@@ -39,11 +39,18 @@ pub(super) fn find(folder: &Path) -> Vec<Pid> {
     processes::running(SUBCOMMAND, folder).into_iter().map(|(pid, _)| pid).collect()
 }
 
+/// Whether there is one that can do its work.
+pub(super) fn runs(folder: &Path) -> bool {
+    find(folder).into_iter().any(|pid| !processes::is_stopped(pid))
+}
+
 /// Starts one and waits for its word. All that it does before has a bound.
 pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     let (program, path) = (program()?, folder.join(LOG));
     let log = File::options().create(true).append(true).open(&path);
-    let log = log.map_err(HostError::file(&path, "made"))?;
+    // The device matters more than its log.
+    let log = log.map_err(HostError::file(&path, "made")).inspect_err(warn);
+    let log = log.map_or_else(|_| Stdio::null(), Stdio::from);
     let mut command = Command::new(&program);
     // In its caller's folder it would keep that file system from being unmounted.
     command.arg(SUBCOMMAND).arg(folder).current_dir("/");
@@ -59,7 +66,7 @@ pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
 }
 
 /// Ends the keeper, if there is one. It has nothing to put in order.
-pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
+pub(super) fn end(folder: &Path) -> Result<(), HostError> {
     let gone = poll(DEVICE_TIME, || {
         let keepers = find(folder);
         for pid in &keepers {
@@ -69,8 +76,14 @@ pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
         keepers.is_empty().then_some(())
     });
     let what = format!("the keeper of {}", folder.display());
-    gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })?;
-    files::remove_target(&folder.join(LOG))
+    gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })
+}
+
+/// Ends the keeper for good, with its log.
+pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
+    end(folder)?;
+    files::remove_target(&folder.join(LOG)).unwrap_or_else(|error| warn(&error));
+    Ok(())
 }
 
 /// The process. Returns only when it can't begin.

@@ -17,7 +17,7 @@ use crate::controller::publish::{end_leases, take_lease};
 use crate::error::Refusal;
 use crate::host::HostError;
 use crate::limits::ASIDE_TIME;
-use crate::link::nbd;
+use crate::link::nbd::{self, ConnectError};
 use crate::servers;
 
 fn host_name() -> String {
@@ -65,18 +65,61 @@ pub(super) async fn take(asking: &Asking, record: &Record) -> Result<u64, Refusa
     }
 }
 
-/// Gives a mapping's lease back, also one that is still being granted. The nodes that it was taken from are asked
-/// before these others: another cluster would say that there is nothing to give back.
+/// The id of the cluster that answers.
+pub(super) async fn cluster_id(asking: &Asking) -> Result<String, Refusal> {
+    let status = |client: Client| async move { client.get_status(api::GetStatusRequest {}).await };
+    Ok(asking.ask(status).await?.cluster_id)
+}
+
+/// Whether the cluster that answers is known not to be a mapping's.
+pub(super) async fn is_foreign(asking: &Asking, record: &Record) -> Result<bool, Refusal> {
+    let Some(own) = &record.cluster_id else { return Ok(false) };
+    Ok(cluster_id(asking).await? != *own)
+}
+
+/// Whether the word of this node on a mapping's lease counts.
+async fn has_a_say(asking: &Asking, endpoint: &String, record: &Record) -> Result<bool, Refusal> {
+    match asking.volume_now(&record.volume_id).await {
+        Err(Refusal::VolumeUnknown(_)) if record.cluster_id.is_none() => {
+            Ok(record.endpoints.contains(endpoint))
+        }
+        Err(Refusal::VolumeUnknown(_)) => Ok(!is_foreign(asking, record).await?),
+        known => known.map(|_| true),
+    }
+}
+
+/// Gives a mapping's lease back, also one that is still being granted, at the nodes that it was taken from or at these
+/// others. Each is asked by itself: one of another cluster would say that there is nothing to give back.
 pub(super) async fn give_back(
+    folder: &Path,
     record: &Record,
     others: &[String],
     time: Duration,
 ) -> Result<(), MapError> {
-    let others = others.iter().filter(|other| !record.endpoints.contains(other));
-    let endpoints: Vec<&String> = record.endpoints.iter().chain(others).collect();
-    let asking = Cluster::new(&endpoints)?.within(time);
-    let ended = end_leases(&asking, &record.volume_id, &record.holder).await;
-    ended.map_err(|why| MapError::LeaseStays { volume: record.volume.clone(), why: why.into() })
+    let mut asked = JoinSet::new();
+    for endpoint in record.endpoints.iter().chain(others).cloned().collect::<BTreeSet<_>>() {
+        let (asking, record) = (Cluster::new(&[&endpoint])?.within(time), record.clone());
+        asked
+            .spawn(async move { (has_a_say(&asking, &endpoint, &record).await, asking, endpoint) });
+    }
+    let (mut foreign, mut why) = (None, Refusal::AnswerIncomplete("volume"));
+    while let Some(answer) = asked.join_next().await {
+        match answer.map_err(|error| HostError::Unexpected(error.to_string()))? {
+            (Ok(true), asking, _) => {
+                match end_leases(&asking, &record.volume_id, &record.holder).await {
+                    Ok(()) => return Ok(()),
+                    Err(refusal) => why = refusal,
+                }
+            }
+            (Ok(false), _, endpoint) => foreign = Some(endpoint),
+            (Err(refusal), ..) => why = refusal,
+        }
+    }
+    let volume = record.volume.clone();
+    Err(match foreign {
+        Some(endpoint) => MapError::OtherCluster { volume, endpoint, folder: folder.to_owned() },
+        None => MapError::LeaseStays { volume, why: why.into() },
+    })
 }
 
 /// Where a volume is served, the best first. Each endpoint is asked, since a node tells only its own address.
@@ -104,9 +147,23 @@ pub(super) async fn addresses(
     Ok(ranked)
 }
 
-/// How many of a mapping's servers this host reaches now.
+/// How many of a mapping's servers this host reaches now. Warns of those that have another volume.
 pub(super) async fn reached(record: &Record) -> usize {
     let all = record.attachment().addresses.into_iter();
-    let asked: JoinSet<bool> = all.map(|it| async move { nbd::lives(&it).await }).collect();
+    let ask = |address| {
+        let (name, id) = (record.volume.clone(), record.volume_id.clone());
+        async move {
+            match nbd::identify(&address, &name, &id).await {
+                // One that refuses may not have heard of a new volume yet.
+                Ok(()) | Err(ConnectError::Refused { .. }) => true,
+                Err(error @ ConnectError::OtherVolume { .. }) => {
+                    super::warn(&error);
+                    false
+                }
+                Err(error) => error.is_closed_door(),
+            }
+        }
+    };
+    let asked: JoinSet<bool> = all.map(ask).collect();
     asked.join_all().await.into_iter().filter(|lives| *lives).count()
 }

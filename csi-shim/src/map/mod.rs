@@ -10,6 +10,7 @@ mod keeper;
 mod lease;
 mod record;
 
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
@@ -36,6 +37,12 @@ pub fn run_as_helper() -> Option<ExitCode> {
     }
 }
 
+/// Tells the person who runs the command of a fault that does not stop it.
+fn warn(fault: &impl std::fmt::Display) {
+    // Nor does it stop because nobody listens.
+    let _ = writeln!(std::io::stderr(), "warning: {fault}");
+}
+
 /// What to map.
 #[derive(Debug)]
 pub struct Wanted<'a> {
@@ -54,7 +61,7 @@ pub struct Wanted<'a> {
 pub enum Condition {
     /// All of it is there.
     Mapped,
-    /// The device is there, its keeper is not.
+    /// The device is there, its keeper is not, or is stopped.
     NoKeeper,
     /// The device is there and fenced.
     LeaseEnded,
@@ -136,7 +143,7 @@ impl Mappings {
                 self.make(folder, &asking.anew(self.time), endpoints, &volume.id, wanted).await?
             }
         };
-        let lacks_spare = replicas.len() > 1 && lease::reached(&record).await < 2;
+        let lacks_spare = lease::reached(&record).await < 2 && replicas.len() > 1;
         Ok(Made { mapping: describe(folder, record)?, lacks_spare })
     }
 
@@ -169,7 +176,9 @@ impl Mappings {
             (.., true, Nbd::Fuse) => return differs("by the kernel's NBD client"),
             _ => {}
         }
-        if keeper::find(folder).is_empty() {
+        if !keeper::runs(folder) {
+            // One that is stopped may wake up, and two would tear each other's connections.
+            keeper::end(folder)?;
             keeper::start(folder, &record.volume)?;
         }
         if record.size_bytes < volume.size_bytes {
@@ -200,6 +209,7 @@ impl Mappings {
         let mut record = Record {
             volume: volume.name,
             volume_id: volume.id,
+            cluster_id: Some(lease::cluster_id(&asking.anew(self.time)).await?),
             holder: lease::new_holder()?,
             epoch: 0,
             read_only: wanted.read_only,
@@ -223,7 +233,7 @@ impl Mappings {
     }
 
     /// Ends the mapping of a volume (its name or id) or device, and answers whether there was one. With `force`, what
-    /// has not reached a node is given up. `endpoints` are asked when those that it was mapped with do not answer.
+    /// has not reached a node is given up. `endpoints` are asked beside those that it was mapped with.
     ///
     /// # Errors
     /// [`MapError`]. Asked again it goes on.
@@ -248,14 +258,22 @@ impl Mappings {
         if names::is_label(what) && !names::is_volume_id(what) {
             return Ok(self.state.join(what).exists().then(|| what.to_owned()));
         }
-        let device = Some(mounts::resolve(Path::new(what)));
-        for folder in record::folders(&self.state)? {
-            let Some(record) = Record::read(&folder)? else { continue };
-            if record.volume_id == what || device::any(&folder, &record)? == device {
-                return Ok(Some(record.volume));
+        let all = record::all(&self.state)?;
+        if names::is_volume_id(what) {
+            return Ok(all
+                .into_iter()
+                .find(|(_, it)| it.volume_id == what)
+                .map(|(_, it)| it.volume));
+        }
+        let (wanted, mut without_device) = (mounts::resolve(Path::new(what)), Vec::new());
+        for (folder, record) in all {
+            match device::any(&folder, &record)? {
+                Some(device) if device == wanted => return Ok(Some(record.volume)),
+                Some(_) => {}
+                None => without_device.push(record.volume),
             }
         }
-        Ok(None)
+        Err(MapError::NoMapping { what: what.to_owned(), without_device })
     }
 
     /// Ends a mapping that has no device any more.
@@ -265,8 +283,10 @@ impl Mappings {
         record: &Record,
         endpoints: &[String],
     ) -> Result<(), MapError> {
-        lease::give_back(record, endpoints, self.time).await?;
-        Ok(Record::remove(folder)?)
+        lease::give_back(folder, record, endpoints, self.time).await?;
+        // The volume is free. A record that stays is listed as down, and goes with the next command.
+        Record::remove(folder).unwrap_or_else(|error| warn(&error));
+        Ok(())
     }
 
     /// All of them, by name. Where the cluster does not answer soon, as this host sees them.
@@ -275,13 +295,17 @@ impl Mappings {
     /// When the folder can't be read.
     pub async fn list(&self) -> Result<Vec<Mapping>, MapError> {
         let (mut all, mut silent) = (Vec::new(), Vec::new());
-        for folder in record::folders(&self.state)? {
-            let Some(record) = Record::read(&folder)? else { continue };
+        for (folder, record) in record::all(&self.state)? {
             let mut mapping = describe(&folder, record.clone())?;
-            if mapping.condition != Condition::Down && !silent.contains(&record.endpoints) {
-                let asking = Cluster::new(&record.endpoints)?.within(ASIDE_TIME);
+            if mapping.condition != Condition::Down
+                && !silent.contains(&record.endpoints)
+                && let Ok(cluster) = Cluster::new(&record.endpoints).inspect_err(warn)
+            {
+                let asking = cluster.within(ASIDE_TIME);
                 match asking.volume_now(&record.volume_id).await {
                     Ok((volume, _)) if lease::is_in_force(&record, &volume) => {}
+                    Err(Refusal::VolumeUnknown(_))
+                        if lease::is_foreign(&asking, &record).await.unwrap_or(true) => {}
                     Ok(_) | Err(Refusal::VolumeUnknown(_)) => {
                         mapping.condition = Condition::LeaseEnded
                     }
@@ -307,7 +331,7 @@ async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<()
 fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
     let condition = match device::working(folder, &record)? {
         None => Condition::Down,
-        Some(_) if keeper::find(folder).is_empty() => Condition::NoKeeper,
+        Some(_) if !keeper::runs(folder) => Condition::NoKeeper,
         Some(_) => Condition::Mapped,
     };
     let device = device::any(folder, &record)?;

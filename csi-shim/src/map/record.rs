@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::MapError;
+use super::{MapError, warn};
 use crate::attach::Attachment;
 use crate::context::{Address, export_name};
 use crate::host::{HostError, files, poll};
@@ -23,6 +23,8 @@ const RECORD: &str = "mapping.json";
 pub(super) struct Record {
     pub volume: String,
     pub volume_id: String,
+    /// Missing in what an earlier version wrote.
+    pub cluster_id: Option<String>,
     /// The lease's host.
     pub holder: String,
     /// 0 until the lease is granted.
@@ -68,8 +70,16 @@ impl Record {
     }
 }
 
-/// The folders of all mappings, by name.
-pub(super) fn folders(state: &Path) -> Result<Vec<PathBuf>, HostError> {
+/// All mappings with their folders, by name. One that can't be read is no reason to fail the others.
+pub(super) fn all(state: &Path) -> Result<Vec<(PathBuf, Record)>, HostError> {
+    let read = |folder: PathBuf| {
+        let record = Record::read(&folder).inspect_err(warn).ok()??;
+        Some((folder, record))
+    };
+    Ok(folders(state)?.into_iter().filter_map(read).collect())
+}
+
+fn folders(state: &Path) -> Result<Vec<PathBuf>, HostError> {
     let entries = match fs::read_dir(state) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(Vec::new()),
         entries => entries.map_err(HostError::file(state, "read"))?,

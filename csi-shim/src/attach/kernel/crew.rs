@@ -45,12 +45,12 @@ impl<R: Send + 'static> Crew<R> {
         self.jobs.insert(index, std::thread::spawn(job));
     }
 
-    /// What came of the jobs that have ended.
-    pub(super) fn ended(&mut self) -> Vec<(u32, R)> {
+    /// What came of the jobs that have ended: nothing of one that panicked.
+    pub(super) fn ended(&mut self) -> Vec<(u32, Option<R>)> {
         let all = std::mem::take(&mut self.jobs).into_iter();
         let (ended, running) = all.partition(|(_, job)| job.is_finished());
         self.jobs = running;
-        ended.into_iter().filter_map(|(index, job)| Some((index, job.join().ok()?))).collect()
+        ended.into_iter().map(|(index, job)| (index, job.join().ok())).collect()
     }
 }
 
@@ -115,9 +115,16 @@ mod tests {
         // The same device again and again, as when its server is lost more than once.
         for _ in 0..3 {
             crew.start(9, || ());
-            assert_eq!(poll(Duration::from_secs(30), || crew.ended().pop()), Some((9, ())));
+            assert_eq!(poll(Duration::from_secs(30), || crew.ended().pop()), Some((9, Some(()))));
         }
         assert!((0..3).all(|index| crew.has(index)));
         end.wait();
+    }
+
+    #[test]
+    fn a_job_that_panics_is_told_of() {
+        let mut crew = Crew::<()>::new(1, Duration::ZERO);
+        crew.start(4, || panic!("a bug"));
+        assert_eq!(poll(Duration::from_secs(30), || crew.ended().pop()), Some((4, None)));
     }
 }

@@ -68,7 +68,7 @@ impl GivenUp {
     /// another's, or is being taken away, is left alone.
     ///
     /// # Errors
-    /// When the kernel refuses, or what a later life has to know can't be kept.
+    /// When the kernel refuses, or the device is being taken away.
     pub(super) fn add(
         &self,
         keeper: &Keeper,

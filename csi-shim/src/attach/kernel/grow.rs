@@ -67,10 +67,10 @@ impl Shared {
         let Some(server) = self.keeper.read(&attachment.volume_id).server else {
             return Grown::Not("its server is not known".to_owned());
         };
-        let mut volume = size_at(&server, &attachment.export);
+        let mut volume = size_at(&server, &attachment.export, &attachment.volume_id);
         let asked_again = poll(ANSWER_TIME, || {
             if volume.as_ref().is_ok_and(|size| *size < at_least) {
-                volume = size_at(&server, &attachment.export);
+                volume = size_at(&server, &attachment.export, &attachment.volume_id);
             }
             volume.as_ref().map_or(true, |size| *size >= at_least).then_some(())
         });

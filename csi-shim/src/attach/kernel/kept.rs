@@ -1,6 +1,6 @@
 //! What is kept of a device's connections for a later life of the process: a file per volume.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::sync::Mutex;
 
@@ -11,7 +11,7 @@ use crate::names::is_volume_id;
 
 /// Four lines of text; what an earlier version of the driver wrote has two or three.
 ///
-/// Written before the kernel is told, so that whatever it has was kept.
+/// Written before the kernel is told, so that whatever it has was kept, as long as the disk takes writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Kept {
     /// Where the volume is served.
@@ -50,12 +50,14 @@ pub(super) struct Keeper {
     folder: PathBuf,
     /// Volumes whose devices are being taken away: what is still done for them keeps nothing more.
     ended: Mutex<BTreeSet<String>>,
+    /// What the disk has not taken, by volume. Changed only while `ended` is locked.
+    unwritten: Mutex<BTreeMap<String, Kept>>,
 }
 
 impl Keeper {
     /// Below this folder, which is there.
     pub(super) fn new(folder: PathBuf) -> Keeper {
-        Keeper { folder, ended: Mutex::default() }
+        Keeper { folder, ended: Mutex::default(), unwritten: Mutex::default() }
     }
 
     /// The ids of the volumes of which something is kept.
@@ -67,6 +69,9 @@ impl Keeper {
 
     /// Nothing, where nothing is kept.
     pub(super) fn read(&self, volume_id: &str) -> Kept {
+        if let Some(kept) = locked(&self.unwritten).get(volume_id) {
+            return kept.clone();
+        }
         let path = self.folder.join(volume_id);
         Kept::parse(&std::fs::read_to_string(path).unwrap_or_default())
     }
@@ -76,21 +81,44 @@ impl Keeper {
     /// # Errors
     /// When the file can't be written.
     pub(super) fn begin(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
-        locked(&self.ended).remove(volume_id);
-        self.write(volume_id, kept)
+        let mut ended = locked(&self.ended);
+        ended.remove(volume_id);
+        self.store(volume_id, kept)
     }
 
-    /// Of a device that is there.
+    /// Of a device that is there. It needs a server also when the host's disk is full or read-only, so what can't
+    /// be written stays in memory.
     ///
     /// # Errors
-    /// When it is being taken away, or the file can't be written.
+    /// When it is being taken away.
     pub(super) fn write(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
         let ended = locked(&self.ended);
         if ended.contains(volume_id) {
             let what = format!("the device of volume {volume_id} is being taken away");
             return Err(HostError::Unexpected(what));
         }
-        files::write_atomically(&self.folder.join(volume_id), kept.text().as_bytes())
+        if let Err(error) = self.store(volume_id, kept)
+            && locked(&self.unwritten).insert(volume_id.to_owned(), kept.clone()).is_none()
+        {
+            tracing::warn!(%error, volume_id, "kept in memory until the disk takes it");
+        }
+        Ok(())
+    }
+
+    fn store(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
+        files::write_atomically(&self.folder.join(volume_id), kept.text().as_bytes())?;
+        locked(&self.unwritten).remove(volume_id);
+        Ok(())
+    }
+
+    /// Writes what the disk did not take before.
+    pub(super) fn catch_up(&self) {
+        let ended = locked(&self.ended);
+        let unwritten = locked(&self.unwritten).clone();
+        for (volume_id, kept) in unwritten.iter().filter(|(id, _)| !ended.contains(*id)) {
+            // The first failure is in the log.
+            let _ = self.store(volume_id, kept);
+        }
     }
 
     /// From now on nothing is kept of this volume's device.
@@ -109,7 +137,9 @@ impl Keeper {
     /// When the file can't be removed.
     pub(super) fn remove(&self, volume_id: &str) -> Result<(), HostError> {
         files::remove(&self.folder.join(volume_id))?;
-        locked(&self.ended).remove(volume_id);
+        let mut ended = locked(&self.ended);
+        locked(&self.unwritten).remove(volume_id);
+        ended.remove(volume_id);
         Ok(())
     }
 }
@@ -155,5 +185,22 @@ mod tests {
         assert_eq!(Kept::parse(&earlier(3)), none);
         assert_eq!(Kept::parse(&earlier(2)), Kept { server: None, ..none });
         assert_eq!(Kept::parse(""), Kept::default());
+    }
+
+    #[test]
+    fn a_disk_that_takes_no_writes_stops_no_repair() {
+        let folder = std::env::temp_dir().join(format!("ballast-kept-{}", std::process::id()));
+        let keeper = Keeper::new(folder.clone());
+        let kept = Kept { ends: vec![Ends::parse("127.0.0.1:4000")], ..Kept::default() };
+        keeper.begin("v", &kept).expect_err("a new device needs its file");
+        keeper.write("v", &kept).unwrap();
+        assert_eq!(keeper.read("v"), kept);
+        files::make_folder(&folder).unwrap();
+        keeper.catch_up();
+        let in_a_later_life = Keeper::new(folder.clone()).read("v");
+        std::fs::remove_dir_all(folder).unwrap();
+        assert_eq!(in_a_later_life, kept);
+        keeper.end("v");
+        keeper.write("v", &kept).expect_err("it is being taken away");
     }
 }

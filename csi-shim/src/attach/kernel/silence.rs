@@ -87,7 +87,7 @@ impl Shared {
         if !sockets::greets(&server) {
             return true;
         }
-        let opened = sockets::size_at(&server, export);
+        let opened = sockets::size_at(&server, export, volume_id);
         let Err(error) = opened else { return false };
         tracing::info!(export, %error, "no answers any more");
         !error.is_closed_door()

@@ -60,13 +60,18 @@ pub(super) fn open(
         for address in &attachment.addresses {
             let names =
                 names(attachment, connections).map_err(|error| NotOpen::Yet(failed(&error)))?;
-            match runtime.block_on(open_at(address, &names)) {
+            match runtime.block_on(open_at(address, &names, &attachment.volume_id)) {
                 Ok(opened) => return Ok(opened),
                 Err(error) => match error {
                     ConnectError::Refused { meaning: Meaning::LeaseOver, .. } => {
                         return Err(NotOpen::LeaseOver(error));
                     }
                     ConnectError::Refused { meaning: Meaning::NoVolume, .. } => {
+                        last = NotOpen::NoVolume(error);
+                    }
+                    // Ours may have been deleted, and its name used again.
+                    ConnectError::OtherVolume { .. } => {
+                        tracing::warn!(%error, "trying the next server");
                         last = NotOpen::NoVolume(error);
                     }
                     _ if matches!(last, NotOpen::NoVolume(_)) => {}
@@ -91,10 +96,14 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
 
 /// Bytes that the volume has by now, asked of this server on a connection of its own, which reads
 /// only and so leaves those of the device in peace.
-pub(super) fn size_at(address: &Address, export: &str) -> Result<u64, ConnectError> {
+pub(super) fn size_at(
+    address: &Address,
+    export: &str,
+    volume_id: &str,
+) -> Result<u64, ConnectError> {
     let good_bye = nbd::request(Command::Disconnect, 0, 0, 0);
     let size = async {
-        let mut opened = nbd::connect(address, &reading(export)).await?;
+        let mut opened = nbd::connect(address, &reading(export), Some(volume_id)).await?;
         // The server has said what was asked; what it makes of this does not matter.
         let _ = opened.stream.write_all(&good_bye).await;
         Ok(opened.size)
@@ -117,10 +126,14 @@ fn reading(export: &str) -> String {
     }
 }
 
-async fn open_at(address: &Address, names: &[String]) -> Result<Opened, ConnectError> {
+async fn open_at(
+    address: &Address,
+    names: &[String],
+    volume_id: &str,
+) -> Result<Opened, ConnectError> {
     let mut exports = Vec::new();
     for name in names {
-        let export = nbd::connect_holding(address, name).await?;
+        let export = nbd::connect_holding(address, name, Some(volume_id)).await?;
         limit(&export).map_err(|error| ConnectError::Io(address.clone(), error.into()))?;
         exports.push(export);
     }

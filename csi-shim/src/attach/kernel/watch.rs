@@ -45,6 +45,7 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
     let mut to_do = BTreeMap::<(u32, String), ToDo>::new();
     let mut crew = Crew::<Option<(String, ToDo)>>::new(REPAIRS_AT_ONCE, TURN_TIME);
     let silent = listen_for_silence(Arc::clone(shared));
+    catch_up(Arc::clone(shared));
     let (mut narrow, mut looked) = (BTreeMap::new(), Instant::now());
     let mut suspects = shared.own_devices();
     loop {
@@ -55,6 +56,9 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
         let unattended = silent.try_iter().filter(|(index, _)| !crew.has(*index));
         unattended.for_each(|device| note(device, ToDo::Ask));
         for (index, left) in crew.ended() {
+            // A job that panicked may have hung up, and the kernel tells of a loss only once.
+            let left =
+                left.unwrap_or_else(|| Some((shared.own_devices().remove(&index)?, ToDo::Repair)));
             left.into_iter().for_each(|(backend, what)| note((index, backend), what));
         }
         if looked.elapsed() >= UNUSED_TIME {
@@ -77,6 +81,16 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
         }
         suspects = shared.next_suspects(notices);
     }
+}
+
+/// Brings the files up to date for a later life, once the host's disk takes writes again.
+fn catch_up(shared: Arc<Shared>) {
+    std::thread::spawn(move || {
+        loop {
+            std::thread::sleep(LOOK_TIME);
+            shared.keeper.catch_up();
+        }
+    });
 }
 
 /// Tells of devices that may have a dead server. It takes seconds to find that one does not greet.
