@@ -79,6 +79,7 @@ Version: $version
 Architecture: $architecture
 Maintainer: Ballast maintainers
 Installed-Size: $(du -sk "$root/usr" | cut -f 1)
+Recommends: iproute2, kmod
 Section: admin
 Priority: optional
 Description: replicated block storage

@@ -12,9 +12,11 @@ cluster: ""
 #     name: node-a
 #     address: 10.0.0.1
 #     pool: /dev/disk/by-id/nvme-example_0001       # or pools: [DISK, DISK], on a node with several
+# An `address` may be a host name. A node listens there, unless it has `listen`: an IP address, or 0.0.0.0 for all. It needs
+# that where it knows its own name as 127.0.1.1, as Debian does.
 nodes: []
 
-# Where /metrics and the kubelet's probes are answered on each node. Empty: at its `address`, which must be the node's
+# Where /metrics and the kubelet's probes are answered on each node. Empty: where it listens, which must be the node's
 # InternalIP then. 0.0.0.0 where storage has a network of its own.
 metrics: ""
 

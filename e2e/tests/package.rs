@@ -7,6 +7,7 @@ use ballast_e2e::peer::free_port;
 use ballast_e2e::process::{Running, output, run};
 use ballast_e2e::scratch::{self, Scratch};
 use ballast_e2e::wait::until_true;
+use serde_json::Value;
 
 const CONFIG: &str = "/etc/ballast/ballastd.toml";
 
@@ -98,12 +99,13 @@ fn a_node_runs_from_the_package_alone() {
 }
 
 #[test]
-fn the_plugin_asks_a_node_that_is_ready() {
+fn the_plugin_asks_the_best_node_that_it_reaches() {
     let scratch = Scratch::new("plugin");
     let kubectl = scratch.file("kubectl");
     let said = |pods: &str| {
         let text = format!(
-            "#!/bin/sh\ncase \"$*\" in *'get pods'*) printf '{pods}' ;; *) echo \"$*\" ;; esac\n"
+            "#!/bin/sh\ncase \"$*\" in *'get pods'*) printf '{pods}' ;; \
+             *dead*) echo refused >&2; exit 1 ;; *) echo \"$*\" ;; esac\n"
         );
         fs::write(&kubectl, text).expect("it can be written");
         run("chmod", &["755", &kubectl]);
@@ -115,12 +117,44 @@ fn the_plugin_asks_a_node_that_is_ready() {
         let plugin = repository().join("deploy/package/kubectl-ballast").display().to_string();
         output("env", &[&path, &plugin, "volume", "list", "-o", "json"])
     };
-    let asked = said("ballastd-a False\\nballastd-b True\\nballastd-c True\\n");
-    assert_eq!(
-        String::from_utf8_lossy(&asked.stdout).trim(),
-        "-n ballast-system exec -i ballastd-b -c ballastd -- ballastctl volume list -o json"
-    );
-    let nobody = said("ballastd-a False\\n");
-    assert_eq!(nobody.status.code(), Some(1));
-    assert!(String::from_utf8_lossy(&nobody.stderr).contains("no ballastd pod is ready"));
+    for pods in [
+        "a,False,false\\nbest,True,true\\n",
+        "a-dead,True,true\\nbest,True,true\\n",
+        // No majority: the first one's node is silent.
+        "a,False,true\\nbest,False,false\\n",
+    ] {
+        assert_eq!(
+            String::from_utf8_lossy(&said(pods).stdout).trim(),
+            "-n ballast-system exec -i best -c ballastd -- ballastctl volume list -o json"
+        );
+    }
+    for (pods, cause) in [("", ""), ("dead,True,true\\n", "refused\n")] {
+        let nobody = said(pods);
+        assert_eq!(nobody.status.code(), Some(1));
+        let message = format!("{cause}kubectl ballast: no ballastd pod can be reached");
+        assert!(nobody.stderr.starts_with(message.as_bytes()), "{nobody:?}");
+    }
+}
+
+#[test]
+fn cargo_install_is_told_the_packages_that_have_the_programs() {
+    let manifest = repository().join("Cargo.toml").display().to_string();
+    let how =
+        ["metadata", "--no-deps", "--offline", "--format-version=1", "--manifest-path", &manifest];
+    let workspace: Value = serde_json::from_str(&run(env!("CARGO"), &how)).expect("it is JSON");
+    let packages = workspace["packages"].as_array().expect("a list");
+    for page in ["README.md", "docs/guide/install.md"] {
+        let text = fs::read_to_string(repository().join(page)).expect("it is there");
+        let (_, after) = text.split_once("cargo install --locked --git URL ").expect(page);
+        let mut programs = Vec::new();
+        for name in after.split(['`', '\n']).next().unwrap_or_default().split(' ') {
+            let package = packages.iter().find(|package| package["name"] == name);
+            let package = package.unwrap_or_else(|| panic!("{page}: no package {name}"));
+            let targets = package["targets"].as_array().expect("a list").iter();
+            programs.extend(targets.filter(|it| it["kind"][0] == "bin").map(|it| &it["name"]));
+        }
+        for program in ["ballastd", "ballastctl", "ballast-inspect"] {
+            assert!(programs.iter().any(|it| *it == program), "{page} installs no {program}");
+        }
+    }
 }

@@ -5,7 +5,8 @@
 
 {{- /* The configuration of one node: docs/configuration.md. Texts are quoted as JSON does it, which TOML reads alike. */ -}}
 {{- define "ballast.node" -}}
-{{- $host := include "ballast.host" .node -}}
+{{- $listen := .node.listen | default .node.address -}}
+{{- $host := include "ballast.host" (dict "address" $listen) -}}
 cluster = {{ toJson .values.cluster }}
 node = {{ int .node.id }}
 {{- if .node.pools }}
@@ -18,9 +19,12 @@ pool = {{ toJson .node.pool }}
 {{- end }}
 
 [listen]
+{{- if .node.listen }}
+peer = "{{ $host }}:7430"
+{{- end }}
 nbd = ["{{ $host }}:10809"]
 grpc = "{{ $host }}:7431"
-metrics = "{{ include "ballast.host" (dict "address" (.values.metrics | default .node.address)) }}:7432"
+metrics = "{{ include "ballast.host" (dict "address" (.values.metrics | default $listen)) }}:7432"
 
 [log]
 format = "json"
