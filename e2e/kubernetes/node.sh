@@ -9,6 +9,9 @@ mount --bind "$folder/lib" /var/lib
 mount --bind "$folder/log" /var/log
 mount -t tmpfs -o mode=755 run /run
 mkdir -p /run/lock /run/netns
+# The kubelet makes /lib/modules where there is none: on this node, and not on the machine.
+mkdir -p /run/lib/{upper,work}
+mount -t overlay -o lowerdir=/usr/lib,upperdir=/run/lib/upper,workdir=/run/lib/work lib /usr/lib
 # Names of disks, which udev would make. The nodes share /dev, and each has these for itself.
 mkdir -p /dev/disk/by-id
 mount --bind "$folder/by-id" /dev/disk/by-id

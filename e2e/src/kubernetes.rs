@@ -5,6 +5,7 @@
 //! kernel: `/dev`, loop devices and memory. Tests speak to it by `kubectl` only, and kill what they want to see lost.
 
 mod control;
+mod install;
 mod leftovers;
 mod node;
 
@@ -12,19 +13,33 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
 use crate::scratch::{self, Scratch};
-use crate::wait::until_true;
 use control::Control;
-pub use node::Node;
+pub use install::{SYSTEM, build_check};
+pub use node::{Node, loop_devices_below};
 
 /// The names that `deploy/kubernetes/config.yaml` has.
 pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 
-/// Seconds until the manifests' pods are ready: format, pauses after starts without a pool, images.
-const INSTALL: u64 = 400;
+/// Between two looks at the cluster: each is a kubectl, which takes a tenth of a second of a processor.
+const POLL: Duration = Duration::from_secs(1);
+
+/// As [`crate::wait::until_true`], at a pace that leaves the processors to the cluster.
+///
+/// # Panics
+/// When it is not true in this many seconds.
+#[track_caller]
+pub fn until_true(what: &str, seconds: u64, mut look: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !look() {
+        assert!(start.elapsed().as_secs() < seconds, "{what} did not come in {seconds} s");
+        std::thread::sleep(POLL);
+    }
+}
 
 /// The cluster. Dropped, all of its processes end, and its networks and devices go.
 #[derive(Debug)]
@@ -130,34 +145,29 @@ impl Cluster {
         assert!(output.status.success(), "{errors}\nof {list:#}");
     }
 
-    /// Installs Ballast as docs/guide/install.md says, and waits until every pod is ready.
+    /// Kills every process of all nodes and of the control plane, and starts only the control plane again.
+    pub fn black_out(&self) {
+        node::power_off(&self.nodes.values().collect::<Vec<_>>());
+        self.control.power_off();
+        self.control.power_on();
+    }
+
+    /// What `kubectl ballast` answers, in JSON.
     ///
     /// # Panics
-    /// When one is not.
-    pub fn install(&self) {
-        let label = ["ballast.storage/storage-node=true"];
-        self.kubectl(&[&["label", "node"], &NODES[..], &label].concat());
-        let overlay = repository().join("e2e/kubernetes/overlay").display().to_string();
-        self.kubectl(&["apply", "-k", &overlay]);
-        let example = repository().join("deploy/examples/format-pool.yaml");
-        let example = std::fs::read_to_string(example).expect("the example is there");
-        for name in NODES {
-            let file = self.control.folder().join(format!("format-{name}.yaml"));
-            std::fs::write(&file, example.replace("node-a", name)).expect("it can be written");
-            self.kubectl(&["apply", "-f", &file.display().to_string()]);
-        }
-        for name in NODES {
-            let pod = format!("pod/ballast-format-{name}");
-            let done = "--for=jsonpath={.status.phase}=Succeeded";
-            self.kubectl(&["-n", "ballast-system", "wait", done, &pod, "--timeout=120s"]);
-            self.kubectl(&["-n", "ballast-system", "delete", &pod]);
-        }
-        // Those that were started before there was a pool wait for longer and longer.
-        let storage = ["delete", "pod", "-l", "app.kubernetes.io/name=ballastd"];
-        self.kubectl(&[&["-n", "ballast-system"], &storage[..]].concat());
-        let ready = ["wait", "--for=condition=Ready", "pod", "--all"];
-        let limit = format!("--timeout={INSTALL}s");
-        self.kubectl(&[&["-n", "ballast-system"], &ready[..], &[&limit]].concat());
+    /// When it fails.
+    #[track_caller]
+    pub fn ballast(&self, command: &[&str]) -> Value {
+        let said = self.kubectl(&[&["ballast", "--output", "json"], command].concat());
+        serde_json::from_str(&said).expect("it is JSON")
+    }
+
+    /// Waits until Ballast says that all is well.
+    #[track_caller]
+    pub fn await_health(&self) {
+        until_true("a status without complaints", 240, || {
+            self.try_kubectl(&["ballast", "status", "--exit-code"]).status.success()
+        });
     }
 }
 

@@ -5,20 +5,15 @@ use std::fs;
 use std::process::Output;
 use std::sync::OnceLock;
 
+use ballast_e2e::kubernetes::build_check;
 use ballast_e2e::process::output;
 use ballast_e2e::scratch::{self, Scratch};
 use serde_json::Value;
 
-use crate::deploy::{build, objects_of, repository, text, whole_objects};
+use crate::deploy::{objects_of, repository, text, whole_objects};
 
 /// The cluster of `deploy/kubernetes/config.yaml`.
-const EXAMPLE: &str = "
-cluster: 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21
-nodes:
-  - {id: 1, name: node-a, address: 10.0.0.1, pool: /dev/disk/by-id/nvme-example_0001}
-  - {id: 2, name: node-b, address: 10.0.0.2, pool: /dev/disk/by-id/nvme-example_0002}
-  - {id: 3, name: node-c, address: 10.0.0.3, pool: /dev/disk/by-id/nvme-example_0003}
-";
+const EXAMPLE: &str = include_str!("../kubernetes/values.yaml");
 
 /// One node, with all that can be set.
 const ANOTHER: &str = "
@@ -37,7 +32,7 @@ defaultStorageClass: ballast
 
 fn helm(scratch: &Scratch, values: &str) -> Output {
     static BUILT: OnceLock<String> = OnceLock::new();
-    let program = BUILT.get_or_init(|| build("./chart", "chart"));
+    let program = BUILT.get_or_init(|| build_check("./chart", "chart"));
     let file = scratch.file("values.yaml");
     fs::write(&file, values).expect("a file can be written");
     let chart = repository().join("deploy/helm").display().to_string();
@@ -133,6 +128,18 @@ fn its_values_are_put_in() {
 }
 
 #[test]
+fn a_node_is_reached_by_its_host_name_and_listens_on_an_address() {
+    let scratch = Scratch::new("chart-names");
+    let objects = made(&scratch, &EXAMPLE.replace("10.0.0.1", "a.example, listen: 0.0.0.0"));
+    let data = &objects[&("ConfigMap".to_owned(), "ballast".to_owned())]["data"];
+    assert!(text(&data["endpoints"]).starts_with("http://a.example:7431,"));
+    assert!(text(&data["node-b.toml"]).contains("peer = \"a.example:7430\""));
+    let own = text(&data["node-a.toml"]);
+    assert!(own.contains("[listen]\npeer = \"0.0.0.0:7430\"\nnbd = [\"0.0.0.0:10809\"]"), "{own}");
+    assert_eq!(own.matches("a.example").count(), 1, "{own}");
+}
+
+#[test]
 fn wrong_values_are_refused_with_their_reason() {
     let scratch = Scratch::new("chart-refused");
     let two: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("node-c")).collect();
@@ -142,6 +149,7 @@ fn wrong_values_are_refused_with_their_reason() {
         (EXAMPLE.replace("cluster: 0f", "cluster: f"), "'/cluster'"),
         (EXAMPLE.replace("pool: ", "disk: "), "'disk' not allowed"),
         (EXAMPLE.replace("10.0.0.1", "10.0.0.1:7430"), "'/nodes/0/address'"),
+        (EXAMPLE.replace("10.0.0.1", "a.example, listen: a.example"), "'/nodes/0/listen'"),
         (format!("{EXAMPLE}\nimage: {{name: 'ballast:next'}}"), "'/image/name'"),
         (format!("{EXAMPLE}\nsettings:"), "missing property 'settings'"),
     ] {

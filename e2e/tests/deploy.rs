@@ -9,6 +9,7 @@ use std::sync::OnceLock;
 
 use ballast_csi_shim::{DRIVER_NAME, parameters::Parameters};
 use ballast_e2e::cluster::Cluster;
+use ballast_e2e::kubernetes::build_check;
 use ballast_e2e::process::{output, run};
 use ballast_e2e::scratch::{self, Scratch};
 use serde_json::Value;
@@ -24,19 +25,9 @@ fn read(path: &str) -> String {
     fs::read_to_string(repository().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// A program of `deploy/check`, built by Go; its modules are pinned by go.sum.
-pub fn build(package: &str, name: &str) -> String {
-    let program = scratch::root().join(name).display().to_string();
-    fs::create_dir_all(scratch::root()).expect("a folder can be made");
-    let sources = repository().join("deploy/check").display().to_string();
-    let go = if output("which", &["go"]).status.success() { "go" } else { "/usr/local/go/bin/go" };
-    run("env", &["GOFLAGS=-mod=readonly", go, "build", "-C", &sources, "-o", &program, package]);
-    program
-}
-
 fn checker() -> &'static str {
     static BUILT: OnceLock<String> = OnceLock::new();
-    BUILT.get_or_init(|| build(".", "manifest-check"))
+    BUILT.get_or_init(|| build_check(".", "manifest-check"))
 }
 
 /// Every manifest, by its path from the repository's root.
@@ -402,8 +393,9 @@ fn the_image_is_built_by_the_pinned_toolchain_from_programs_that_exist() {
 }
 
 /// The programs that the node plugin starts, and Debian's packages with them.
-const TOOLS: [(&str, &str); 10] = [
+const TOOLS: [(&str, &str); 12] = [
     ("blkid", "util-linux"),
+    ("blockdev", "util-linux"),
     ("e2fsck", "e2fsprogs"),
     ("resize2fs", "e2fsprogs"),
     ("mkfs.ext4", "e2fsprogs"),
@@ -412,6 +404,7 @@ const TOOLS: [(&str, &str); 10] = [
     ("xfs_logprint", "xfsprogs"),
     ("losetup", "mount"),
     ("mount", "mount"),
+    ("modprobe", "kmod"),
     ("ss", "iproute2"),
 ];
 

@@ -1,13 +1,13 @@
 //! The control plane: etcd, API server, controllers and scheduler, in a network of their own that the nodes hang on.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
+use std::sync::Mutex;
 
 use serde_json::{Value, json};
 
-use super::{NODES, Place};
+use super::{NODES, Place, repository, until_true};
 use crate::process::{Running, run};
-use crate::wait::until_true;
 
 /// Beside the nodes' addresses in `deploy/kubernetes/config.yaml`.
 const ADDRESS: &str = "10.0.0.100";
@@ -24,44 +24,44 @@ const USERS: [(&str, &str); 3] = [
 #[derive(Debug)]
 pub(super) struct Control {
     place: Place,
-    programs: Vec<Running>,
+    programs: Mutex<Vec<Running>>,
 }
 
 impl Control {
     pub(super) fn start(place: &Place) -> Control {
-        let mut control = Control { place: place.clone(), programs: Vec::new() };
+        let control = Control { place: place.clone(), programs: Mutex::default() };
         control.make_network();
         control.make_users();
-        let key = control.file("accounts.key");
-        run("openssl", &["genrsa", "-out", &key, "2048"]);
+        run("openssl", &["genrsa", "-out", &control.file("accounts.key"), "2048"]);
+        control.power_on();
         control
-            .run("etcd", &[&format!("--data-dir={}", control.file("etcd")), "--unsafe-no-fsync"]);
-        control.run_api(&key);
+    }
+
+    pub(super) fn power_off(&self) {
+        self.programs.lock().expect("nobody panics with it").clear();
+    }
+
+    pub(super) fn power_on(&self) {
+        let key = self.file("accounts.key");
+        self.run("etcd", &[&format!("--data-dir={}", self.file("etcd")), "--unsafe-no-fsync"]);
+        self.run_api(&key);
         until_true("an API server that is ready", 180, || {
-            control
-                .kubectl(&["get", "--raw", "/readyz"])
-                .output()
-                .is_ok_and(|it| it.status.success())
+            self.kubectl(&["get", "--raw", "/readyz"]).output().is_ok_and(|it| it.status.success())
         });
-        control.run_of_user(
+        self.run_of_user(
             "kube-controller-manager",
             &[
                 "--use-service-account-credentials",
                 &format!("--service-account-private-key-file={key}"),
-                &format!("--root-ca-file={}", control.certificate()),
+                &format!("--root-ca-file={}", self.certificate()),
             ],
         );
-        control.run_of_user("kube-scheduler", &[]);
-        control
+        self.run_of_user("kube-scheduler", &[]);
     }
 
     /// Its network namespace.
     pub(super) fn network(&self) -> String {
         format!("{}-control", self.place.prefix)
-    }
-
-    pub(super) fn folder(&self) -> &Path {
-        &self.place.folder
     }
 
     pub(super) fn address(&self) -> &'static str {
@@ -76,12 +76,19 @@ impl Control {
     pub(super) fn kubectl(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.network()));
-        command.args(["timeout", "-k", "5", "900"]).arg(self.place.made.join("bin/kubectl"));
-        command.arg(format!("--kubeconfig={}", self.access_of("admin"))).args(arguments);
+        // By the environment, which plugins inherit.
+        let (programs, plugins) =
+            (self.place.made.join("bin"), repository().join("deploy/package"));
+        command.arg("env").args([
+            format!("PATH={}:{}:/usr/bin:/bin", programs.display(), plugins.display()),
+            format!("KUBECONFIG={}", self.access_of("admin")),
+            format!("KUBECACHEDIR={}", self.file("kubectl")),
+        ]);
+        command.args(["timeout", "-k", "5", "900", "kubectl"]).args(arguments);
         command
     }
 
-    fn file(&self, name: &str) -> String {
+    pub(super) fn file(&self, name: &str) -> String {
         self.place.folder.join(name).display().to_string()
     }
 
@@ -128,7 +135,7 @@ impl Control {
         })
     }
 
-    fn run_api(&mut self, key: &str) {
+    fn run_api(&self, key: &str) {
         self.run(
             "kube-apiserver",
             &[
@@ -151,7 +158,7 @@ impl Control {
         );
     }
 
-    fn run_of_user(&mut self, program: &str, more: &[&str]) {
+    fn run_of_user(&self, program: &str, more: &[&str]) {
         let access = self.access_of(&format!("system:{program}"));
         let (access, folder) =
             (format!("--kubeconfig={access}"), format!("--cert-dir={}", self.file(program)));
@@ -159,11 +166,12 @@ impl Control {
         self.run(program, &[&common[..], more].concat());
     }
 
-    fn run(&mut self, program: &str, arguments: &[&str]) {
+    fn run(&self, program: &str, arguments: &[&str]) {
         let network = format!("--net=/run/netns/{}", self.network());
         let path = self.place.made.join("bin").join(program).display().to_string();
         let log = PathBuf::from(self.file(&format!("{program}.log")));
         let command = [&["nsenter", &network, &path], arguments].concat();
-        self.programs.push(Running::start(&log, &command, false));
+        let running = Running::start(&log, &command, false);
+        self.programs.lock().expect("nobody panics with it").push(running);
     }
 }

@@ -1,10 +1,12 @@
 //! A node of the cluster: namespaces of its own, containerd, a kubelet, and a disk.
 
-use std::cell::RefCell;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Output;
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
 use serde_json::json;
 
 use super::control::Control;
@@ -26,7 +28,7 @@ pub struct Node {
     folder: PathBuf,
     /// How the kubelet reaches the API.
     access: String,
-    running: RefCell<Option<Processes>>,
+    running: Mutex<Option<Processes>>,
 }
 
 #[derive(Debug)]
@@ -48,7 +50,7 @@ impl Node {
         let folder = place.folder.join(name);
         fs::create_dir_all(folder.join("by-id")).expect("a folder can be made");
         let access = control.access_of(&format!("system:node:{name}"));
-        let (place, running) = (place.clone(), RefCell::default());
+        let (place, running) = (place.clone(), Mutex::default());
         let node = Node { name, number, place, folder, access, running };
         node.make_network(control);
         node.make_groups();
@@ -63,9 +65,7 @@ impl Node {
     /// # Panics
     /// When it has none.
     pub fn power_off(&self) {
-        let mut processes = self.running.take().expect("the node runs");
-        crate::process::kill_and_wait(processes.first);
-        processes.outer.wait(30);
+        power_off(&[self]);
     }
 
     /// Starts it after [`Node::power_off`].
@@ -90,7 +90,7 @@ impl Node {
         let containerd = enter(first, &["containerd", "--config", &configuration]);
         let containerd = Running::start(&log, &words(&containerd), false);
         let processes = Processes { first, outer, kubelet: None, _containerd: containerd };
-        self.running.replace(Some(processes));
+        *self.running() = Some(processes);
         until_true("containerd", 60, || self.output(&["ctr", "version"]).status.success());
         self.import_images();
         self.start_kubelet();
@@ -109,7 +109,7 @@ impl Node {
             format!("--hostname-override={}", self.name),
             format!("--node-ip={}", self.address()),
         ];
-        let mut running = self.running.borrow_mut();
+        let mut running = self.running();
         let processes = running.as_mut().expect("the node runs");
         let command = [&[&kubelet[..]], &words(&arguments)[..]].concat();
         let command = enter(processes.first, &command);
@@ -121,8 +121,8 @@ impl Node {
     /// # Panics
     /// When the node does not run.
     pub fn stop_kubelet(&self) {
-        self.output(&["sh", "-c", "kill -9 $(pidof kubelet)"]);
-        let mut running = self.running.borrow_mut();
+        self.kill("kubelet");
+        let mut running = self.running();
         let kubelet = running.as_mut().expect("the node runs").kubelet.take();
         kubelet.expect("the kubelet runs").wait(30);
     }
@@ -132,9 +132,33 @@ impl Node {
     /// # Panics
     /// When the node does not run.
     pub fn output(&self, command: &[&str]) -> Output {
-        let first = self.running.borrow().as_ref().expect("the node runs").first;
+        let first = self.running().as_ref().expect("the node runs").first;
         let command = enter(first, command);
         output(&command[0], &words(&command[1..]))
+    }
+
+    /// Kills a program of this node, in a pod or not. Those of others can't be seen from there.
+    ///
+    /// # Panics
+    /// When it does not run.
+    pub fn kill(&self, program: &str) {
+        let killed = self.output(&["sh", "-c", &format!("kill -9 $(pidof {program})")]);
+        assert!(killed.status.success(), "{program} on {}: {killed:?}", self.name);
+    }
+
+    /// Where this machine has the node's `/var/lib`, also while the node is off.
+    pub fn var_lib(&self) -> PathBuf {
+        self.folder.join("lib")
+    }
+
+    /// The devices of the volumes that its driver has attached.
+    pub fn volume_devices(&self) -> Vec<String> {
+        loop_devices_below(&format!("/var/lib/ballast-csi/{}/", self.name))
+    }
+
+    /// A test that failed must not keep the node from being taken down.
+    fn running(&self) -> MutexGuard<'_, Option<Processes>> {
+        self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn network(&self) -> String {
@@ -243,6 +267,9 @@ impl Node {
             "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
             "cgroupDriver": "cgroupfs",
             "cgroupRoot": format!("/{}", self.group()),
+            // A minute each by default, which tests of growth and of statistics would wait for.
+            "syncFrequency": "15s",
+            "volumeStatsAggPeriod": "15s",
             "failSwapOn": false,
             "failCgroupV1": false,
             "makeIPTablesUtilChains": false,
@@ -272,20 +299,42 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        // The pool's device, and those of volumes that are still attached, as the node sees their files.
-        let list = ["losetup", "--noheadings", "--output", "NAME,BACK-FILE"];
-        let is_running = self.running.borrow().is_some();
-        let listed = if is_running { self.output(&list) } else { output(list[0], &list[1..]) };
-        if is_running {
+        if self.running().is_some() {
             self.power_off();
         }
-        let of_driver = format!("/var/lib/ballast-csi/{}", self.name);
-        for line in String::from_utf8_lossy(&listed.stdout).lines() {
-            let Some((device, file)) = line.split_once(' ') else { continue };
-            if [&self.file(""), &of_driver].iter().any(|folder| file.trim().starts_with(*folder)) {
-                output("losetup", &["--detach", device]);
-            }
-        }
+        detach(&loop_devices_below(&self.file("")));
+    }
+}
+
+/// Kills every process of these nodes at once. The devices of their volumes go, as they would with a kernel.
+pub(super) fn power_off(nodes: &[&Node]) {
+    // Their files have no names any more when the node's mounts are gone.
+    let devices: Vec<String> = nodes.iter().flat_map(|node| node.volume_devices()).collect();
+    let running = nodes.iter().map(|node| node.running().take().expect("the node runs"));
+    let running: Vec<Processes> = running.collect();
+    for processes in &running {
+        // It may be gone already.
+        let _ = kill(Pid::from_raw(processes.first as i32), Signal::SIGKILL);
+    }
+    for mut processes in running {
+        processes.outer.wait(60);
+    }
+    detach(&devices);
+}
+
+/// The machine's loop devices whose file lies below this folder, as whoever made them saw it.
+pub fn loop_devices_below(folder: &str) -> Vec<String> {
+    let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
+    let below = disks.filter(|disk| {
+        let file = fs::read_to_string(disk.path().join("loop/backing_file"));
+        file.is_ok_and(|file| file.starts_with(folder))
+    });
+    below.map(|disk| format!("/dev/{}", disk.file_name().display())).collect()
+}
+
+fn detach(devices: &[String]) {
+    for device in devices {
+        output("losetup", &["--detach", device]);
     }
 }
 

@@ -1,57 +1,106 @@
 //! What goes wrong below volumes in use, and what is replaced.
 
-use ballast_e2e::kubernetes::NODES;
-use ballast_e2e::wait::until_true;
+use ballast_e2e::kubernetes::{NODES, SYSTEM, until_true};
 
-use crate::space::{Space, claim, on, pod};
-use crate::uses::{Database, assert_unbroken, writer};
+use crate::database::{Database, POD};
+use crate::installation::assert_room_is_told;
+use crate::space::{READY, Space, claim, on, pod};
+use crate::uses::{assert_unbroken, writer};
 
-/// How long Kubernetes takes to give up a node that is silent, and to move its pods: 50 s, then its own pace.
-const GIVEN_UP: u64 = 420;
+/// Seconds for Kubernetes to call a silent node not ready: 50, and its own pace.
+const GIVEN_UP: u64 = 180;
 
-/// Volumes are made while a storage node is away, and in use before it is back.
-pub fn node_away(space: &Space) {
-    let away = space.cluster.node("node-c");
-    away.power_off();
-    until_true("a node that is not ready", GIVEN_UP, || {
-        let nodes = space.cluster.kubectl(&["get", "nodes", "--no-headers"]);
-        nodes.contains("NotReady")
-    });
-    space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-a", pod("first", "data"))]);
+/// Seconds for it to detach a volume that no kubelet has given back: six minutes, and the pod's start.
+const DETACHED_BY_FORCE: u64 = 360 + READY;
+
+fn await_readiness(space: &Space, node: &str, status: &str) {
+    let (condition, limit) =
+        (format!("--for=condition=Ready={status}"), format!("--timeout={GIVEN_UP}s"));
+    space.kubectl(&["wait", &condition, &format!("node/{node}"), &limit]);
+}
+
+/// A database's pod is deleted, then its node is drained.
+pub fn drain(space: &Space) {
+    let database = Database::start(space);
+    space.delete(&format!("pod/{POD}"));
+    database.await_rows(READY);
+    let node = database.node();
+    let how = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=180s"];
+    space.cluster.kubectl(&[&["drain", &node], &how[..]].concat());
+    database.await_rows(READY);
+    assert_ne!(database.node(), node, "it was drained");
+    space.cluster.kubectl(&["uncordon", &node]);
+}
+
+/// The node of a database loses power, and its pod is deleted by force, without a taint. In the six minutes that
+/// Kubernetes waits then, a volume is made and used without that node.
+pub fn power_loss(space: &Space) {
+    let database = Database::start(space);
+    let (name, commits) = (database.node(), database.commit());
+    let node = space.cluster.node(&name);
+    node.power_off();
+    space.kubectl(&["cordon", &name]);
+    space.kubectl(&["delete", "pod", POD, "--force"]);
+    await_readiness(space, &name, "Unknown");
+
+    assert_eq!(space.cluster.ballast(&["status"])["counts"]["nodes_up"], 2);
+    // Those that take their place were made without the node.
+    space.cluster.kubectl(&["-n", SYSTEM, "delete", "csistoragecapacities", "--all"]);
+    assert_room_is_told(space);
+    space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), pod("first", "data")]);
     space.ready("first");
     space.shell("first", "echo hello >/data/hello && sync");
-    away.power_on();
-    until_true("all in order again", 240, || status(space).is_some_and(|it| it.contains("ok")));
-    assert_eq!(space.shell("first", "cat /data/hello"), "hello");
+
+    database.await_rows(DETACHED_BY_FORCE);
+    assert_ne!(database.node(), name);
+    database.assert_has(&commits);
+    node.power_on();
+    space.kubectl(&["uncordon", &name]);
+    await_readiness(space, &name, "True");
+    space.cluster.await_health();
+    assert_eq!(space.shell("first", "dd if=/data/hello iflag=direct bs=4k status=none"), "hello");
 }
 
-/// What `ballastctl status` says when all is well.
-fn status(space: &Space) -> Option<String> {
-    let command = ["ballastctl", "status", "--exit-code"];
-    let exec = ["-n", "ballast-system", "exec", "ds/ballastd", "-c", "ballastd", "--"];
-    let output = space.cluster.try_kubectl(&[&exec[..], &command].concat());
-    output.status.success().then(|| String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
-/// A database moves away from a node whose kubelet is gone, once somebody says that the node is out of service.
+/// A database moves away from a node whose kubelet is gone, once somebody says that the node is out of service. Its
+/// old server lives on, and commits for as long as it can.
 pub fn kubelet_gone(space: &Space) {
     let database = Database::start(space);
-    let name = database.node();
+    let (name, commits) = (database.node(), database.commit());
     let node = space.cluster.node(&name);
     node.stop_kubelet();
+    await_readiness(space, &name, "Unknown");
+    commits.await_more();
+    let has_client = || node.output(&["pidof", "psql"]).status.success();
+    assert!(has_client());
     let taint = "node.kubernetes.io/out-of-service";
-    let taint_it = format!("{taint}=nodeshutdown:NoExecute");
-    space.cluster.kubectl(&["taint", "node", &name, &taint_it]);
-    until_true("a pod elsewhere", GIVEN_UP, || {
-        let pods = space.kubectl(&["get", "pods", "-o", "jsonpath={.items[*].spec.nodeName}"]);
-        !pods.is_empty() && !pods.contains(&name)
-    });
-    database.await_ready();
-    database.assert_whole();
+    space.kubectl(&["taint", "node", &name, &format!("{taint}=nodeshutdown:NoExecute")]);
+    database.await_rows(READY);
+    assert_ne!(database.node(), name);
+    until_true("a commit that the old server fails", READY, || !has_client());
+    database.assert_has(&commits);
     node.start_kubelet();
-    space.cluster.kubectl(&["taint", "node", &name, &format!("{taint}-")]);
-    let ready = ["wait", "--for=condition=Ready", &format!("node/{name}"), "--timeout=120s"];
-    space.cluster.kubectl(&ready);
+    space.kubectl(&["taint", "node", &name, &format!("{taint}-")]);
+    await_readiness(space, &name, "True");
+    until_true("an old node without the volume", READY, || node.volume_devices().is_empty());
+}
+
+/// While a database commits, all storage nodes are killed, which is a pause; then every process of the cluster.
+pub fn all_killed(space: &Space) {
+    let (cluster, database) = (space.cluster, Database::start(space));
+    let commits = database.commit();
+    NODES.iter().for_each(|name| cluster.node(name).kill("ballastd"));
+    commits.await_more();
+    cluster.await_health();
+    cluster.black_out();
+    cluster.node("node-c").power_on();
+    until_true("a plugin that finds the only node", 2 * READY, || {
+        cluster.try_kubectl(&["ballast", "--version"]).stdout.starts_with(b"ballastctl")
+    });
+    cluster.node("node-a").power_on();
+    cluster.node("node-b").power_on();
+    database.await_rows(2 * READY);
+    database.assert_has(&commits);
+    cluster.await_installed();
 }
 
 /// A writer goes on while the pod of each storage node is deleted in its turn.
@@ -61,9 +110,9 @@ pub fn storage_pods_replaced(space: &Space) {
     for node in NODES {
         let (of_node, label) =
             (format!("--field-selector=spec.nodeName={node}"), "app.kubernetes.io/name=ballastd");
-        let storage = ["-n", "ballast-system", "delete", "pod", "-l", label, &of_node];
+        let storage = ["-n", SYSTEM, "delete", "pod", "-l", label, &of_node];
         space.cluster.kubectl(&storage);
-        until_true("all in order again", 240, || status(space).is_some());
+        space.cluster.await_installed();
     }
     assert_unbroken(space, "writes");
 }
@@ -72,30 +121,8 @@ pub fn storage_pods_replaced(space: &Space) {
 pub fn rolling_update(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-b", writer("writes"))]);
     space.ready("writes");
-    let rollout = ["-n", "ballast-system", "rollout"];
+    let rollout = ["-n", SYSTEM, "rollout"];
     space.cluster.kubectl(&[&rollout[..], &["restart", "ds/ballastd"]].concat());
     space.cluster.kubectl(&[&rollout[..], &["status", "ds/ballastd", "--timeout=800s"]].concat());
     assert_unbroken(space, "writes");
-}
-
-/// The namespaces of the tests before this one took everything with them.
-pub fn nothing_left(space: &Space) {
-    for kind in ["volumeattachments", "pv"] {
-        until_true(&format!("the end of all {kind}"), 120, || {
-            space.kubectl(&["get", kind, "-o", "name"]).is_empty()
-        });
-    }
-    let exec = ["-n", "ballast-system", "exec", "ds/ballastd", "-c", "ballastd", "--"];
-    for list in [["lease", "list"], ["volume", "list"]] {
-        let command = [&exec[..], &["ballastctl", "--output", "json"], &list].concat();
-        let said: serde_json::Value =
-            serde_json::from_str(&space.cluster.kubectl(&command)).expect("it is JSON");
-        let left = said.as_object().expect("an object").values().next().expect("a list");
-        assert_eq!(left.as_array().map(Vec::len), Some(0), "{left}");
-    }
-    for name in NODES {
-        let mounts = space.cluster.node(name).output(&["grep", "csi.ballast", "/proc/mounts"]);
-        let mounts = String::from_utf8_lossy(&mounts.stdout).into_owned();
-        assert!(mounts.is_empty(), "{name} still has {mounts}");
-    }
 }

@@ -5,12 +5,15 @@
 //! Each test has a namespace of its own, which must go with all that is in it. `BALLAST_E2E_KEEP=1` leaves the cluster
 //! running after them, until Ctrl-C, and says how to reach it.
 
+mod database;
 mod faults;
+mod installation;
 mod space;
 mod uses;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
+use std::sync::Mutex;
 use std::time::Instant;
 
 use ballast_e2e::kubernetes::{Cluster, NODES};
@@ -18,25 +21,38 @@ use ballast_e2e::scratch::Scratch;
 use nix::sys::signal::{SigSet, Signal};
 use space::Space;
 
-type Test = fn(&Space);
+type Test = (&'static str, fn(&Space));
 
-const TESTS: [(&str, Test); 16] = [
+/// How many of [`TOGETHER`] run at a time: they mostly wait.
+const AT_ONCE: usize = 3;
+
+/// Those that disturb no other.
+const TOGETHER: &[Test] = &[
     ("first-volume", uses::first_volume),
     ("one-pod", uses::one_pod),
     ("growth", uses::growth),
+    ("failed-growth", uses::failed_growth),
     ("raw-device", uses::raw_device),
+    ("shared-device", uses::shared_device),
     ("readers", uses::readers),
     ("retained", uses::retained),
     ("without-root", uses::without_root),
     ("too-large", uses::too_large),
     ("wrong-access", uses::wrong_access),
-    ("mistyped-class", uses::mistyped_class),
-    ("database", uses::database),
-    ("node-away", faults::node_away),
+    ("wrong-classes", uses::wrong_classes),
+];
+
+/// Afterwards, in this order, and on the main thread: a node ends with the thread that started it.
+const ALONE: &[Test] = &[
+    ("at-rest", installation::at_rest),
+    ("drain", faults::drain),
     ("kubelet-gone", faults::kubelet_gone),
+    ("all-killed", faults::all_killed),
+    ("installed-again", installation::installed_again),
+    ("power-loss", faults::power_loss),
     ("storage-pods-replaced", faults::storage_pods_replaced),
     ("rolling-update", faults::rolling_update),
-    ("nothing-left", faults::nothing_left),
+    ("nothing-left", installation::nothing_left),
 ];
 
 fn main() -> ExitCode {
@@ -44,13 +60,19 @@ fn main() -> ExitCode {
     // Options of cargo's own tests are of no use here.
     let names: Vec<&String> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
     let is_wanted = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
-    let wanted: Vec<_> = TESTS.into_iter().filter(|(name, _)| is_wanted(name)).collect();
+    let [together, alone] = [TOGETHER, ALONE].map(|tests| {
+        tests.iter().copied().filter(|(name, _)| is_wanted(name)).collect::<Vec<Test>>()
+    });
+    let wanted = [&together[..], &alone].concat();
     if arguments.iter().any(|it| it == "--list") {
         wanted.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
     if wanted.is_empty() {
-        println!("test result: ok. 0 passed; 0 failed; {} filtered out", TESTS.len());
+        println!(
+            "test result: ok. 0 passed; 0 failed; {} filtered out",
+            TOGETHER.len() + ALONE.len()
+        );
         return ExitCode::SUCCESS;
     }
     let scratch = Scratch::new("kubernetes");
@@ -58,19 +80,9 @@ fn main() -> ExitCode {
     let start = Instant::now();
     cluster.install();
     println!("installed after {} s", start.elapsed().as_secs());
-    let (mut passed, mut failed) = (0, 0);
-    for (name, test) in wanted {
-        let start = Instant::now();
-        let run = || {
-            let space = Space::new(&cluster, name);
-            test(&space);
-            space.remove();
-        };
-        let ended = catch_unwind(AssertUnwindSafe(run));
-        let word = if ended.is_ok() { "ok" } else { "FAILED" };
-        println!("test {name} ... {word} ({} s)", start.elapsed().as_secs());
-        *if ended.is_ok() { &mut passed } else { &mut failed } += 1;
-    }
+    let mut passed = run_together(&cluster, &together);
+    passed += alone.iter().filter(|test| passes(&cluster, test)).count();
+    let failed = wanted.len() - passed;
     let word = if failed == 0 { "ok" } else { "FAILED" };
     println!("test result: {word}. {passed} passed; {failed} failed");
     if std::env::var_os("BALLAST_E2E_KEEP").is_some() {
@@ -85,10 +97,34 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
+/// Answers how many passed.
+fn run_together(cluster: &Cluster, tests: &[Test]) -> usize {
+    let waiting = Mutex::new(tests.iter());
+    let next = || waiting.lock().expect("nobody panics with it").next();
+    let work = || std::iter::from_fn(next).filter(|test| passes(cluster, test)).count();
+    std::thread::scope(|scope| {
+        let workers = [(); AT_ONCE].map(|()| scope.spawn(work));
+        workers.into_iter().map(|worker| worker.join().expect("panics are caught")).sum()
+    })
+}
+
+fn passes(cluster: &Cluster, (name, test): &Test) -> bool {
+    let start = Instant::now();
+    let ended = catch_unwind(AssertUnwindSafe(|| {
+        let space = Space::new(cluster, name);
+        test(&space);
+        space.remove();
+    }));
+    let word = if ended.is_ok() { "ok" } else { "FAILED" };
+    println!("test {name} ... {word} ({} s)", start.elapsed().as_secs());
+    ended.is_ok()
+}
+
 /// What the parts of the cluster wrote, without the nodes' gigabytes.
 fn keep_logs(scratch: Scratch) {
     for node in NODES {
-        let _ = std::fs::remove_dir_all(scratch.path().join(node));
+        let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));
+        let _ = std::fs::remove_file(scratch.path().join(node).join("disk"));
     }
     println!("left for you to look at: {}", scratch.path().display());
     std::mem::forget(scratch);

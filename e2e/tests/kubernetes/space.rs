@@ -1,7 +1,8 @@
 //! A namespace of a test, and the objects that most tests make.
 
-use ballast_e2e::kubernetes::Cluster;
-use ballast_e2e::wait::until_true;
+use std::path::Path;
+
+use ballast_e2e::kubernetes::{Cluster, until_true};
 use serde_json::{Value, json};
 
 /// Seconds for a pod to be ready: Kubernetes looks at some things only once a minute.
@@ -10,13 +11,22 @@ pub const READY: u64 = 150;
 /// A namespace of its own.
 pub struct Space<'a> {
     pub cluster: &'a Cluster,
-    name: String,
+    pub name: String,
 }
 
 impl<'a> Space<'a> {
     pub fn new(cluster: &'a Cluster, test: &str) -> Space<'a> {
         let name = format!("test-{test}");
         cluster.kubectl(&["create", "namespace", &name]);
+        // No pod is accepted without it.
+        cluster.kubectl(&[
+            "-n",
+            &name,
+            "wait",
+            "--for=create",
+            "serviceaccount/default",
+            "--timeout=120s",
+        ]);
         Space { cluster, name }
     }
 
@@ -35,18 +45,12 @@ impl<'a> Space<'a> {
         self.cluster.apply(&self.name, objects);
     }
 
-    /// Waits for a pod; a failure tells its events.
+    /// Waits for a pod.
     #[track_caller]
     pub fn ready(&self, pod: &str) {
         let pod = format!("pod/{pod}");
         let (condition, limit) = ("--for=condition=Ready", format!("--timeout={READY}s"));
-        let arguments = ["-n", &self.name, "wait", condition, &pod, &limit];
-        let waited = self.cluster.try_kubectl(&arguments);
-        assert!(
-            waited.status.success(),
-            "{pod} is not ready:\n{}",
-            self.kubectl(&["get", "events"])
-        );
+        self.kubectl(&["wait", condition, &pod, &limit]);
     }
 
     /// What a script in a pod's first container prints.
@@ -65,10 +69,8 @@ impl<'a> Space<'a> {
     #[track_caller]
     pub fn told(&self, text: &str) {
         let path = "jsonpath={range .items[*]}{.message}{\"\\n\"}{end}";
-        let mut events = String::new();
         until_true(&format!("an event with {text:?}"), READY, || {
-            events = self.kubectl(&["get", "events", "-o", path]);
-            events.contains(text)
+            self.kubectl(&["get", "events", "-o", path]).contains(text)
         });
     }
 
@@ -77,10 +79,46 @@ impl<'a> Space<'a> {
         self.kubectl(&["delete", object, "--timeout=120s"]);
     }
 
+    /// Asks for another size of a claim.
+    pub fn resize(&self, claim: &str, size: &str) {
+        let patch = json!({"spec": {"resources": {"requests": {"storage": size}}}});
+        self.kubectl(&["patch", "pvc", claim, "-p", &patch.to_string()]);
+    }
+
+    /// Waits until no node has this PersistentVolume.
+    #[track_caller]
+    pub fn detached(&self, volume: &str) {
+        until_true("a volume that no node has any more", READY, || {
+            !self.field("volumeattachments", ".items[*].spec.source").contains(volume)
+        });
+    }
+
     /// The PersistentVolume of a claim.
     pub fn volume_of(&self, claim: &str) -> String {
         self.field(&format!("pvc/{claim}"), ".spec.volumeName")
     }
+}
+
+impl Drop for Space<'_> {
+    /// Of a test that failed: tells what happened, and makes room for the next.
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            let seen = self.cluster.try_kubectl(&["-n", &self.name, "get", "pods,pvc,events"]);
+            eprintln!("{}", String::from_utf8_lossy(&seen.stdout));
+            self.cluster.try_kubectl(&["delete", "namespace", &self.name, "--wait=false"]);
+        }
+    }
+}
+
+/// The path of a file of `deploy/examples`.
+pub fn example(name: &str) -> String {
+    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in it");
+    repository.join("deploy/examples").join(name).display().to_string()
+}
+
+/// The elements of a list; none where it is left out.
+pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
+    value.as_array().into_iter().flatten()
 }
 
 /// A claim of the default class's kind for one node.

@@ -1,17 +1,9 @@
 //! What users do with volumes.
 
-use std::path::Path;
-
-use ballast_e2e::kubernetes::Cluster;
-use ballast_e2e::wait::until_true;
+use ballast_e2e::kubernetes::{Cluster, loop_devices_below, until_true};
 use serde_json::{Value, json};
 
-use crate::space::{READY, Space, claim, of_class, of_volume, on, pod};
-
-fn example(name: &str) -> String {
-    let repository = Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate lies in it");
-    repository.join("deploy/examples").join(name).display().to_string()
-}
+use crate::space::{READY, Space, claim, example, of_class, of_volume, on, pod};
 
 /// docs/guide/first-volume.md, as it stands there.
 pub fn first_volume(space: &Space) {
@@ -19,7 +11,28 @@ pub fn first_volume(space: &Space) {
     space.ready("first");
     space.shell("first", "echo hello >/data/hello && sync");
     assert_eq!(space.shell("first", "cat /data/hello"), "hello");
-    space.kubectl(&["delete", "-f", &example("first-volume.yaml"), "--timeout=30s"]);
+    let node = space.field("pod/first", ".spec.nodeName");
+    let bytes = statistic(space, &node, "capacity_bytes");
+    assert!((9 << 30..=10 << 30).contains(&bytes), "{bytes} bytes of 10 GiB");
+    assert!((1..bytes).contains(&statistic(space, &node, "used_bytes")));
+    let inodes = space.shell("first", "stat -f -c %c /data");
+    assert_eq!(statistic(space, &node, "inodes").to_string(), inodes);
+    // Less than the 30 s that a pod is given which does not hear that it is to end.
+    space.kubectl(&["delete", "-f", &example("first-volume.yaml"), "--timeout=25s"]);
+}
+
+/// What a kubelet's metrics say of the namespace's only volume, as soon as they have it.
+fn statistic(space: &Space, node: &str, name: &str) -> u64 {
+    let series = format!("kubelet_volume_stats_{name}{{namespace=\"{}\"", space.name);
+    let mut value = None;
+    until_true(&series, READY, || {
+        let metrics =
+            space.kubectl(&["get", "--raw", &format!("/api/v1/nodes/{node}/proxy/metrics")]);
+        let line = metrics.lines().find(|line| line.starts_with(&series));
+        value = line.and_then(|line| line.rsplit(' ').next()?.parse::<f64>().ok());
+        value.is_some()
+    });
+    value.expect("it was waited for") as u64
 }
 
 pub fn one_pod(space: &Space) {
@@ -47,22 +60,38 @@ fn class(name: &str, parameter: &str, value: &str) -> Value {
     })
 }
 
-/// An xfs grows under its writer. The kernel grows a mounted ext4 only for a right that this machine's root may lack.
+/// An xfs grows under its writer.
 pub fn growth(space: &Space) {
     let class = class("xfs", "csi.storage.k8s.io/fstype", "xfs");
     let data = of_class("xfs", claim("data", "1Gi", "ReadWriteOnce"));
     space.apply(&[class, data, writer("grows")]);
     space.ready("grows");
-    let larger = json!({"spec": {"resources": {"requests": {"storage": "3Gi"}}}}).to_string();
-    space.kubectl(&["patch", "pvc", "data", "-p", &larger]);
-    until_true("a larger file system", READY, || {
-        let mebibytes = space.shell("grows", "df -BM --output=size /data | tail -n 1 | tr -dc 0-9");
-        mebibytes.parse::<u64>().expect("a number") > 2_800
-    });
-    until_true("a claim that says so", 30, || {
+    space.resize("data", "3Gi");
+    await_three_gibibytes(space, "grows");
+    assert_unbroken(space, "grows");
+}
+
+fn await_three_gibibytes(space: &Space, pod: &str) {
+    until_true("a claim that has grown", READY, || {
         space.field("pvc/data", ".status.capacity.storage") == "3Gi"
     });
-    assert_unbroken(space, "grows");
+    let mebibytes = space.shell(pod, "df -BM --output=size /data | tail -n 1 | tr -dc 0-9");
+    assert!(mebibytes.parse::<u64>().expect("a number") > 2_800, "{mebibytes} MiB");
+}
+
+/// An ext4 that could not grow while it was mounted has grown for the next pod.
+pub fn failed_growth(space: &Space) {
+    space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-c", pod("first", "data"))]);
+    space.ready("first");
+    space.shell("first", "echo hello >/data/hello && sync");
+    space.resize("data", "3Gi");
+    space.told("NodeExpandVolume failed");
+    assert_eq!(space.field("pvc/data", ".status.capacity.storage"), "1Gi");
+    space.delete("pod/first");
+    space.apply(&[on("node-c", pod("second", "data"))]);
+    space.ready("second");
+    await_three_gibibytes(space, "second");
+    assert_eq!(space.shell("second", "cat /data/hello"), "hello");
 }
 
 /// A pod that writes numbered lines, each synced.
@@ -74,8 +103,11 @@ pub fn writer(name: &str) -> Value {
     writer
 }
 
-/// No write of [`writer`] failed or is missing. Says how long it waited at most.
+/// No write of [`writer`] failed, hangs or is missing. Says how long it waited at most.
 pub fn assert_unbroken(space: &Space, pod: &str) {
+    let lines = || space.shell(pod, "wc -l </data/log");
+    let before = lines();
+    until_true("a writer that goes on", READY, || lines() != before);
     let look = "awk '$1 != NR { print \"line\", NR, \"is\", $1 } \
                 NR > 1 && $2 - last > most { most = $2 - last } { last = $2 } \
                 END { print (NR ? \"whole\" : \"empty\"), int(most / 1e6) }' /data/log; \
@@ -86,40 +118,65 @@ pub fn assert_unbroken(space: &Space, pod: &str) {
     println!("  longest pause of the writer: {longest} ms");
 }
 
-pub fn raw_device(space: &Space) {
-    let mut data = claim("data", "1Gi", "ReadWriteOnce");
+fn raw_claim(access: &str) -> Value {
+    let mut data = claim("data", "1Gi", access);
     data["spec"]["volumeMode"] = "Block".into();
-    let mut raw = on("node-b", pod("raw", "data"));
+    data
+}
+
+/// A pod that is named after its node, and has the volume as `/dev/data`.
+fn raw_pod(node: &str) -> Value {
+    let mut raw = on(node, pod(node, "data"));
     let container = &mut raw["spec"]["containers"][0];
     container["volumeDevices"] = json!([{"name": "data", "devicePath": "/dev/data"}]);
     container["volumeMounts"] = json!([]);
-    space.apply(&[data, raw]);
-    space.ready("raw");
-    space.shell(
-        "raw",
-        "yes ballast | head -c 1048576 >/tmp/data \
-         && dd if=/tmp/data of=/dev/data bs=1M oflag=direct status=none \
-         && dd if=/dev/data bs=1M count=1 iflag=direct status=none | cmp - /tmp/data",
-    );
-    until_true("the kubelet's figure of a raw volume's size", READY, || {
-        let metrics = space.kubectl(&["get", "--raw", "/api/v1/nodes/node-b/proxy/metrics"]);
-        let mut lines = metrics.lines();
-        lines.any(|line| {
-            line.starts_with("kubelet_volume_stats_capacity_bytes")
-                && line.contains("test-raw-device")
-        })
+    raw
+}
+
+/// One pod reads from the device what another, or the same, has just written.
+fn assert_passed_on(space: &Space, writer: &str, reader: &str) {
+    let write = "head -c 1048576 /dev/urandom >/tmp/data \
+                 && dd if=/tmp/data of=/dev/data bs=1M oflag=direct status=none && cksum </tmp/data";
+    let written = space.shell(writer, write);
+    let read = "dd if=/dev/data bs=1M count=1 iflag=direct status=none | cksum";
+    assert_eq!(space.shell(reader, read), written);
+}
+
+/// A raw volume is used and measured; it grows far beyond the pools, and the status shows it.
+pub fn raw_device(space: &Space) {
+    space.apply(&[raw_claim("ReadWriteOnce"), raw_pod("node-b")]);
+    space.ready("node-b");
+    assert_passed_on(space, "node-b", "node-b");
+    assert_eq!(statistic(space, "node-b", "capacity_bytes"), 1 << 30);
+    // Or the look for them at the end would prove nothing.
+    assert!(!space.cluster.node("node-b").volume_devices().is_empty());
+    assert!(!loop_devices_below("/var/lib/kubelet/").is_empty());
+    space.resize("data", "900Gi");
+    until_true("a larger device", READY, || {
+        space.shell("node-b", "blockdev --getsize64 /dev/data") == (900_u64 << 30).to_string()
     });
+    let counts = &space.cluster.ballast(&["status"])["counts"];
+    let gibibytes = |name: &str| counts[name].as_u64().expect("a number") >> 30;
+    assert!(
+        gibibytes("promised_bytes") >= 3 * 900 && gibibytes("capacity_bytes") < 900,
+        "{counts}"
+    );
+}
+
+pub fn shared_device(space: &Space) {
+    space.apply(&[raw_claim("ReadWriteMany"), raw_pod("node-a"), raw_pod("node-c")]);
+    space.ready("node-a");
+    space.ready("node-c");
+    assert_passed_on(space, "node-a", "node-c");
+    assert_passed_on(space, "node-c", "node-a");
 }
 
 /// A retained volume, its claim gone, for whoever claims it next.
 fn release(space: &Space, claim: &str) -> String {
     let volume = space.volume_of(claim);
     space.delete(&format!("pvc/{claim}"));
-    until_true("a volume that no node has any more", READY, || {
-        let attached = ["get", "volumeattachments", "-o", "jsonpath={.items[*].spec.source}"];
-        !space.kubectl(&attached).contains(&volume)
-    });
-    assert_eq!(space.field(&format!("pv/{volume}"), ".status.phase"), "Released");
+    space.detached(&volume);
+    space.kubectl(&["wait", "--for=jsonpath={.status.phase}=Released", &format!("pv/{volume}")]);
     let free = json!([{"op": "remove", "path": "/spec/claimRef"}]).to_string();
     space.kubectl(&["patch", "pv", &volume, "--type=json", "-p", &free]);
     volume
@@ -195,59 +252,21 @@ pub fn wrong_access(space: &Space) {
     space.told("use volumeMode Block");
 }
 
-pub fn mistyped_class(space: &Space) {
-    let class = class("mistyped", "replica", "3");
-    let data = of_class("mistyped", claim("data", "1Gi", "ReadWriteOnce"));
-    space.apply(&[class, data, pod("waits", "data")]);
-    space.told("parameter \"replica\" is unknown");
-}
-
-/// The database of the examples.
-pub struct Database<'a>(&'a Space<'a>);
-
-const DATABASE: &str = "postgresql-0";
-
-impl<'a> Database<'a> {
-    /// With a thousand rows.
-    pub fn start(space: &'a Space<'a>) -> Database<'a> {
-        space.kubectl(&["apply", "-f", &example("postgresql.yaml")]);
-        let database = Database(space);
-        database.await_ready();
-        database.ask("create table rows as select generate_series(1, 1000)");
-        database
+/// What is wrong with a class is said in words, and not as a lack of room.
+pub fn wrong_classes(space: &Space) {
+    for (name, parameter, value, reason) in [
+        ("mistyped", "replica", "3", "parameter \"replica\" is unknown"),
+        ("five", "replicas", "5", "wants 5 replicas and the cluster has 3 nodes"),
+        (
+            "btrfs",
+            "csi.storage.k8s.io/fstype",
+            "btrfs",
+            "\"btrfs\" is not supported: use ext4 or xfs",
+        ),
+    ] {
+        let data = of_class(name, claim(name, "1Gi", "ReadWriteOnce"));
+        space.apply(&[class(name, parameter, value), data, pod(name, name)]);
+        space.told(reason);
+        assert_eq!(space.field(&format!("pvc/{name}"), ".status.phase"), "Pending");
     }
-
-    /// Waits for the pod of today, which may have to be made.
-    pub fn await_ready(&self) {
-        until_true("a pod of the database", 60, || {
-            self.0.kubectl(&["get", "pods", "-o", "name"]).contains(DATABASE)
-        });
-        self.0.ready(DATABASE);
-    }
-
-    fn ask(&self, query: &str) -> String {
-        self.0.shell(DATABASE, &format!("psql -U postgres -Atc '{query}'"))
-    }
-
-    pub fn assert_whole(&self) {
-        assert_eq!(self.ask("select count(*) from rows"), "1000");
-    }
-
-    pub fn node(&self) -> String {
-        self.0.field(&format!("pod/{DATABASE}"), ".spec.nodeName")
-    }
-}
-
-pub fn database(space: &Space) {
-    let database = Database::start(space);
-    space.delete(&format!("pod/{DATABASE}"));
-    database.await_ready();
-    database.assert_whole();
-    let node = database.node();
-    let how = ["--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout=180s"];
-    space.cluster.kubectl(&[&["drain", &node], &how[..]].concat());
-    database.await_ready();
-    assert_ne!(database.node(), node, "it was drained");
-    database.assert_whole();
-    space.cluster.kubectl(&["uncordon", &node]);
 }

@@ -1,0 +1,116 @@
+//! Ballast's own pods and objects: what they tell Kubernetes, what outlives them, and what must not stay.
+
+use ballast_e2e::kubernetes::{Cluster, NODES, SYSTEM, loop_devices_below, until_true};
+use serde_json::Value;
+
+use crate::space::{READY, Space, claim, list, on, pod};
+
+fn get(cluster: &Cluster, what: &[&str]) -> Value {
+    let said = cluster.kubectl(&[&["-n", SYSTEM, "get"], what].concat());
+    serde_json::from_str(&said).expect("it is JSON")
+}
+
+/// After volumes were made, attached, grown and deleted.
+pub fn at_rest(space: &Space) {
+    let cluster = space.cluster;
+    assert_room_is_told(space);
+    cluster.kubectl(&["-n", SYSTEM, "exec", "ds/ballastd", "--", "ballastctl", "status"]);
+    let driver = "app.kubernetes.io/name in (ballast-csi-controller, ballast-csi-node)";
+    let all = ["--all-containers", "--prefix", "--tail=-1"];
+    let logs = cluster.kubectl(&[&["-n", SYSTEM, "logs", "-l", driver], &all[..]].concat());
+    for sidecar in ["csi-provisioner", "csi-attacher", "csi-resizer"] {
+        assert!(logs.contains(&format!("/{sidecar}] ")), "no log of {sidecar}");
+    }
+    for line in logs.lines().map(str::to_lowercase) {
+        assert!(!line.contains("forbidden"), "a right is missing: {line}");
+        assert!(!line.contains("will be removed"), "a later version will not start: {line}");
+    }
+    let summary = get(cluster, &["--raw", "/api/v1/nodes/node-a/proxy/stats/summary"]);
+    // What the manifests request for them.
+    for (name, mebibytes) in [("ballastd", 2048), ("ballast-csi", 64)] {
+        let containers = list(&summary["pods"]).flat_map(|pod| list(&pod["containers"]));
+        let named = containers.filter(|container| container["name"] == name);
+        let most = named.filter_map(|container| container["memory"]["rssBytes"].as_u64()).max();
+        let most = most.expect("the kubelet measures it");
+        println!("  {name} has {} MiB resident", most >> 20);
+        assert!((1..mebibytes << 20).contains(&most), "{name} has {most} bytes");
+    }
+}
+
+/// The scheduler knows of the pools' room, for each class and node, by objects that go with the controller.
+pub fn assert_room_is_told(space: &Space) {
+    for class in ["ballast", "ballast-retain"] {
+        let mut objects: Vec<Value> = Vec::new();
+        until_true(&format!("a capacity of {class} for each node"), READY, || {
+            let all = get(space.cluster, &["csistoragecapacities", "-o", "json"]);
+            let of_class = list(&all["items"]).filter(|it| it["storageClassName"] == class);
+            objects = of_class.cloned().collect();
+            NODES
+                .iter()
+                .all(|node| objects.iter().any(|it| it["nodeTopology"].to_string().contains(node)))
+        });
+        for object in objects {
+            assert_eq!(object["metadata"]["ownerReferences"][0]["kind"], "Deployment");
+            // Of disks of 40 GiB.
+            assert!((20 << 30..40 << 30).contains(&bytes(&object["capacity"])), "{object}");
+        }
+    }
+}
+
+fn bytes(quantity: &Value) -> u64 {
+    let text = quantity.as_str().expect("a quantity is a text");
+    let mut units = [("", 0), ("Ki", 10), ("Mi", 20), ("Gi", 30)].into_iter();
+    let read = |(unit, shift)| Some(text.strip_suffix(unit)?.parse::<u64>().ok()? << shift);
+    units.find_map(read).expect(text)
+}
+
+/// A volume outlives Ballast's removal: installed again by the manifests, and then by the chart, with a limit.
+pub fn installed_again(space: &Space) {
+    let cluster = space.cluster;
+    let visit = |node: &str| {
+        space.apply(&[on(node, pod("visitor", "data"))]);
+        space.ready("visitor");
+        let visits = space.shell("visitor", &format!("echo {node} >>/data/log && cat /data/log"));
+        space.delete("pod/visitor");
+        space.detached(&space.volume_of("data"));
+        visits
+    };
+    space.apply(&[claim("data", "1Gi", "ReadWriteOnce")]);
+    visit("node-a");
+    cluster.delete_manifests();
+    cluster.apply_manifests();
+    cluster.await_installed();
+    assert_eq!(visit("node-b"), "node-a\nnode-b");
+    cluster.delete_manifests();
+    cluster.apply_chart("settings: {tables: \"[volumes]\\novercommit_percent = 300\"}\n");
+    cluster.await_installed();
+    assert_eq!(visit("node-c"), "node-a\nnode-b\nnode-c");
+    space.resize("data", "900Gi");
+    space.told("overcommit_percent is 300");
+    let volume = format!("pv/{}", space.volume_of("data"));
+    assert_eq!(space.field(&volume, ".spec.capacity.storage"), "1Gi");
+}
+
+/// The namespaces of the tests before this one took everything with them.
+pub fn nothing_left(space: &Space) {
+    for kind in ["volumeattachments", "pv"] {
+        until_true(&format!("the end of all {kind}"), 120, || {
+            space.kubectl(&["get", kind, "-o", "name"]).is_empty()
+        });
+    }
+    for kind in ["lease", "volume"] {
+        until_true(&format!("the end of the last {kind}"), 60, || {
+            let said = space.cluster.ballast(&[kind, "list"]);
+            said[format!("{kind}s")].as_array().expect("a list").is_empty()
+        });
+    }
+    for name in NODES {
+        let node = space.cluster.node(name);
+        let ours = "kubernetes.io[/~]csi|ballast-csi/";
+        let mounts = node.output(&["grep", "-E", ours, "/proc/mounts"]);
+        assert_eq!(mounts.status.code(), Some(1), "{name} still has {mounts:?}");
+        assert_eq!(node.volume_devices(), [""; 0], "{name}");
+    }
+    // By these the kubelets hold raw volumes.
+    assert_eq!(loop_devices_below("/var/lib/kubelet/"), [""; 0]);
+}
