@@ -1,18 +1,24 @@
 //! Damaged pages of an extent map: what they mapped is refused, nothing else, and comes back from a peer
 //! while the log goes on.
 
+use std::pin::pin;
+use std::time::Duration;
+
 use crate::store::node::trim;
 use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
+use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{Health, LostBlocks, ReadError, ResyncBase, ResyncError};
 use ballast_raft_store::stream::StreamId;
 use ballast_raft_store::types::Entry;
+use futures_util::FutureExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
+use tokio::task::coop::unconstrained;
 
 /// Three pages of the map, and of one leaf.
 const BLOCKS: u64 = 700;
@@ -235,4 +241,83 @@ fn what_a_map_has_lost_comes_back_while_the_log_goes_on() {
     }
     assert!(seen.iter().all(|count| *count > 3), "{seen:?}");
     assert!(freed > 1000, "{freed}");
+}
+
+/// More than a segment of payload, of which only a lost map knew.
+async fn without_map() -> Image {
+    let node = Node::fresh().await;
+    for index in 0..20 {
+        node.take(vec![write(index, index * 35, blocks(35, index))]).await;
+    }
+    node.merge().await;
+    node.pool.checkpoint().await.unwrap();
+    let applied = node.machine.replica.applied().unwrap();
+    node.machine.replica.log().purge(applied).await.unwrap();
+    node.pool.checkpoint().await.unwrap();
+    let mut image = node.env.image(&path());
+    for at in image.written_blocks().collect::<Vec<_>>() {
+        let Ok(batch) = Batch::decode(&image.block(at).into()) else { continue };
+        if batch.fields.stream == StreamId::Meta {
+            (1..=u64::from(batch.fields.payload_blocks)).for_each(|nth| image.rot(at + nth, 0));
+        }
+    }
+    image
+}
+
+#[test]
+fn a_sweep_that_could_not_read_a_header_is_not_the_last() {
+    run(async {
+        for is_readable in [true, false] {
+            let mut image = without_map().await;
+            let has_payload = |at: &u64| {
+                let batch = Batch::decode(&image.block(*at).into());
+                batch.is_ok_and(|it| {
+                    it.fields.stream == StreamId::Hot && it.fields.payload_blocks > 0
+                })
+            };
+            let header = image.written_blocks().find(has_payload).unwrap();
+            if !is_readable {
+                image.make_unreadable(header);
+            }
+            let node = Node::open(image).await;
+            // The segment that was open is left behind.
+            for index in 20..40 {
+                node.take(vec![write(index, 0, blocks(35, index))]).await;
+            }
+            let replica = &node.machine.replica;
+            node.pool.checkpoint().await.unwrap();
+            replica.log().purge(replica.applied().unwrap()).await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+            assert!(replica.sweep().await.unwrap() > 0);
+            assert_eq!(replica.has_leaked(), !is_readable);
+        }
+    });
+}
+
+#[test]
+fn an_apply_that_waits_for_room_is_woken_when_a_sweep_merges() {
+    run(async {
+        let node = Node::open(without_map().await).await;
+        let replica = &node.machine.replica;
+        assert!(replica.has_leaked());
+        // Each takes more than half of the room for changes.
+        let trims = vec![trim(20, 0, BLOCKS), trim(21, 0, BLOCKS)];
+        append(replica, trims.clone()).await.unwrap();
+
+        // Behind its checkpoint a sweep needs no other task.
+        let mut sweep = pin!(unconstrained(replica.sweep()));
+        assert!(sweep.as_mut().now_or_never().is_none());
+        node.env.sleep(Duration::from_millis(2_500)).await;
+
+        // No await from here on: the keeper gets no turn.
+        for entry in trims {
+            node.machine.apply_one(entry);
+        }
+        let mut room = pin!(unconstrained(replica.map_room()));
+        assert!(room.as_mut().now_or_never().is_none(), "the map is not full");
+        let freed = (0..10_000).find_map(|_| sweep.as_mut().now_or_never());
+        assert!(freed.expect("the sweep waits").unwrap() > 0, "the sweep has not merged");
+        replica.map_room().now_or_never().expect("the sweep made no room").unwrap();
+        room.now_or_never().expect("there is room, and the apply was not woken").unwrap();
+    });
 }

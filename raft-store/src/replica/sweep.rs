@@ -24,6 +24,15 @@ pub(crate) struct Leaked {
     before: u64,
 }
 
+/// What came of sweeping one segment.
+#[derive(Default)]
+struct Swept {
+    /// Blocks.
+    freed: u64,
+    /// Something lives behind a header that could not be read: a later sweep has to look again.
+    has_more: bool,
+}
+
 /// A repair that has written a block which no map has yet.
 pub(crate) struct UnderWay<'a, E: Env>(&'a ReplicaInner<E>);
 
@@ -50,12 +59,13 @@ impl<E: Env> Replica<E> {
         let losses = inner.losses.get();
         // The last one may still have the page that was lost.
         inner.shared.checkpoint().await?;
-        let (segments, has_more) = inner.shared.streams.segments().used_before(leaked.before);
+        let (segments, mut has_more) = inner.shared.streams.segments().used_before(leaked.before);
         let mut freed = 0;
         for segment in segments {
             let found = inner.sweep_segment(segment, leaked).await?;
             let Some(found) = found else { return Ok(freed) };
-            freed += found;
+            freed += found.freed;
+            has_more |= found.has_more;
         }
         if !has_more && inner.losses.get() == losses {
             inner.leaked.set(None);
@@ -90,17 +100,17 @@ impl<E: Env> ReplicaInner<E> {
             && self.shared.drained.borrow().is_empty()
     }
 
-    /// Answers how many blocks of a segment were freed; `None` when that can't be decided now.
+    /// `None` when nothing can be decided now.
     async fn sweep_segment(
         &self,
         segment: SegmentNumber,
         Leaked { blocks, before }: Leaked,
-    ) -> Result<Option<u64>, CheckpointError> {
+    ) -> Result<Option<Swept>, CheckpointError> {
         let segments = self.shared.streams.segments();
         let _pin = self.shared.streams.pin_segment(segments.geometry().place(segment, 1));
         // It may have been cleaned, and be in use again, since the list was made.
         let at_rest = || segments.generation_at_rest(segment).filter(|it| *it <= before);
-        let Some(generation) = at_rest() else { return Ok(Some(0)) };
+        let Some(generation) = at_rest() else { return Ok(Some(Swept::default())) };
         let (mut window, mut block, mut records) = (Window::NARROW, 1, Vec::new());
         while let Some((batch, header)) = self.shared.batch_at(&mut window, segment, block).await {
             if batch.fields.generation != generation {
@@ -114,12 +124,15 @@ impl<E: Env> ReplicaInner<E> {
         if !self.has_one_map() || at_rest() != Some(generation) {
             return Ok(None);
         }
+        let geometry = segments.geometry();
+        let mut unread = (block..geometry.segment_blocks).map(|at| geometry.place(segment, at));
+        let has_more = unread.any(|place| segments.is_live(place));
         let mut unheld = Vec::new();
         for (place, record) in &records {
             self.find_unheld(record, *place, blocks, &mut unheld).await?;
         }
         if unheld.is_empty() {
-            return Ok(Some(0));
+            return Ok(Some(Swept { freed: 0, has_more }));
         }
         // What the map has not merged yet it may free itself: that it does now, and not a second time.
         self.merge(|_| 0).await?;
@@ -128,7 +141,7 @@ impl<E: Env> ReplicaInner<E> {
         }
         unheld.retain(|place| segments.is_live(*place));
         unheld.iter().for_each(|place| segments.mark_dead(*place, 1));
-        Ok(Some(unheld.len() as u64))
+        Ok(Some(Swept { freed: unheld.len() as u64, has_more }))
     }
 
     /// Adds the blocks of a record's payload that are live, and that the map has no version at.
