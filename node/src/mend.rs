@@ -86,15 +86,14 @@ async fn mend_entries<E: Env>(
     let replica = group.replica();
     let (mut applied, mut ahead) = (None, None);
     let damaged = replica.damaged_entries();
-    if damaged.is_empty() {
+    if damaged.is_empty() || group.leading_term().is_none() {
         group.set_unsendable(0);
     }
     for id in damaged.into_iter().take(ENTRIES_PER_ROUND) {
         let payload = match fetch(inner, group, id).await {
             Ok(payload) => payload,
-            Err(Unfetched { is_any_heard, .. }) if replica.applied() < Some(id) => {
-                // Who is back may have it applied, and a leader that has stepped aside asks no more.
-                ahead = ahead.or(is_any_heard.then_some(id));
+            Err(Unfetched { others_can_elect, .. }) if replica.applied() < Some(id) => {
+                ahead = ahead.or(Some((id, others_can_elect)));
                 continue;
             }
             Err(Unfetched { are_all_heard, .. }) => {
@@ -116,10 +115,10 @@ async fn mend_entries<E: Env>(
         give_up(inner, group, id).await;
     }
     let before = held_up.remove(&replica.id());
-    if let Some(id) = ahead {
+    if let Some((id, others_can_elect)) = ahead {
         held_up.insert(replica.id(), id);
-        if before == ahead {
-            step_aside(group, id).await;
+        if before == Some(id) {
+            step_aside(group, id, others_can_elect).await;
         }
     }
 }
@@ -144,12 +143,17 @@ async fn give_up<E: Env>(inner: &Inner<E>, group: &Group<E>, id: LogId) {
     }
 }
 
-/// Gives up the lead because of a damaged entry that is not applied here and that nobody has in his
+/// If the others can elect a leader, gives up the lead because of a damaged entry that is not applied here and that nobody has in his
 /// log, or nobody who is heard: it can't be sent, so nothing behind it is ever committed. It was
 /// never acknowledged, or those who applied it can lead without this replica.
-async fn step_aside<E: Env>(group: &Group<E>, id: LogId) {
+async fn step_aside<E: Env>(group: &Group<E>, id: LogId, others_can_elect: bool) {
     let Some(term) = group.leading_term() else { return };
     let replica = group.replica().id();
+    if !others_can_elect {
+        // A member that comes back may have the entry, and a leader can't take its resignation back.
+        return tracing::error!(%replica, term, %id,
+            "leads with a log entry that is damaged and not applied: waits for the other replicas");
+    }
     match group.resign(id.index).await {
         Ok(()) => tracing::error!(%replica, term, %id,
             "leads with a log entry that is damaged and not applied: steps aside"),
@@ -160,22 +164,29 @@ async fn step_aside<E: Env>(group: &Group<E>, id: LogId) {
 /// No member has an entry, of those that are heard.
 struct Unfetched {
     are_all_heard: bool,
-    is_any_heard: bool,
+    /// Those that are heard are a majority without this replica, whose longer log votes for none of them.
+    others_can_elect: bool,
 }
 
 async fn fetch<E: Env>(inner: &Inner<E>, group: &Group<E>, id: LogId) -> Result<Bytes, Unfetched> {
-    let (mut are_all_heard, mut is_any_heard) = (true, false);
+    let (mut are_all_heard, mut heard) = (true, Vec::new());
     for member in others(inner, group) {
         match doubt::ask(inner, group.replica(), member, id, FETCH_MAX).await {
             Ok(Told::Payload(payload)) => return Ok(payload),
-            Ok(Told::Committed | Told::Nothing) => is_any_heard = true,
+            Ok(Told::Committed | Told::Nothing) => heard.push(member.1.0),
             Err(error) => {
                 are_all_heard = false;
                 tracing::debug!(?member, %error, "no copy of a damaged log entry");
             }
         }
     }
-    Err(Unfetched { are_all_heard, is_any_heard })
+    let others_can_elect = group
+        .replica()
+        .last_membership()
+        .get_joint_config()
+        .iter()
+        .all(|voters| heard.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len());
+    Err(Unfetched { are_all_heard, others_can_elect })
 }
 
 /// The payload of exactly that entry, if this replica has it and it is a write.

@@ -179,7 +179,8 @@ fn a_torn_write_that_others_committed_is_repaired_without_a_read() {
 
 /// One disk is dead. Node 2 is elected with an entry that has rotted and that it has not applied; node 1 has it
 /// applied, in its map alone, and its log is the shorter one from that election on.
-async fn a_leader_cannot_send_what_its_follower_has(scene: Scene) {
+/// With `elector` 3 that node elects it while node 1 is away, and dies later.
+async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeId) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).crash(Crash::PowerLoss);
     let before = image(&scene, N2);
@@ -190,6 +191,18 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene) {
     scene.ballast.act(&scene.world, N1, Act::PurgeLogs).await;
     scene.member(N1).group().raft().runtime_config().tick(false);
     scene.start_node(N2);
+    if elector == N3 {
+        // Node 2 has to hear from node 1 that its last write counts.
+        let family = scene.member(N1).group().replica().family();
+        let runs = || scene.ballast.running(N2).is_some_and(|it| it.family(family).is_some());
+        scene.until("node 2 takes part", runs).await;
+        scene.set_isolated(N1, true);
+        scene.start_node(N3);
+        scene.until("node 3 elects it", || scene.member(N2).group().leading_term().is_some()).await;
+        scene.world.sleep_ms(30_000).await;
+        scene.machine(N3).crash(Crash::PowerLoss);
+        scene.set_isolated(N1, false);
+    }
     scene.until("node 2 leads", || scene.leader() == Some(N2)).await;
     let replica = scene.member(N2).group().replica().clone();
     assert!(replica.damaged_entries().last().copied() > replica.applied());
@@ -202,6 +215,9 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene) {
 #[test]
 fn a_dead_disk_and_a_rotten_entry_on_the_next_leader_stop_nobody() {
     for seed in 0..SEEDS {
-        play(seed, Sizes::default(), None, a_leader_cannot_send_what_its_follower_has);
+        for elector in [N1, N3] {
+            let script = |scene| a_leader_cannot_send_what_its_follower_has(scene, elector);
+            play(seed, Sizes::default(), None, script);
+        }
     }
 }

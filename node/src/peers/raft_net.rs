@@ -478,7 +478,8 @@ impl<E: Env> OpenStream<E> {
                     *shared.error.borrow_mut() = Some(PeerError::BehindRetention);
                     break;
                 }
-                let skips = member.skip_damaged(&mut request);
+                // A heartbeat must succeed also where the member lacks the entry.
+                let skips = member.lane == Lane::Data && member.skip_damaged(&mut request);
                 let (body, payload) = codec::encode_append(&request);
                 let bytes = match request.entries.is_empty() {
                     true => 0,

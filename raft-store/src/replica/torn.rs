@@ -42,6 +42,9 @@ impl<E: Env> ReplicaInner<E> {
 impl<E: Env> Replica<E> {
     /// Blocks that were applied with damaged payload and still have it, to be repaired.
     pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
+        // Another one comes first each time: a repair ends at the first that no peer can give.
+        let shift = self.inner.torn.borrow().len().min(1);
+        self.inner.torn.borrow_mut().rotate_left(shift);
         let (listed, mut torn) = (self.inner.torn.borrow().clone(), Vec::new());
         for block in listed {
             match self.inner.is_torn(block).await {
