@@ -63,7 +63,8 @@ fn last_of(replica: &Replica<SimEnv>, and_more: bool) -> Option<LogId> {
 fn votes(replica: &Replica<SimEnv>) -> bool {
     let members = replica.membership();
     let halves = members.membership().get_joint_config();
-    halves.iter().all(|voters| voters.contains(&replica.id().0))
+    // One that has applied nothing since its start knows of no members.
+    !halves.is_empty() && halves.iter().all(|voters| voters.contains(&replica.id().0))
 }
 
 fn is_whole(replica: &Replica<SimEnv>) -> bool {
