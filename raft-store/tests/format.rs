@@ -8,6 +8,7 @@ use ballast_env::disk::{Disk, OpenMode};
 use ballast_raft_store::format::create::create;
 use ballast_raft_store::format::geometry::PoolGeometry;
 use ballast_raft_store::format::superblock::{INCOMPAT_LEVEL, Superblock};
+use ballast_raft_store::format::vote_slot::SlotState;
 use ballast_raft_store::pool::{FormatPoolError, PoolExpectation};
 use ballast_raft_store::stream::{OpenStoreError, inspect, open};
 
@@ -59,6 +60,18 @@ fn foreign_data_is_destroyed_only_on_demand() {
         assert!(reopen(&env, &path()).await.is_ok());
         let small = create_on(&Image::new(PoolGeometry::BYTES_MIN - 4096), true).await;
         assert!(matches!(small, Err(FormatPoolError::TooSmall { .. })));
+    });
+}
+
+#[test]
+fn what_a_used_disk_holds_is_no_damaged_vote() {
+    run(async {
+        let mut image = Image::new(PoolGeometry::BYTES_MIN);
+        image.set_block(256, &[7; 4096]);
+        image.set_block(256 + 4095, &[7; 4096]);
+        let env = create_on(&image, false).await.unwrap();
+        let slots = reopen(&env, &path()).await.unwrap().streams.read_vote_slots(4096).await;
+        assert!(slots.iter().all(|slot| matches!(slot, SlotState::Empty)));
     });
 }
 

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::{POOL_REPLICAS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
@@ -38,11 +39,27 @@ pub async fn create<E: Env>(
     if start.iter().any(|&byte| byte != 0) {
         file.write_at(0, vec![AlignedBuf::zeroed(start.len()).freeze()]).await?;
     }
+    if options.create.is_none() {
+        clear_vote_slots(&file).await?;
+    }
     // The second copy first: a pool whose format was cut short opens by it, or is blank.
     for offset in [SUPERBLOCK_OFFSETS[1], SUPERBLOCK_OFFSETS[0]] {
         file.write_at(offset, vec![encoded(&superblock)]).await?;
     }
     Ok(superblock.pool)
+}
+
+/// What a disk's last user left there can't be told from a vote that has rotted.
+async fn clear_vote_slots<F: File>(file: &F) -> std::io::Result<()> {
+    let end = VOTE_SLOTS_OFFSET + POOL_REPLICAS_MAX as u64 * BLOCK_SIZE_U64;
+    for offset in (VOTE_SLOTS_OFFSET..end).step_by(TRANSFER_BYTES_MAX) {
+        let (read, found) = file.read_at(offset, AlignedBuf::zeroed(TRANSFER_BYTES_MAX)).await;
+        let zeroes = AlignedBuf::zeroed(TRANSFER_BYTES_MAX);
+        if read.is_err() || found[..] != zeroes[..] {
+            file.write_at(offset, vec![zeroes.freeze()]).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Refuses what [`create`] would refuse, but for a file to be created that exists. Writes nothing.
