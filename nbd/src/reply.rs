@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 use std::io::IoSlice;
 
 use ballast_block::command::{ReadPart, StatusExtent};
-use ballast_block::limits::NBD_STATUS_EXTENTS_MAX;
+use ballast_block::limits::{NBD_STATUS_EXTENTS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{ByteRange, IoError};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -200,15 +200,21 @@ pub(crate) struct StatusRequest {
     pub(crate) one_extent: bool,
 }
 
-/// One chunk per run of data and per hole, the last one marked as such.
+/// One chunk per run of data and per hole, the last one marked as such. A chunk of data ends between two
+/// parts before it exceeds the largest payload that clients are told of; no part is larger than that.
 fn chunks(out: &mut ReplyQueue, read: ReadRequest, mut parts: Vec<ReadPart>) {
     parts.retain(|part| !part.is_empty());
     let mut offset = read.range.offset;
     let mut parts = parts.into_iter();
     while let Some(first) = parts.as_slice().first() {
         let hole = is_hole(first);
-        let run = parts.as_slice().iter().take_while(|part| is_hole(part) == hole);
-        let (count, length) = run.fold((0, 0), |(count, sum), part| (count + 1, sum + part.len()));
+        let (mut count, mut length) = (1, first.len());
+        while let Some(next) = parts.as_slice().get(count)
+            && is_hole(next) == hole
+            && (hole || length + next.len() <= TRANSFER_BYTES_MAX as u64)
+        {
+            (count, length) = (count + 1, length + next.len());
+        }
         let done = count == parts.len();
         let run = parts.by_ref().take(count);
         if hole {
@@ -337,6 +343,22 @@ mod tests {
         ]
         .concat();
         assert_eq!(sent(&mut queue), expected);
+    }
+
+    #[test]
+    fn no_chunk_is_larger_than_clients_are_told() {
+        const HALF: usize = TRANSFER_BYTES_MAX / 2;
+        let mut queue = ReplyQueue::default();
+        let parts = vec![ReadPart::Data(vec![1; HALF].into()); 5];
+        Replier { structured: true }.data(&mut queue, read(0, 5 * HALF as u64, false), parts);
+        let mut chunks = Vec::new();
+        while queue.has_remaining() {
+            queue.advance(16);
+            let length = queue.get_u32() as usize - 8;
+            chunks.push((queue.get_u64() as usize / HALF, length / HALF));
+            queue.advance(length);
+        }
+        assert_eq!(chunks, [(0, 2), (2, 2), (4, 1)]);
     }
 
     #[test]
