@@ -45,6 +45,8 @@ struct State {
     flushes: Flushes,
     /// Whether the kernel reports a chain of write and flush as one completion (5.17).
     chains: bool,
+    /// While a chain waits in the queue: the entries behind its write. There is one chain at a time.
+    behind_chained_write: Option<usize>,
     /// Writes in flight that a flush follows.
     flushed_writes: usize,
     /// Of the driver task.
@@ -81,6 +83,7 @@ impl Ring {
                 free: Vec::new(),
                 flushes: Flushes::default(),
                 chains,
+                behind_chained_write: None,
                 flushed_writes: 0,
                 driver: None,
             }),
@@ -168,6 +171,7 @@ impl State {
             self.queue(&write);
             self.queue(&flush);
         }
+        self.behind_chained_write = Some(1);
     }
 
     fn push(&mut self, slot: usize) {
@@ -190,6 +194,18 @@ impl State {
         // SAFETY: the caller's promise.
         unsafe { self.uring.submission().push(entry) }
             .expect("as many entries as permits, and one per operation");
+        self.behind_chained_write = self.behind_chained_write.map(|behind| behind + 1);
+    }
+
+    /// A kernel that runs out of memory may stop between a write and its flush, and a link does not span
+    /// two submissions. The flush alone would confirm a write that is still under way.
+    fn check_chain(&mut self) {
+        let left = self.uring.submission().len();
+        assert!(
+            self.behind_chained_write != Some(left),
+            "the kernel is out of memory, and took a write without its flush"
+        );
+        self.behind_chained_write.take_if(|behind| *behind > left);
     }
 
     /// Gives what was pushed to the kernel and takes what is complete. Returns whether the kernel
@@ -200,7 +216,7 @@ impl State {
             if !submission.is_empty() || submission.taskrun() || submission.cq_overflow() {
                 drop(submission);
                 match self.uring.submit() {
-                    Ok(_) => {}
+                    Ok(_) => self.check_chain(),
                     Err(error) => match error.raw_os_error() {
                         Some(libc::EINTR) => continue,
                         Some(libc::EAGAIN | libc::EBUSY) => {
