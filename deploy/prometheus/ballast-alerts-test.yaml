@@ -5,22 +5,23 @@ tests:
   - name: the whole cluster is gone, and another one is well
     interval: 1m
     input_series:
-      - {series: 'up{job="a", instance="n1"}', values: '1x10 0x20'}
-      - {series: 'up{job="a", instance="n2"}', values: '1x10 0x20'}
-      - {series: 'up{job="b", instance="n3"}', values: '1x30'}
-      - {series: 'up{job="other", instance="x"}', values: '0x30'}
+      - {series: 'up{job="a", instance="n1"}', values: '1x10 0x1500'}
+      - {series: 'up{job="a", instance="n2"}', values: '1x10 0x1500'}
+      - {series: 'up{job="b", instance="n3"}', values: '1x1510'}
+      - {series: 'up{job="other", instance="x"}', values: '0x1510'}
       - {series: 'ballast_node_ready{job="a", instance="n1", shard="0"}', values: '1x10'}
       - {series: 'ballast_node_ready{job="a", instance="n2", shard="0"}', values: '1x10'}
-      - {series: 'ballast_node_ready{job="b", instance="n3", shard="0"}', values: '1x30'}
+      - {series: 'ballast_node_ready{job="b", instance="n3", shard="0"}', values: '1x1510'}
     alert_rule_test:
       - {eval_time: 10m, alertname: BallastClusterDown}
       - eval_time: 20m
         alertname: BallastClusterDown
-        exp_alerts:
+        exp_alerts: &cluster-down
           - exp_labels: {severity: critical, job: a}
             exp_annotations:
               summary: "No storage node of a answers: all hosts wait"
               description: "The nodes are down, or Prometheus can't reach port 7432 of them. Start them: the cluster serves as soon as a majority runs."
+      - {eval_time: 25h, alertname: BallastClusterDown, exp_alerts: *cluster-down}
   - name: one node of three is gone
     interval: 1m
     input_series:

@@ -3,16 +3,20 @@
 groups:
   - name: ballast
     rules:
-      # Series of a node that is gone vanish, so all other rules are silent about it.
+      # Series of a node that is gone vanish, so all other rules are silent about it. These two know
+      # Ballast's targets by the last day's series, and after that by their own alerts.
       - alert: BallastClusterDown
-        expr: max by (job) (up and on (job, instance) last_over_time(ballast_node_ready[1d])) == 0
+        expr: |
+          max by (job) (
+            up and on (job, instance) (last_over_time(ballast_node_ready[1d]) or ALERTS{alertname="BallastNodeDown"})
+          ) == 0
         for: 1m
         labels: {severity: critical}
         annotations:
           summary: "No storage node of {{ $labels.job }} answers: all hosts wait"
           description: "The nodes are down, or Prometheus can't reach port 7432 of them. Start them: the cluster serves as soon as a majority runs."
       - alert: BallastNodeDown
-        expr: up == 0 and on (job, instance) last_over_time(ballast_node_ready[1d])
+        expr: up == 0 and on (job, instance) (last_over_time(ballast_node_ready[1d]) or ALERTS{alertname="BallastNodeDown"})
         for: 2m
         labels: {severity: warning}
         annotations:
