@@ -10,6 +10,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
+use tonic::metadata::BinaryMetadataValue;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Request, Response, Status};
 
@@ -30,6 +31,9 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// ...and is left when it has not said so for this long: a process that is stopped or cut off holds
 /// a request no longer, one that is only slow is waited for.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The key of the metadata that says why a change is asked for.
+pub const REASON_KEY: &str = "ballast-reason-bin";
 
 /// Said of a node that did not answer.
 const NO_ANSWER: &str = "no answer in time";
@@ -59,6 +63,7 @@ pub struct Client {
     answered_last: Arc<AtomicUsize>,
     call_timeout: Duration,
     deadline: Option<Instant>,
+    reason: Option<BinaryMetadataValue>,
 }
 
 struct Node {
@@ -96,7 +101,7 @@ impl Client {
         }
         let answered_last = Arc::new(AtomicUsize::new(0));
         let (call_timeout, deadline) = (CALL_TIMEOUT, None);
-        Ok(Self { nodes: nodes.into(), answered_last, call_timeout, deadline })
+        Ok(Self { nodes: nodes.into(), answered_last, call_timeout, deadline, reason: None })
     }
 
     /// Changes how long each node may take to answer.
@@ -109,6 +114,12 @@ impl Client {
     /// alive may take all that is left.
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
+        self
+    }
+
+    /// Says why changes are asked for: the nodes log it.
+    pub fn with_reason(mut self, reason: &str) -> Self {
+        self.reason = Some(BinaryMetadataValue::from_bytes(reason.as_bytes()));
         self
     }
 
@@ -155,6 +166,9 @@ impl Client {
             }
             let mut request = Request::new(request.clone());
             request.set_timeout(left);
+            if let Some(reason) = &self.reason {
+                request.metadata_mut().insert_bin(REASON_KEY, reason.clone());
+            }
             match self.in_time(method(node.admin.clone(), request)).await {
                 Err(status) if is_no_answer(&status) => {
                     let stranger = self.stranger(node, &status).await;

@@ -6,6 +6,7 @@
 
 pub mod client;
 mod probe;
+mod rebuild;
 mod timeout;
 
 pub use client::{Client, EndpointError};

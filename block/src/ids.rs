@@ -1,6 +1,8 @@
 //! Identities. Every id is its own type; none is ever used twice.
 
+use std::collections::BTreeMap;
 use std::fmt;
+use std::sync::OnceLock;
 
 use uuid::Uuid;
 
@@ -62,10 +64,33 @@ uuid_id!(
     VolumeId
 );
 
-number_id!(
-    /// A storage node, numbered by the administrator from 1.
-    NodeId(u32), "node-"
-);
+/// A storage node, numbered by the administrator from 1. Shown by its name, where the process has
+/// said [`NodeId::show_as`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct NodeId(pub u32);
+
+/// For the whole process, as its logger is: any layer's errors and log lines name nodes, and few layers
+/// know the configuration.
+static NODE_NAMES: OnceLock<BTreeMap<NodeId, String>> = OnceLock::new();
+
+impl NodeId {
+    /// Gives nodes the names that people know them by. Only the first call of a process has an effect.
+    pub fn show_as(names: impl IntoIterator<Item = (NodeId, String)>) {
+        NODE_NAMES.get_or_init(|| names.into_iter().collect());
+    }
+}
+
+impl fmt::Display for NodeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match NODE_NAMES.get().map(|names| names.get(self)) {
+            Some(Some(name)) => f.write_str(name),
+            // With a hyphen it might be another node's name.
+            Some(None) => write!(f, "node {}", self.0),
+            None => write!(f, "node-{}", self.0),
+        }
+    }
+}
+
 number_id!(
     /// A shard of a node: the thread that has one of its pools, numbered from 0 in the order of the
     /// node's pools. Replicas of a volume are all on shards of the same number.

@@ -1,6 +1,6 @@
 //! The nouns of Ballast: ids, geometry, commands, buffers, checksums, limits.
 //!
-//! Owns no state, does no I/O, knows no other Ballast crate. Every other crate may use it.
+//! Owns no state but the names that nodes are shown by, does no I/O, knows no other Ballast crate. Every other crate may use it.
 
 pub mod buffer;
 pub mod checksum;
@@ -9,6 +9,7 @@ pub mod geometry;
 pub mod ids;
 pub mod level;
 pub mod limits;
+pub mod show;
 
 pub use buffer::{AlignedBuf, Payload};
 pub use command::{IoCommand, IoError, IoReply};

@@ -450,6 +450,16 @@ pub const SHARD_PROPOSALS_MAX: usize = 64;
 /// gets no more. As many as open at once when a peer or a host comes back.
 pub const SHARD_ARRIVALS_MAX: usize = 256;
 
+/// The share of its time in which a shard counts the space of its volumes, waits for the disk included:
+/// thousands of MiB a second where the map is in memory, and a read or two on a spinning disk.
+pub const RECOUNT_TIME_ONE_IN: u32 = 50;
+
+/// Lines that one statement of the code may log in a row: one for each volume of most nodes.
+pub const LOG_BURST_LINES: u32 = 200;
+
+/// Lines a minute that it may log beyond that: under 2 MB a day.
+pub const LOG_LINES_PER_MINUTE: u32 = 4;
+
 /// A request to the administration interface, in bytes: the largest holds a few names.
 pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 

@@ -8,6 +8,7 @@ use ballast_block::limits::{
     NAME_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX, NODE_POOLS_MAX, NODE_SHARDS_MAX,
     PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN,
 };
+use ballast_block::show::UNITS;
 use ballast_block::{BLOCK_SIZE, FamilyId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
@@ -41,7 +42,7 @@ pub enum Refusal {
     )]
     VolumeNameInvalid { name: String },
     /// See [`SizeProblem`].
-    #[error("size of {size_bytes} bytes for volume {name:?} is not valid: {problem}")]
+    #[error("size of {} for volume {name:?} is not valid: {problem}", exact(*size_bytes))]
     VolumeSizeInvalid { name: String, size_bytes: u64, problem: SizeProblem },
     /// See the message.
     #[error("{replicas} replicas for volume {name:?} are not valid: use 1, 3 or 5")]
@@ -63,20 +64,23 @@ pub enum Refusal {
     VolumeIdTaken { volume: VolumeId, name: String },
     /// See the message.
     #[error(
-        "volume {name:?} wants {wanted} replicas and the cluster has {registered} nodes: \
-         start the others, or ask for fewer replicas"
+        "volume {name:?} wants {wanted} replicas and the cluster has {}: \
+         start the others, or ask for fewer replicas",
+        counted(*registered, "node", "nodes")
     )]
     TooFewNodes { name: String, wanted: u32, registered: u32 },
     /// See the message.
     #[error(
-        "volume {name:?} wants {wanted} replicas and only {usable} nodes have a working pool: \
-         bring back the failed pools (see `ballastctl pool list`), or ask for fewer replicas"
+        "volume {name:?} wants {wanted} replicas and only {} a working pool: \
+         bring back the failed pools (see `ballastctl pool list`), or ask for fewer replicas",
+        counted(*usable, "node has", "nodes have")
     )]
     TooFewUsableNodes { name: String, wanted: u32, usable: u32 },
     /// See the message.
     #[error(
-        "volume {name:?} wants {wanted} replicas and only {usable} nodes have a pool with free \
-         space: delete volumes or add pools"
+        "volume {name:?} wants {wanted} replicas and only {} a pool with free \
+         space: delete volumes or add pools",
+        counted(*usable, "node has", "nodes have")
     )]
     NoSpace { name: String, wanted: u32, usable: u32 },
     /// Pools on different shards can't be put together; see the message.
@@ -105,8 +109,9 @@ pub enum Refusal {
     VolumeBeingDeleted { name: String },
     /// See the message.
     #[error(
-        "volume {name:?} has {size_bytes} bytes and can't shrink to {asked_bytes}: \
-         create a smaller volume and copy"
+        "volume {name:?} has {} and can't shrink to {}: create a smaller volume and copy",
+        exact(*size_bytes),
+        exact(*asked_bytes)
     )]
     ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
     /// See the message.
@@ -128,10 +133,14 @@ pub enum Refusal {
     #[error("{node} can't be registered: {problem}")]
     NodeInvalid { node: NodeId, problem: NodeProblem },
     /// See the message.
-    #[error("{node} is {name:?}, not {asked:?}: give one of the two another node id")]
+    #[error(
+        "node {} is {name:?}, not {asked:?}: a node keeps its name, so change it back; another \
+         machine needs an id of its own",
+        node.0
+    )]
     NodeDiffers { node: NodeId, name: String, asked: String },
     /// See the message.
-    #[error("node name {name:?} belongs to {owner}: give {node} another name")]
+    #[error("node name {name:?} belongs to node {}: give node {} another name", owner.0, node.0)]
     NodeNameTaken { node: NodeId, name: String, owner: NodeId },
     /// See the message.
     #[error("{node} can't be registered: the cluster has {limit} nodes, which is its limit")]
@@ -189,7 +198,7 @@ pub enum Refusal {
     ReplicaNotReplaceable { replica: ReplicaId },
     /// See the message.
     #[error(
-        "pool {pool} can't be replaced: {nodes} nodes can't bring back what it held; a cluster of 3 \
+        "pool {pool} can't be replaced: a cluster of {nodes} can't bring back what it held; a cluster of 3 \
          or 5 nodes can"
     )]
     NotReplaceable { pool: PoolId, nodes: usize },
@@ -326,16 +335,16 @@ impl Refusal {
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum SizeProblem {
     /// It is 0.
-    #[error("it is 0; the smallest volume has {VOLUME_BYTES_MIN} bytes")]
+    #[error("it is 0; the smallest volume has {}", exact(VOLUME_BYTES_MIN))]
     Zero,
     /// It is not whole blocks.
     #[error("it is not a multiple of {BLOCK_SIZE}")]
     NotWholeBlocks,
     /// It is under the limit.
-    #[error("the smallest volume has {VOLUME_BYTES_MIN} bytes")]
+    #[error("the smallest volume has {}", exact(VOLUME_BYTES_MIN))]
     TooSmall,
     /// It is over the limit.
-    #[error("the largest volume has {VOLUME_BYTES_MAX} bytes")]
+    #[error("the largest volume has {}", exact(VOLUME_BYTES_MAX))]
     TooLarge,
 }
 
@@ -350,7 +359,8 @@ pub enum Leased {
     Acquire,
     /// The deletion of the volume.
     #[error(
-        "a volume in use is not deleted; release its leases first (see `ballastctl lease list`)"
+        "a volume in use is not deleted; release its leases first (`ballastctl lease list`, \
+         `ballastctl volume detach`)"
     )]
     Delete,
 }
@@ -375,6 +385,17 @@ pub enum NodeProblem {
     Labels,
 }
 
+fn counted(count: u32, one: &str, several: &str) -> String {
+    format!("{count} {}", if count == 1 { one } else { several })
+}
+
+/// In the largest unit that needs no rounding: two sizes that differ must not look alike.
+fn exact(bytes: u64) -> String {
+    let fits = |(_, scale): &(&str, u64)| bytes > 0 && bytes.is_multiple_of(*scale);
+    let (unit, scale) = UNITS.into_iter().find(fits).unwrap_or(("bytes", 1));
+    format!("{} {unit}", bytes / scale)
+}
+
 fn nodes_per_shard(usable: &BTreeMap<ShardId, u32>) -> String {
     let parts: Vec<String> =
         usable.iter().map(|(shard, nodes)| format!("{shard}: {nodes}")).collect();
@@ -384,7 +405,7 @@ fn nodes_per_shard(usable: &BTreeMap<ShardId, u32>) -> String {
 fn volume_difference(size: u64, asked_size: u64, replicas: u32, asked_replicas: u32) -> String {
     let mut parts = Vec::new();
     if size != asked_size {
-        parts.push(format!("it has {size} bytes, not {asked_size}"));
+        parts.push(format!("it has {}, not {}", exact(size), exact(asked_size)));
     }
     if replicas != asked_replicas {
         parts.push(format!("it has {replicas} replicas, not {asked_replicas}"));

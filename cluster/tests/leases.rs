@@ -162,7 +162,7 @@ fn a_leased_volume_is_not_deleted() {
     assert_eq!(
         refusal.to_string(),
         "volume \"db\" is leased to host \"n1\" (single-node-writer): a volume in use is not \
-         deleted; release its leases first (see `ballastctl lease list`)"
+         deleted; release its leases first (`ballastctl lease list`, `ballastctl volume detach`)"
     );
     assert_eq!(state, before);
     state.apply(release(1, "n1", 0));

@@ -29,7 +29,7 @@ fn a_node_is_registered_once_and_may_move() {
     (moved.node, moved.name) = (NodeId(2), "n1".to_owned());
     let refusal = refused(state.apply(Command::RegisterNode(moved)));
     assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
-    assert_eq!(refusal.to_string(), "node name \"n1\" belongs to node-1: give node-2 another name");
+    assert_eq!(refusal.to_string(), "node name \"n1\" belongs to node 1: give node 2 another name");
 }
 
 #[test]

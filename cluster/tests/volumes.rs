@@ -47,7 +47,7 @@ fn creation_is_idempotent_by_name_and_names_the_difference() {
     assert_eq!(refusal.code(), RefusalCode::AlreadyExists);
     assert_eq!(
         refusal.to_string(),
-        "volume \"data\" exists and is different: it has 16777216 bytes, not 33554432, \
+        "volume \"data\" exists and is different: it has 16 MiB, not 32 MiB, \
          and it has 3 replicas, not 1; use another name, or ask for what it has"
     );
     let taken = refused(state.apply(create("other", 1, 3)));

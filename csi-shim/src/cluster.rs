@@ -53,7 +53,10 @@ impl Cluster {
 
     /// To be asked on behalf of this call.
     pub fn asked_by<T>(&self, request: &Request<T>) -> Asking {
-        self.within(timeout_of(request).unwrap_or(DEFAULT_DEADLINE))
+        let asking = self.within(timeout_of(request).unwrap_or(DEFAULT_DEADLINE));
+        // For the nodes' logs: `CreateVolumeRequest` and the like.
+        let call = std::any::type_name::<T>().rsplit("::").next().unwrap_or_default();
+        Asking { client: asking.client.with_reason(call), ..asking }
     }
 
     /// To be asked for so long.

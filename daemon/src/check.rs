@@ -4,14 +4,21 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
-use ballast_env::linux::{lock_memory, mark_io_flusher};
-use ballast_env::network::Address;
-use ballast_node::config::NodeConfig;
+use ballast_block::buffer::BufferPool;
+use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_env::clock::timeout;
+use ballast_env::linux::{LinuxEnv, LinuxShard, lock_memory, mark_io_flusher};
+use ballast_env::network::{Address, Network};
+use ballast_node::cluster::Marks;
+use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::peers::identity::Identity;
+use ballast_node::peers::wire::{Frame, FrameReader, Kind};
 use ballast_node::wipe::Holds;
+use tokio::io::AsyncWriteExt;
 
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
@@ -20,8 +27,8 @@ use crate::logging::say;
 use crate::settings::Settings;
 use crate::{process, wipe};
 
-/// How long another node may take to accept a connection.
-const CONNECT_MAX: Duration = Duration::from_secs(2);
+/// How long another node may take to say who it is.
+const ANSWER_MAX: Duration = Duration::from_secs(2);
 
 /// What looking at something came to.
 enum Found {
@@ -58,8 +65,9 @@ impl Report {
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     let settings = Settings::load(&arguments.config, &arguments.overrides)?;
     settings.check_machine(process::machine_memory())?;
+    settings.name_nodes();
     let first = settings.first();
-    let name = |it: &&ballast_node::config::Founder| it.node == first.node;
+    let name = |it: &&Founder| it.node == first.node;
     let name = first.founders.iter().find(name).map_or("", |it| &it.name);
     let mut report = Report::default();
     let all = first.founders.len();
@@ -72,9 +80,11 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
         report.add(format!("{setting} {address}"), listener(address));
     }
     for founder in first.founders.iter().filter(|it| it.node != first.node) {
-        if let Address::Tcp(address) = founder.peer_address {
-            report.add(format!("node {} at {address}", founder.name), peer(address));
-        }
+        let address = &founder.peer_address;
+        report.add(format!("node {} at {address}", founder.name), peer(first.cluster, founder));
+    }
+    if let Some(problem) = listens_unseen(first) {
+        report.add("listen.peer", Found::Bad(problem));
     }
     rights(settings.lock_memory, &mut report);
     others(arguments, &mut report)?;
@@ -108,29 +118,42 @@ fn pool(config: &NodeConfig, file: &Path) -> Found {
         )),
         Holds::Remains => Found::Bad(what),
         Holds::Foreign => Found::Bad(format!(
-            "{what}: is it the right disk? `ballastd format --overwrite-foreign` destroys what is there"
+            "{what}: is it the right disk? `ballastd format --overwrite-foreign` destroys what is there",
+            what = wipe::foreign(&config.pool).unwrap_or(what)
         )),
     }
 }
 
 /// Where the node listens, with the setting that says so.
-fn listeners(settings: &Settings) -> Vec<(&'static str, SocketAddr)> {
+fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let first = settings.first();
-    let own = first.founders.iter().find(|it| it.node == first.node);
-    let peer = first.peer_listen.as_ref().or(own.map(|it| &it.peer_address));
-    let tcp = |address: &Address| match address {
-        Address::Tcp(address) => Some(*address),
-        Address::Unix(_) => None,
-    };
-    let mut all: Vec<_> = peer.and_then(tcp).map(|it| ("listen.peer", it)).into_iter().collect();
-    all.extend(first.nbd_listen.iter().filter_map(tcp).map(|it| ("listen.nbd", it)));
-    all.extend(settings.grpc.map(|it| ("listen.grpc", it)));
-    all.extend(settings.metrics.map(|it| ("listen.metrics", it)));
+    let peer = first.peer_listen.as_ref().or(first.own().map(|it| &it.peer_address));
+    let mut all: Vec<_> = peer.map(|it| ("listen.peer", it)).into_iter().collect();
+    all.extend(first.nbd_listen.iter().map(|it| ("listen.nbd", it)));
+    all.extend(settings.grpc.as_ref().map(|it| ("listen.grpc", it)));
+    all.extend(settings.metrics.as_ref().map(|it| ("listen.metrics", it)));
+    all.retain(|(_, address)| !matches!(address, Address::Unix(_)));
     all
 }
 
-fn listener(address: SocketAddr) -> Found {
-    match TcpListener::bind(address) {
+fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
+    address.to_string().to_socket_addrs().map(Iterator::collect)
+}
+
+/// Debian's /etc/hosts gives a machine's own name the address 127.0.1.1, where no other machine gets to.
+pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
+    let is_loopback = |address| Some(resolve(address).ok()?.first()?.ip().is_loopback());
+    let own = &config.own()?.peer_address;
+    let mut all = config.founders.iter().map(|founder| is_loopback(&founder.peer_address));
+    let is_unseen =
+        config.peer_listen.is_none() && is_loopback(own)? && all.any(|it| it == Some(false));
+    is_unseen.then(|| {
+        format!("{own} is a loopback address here, which other nodes don't reach: set listen.peer")
+    })
+}
+
+fn listener(address: &Address) -> Found {
+    match TcpListener::bind(address.to_string()) {
         Ok(_) => Found::Good("free".to_owned()),
         Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
             Found::Note("in use: by this node if it runs, else by another program".to_owned())
@@ -142,9 +165,44 @@ fn listener(address: SocketAddr) -> Found {
     }
 }
 
-fn peer(address: SocketAddr) -> Found {
-    match TcpStream::connect_timeout(&address, CONNECT_MAX) {
-        Ok(_) => Found::Good("answers".to_owned()),
+/// Who answers at an address. It is asked in the name of no cluster, so it refuses, and nothing changes there.
+async fn identify(env: &LinuxEnv, address: &Address) -> io::Result<Option<Identity>> {
+    let mut stream = env.connect(address).await?;
+    let nobody = Identity {
+        cluster: ClusterId::default(),
+        node: NodeId(0),
+        shard: ShardId(0),
+        pool: PoolId::default(),
+        boot: 0,
+        incarnation: 0,
+        marks: Marks { settled: 0, settled_boot: 0, offered: 0 },
+        member: ReplicaId(0),
+        known: Level::NEWEST,
+        level: Level::FIRST,
+    };
+    stream.write_all(&Frame::plain(Kind::Hello, 0, nobody.encode(None)).encode_head()).await?;
+    let reply = FrameReader::new(stream, BufferPool::default()).next().await;
+    Ok(reply.ok().and_then(|reply| Identity::decode(reply.body).ok()).map(|(peer, _)| peer))
+}
+
+fn peer(cluster: ClusterId, founder: &Founder) -> Found {
+    let address = &founder.peer_address;
+    if let Err(error) = resolve(address) {
+        return Found::Bad(format!("{error}: correct the name, or make it known here"));
+    }
+    let answered = LinuxShard::run(async |env| {
+        let answered = timeout(&env, ANSWER_MAX, identify(&env, address)).await;
+        answered.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()))
+    });
+    match answered.and_then(|answered| answered) {
+        Ok(None) => Found::Bad("what answers there is no node's `peer` port".to_owned()),
+        Ok(Some(peer)) if peer.cluster != cluster => {
+            Found::Bad(format!("a node of cluster {} answers there", peer.cluster))
+        }
+        Ok(Some(peer)) if peer.node != founder.node => {
+            Found::Bad(format!("{} answers there: correct the addresses", peer.node))
+        }
+        Ok(Some(_)) => Found::Good("answers".to_owned()),
         Err(error) => Found::Note(format!(
             "does not answer ({error}): start ballastd there; if it runs, see to the network between, and whether its own file has the \
              same address (--others)"
@@ -178,6 +236,10 @@ fn others(arguments: &CheckArguments, report: &mut Report) -> Result<(), DaemonE
             Found::Bad(difference)
         } else if let Some(first) = whose.insert(other.node, path.display().to_string()) {
             Found::Bad(format!("is of node {}, as {first}: give each its own `node`", other.node))
+        } else if other.volumes != own.volumes {
+            let effect =
+                "has other [volumes]: a volume behaves by the node that leads or serves it";
+            Found::Note(effect.to_owned())
         } else {
             Found::Good(format!("the same cluster and nodes, for node {}", other.node))
         };
@@ -188,13 +250,13 @@ fn others(arguments: &CheckArguments, report: &mut Report) -> Result<(), DaemonE
 
 /// The first node that two files describe in different ways.
 fn difference(own: &ConfigFile, other: &ConfigFile) -> Option<String> {
-    let by_id = |file: &ConfigFile| -> BTreeMap<u32, (String, SocketAddr)> {
-        file.nodes.iter().map(|node| (node.id, (node.name.clone(), node.peer))).collect()
+    let by_id = |file: &ConfigFile| -> BTreeMap<u32, (String, Address)> {
+        file.nodes.iter().map(|node| (node.id, (node.name.clone(), node.peer.0.clone()))).collect()
     };
     let (own, other) = (by_id(own), by_id(other));
     let ids = own.keys().chain(other.keys());
     let id = ids.into_iter().find(|id| own.get(id) != other.get(id))?;
-    let say = |node: Option<&(String, SocketAddr)>| {
+    let say = |node: Option<&(String, Address)>| {
         node.map_or("no such node".to_owned(), |(name, peer)| format!("{name} at {peer}"))
     };
     Some(format!(

@@ -1,11 +1,11 @@
 //! The command line.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use crate::config::{ListenAddress, LogFormat};
+use crate::address::{ListenAddress, TcpAddress};
+use crate::config::LogFormat;
 use crate::size::Size;
 
 /// Storage node of Ballast: replicated block volumes over NBD.
@@ -104,17 +104,17 @@ pub struct Overrides {
     #[arg(long, value_name = "PATH")]
     pub pool: Vec<PathBuf>,
     /// Instead of `listen.peer`.
-    #[arg(long, value_name = "IP:PORT")]
-    pub peer_listen: Option<SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT")]
+    pub peer_listen: Option<TcpAddress>,
     /// Instead of `listen.nbd`; may be given more than once.
-    #[arg(long, value_name = "IP:PORT|unix:PATH")]
+    #[arg(long, value_name = "HOST:PORT|unix:PATH")]
     pub nbd_listen: Vec<ListenAddress>,
     /// Instead of `listen.grpc`.
-    #[arg(long, value_name = "IP:PORT")]
-    pub grpc_listen: Option<SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT")]
+    pub grpc_listen: Option<TcpAddress>,
     /// Instead of `listen.metrics`.
-    #[arg(long, value_name = "IP:PORT")]
-    pub metrics_listen: Option<SocketAddr>,
+    #[arg(long, value_name = "HOST:PORT")]
+    pub metrics_listen: Option<TcpAddress>,
     /// Instead of `log.level`.
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,

@@ -1,15 +1,14 @@
 //! The configuration file: what may stand in it, and reading it. `docs/configuration.md` is the
 //! page for users; its example is parsed by a test here.
 
-use std::fmt;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::str::FromStr;
 
 use ballast_block::ClusterId;
-use serde::{Deserialize, Deserializer};
+use serde::Deserialize;
 use thiserror::Error;
 
+use crate::address::{ListenAddress, TcpAddress};
+use crate::config_hints::{advised, hint};
 use crate::size::Size;
 
 /// The file as it is written.
@@ -81,7 +80,7 @@ pub struct NodeEntry {
     /// Its name.
     pub name: String,
     /// Where the others reach it.
-    pub peer: SocketAddr,
+    pub peer: TcpAddress,
 }
 
 /// Where to listen.
@@ -89,14 +88,14 @@ pub struct NodeEntry {
 #[serde(deny_unknown_fields)]
 pub struct Listen {
     /// For peers, if not where they are told to connect.
-    pub peer: Option<SocketAddr>,
+    pub peer: Option<TcpAddress>,
     /// For NBD clients.
     #[serde(default)]
     pub nbd: Vec<ListenAddress>,
     /// For administration.
-    pub grpc: Option<SocketAddr>,
+    pub grpc: Option<TcpAddress>,
     /// For metrics and health.
-    pub metrics: Option<SocketAddr>,
+    pub metrics: Option<TcpAddress>,
 }
 
 /// Logging, to standard error.
@@ -212,44 +211,6 @@ impl Default for Memory {
     }
 }
 
-/// `IP:PORT` or `unix:PATH`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum ListenAddress {
-    /// TCP.
-    Tcp(SocketAddr),
-    /// A Unix socket.
-    Unix(PathBuf),
-}
-
-impl FromStr for ListenAddress {
-    type Err = String;
-
-    fn from_str(text: &str) -> Result<Self, String> {
-        match text.strip_prefix("unix:") {
-            Some("") => Err("unix: needs a path after it".into()),
-            Some(path) => Ok(Self::Unix(path.into())),
-            None => text.parse().map(Self::Tcp).map_err(|_| {
-                format!("{text:?} is not an address: write IP:PORT, [IPv6]:PORT or unix:PATH")
-            }),
-        }
-    }
-}
-
-impl fmt::Display for ListenAddress {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Tcp(address) => address.fmt(f),
-            Self::Unix(path) => write!(f, "unix:{}", path.display()),
-        }
-    }
-}
-
-impl<'de> Deserialize<'de> for ListenAddress {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        String::deserialize(deserializer)?.parse().map_err(serde::de::Error::custom)
-    }
-}
-
 /// The configuration can't be used.
 #[derive(Debug, Error)]
 pub enum ConfigError {
@@ -261,13 +222,23 @@ pub enum ConfigError {
         /// What the system says.
         problem: std::io::Error,
     },
+    /// It is in another encoding.
+    #[error("configuration {} is not UTF-8 in line {line}: save it as UTF-8", path.display())]
+    Encoding {
+        /// The file.
+        path: PathBuf,
+        /// Of the first byte that is none.
+        line: usize,
+    },
     /// It is not TOML, or not what is expected: names line and key.
-    #[error("configuration {} is not valid: {problem}", path.display())]
+    #[error("configuration {} is not valid: {}", advised(problem, *hint), path.display())]
     Malformed {
         /// The file.
         path: PathBuf,
         /// Line, key and what was expected.
         problem: Box<toml::de::Error>,
+        /// What to write instead, for mistakes that are common.
+        hint: Option<&'static str>,
     },
     /// A setting has a value that can't be.
     #[error("configuration: {setting} {problem}")]
@@ -285,10 +256,15 @@ impl ConfigFile {
     /// # Errors
     /// [`ConfigError`]: unreadable, or malformed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let text = std::fs::read_to_string(path)
+        let bytes = std::fs::read(path)
             .map_err(|problem| ConfigError::Unreadable { path: path.to_owned(), problem })?;
-        toml::from_str(&text).map_err(|problem| ConfigError::Malformed {
+        let text = str::from_utf8(&bytes).map_err(|error| ConfigError::Encoding {
             path: path.to_owned(),
+            line: bytes[..error.valid_up_to()].split(|&byte| byte == b'\n').count(),
+        })?;
+        toml::from_str(text).map_err(|problem| ConfigError::Malformed {
+            path: path.to_owned(),
+            hint: hint(text, &problem),
             problem: Box::new(problem),
         })
     }
@@ -311,7 +287,7 @@ mod tests {
         let file: ConfigFile = toml::from_str(&example()).unwrap();
         assert_eq!(file.node, 1);
         assert_eq!(file.listen.nbd.len(), 2);
-        assert_eq!(file.listen.nbd[1].to_string(), "unix:/run/ballast/nbd.sock");
+        assert_eq!(file.listen.nbd[1].0.to_string(), "unix:/run/ballast/nbd.sock");
         assert_eq!(file.log, Log { format: LogFormat::Json, level: "info".into() });
         assert_eq!(file.volumes.retention, Some(Size(256 << 20)));
         assert_eq!(file.nodes.iter().map(|node| node.id).collect::<Vec<_>>(), [1, 2, 3]);
@@ -395,7 +371,8 @@ mod tests {
             ("name = \"beta\"", "name = \"alpha\"", "twice"),
             ("peer = \"10.0.0.2:7430\"", "peer = \"10.0.0.1:7430\"", "twice"),
             ("peer = \"10.0.0.2:7430\"", "peer = \"0.0.0.0:7430\"", "connect"),
-            ("peer = \"10.0.0.2:7430\"", "peer = \"beta:7430\"", "peer"),
+            ("peer = \"10.0.0.2:7430\"", "peer = \"beta:0\"", "connect"),
+            ("peer = \"10.0.0.2:7430\"", "peer = \"10.0.0.2\"", "write HOST:PORT"),
             ("unix:/run/ballast/nbd.sock", "unix:", "path"),
             ("unix:/run/ballast/nbd.sock", "nowhere", "nowhere"),
             ("format = \"json\"", "format = \"xml\"", "xml"),

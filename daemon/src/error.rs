@@ -29,6 +29,16 @@ pub enum DaemonError {
          first, and add --create SIZE to the command that it prints"
     )]
     PoolMissing(PathBuf),
+    /// What is to be formatted holds something that has a name.
+    #[error(
+        "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"
+    )]
+    Foreign {
+        /// The disk or file.
+        path: PathBuf,
+        /// What is there.
+        holds: String,
+    },
     /// What is to be wiped is not what was named.
     #[error("{}: {problem}", path.display())]
     Wipe {

@@ -4,11 +4,12 @@ use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::node;
+use ballast_node::wipe::Holds;
 
 use crate::cli::FormatArguments;
 use crate::error::DaemonError;
-use crate::logging;
 use crate::settings::Settings;
+use crate::{logging, wipe};
 
 /// How to make a pool.
 #[derive(Clone, Copy, Debug, Default)]
@@ -73,6 +74,12 @@ fn check(config: &NodeConfig, making: Making) -> Result<(), DaemonError> {
     }
     if create.is_none() && !config.pool.exists() {
         return Err(DaemonError::PoolMissing(config.pool.clone()));
+    }
+    if !overwrite_foreign
+        && matches!(wipe::look(&config.pool), Ok(Holds::Foreign))
+        && let Some(holds) = wipe::foreign(&config.pool)
+    {
+        return Err(DaemonError::Foreign { path: config.pool.clone(), holds });
     }
     let checked = LinuxShard::run(async |env| {
         node::check_format(&env, config, create, overwrite_foreign).await

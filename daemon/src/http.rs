@@ -72,7 +72,7 @@ async fn answer(mut stream: TcpStream, access: &Access, metrics: &Metrics) -> st
     stream.shutdown().await
 }
 
-/// Method and path; `None` when the head is too long or not HTTP.
+/// Method, and path with query; `None` when the head is too long or not HTTP.
 async fn request(stream: &mut TcpStream) -> std::io::Result<Option<(String, String)>> {
     let mut head = Vec::with_capacity(1024);
     let ends = |head: &[u8]| head.windows(4).any(|window| window == b"\r\n\r\n");
@@ -86,11 +86,11 @@ async fn request(stream: &mut TcpStream) -> std::io::Result<Option<(String, Stri
     let (Some(method), Some(target), Some(_)) = (words.next(), words.next(), words.next()) else {
         return Ok(None);
     };
-    let path = target.split('?').next().unwrap_or_default();
-    Ok(Some((method.to_owned(), path.to_owned())))
+    Ok(Some((method.to_owned(), target.to_owned())))
 }
 
-async fn page(path: &str, access: &Access, metrics: &Metrics) -> Page {
+async fn page(target: &str, access: &Access, metrics: &Metrics) -> Page {
+    let (path, query) = target.split_once('?').unwrap_or((target, ""));
     match path {
         "/metrics" => {
             Page { status: "200 OK", kind: PROMETHEUS, body: metrics.render(access).await }
@@ -99,7 +99,7 @@ async fn page(path: &str, access: &Access, metrics: &Metrics) -> Page {
             Ok(()) => text("200 OK", "ok\n"),
             Err(problem) => text("503 Service Unavailable", problem),
         },
-        "/readyz" => match access.ready().await {
+        "/readyz" => match access.ready(query != "exclude=majority").await {
             Ok(()) => text("200 OK", "ready\n"),
             Err(reason) => text("503 Service Unavailable", format!("{reason}\n")),
         },

@@ -4,8 +4,11 @@ use std::io::IsTerminal;
 use std::io::Write;
 
 use tracing_subscriber::EnvFilter;
+use tracing_subscriber::layer::SubscriberExt;
+use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::config::{Log, LogFormat};
+use crate::log_limit::Limit;
 
 /// The consensus library tells every step at `info`, and at `warn` every heartbeat that a node which is away does
 /// not hear: hundreds of lines a second with many volumes. What an administrator needs of it is told by our own
@@ -19,12 +22,14 @@ pub fn start(log: &Log) {
         .with_env_filter(filter)
         // A shard's thread has its name.
         .with_thread_names(true)
+        // To complain of a closed terminal there would end the node.
+        .log_internal_errors(false)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal());
     // An error means that something logs already.
     let _ = match log.format {
-        LogFormat::Text => lines.try_init(),
-        LogFormat::Json => lines.json().flatten_event(true).try_init(),
+        LogFormat::Text => lines.finish().with(Limit).try_init(),
+        LogFormat::Json => lines.json().flatten_event(true).finish().with(Limit).try_init(),
     };
 }
 

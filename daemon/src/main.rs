@@ -4,14 +4,17 @@
 //! the development cluster. What a node does is in `node`. Exit codes: 0 done, 1 failed, 2 wrong
 //! usage or configuration.
 
+mod address;
 mod admin;
 mod check;
 mod cli;
 mod config;
+mod config_hints;
 mod dev;
 mod error;
 mod format;
 mod http;
+mod log_limit;
 mod logging;
 mod process;
 mod prometheus;

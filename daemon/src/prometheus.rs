@@ -17,7 +17,7 @@ use metrics_exporter_prometheus::{
 };
 use metrics_util::MetricKindMask;
 
-use crate::admin::Access;
+use crate::admin::{Access, Promise};
 use crate::process::Usage;
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
@@ -98,7 +98,14 @@ impl Metrics {
 }
 
 async fn collect(shard: &Shard) {
-    let collected = shard.ask(async |node| node.collect_metrics());
+    let collected = shard.ask(async |node| {
+        node.collect_metrics();
+        if node.shard() == ShardId(0) {
+            let Promise { promised, capacity } = Promise::of(&node.cluster_state());
+            gauge!("ballast_cluster_promised_bytes").set(promised as f64);
+            gauge!("ballast_cluster_capacity_bytes").set(capacity as f64);
+        }
+    });
     let up = matches!(tokio::time::timeout(COLLECT_MAX, collected).await, Ok(Ok(())));
     let label = || shard.id().0.to_string();
     gauge!("ballast_shard_up", SHARD_LABEL => label()).set(if up { 1.0 } else { 0.0 });
@@ -147,6 +154,11 @@ impl Recorder for ShardRecorder {
 }
 
 fn describe() {
+    describe_gauge!(
+        "ballast_cluster_promised_bytes",
+        "Sizes of all volumes, once for each replica."
+    );
+    describe_gauge!("ballast_cluster_capacity_bytes", "Capacity of all pools that are not lost.");
     describe_gauge!("ballast_shard_up", "Whether the shard answered for this page.");
     describe_gauge!("ballast_build_info", "Always 1; version, cluster and node are its labels.");
 }

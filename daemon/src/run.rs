@@ -1,10 +1,10 @@
 //! `ballastd run`: one storage node, from its configuration to its end.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxEnv;
+use ballast_env::network::Address;
 use ballast_node::shards::{Place, places};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -16,7 +16,7 @@ use crate::error::DaemonError;
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
-use crate::{http, logging, process};
+use crate::{check, http, log_limit, logging, process};
 
 /// Longest that a node may take to stop in order. Its log has everything: ending it hard loses
 /// nothing, the next start reads more.
@@ -47,8 +47,12 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
 /// [`DaemonError`].
 pub fn serve(settings: Settings) -> Result<(), DaemonError> {
     settings.check_machine(process::machine_memory())?;
+    settings.name_nodes();
     // Before there is another thread.
     process::stay_out_of_reclaim(settings.lock_memory);
+    let first = settings.first().clone();
+    // Beside the start, which a name server must not hold up.
+    std::thread::spawn(move || check::listens_unseen(&first).map(|it| tracing::warn!("{it}")));
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
     let runtime = tokio::runtime::Builder::new_current_thread()
@@ -86,14 +90,26 @@ impl EndSignals {
     }
 }
 
+/// A closed terminal, or the wish to reload, must not take a node's replicas away.
+fn outlive_hangups() -> Result<(), DaemonError> {
+    let mut hangups = signal(SignalKind::hangup()).map_err(DaemonError::system("catch signals"))?;
+    tokio::spawn(async move {
+        while hangups.recv().await.is_some() {
+            tracing::warn!("SIGHUP changes nothing: the configuration is read at the start only");
+        }
+    });
+    Ok(())
+}
+
 async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonError> {
     let mut signals = EndSignals::catch()?;
+    outlive_hangups()?;
+    tokio::spawn(log_limit::renew());
     // Ports first: a node whose port is taken does not even open its pool.
-    let grpc = listen("administration (listen.grpc)", settings.grpc).await?;
-    let http = listen("metrics (listen.metrics)", settings.metrics).await?;
+    let grpc = listen("administration (listen.grpc)", settings.grpc.as_ref()).await?;
+    let http = listen("metrics (listen.metrics)", settings.metrics.as_ref()).await?;
     let node = settings.first().node;
     let configured = settings.first().founders.clone().into();
-    let nbd_listen = settings.first().nbd_listen.clone().into();
     let overcommit_percent = settings.overcommit_percent;
     let shards = start_shards(settings, &metrics)?;
     let first = shards.first().expect("a node has a shard").clone();
@@ -102,7 +118,6 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
         shards: shards.clone().into(),
         node,
         configured,
-        nbd_listen,
         overcommit_percent,
         stopping: is_stopping,
     };
@@ -196,10 +211,10 @@ async fn stop(shards: &[Shard]) -> Result<(), DaemonError> {
 
 async fn listen(
     purpose: &'static str,
-    address: Option<SocketAddr>,
+    address: Option<&Address>,
 ) -> Result<Option<TcpListener>, DaemonError> {
     let Some(address) = address else { return Ok(None) };
-    match TcpListener::bind(address).await {
+    match TcpListener::bind(address.to_string()).await {
         Ok(listener) => Ok(Some(listener)),
         Err(problem) => Err(DaemonError::Listen { purpose, address: address.to_string(), problem }),
     }

@@ -1,7 +1,6 @@
 //! Settings of a node: the file with the flags over it, checked.
 
 use std::collections::BTreeSet;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -14,9 +13,7 @@ use ballast_node::leases::LeasePolicy;
 use ballast_node::{RaftSettings, Reads};
 
 use crate::cli::Overrides;
-use crate::config::{
-    ConfigError, ConfigFile, Leases, ListenAddress, Log, NodeEntry, RaftTimes, ReadPolicy,
-};
+use crate::config::{ConfigError, ConfigFile, Leases, Log, NodeEntry, RaftTimes, ReadPolicy};
 use crate::size::Size;
 
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
@@ -36,9 +33,9 @@ pub struct Settings {
     /// What each shard of the node needs, shard 0 first; they differ in their pools.
     pub shards: Vec<NodeConfig>,
     /// Where to listen for administration.
-    pub grpc: Option<SocketAddr>,
+    pub grpc: Option<Address>,
     /// Where to listen for metrics and health.
-    pub metrics: Option<SocketAddr>,
+    pub metrics: Option<Address>,
     /// Logging.
     pub log: Log,
     /// Whether the process's memory stays in memory.
@@ -78,12 +75,12 @@ impl Settings {
         let founders = file.nodes.iter().map(|node| Founder {
             node: NodeId(node.id),
             name: node.name.clone(),
-            peer_address: Address::Tcp(node.peer),
+            peer_address: node.peer.0.clone(),
         });
         let (cluster, id) = (file.cluster, NodeId(file.node));
         let mut node = NodeConfig::new(cluster, id, PathBuf::new(), founders.collect());
-        node.peer_listen = file.listen.peer.map(Address::Tcp);
-        node.nbd_listen = file.listen.nbd.into_iter().map(address).collect();
+        node.peer_listen = file.listen.peer.map(|it| it.0);
+        node.nbd_listen = file.listen.nbd.into_iter().map(|it| it.0).collect();
         node.raft = raft(&file.raft)?;
         node.raft.reads = match file.volumes.reads {
             ReadPolicy::Auto => Reads::Auto,
@@ -108,7 +105,7 @@ impl Settings {
         node.level_max = file.level_max.map_or(Level::NEWEST, Level);
         let requests = file.memory.requests.map(|Size(bytes)| bytes);
         node.request_memory = request_memory(requests, pools.len())?;
-        let (grpc, metrics) = (file.listen.grpc, file.listen.metrics);
+        let [grpc, metrics] = [file.listen.grpc, file.listen.metrics].map(|it| Some(it?.0));
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let shards = pools.into_iter().map(shard).collect();
         let overcommit_percent = overcommit_percent(file.volumes.overcommit_percent)?;
@@ -127,6 +124,11 @@ impl Settings {
         }
         let (requests, memory) = (Size(requests as u64), memory_bytes >> 20);
         setting(REQUESTS, format!("is {requests}, and this machine has {memory}MiB: use less"))
+    }
+
+    /// From now on this process calls nodes by their names.
+    pub fn name_nodes(&self) {
+        NodeId::show_as(self.first().founders.iter().map(|it| (it.node, it.name.clone())));
     }
 
     /// What shard 0 needs: what is not about pools is the whole node's.
@@ -148,7 +150,7 @@ fn place(file: &mut ConfigFile, path: &Path) {
         }
     }
     for listen in &mut file.listen.nbd {
-        if let ListenAddress::Unix(socket) = listen {
+        if let Address::Unix(socket) = &mut listen.0 {
             *socket = folder.join(&*socket);
         }
     }
@@ -162,12 +164,12 @@ fn apply(file: &mut ConfigFile, flags: &Overrides) {
     if !pool.is_empty() {
         (file.pool, file.pools) = (None, Some(pool.clone()));
     }
-    file.listen.peer = peer_listen.or(file.listen.peer);
+    file.listen.peer = peer_listen.clone().or(file.listen.peer.take());
     if !nbd_listen.is_empty() {
         file.listen.nbd.clone_from(nbd_listen);
     }
-    file.listen.grpc = flags.grpc_listen.or(file.listen.grpc);
-    file.listen.metrics = flags.metrics_listen.or(file.listen.metrics);
+    file.listen.grpc = flags.grpc_listen.clone().or(file.listen.grpc.take());
+    file.listen.metrics = flags.metrics_listen.clone().or(file.listen.metrics.take());
     if let Some(level) = &flags.log_level {
         file.log.level.clone_from(level);
     }
@@ -186,7 +188,7 @@ fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
     };
     distinct("id", nodes.iter().map(|node| node.id).collect::<BTreeSet<_>>().len())?;
     distinct("name", nodes.iter().map(|node| &node.name).collect::<BTreeSet<_>>().len())?;
-    distinct("peer address", nodes.iter().map(|node| node.peer).collect::<BTreeSet<_>>().len())?;
+    distinct("peer address", nodes.iter().map(|node| &node.peer.0).collect::<BTreeSet<_>>().len())?;
     for node in nodes {
         let what = |problem: &str| setting("nodes", format!("{}: {problem}", node.name));
         if node.id == 0 {
@@ -200,7 +202,12 @@ fn check_nodes(nodes: &[NodeEntry]) -> Result<(), ConfigError> {
                 "a name has lowercase letters, digits, '-' and '.' only, as in Kubernetes",
             );
         }
-        if node.peer.port() == 0 || node.peer.ip().is_unspecified() {
+        let is_reachable = match &node.peer.0 {
+            Address::Tcp(socket) => socket.port() != 0 && !socket.ip().is_unspecified(),
+            Address::Host(_, port) => *port != 0,
+            Address::Unix(_) => false,
+        };
+        if !is_reachable {
             return what("peer must be an address and port that the other nodes can connect to");
         }
     }
@@ -324,11 +331,4 @@ fn raft(times: &RaftTimes) -> Result<RaftSettings, ConfigError> {
         return setting("raft.election_max_ms", "is over 60000");
     }
     Ok(raft)
-}
-
-fn address(listen: ListenAddress) -> Address {
-    match listen {
-        ListenAddress::Tcp(socket) => Address::Tcp(socket),
-        ListenAddress::Unix(path) => Address::Unix(path),
-    }
 }

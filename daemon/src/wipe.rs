@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::process::Command;
 
 use ballast_env::linux::LinuxShard;
 use ballast_node::wipe::{self, Holds};
@@ -74,6 +75,20 @@ pub fn describe(holds: &Holds) -> String {
             "what is left of a pool, or of two, or a pool of a newer program: its id can't be read"
                 .to_owned()
         }
-        Holds::Pool { pool, cluster, node } => format!("pool {pool} of {node}, cluster {cluster}"),
+        Holds::Pool { pool, cluster, node } => {
+            format!("pool {pool} of the node with id {}, cluster {cluster}", node.0)
+        }
     }
+}
+
+/// What `blkid` makes of a disk that holds no pool, where it is installed and knows.
+pub fn foreign(path: &Path) -> Option<String> {
+    let probe = |program| {
+        let tags = ["-p", "-s", "TYPE", "-s", "LABEL", "-s", "PTTYPE", "-o", "export", "--"];
+        Command::new(program).args(tags).arg(path).output().ok()
+    };
+    let said = probe("blkid").or_else(|| probe("/sbin/blkid"))?.stdout;
+    let said = String::from_utf8_lossy(&said);
+    let tags: Vec<&str> = said.lines().filter(|line| !line.starts_with("DEVNAME=")).collect();
+    (!tags.is_empty()).then(|| tags.join(", "))
 }

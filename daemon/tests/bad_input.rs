@@ -226,7 +226,7 @@ fn disks_that_are_not_this_nodes_pool_are_refused_and_not_touched() {
         fs::copy(&good, &pool).unwrap();
     };
     refused(&other_cluster, "cluster");
-    refused(&other_node, "node-1");
+    refused(&other_node, "node 1");
 
     fs::write(&pool, vec![0; 128 * MIB]).unwrap();
     refused(&config, "no Ballast superblock");

@@ -69,9 +69,10 @@ spec:
             periodSeconds: 10
             timeoutSeconds: 6
             failureThreshold: 6
-          # Pool 0 is open and the cluster has accepted the node.
+          # Pool 0 is open and the cluster has accepted the node. Not the majority: an update replaces all pods that are
+          # not ready at once.
           readinessProbe:
-            httpGet: {path: /readyz, port: metrics}
+            httpGet: {path: "/readyz?exclude=majority", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 6
           # The bounds of one pool (block/src/limits.rs: buffers, log cache, map, peers' queues) are 0.6 GiB in sum, the

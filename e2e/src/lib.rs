@@ -18,6 +18,7 @@ pub mod machine;
 pub mod nbd;
 pub mod network;
 pub mod peer;
+pub mod plain;
 pub mod ports;
 pub mod postgres;
 pub mod process;

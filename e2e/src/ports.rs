@@ -1,4 +1,4 @@
-//! Ports for a cluster that was made elsewhere: those in its folder may be taken here.
+//! Ports for nodes, which must find them free again when they come back.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -10,7 +10,24 @@ const HOST: &str = "127.0.0.1:";
 /// As `ballastd dev` picks them: outside the range that the kernel hands to clients.
 const RANGE: std::ops::Range<u16> = 20_000..32_768;
 
-/// Gives each port that `dev.json` and the nodes' configurations name a free one in its place.
+/// Below those, and in blocks of so many.
+const RESERVABLE: std::ops::Range<u16> = 12_000..20_000;
+const BLOCK: u16 = 32;
+
+/// Free ports that no other test takes while the listener, on the first of their block, is held.
+///
+/// # Panics
+/// When no block is free.
+pub fn reserve() -> (TcpListener, std::ops::Range<u16>) {
+    let bind = |port| TcpListener::bind((Ipv4Addr::LOCALHOST, port));
+    let found = RESERVABLE.step_by(BLOCK.into()).find_map(|first| {
+        let (held, others) = (bind(first).ok()?, first + 1..first + BLOCK);
+        others.clone().all(|port| bind(port).is_ok()).then_some((held, others))
+    });
+    found.expect("a block of ports is free")
+}
+
+/// For a cluster that was made elsewhere. Gives each port that `dev.json` and the nodes' configurations name a free one in its place.
 ///
 /// # Panics
 /// When a file can't be read or written, or no port is free.

@@ -14,6 +14,18 @@ const TICK: Duration = Duration::from_millis(50);
 /// # Panics
 /// When nothing can listen.
 pub fn to(server: &str, bytes_a_second: usize) -> u16 {
+    relay(server, bytes_a_second, |client, server| (client, server))
+}
+
+/// As [`to`], but it is the answers that are slow.
+pub fn from(server: &str, bytes_a_second: usize) -> u16 {
+    relay(server, bytes_a_second, |client, server| (server, client))
+}
+
+/// Of a client and its server: who sends slowly, and to whom.
+type Direction = fn(TcpStream, TcpStream) -> (TcpStream, TcpStream);
+
+fn relay(server: &str, bytes_a_second: usize, slow: Direction) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let port = listener.local_addr().expect("it listens").port();
     let server = server.to_owned();
@@ -21,10 +33,11 @@ pub fn to(server: &str, bytes_a_second: usize) -> u16 {
         for client in listener.incoming().flatten() {
             // As the server itself would do when it is gone.
             let Ok(server) = TcpStream::connect(&server) else { continue };
-            let back = (both(&server), both(&client));
+            let (sender, receiver) = slow(client, server);
+            let back = (both(&receiver), both(&sender));
             thread::spawn(move || pass(back.0, back.1, 64 << 10, Duration::ZERO));
             let helping = bytes_a_second / (1000 / TICK.as_millis() as usize);
-            thread::spawn(move || pass(client, server, helping, TICK));
+            thread::spawn(move || pass(sender, receiver, helping, TICK));
         }
     });
     port

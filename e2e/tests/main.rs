@@ -2,6 +2,7 @@
 //!
 //! One program: each further one would build and link all that is tested again.
 
+mod administration;
 mod bad_input;
 mod brim;
 mod chart;

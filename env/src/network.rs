@@ -6,6 +6,7 @@ use std::io;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ballast_block::limits::PEER_ADDRESS_BYTES_MAX;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 /// Where to listen or connect.
@@ -13,14 +14,37 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub enum Address {
     /// TCP.
     Tcp(SocketAddr),
+    /// TCP, by a host's name and a port. The name is looked up each time it is used.
+    Host(String, u16),
     /// A Unix socket.
     Unix(PathBuf),
+}
+
+impl Address {
+    /// Reads `IP:PORT`, `[IPv6]:PORT` or `HOST:PORT`.
+    pub fn parse_tcp(text: &str) -> Option<Self> {
+        if let Ok(socket) = text.parse() {
+            return Some(Self::Tcp(socket));
+        }
+        let (name, port) = text.rsplit_once(':')?;
+        let is_number = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        let is_label = |label: &str| {
+            let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+            !label.is_empty() && label.bytes().all(is_allowed)
+        };
+        let mut labels = name.strip_suffix('.').unwrap_or(name).rsplit('.');
+        // A mistyped IP address is no name: resolvers would read 10.0.2 as 10.0.0.2.
+        let is_name = labels.clone().all(is_label) && !labels.next().is_some_and(is_number);
+        let is_valid = is_name && is_number(port) && text.len() <= PEER_ADDRESS_BYTES_MAX;
+        Some(Self::Host(name.to_owned(), port.parse().ok().filter(|_| is_valid)?))
+    }
 }
 
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Address::Tcp(address) => address.fmt(f),
+            Address::Host(name, port) => write!(f, "{name}:{port}"),
             Address::Unix(path) => write!(f, "unix:{}", path.display()),
         }
     }
@@ -46,6 +70,12 @@ pub trait Network {
         &self,
         address: &Address,
     ) -> impl Future<Output = io::Result<Self::Listener>> + 'static;
+
+    /// The addresses that a host's name stands for now; any other address stands for itself. A name server
+    /// may take many seconds.
+    fn resolve(&self, address: &Address) -> impl Future<Output = io::Result<Vec<Address>>> {
+        std::future::ready(Ok(vec![address.clone()]))
+    }
 
     /// Connects. No timeout of its own.
     fn connect(
@@ -77,4 +107,21 @@ pub trait Listener: 'static {
 
     /// Where it listens: the port picked, where 0 was asked for.
     fn address(&self) -> Address;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_read_as_they_are_shown() {
+        for good in ["10.0.0.2:7430", "[fd00::2]:1", "beta:7430", "b-2.example.net.:7430"] {
+            assert_eq!(Address::parse_tcp(good).expect(good).to_string(), good);
+        }
+        let numbers = ["10.0.0.2", "10.0.2:1", "10.0.0.256:1", "fd00::2:1", " 10.0.0.2:1 "];
+        let names = [":1", "beta", "beta:", "beta:+1", "beta:65536", "a..b:1", "http://beta:1"];
+        for bad in numbers.iter().chain(&names) {
+            assert_eq!(Address::parse_tcp(bad), None, "{bad}");
+        }
+    }
 }

@@ -1,6 +1,6 @@
 //! What an administrator can ask of a node, free of any protocol: the daemon puts gRPC before it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
@@ -138,6 +138,17 @@ impl<E: Env> Node<E> {
         self.inner.announced.get() && self.inner.pool.failure().borrow().is_none()
     }
 
+    /// Whether this node has links to a majority of the cluster group. For shard 0.
+    pub fn reaches_majority(&self) -> bool {
+        let is_linked = |node| self.is_linked(node);
+        self.inner.cluster.group().is_some_and(|group| group.has_majority(is_linked))
+    }
+
+    /// Whether that is this node, or one that it has a link to.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        node == self.inner.config.node || self.inner.links.peer(node).is_some()
+    }
+
     /// Why the cluster does not take this node's pool, for ever, if so.
     pub fn refused(&self) -> Option<String> {
         self.inner.refused.borrow().clone()
@@ -256,11 +267,12 @@ impl<E: Env> Node<E> {
         }
     }
 
-    /// Members of the cluster group that this node has no connection to now.
+    /// Nodes that this one has no connection to now: also those that its configuration has dropped.
     fn absent(&self) -> Vec<NodeId> {
         let inner = &self.inner;
-        let others = inner.config.founders.iter().map(|founder| founder.node);
-        let others = others.filter(|&node| node != inner.config.node);
+        let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
+        all.extend(inner.config.founders.iter().map(|founder| founder.node));
+        let others = all.into_iter().filter(|&node| node != inner.config.node);
         others.filter(|&node| inner.links.peer(node).is_none()).collect()
     }
 

@@ -2,7 +2,8 @@
 //!
 //! Of two processes on copies of one pool, or on one disk that is attached twice, only one takes part:
 //! both would vote under the same ids. A later start is not let in while the one before is heard, which
-//! alone has what was acknowledged since the copy was made. Else it takes its place, and the one before
+//! alone has what was acknowledged since the copy was made; once both are known to live, the later one stops.
+//! Else it takes its place, and the one before
 //! is cut off, told so, and stops.
 //!
 //! A pool whose contents went back in time is told by its boot counter and by its marks, by every
@@ -16,8 +17,11 @@ use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{Command, Past, Pool, PoolState};
 use ballast_env::Env;
 
+use crate::calls::Tag;
 use crate::node::Inner;
 use crate::peers::identity::{Identity, Refusal};
+use crate::peers::links::{Lane, SILENCE_MAX};
+use crate::peers::wire::{Frame, Kind};
 
 const REMEDY: &str = "its replicas are lost; replace it: `ballastctl pool replace`";
 
@@ -42,6 +46,14 @@ pub(crate) fn admit<E: Env>(
     if inner.outrun.borrow().get(&peer.node) == Some(&peer.incarnation) {
         // It does live, so its pool did not go back in time: it was copied.
         return Err(Refusal { text: outrun(peer.pool), lost: true });
+    }
+    if inner.copies.borrow().get(&peer.node) == Some(&peer.incarnation) {
+        let text = format!(
+            "this is a copy of pool {}, or its disk is attached twice: an earlier start still served \
+             when this one came, and has the newer data. Stop this one, and never start it again",
+            peer.pool
+        );
+        return Err(Refusal { text, lost: true });
     }
     let level = inner.cluster.state().level();
     if peer.known < level {
@@ -84,7 +96,7 @@ pub(crate) fn admit<E: Env>(
 }
 
 /// Lets this start take the place of the one before, if that is not heard any more.
-fn take_place<E: Env>(inner: &Inner<E>, peer: &Identity) -> Result<(), Refusal> {
+fn take_place<E: Env>(inner: &Rc<Inner<E>>, peer: &Identity) -> Result<(), Refusal> {
     let mut boots = inner.boots.borrow_mut();
     if let Some(&(pool, boot, incarnation)) = boots.get(&peer.node)
         && pool == peer.pool
@@ -102,6 +114,7 @@ fn take_place<E: Env>(inner: &Inner<E>, peer: &Identity) -> Result<(), Refusal> 
         && process != peer.incarnation
         && inner.links.hears(peer.node, process)
     {
+        prove_copy(inner, *peer, process);
         return Err(format!(
             "pool {pool} is in use by an earlier start, which is heard. After a power loss that ends within \
              seconds; if it lasts, this one has a copy of it, or its disk is attached twice: then stop it, \
@@ -119,6 +132,24 @@ fn take_place<E: Env>(inner: &Inner<E>, peer: &Identity) -> Result<(), Refusal> 
         inner.links.close_others(peer);
     }
     Ok(())
+}
+
+/// Asks the `earlier` process of a node. If it answers after a `later` start has greeted, that is no restart but
+/// a copy, and must not wait for the earlier one's end: it would serve old data of volumes that have one replica.
+fn prove_copy<E: Env>(inner: &Rc<Inner<E>>, later: Identity, earlier: u64) {
+    let connection = inner.links.connection(later.node, Lane::Control).ok();
+    let Some(connection) = connection.filter(|it| it.peer() == Some((later.node, earlier))) else {
+        return;
+    };
+    let (weak, env) = (Rc::downgrade(inner), inner.env.clone());
+    inner.env.spawn(async move {
+        let ask = Frame::plain(Kind::Call, 0, Tag::NodeReport.message(&()));
+        if connection.call(&env, ask, SILENCE_MAX).await.is_ok()
+            && let Some(inner) = weak.upgrade()
+        {
+            inner.copies.borrow_mut().insert(later.node, later.incarnation);
+        }
+    });
 }
 
 fn outrun(pool: PoolId) -> String {

@@ -4,7 +4,7 @@
 
 mod reports;
 
-pub use reports::{NodeReportV1, ReplicaReportV1};
+pub use reports::{NodeReportV1, RebuildV1, ReplicaReportV1};
 
 use ballast_block::{BranchId, Sequence};
 use ballast_raft_store::replica::{DiffChange, DiffPage, DiffRecord};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use ballast_block::{FamilyId, IoCommand};
 use metrics::Histogram;
 
+use crate::progress::Rebuilds;
 use crate::scrub::Scrubs;
 
 /// Kinds of commands, as their label.
@@ -40,6 +41,8 @@ pub(crate) struct VolumeMeter {
 pub(crate) struct Meters {
     /// What reading all of the pool has found.
     pub(crate) scrubs: Scrubs,
+    /// Differences that peers pull from here now.
+    pub(crate) rebuilds: Rebuilds,
     latency: [Histogram; KINDS.len()],
     volumes: RefCell<BTreeMap<FamilyId, Rc<VolumeMeter>>>,
     /// Bytes that differences brought to replicas here.
@@ -56,6 +59,7 @@ impl Default for Meters {
             KINDS.map(|kind| metrics::histogram!("ballast_command_seconds", "operation" => kind));
         Self {
             scrubs: Scrubs::default(),
+            rebuilds: Rebuilds::default(),
             latency,
             volumes: RefCell::default(),
             resync_received: Cell::new(0),

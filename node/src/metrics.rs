@@ -3,9 +3,10 @@
 //! Gauges and most counters are read off when somebody asks ([`Node::collect_metrics`]): the way of
 //! a write pays for nothing but its histograms. Never decides anything.
 
-use ballast_block::FamilyId;
+use ballast_block::{FamilyId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_raft_store::replica::Health;
+use ballast_volume::family::Family;
 use ballast_volume::group::Group;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use openraft::async_runtime::WatchReceiver;
@@ -13,7 +14,7 @@ use openraft::async_runtime::WatchReceiver;
 use crate::meters::KINDS;
 use crate::node::{Inner, Node};
 use crate::peers::links::Lane;
-use crate::report;
+use crate::{progress, report};
 
 /// The label of the cluster group, which replicates no volume.
 const CLUSTER_GROUP: &str = "(cluster group)";
@@ -51,7 +52,11 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 48] = [
+const GAUGES: [(&str, &str); 52] = [
+    ("ballast_volume_size_bytes", "The size that hosts see."),
+    ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
+    ("ballast_rebuild_done_bytes", "On the leader: what the replica on the peer has pulled."),
+    ("ballast_rebuild_left_bytes", "On the leader: what it has yet to pull; an estimate."),
     (
         "ballast_nbd_request_memory_bytes",
         "What clients' requests hold beyond each connection's own.",
@@ -154,7 +159,9 @@ impl<E: Env> Node<E> {
         gauge!("ballast_replicas").set(families.len() as f64);
         for family in families {
             let id = family.group().replica().family();
-            group(inner, &volume_name(inner, id), family.group());
+            let volume = volume_name(inner, id);
+            group(inner, &volume, family.group());
+            space(inner, &volume, &family);
         }
     }
 }
@@ -162,6 +169,26 @@ impl<E: Env> Node<E> {
 fn volume_name<E: Env>(inner: &Inner<E>, family: FamilyId) -> String {
     let state = inner.cluster.state();
     state.volume_of_family(family).map_or_else(|| family.to_string(), |volume| volume.name.clone())
+}
+
+fn peer_name<E: Env>(inner: &Inner<E>, node: NodeId) -> String {
+    let founder = inner.config.founders.iter().find(|founder| founder.node == node);
+    founder.map_or_else(|| node.to_string(), |founder| founder.name.clone())
+}
+
+/// What a volume holds, and how much of it other replicas lack.
+fn space<E: Env>(inner: &Inner<E>, volume: &str, family: &Family<E>) {
+    let replica = family.group().replica();
+    let labels = [("volume", volume.to_owned())];
+    gauge!("ballast_volume_size_bytes", &labels).set(family.state().size() as f64);
+    gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
+    for rebuild in progress::of(inner, replica.family()) {
+        let node = inner.cluster.state().replica(ReplicaId(rebuild.replica)).map(|it| it.node);
+        let Some(node) = node else { continue };
+        let labels = [("volume", volume.to_owned()), ("peer", peer_name(inner, node))];
+        gauge!("ballast_rebuild_done_bytes", &labels).set(rebuild.done_bytes as f64);
+        gauge!("ballast_rebuild_left_bytes", &labels).set(rebuild.left_bytes as f64);
+    }
 }
 
 fn pool<E: Env>(inner: &Inner<E>) {
@@ -313,8 +340,7 @@ fn group<E: Env>(inner: &Inner<E>, volume: &str, group: &Group<E>) {
         let Some(member) = membership.get_node(id).filter(|m| m.node != inner.config.node) else {
             continue;
         };
-        let founder = inner.config.founders.iter().find(|founder| founder.node == member.node);
-        let peer = founder.map_or_else(|| member.node.to_string(), |founder| founder.name.clone());
+        let peer = peer_name(inner, member.node);
         let lag = last.saturating_sub(matched.map_or(0, |id| id.index));
         let labels = [("volume", volume.to_owned()), ("peer", peer)];
         gauge!("ballast_raft_follower_lag_entries", &labels).set(lag as f64);

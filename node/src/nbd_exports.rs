@@ -106,7 +106,7 @@ impl<E: Env> Exports<'_, E> {
         let read_only = open.name.access == Access::ReadOnly;
         if open.purpose == Purpose::Describe {
             // Nothing is attached: the size is what the cluster knows.
-            let info = export_info(volume.name, volume.size_bytes, read_only);
+            let info = export_info(&volume, volume.size_bytes, open);
             return Ok(Opened { info, client: None, place: None });
         }
         if volume.shard != self.inner.shard() {
@@ -130,8 +130,7 @@ impl<E: Env> Exports<'_, E> {
             why: "another connection of this session has ended".to_owned(),
         })?;
         tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
-        let mut info = export_info(volume.name, client.size(), read_only);
-        info.multi_connection |= place.is_some();
+        let info = export_info(&volume, client.size(), open);
         let state = self.inner.cluster.state();
         let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
         self.inner.nbd_sizes.tell(volume.family, info.size, known);
@@ -163,6 +162,10 @@ fn holders(volume: &Volume) -> String {
     if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
 }
 
-fn export_info(name: String, size: u64, read_only: bool) -> ExportInfo {
-    ExportInfo { name, description: String::new(), size, read_only, multi_connection: read_only }
+fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
+    let read_only = open.name.access == Access::ReadOnly;
+    let multi_connection = read_only || open.name.lane.is_some();
+    // Names and epochs repeat from cluster to cluster: by the id a client knows that it is at the right one.
+    let (name, description) = (volume.name.clone(), volume.id.to_string());
+    ExportInfo { name, description, size, read_only, multi_connection }
 }

@@ -187,14 +187,13 @@ impl<E: Env> Connection<E> {
             _ = stopping.wait_for(|&stop| stop) => Ok(Served::Ended),
             () = handshake => Err(io::ErrorKind::TimedOut.into()),
         };
-        let sound = match served {
-            Ok(Served::Ended) => true,
+        let sound = served.is_ok();
+        match served {
+            Ok(Served::Ended) if self.client.is_none() => {}
+            Ok(Served::Ended) => tracing::info!(from = self.from, "NBD client detached"),
             Ok(Served::Elsewhere(shard, open)) => return self.hand_over(shard, open),
-            Err(error) => {
-                tracing::info!(from = self.from, %error, "NBD client gone");
-                false
-            }
-        };
+            Err(error) => tracing::info!(from = self.from, %error, "NBD client gone"),
+        }
         self.session.stop_waiting();
         if *stopping.borrow() {
             self.session.begin_shutdown();

@@ -43,7 +43,9 @@ use crate::refill::Views;
 use crate::resync::Incoming;
 use crate::room::RoomTable;
 use crate::shards::{self, Arrival, Doors, Place, Seat};
-use crate::{level, members, mend, nbd_target, quiesce, reconcile, renewal, room, scrub, server};
+use crate::{
+    level, members, mend, nbd_target, quiesce, reconcile, renewal, room, scrub, server, usage,
+};
 
 /// How often logs are checked against their retention bound.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
@@ -134,6 +136,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
     /// The last process of each peer whose place a later start of the same pool took.
     pub(crate) outrun: RefCell<BTreeMap<NodeId, u64>>,
+    /// The last process of each peer that was started beside a living one, on a copy of its pool.
+    pub(crate) copies: RefCell<BTreeMap<NodeId, u64>>,
     /// Pools of peers that a living process has shown to have gone back in time.
     pub(crate) rolled_back: RefCell<BTreeSet<PoolId>>,
     pub(crate) room: RoomTable,
@@ -160,6 +164,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) told: Cell<Option<PoolStart>>,
     /// Why the cluster does not take this pool, for ever, if so.
     pub(crate) refused: RefCell<Option<String>>,
+    /// Why the cluster group refused this start when it was asked last; it is asked again.
+    pub(crate) not_accepted: RefCell<Option<String>>,
     tasks: RefCell<Vec<OwnedTask>>,
 }
 
@@ -194,6 +200,20 @@ pub(crate) async fn open<E: Env>(
     })
 }
 
+/// Opens a shard's pool, and logs what was found and how long that took.
+async fn open_timed<E: Env>(
+    env: &E,
+    config: &NodeConfig,
+    shard: ShardId,
+) -> Result<(Pool<E>, RecoveryReport, Duration), StartNodeError> {
+    let begun = env.now();
+    let (pool, recovery) = open(env, config, None).await?;
+    let opened_in = env.now().since(begun);
+    tracing::info!(node = %config.node, %shard, pool = %pool.id(), boot = pool.boot_counter(),
+        ?recovery, ?opened_in, "pool is open");
+    Ok((pool, recovery, opened_in))
+}
+
 impl<E: Env> Node<E> {
     /// Opens the pool of a node that has one, and starts everything on it: see [`Node::start_at`].
     ///
@@ -216,10 +236,7 @@ impl<E: Env> Node<E> {
     ) -> Result<Self, StartNodeError> {
         let (own, begun) = (check(&config)?.clone(), env.now());
         let Place { shard, doors, arrivals, seat, levels } = place;
-        let (pool, recovery) = open(&env, &config, None).await?;
-        let opened_in = env.now().since(begun);
-        tracing::info!(node = %config.node, %shard, pool = %pool.id(), boot = pool.boot_counter(),
-            ?recovery, ?opened_in, "pool is open");
+        let (pool, recovery, opened_in) = open_timed(&env, &config, shard).await?;
         let identity = identity_of(&env, &config, &pool, shard)?;
         let (buffers, doors) = (BufferPool::default(), Rc::new(doors));
         let links = Links::new(env.clone(), identity, buffers.clone(), doors.clone());
@@ -254,6 +271,7 @@ impl<E: Env> Node<E> {
             attachments: RefCell::default(),
             boots: RefCell::default(),
             outrun: RefCell::default(),
+            copies: RefCell::default(),
             rolled_back: RefCell::default(),
             meters: Meters::default(),
             levels,
@@ -269,6 +287,7 @@ impl<E: Env> Node<E> {
             announced: Cell::new(false),
             told: Cell::new(None),
             refused: RefCell::default(),
+            not_accepted: RefCell::default(),
             tasks: RefCell::default(),
         });
         let node = Self { inner };
@@ -295,8 +314,7 @@ impl<E: Env> Node<E> {
         inner.doors.open(inner.shard());
         for founder in &inner.config.founders {
             if founder.node != own.node {
-                let address = founder.peer_address.clone();
-                inner.links.dial(founder.node, address, handler.clone());
+                inner.links.dial(own, founder, &handler);
             }
         }
         Ok(())
@@ -333,6 +351,7 @@ impl<E: Env> Node<E> {
             self.keep(scrub::run(weak(), period));
         }
         self.keep(members::run(weak()));
+        self.keep(usage::run(weak()));
         self.keep(renewal::run(weak()));
         self.keep(level::keep_pool(weak()));
         if self.inner.cluster.member().is_some() {

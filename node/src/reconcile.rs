@@ -154,6 +154,7 @@ async fn announce<E: Env>(inner: &Rc<Inner<E>>) {
         return;
     }
     inner.announced.set(true);
+    inner.not_accepted.take();
     tracing::info!(node = %own.node, "node is part of the cluster");
 }
 
@@ -177,7 +178,13 @@ async fn is_taken<E: Env>(inner: &Rc<Inner<E>>, command: &Command) -> bool {
             return false;
         }
         Ok(reply) => {
-            tracing::error!(?reply, "the cluster does not take this node");
+            let reason = match reply {
+                Reply::Refused(refusal) => refusal.to_string(),
+                other => format!("{other:?}"),
+            };
+            if inner.not_accepted.replace(Some(reason.clone())).as_ref() != Some(&reason) {
+                tracing::error!(reason, "the cluster does not take this node");
+            }
             ROUND_MAX
         }
         Err(error) => {

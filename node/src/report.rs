@@ -18,6 +18,7 @@ use crate::calls::{NodeReportV1, ReplicaReportV1, Tag, decode};
 use crate::node::Inner;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
+use crate::progress;
 
 /// Longest wait for a peer's report: an administrator waits for it.
 const REPORT_MAX: Duration = Duration::from_secs(1);
@@ -82,6 +83,7 @@ pub(crate) async fn own<E: Env>(inner: &Inner<E>) -> NodeReportV1 {
         let state = family.state();
         report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
         report.size = state.size();
+        report.rebuilds = progress::of(inner, family.group().replica().family());
         (report.differing, report.unmended) =
             inner.meters.scrubs.found(family.group().replica().id());
         let waits = inner.room.waits(family.group().replica().family(), inner.env.now());
@@ -100,6 +102,12 @@ pub(crate) async fn own<E: Env>(inner: &Inner<E>) -> NodeReportV1 {
         pool_free: space.free,
         pool_failure: failure.unwrap_or_default(),
         links: links.collect(),
+        pool_path: inner.config.pool.display().to_string(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+        wall_ms: inner.env.wall_ms(),
+        refusals: inner.links.refusals().into_iter().map(|(node, why)| (node.0, why)).collect(),
+        nbd_addresses: inner.nbd_addresses.borrow().iter().map(ToString::to_string).collect(),
+        not_accepted: inner.not_accepted.borrow().clone().unwrap_or_default(),
     }
 }
 
@@ -149,6 +157,8 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
         waits_ms: 0,
         alone: false,
         asleep: group.is_asleep(),
+        used_bytes: Some(store.used_bytes()),
+        rebuilds: Vec::new(),
     }
 }
 

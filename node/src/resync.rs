@@ -30,6 +30,7 @@ use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::raft_codec;
 use crate::peers::wire::{Frame, Kind};
+use crate::progress::{self, Given};
 use crate::reach::{Gap, Reach};
 
 /// Payload of one page of a difference, in bytes: a frame holds it with its description.
@@ -326,12 +327,12 @@ fn page_bytes(page: &DiffPage) -> u64 {
 /// it has to be one of the replica that is asked.
 pub(crate) async fn page<E: Env>(
     inner: &Rc<Inner<E>>,
-    of: ReplicaId,
+    call: &Frame,
     ask: DifferenceV1,
 ) -> Result<DiffPage, PeerError> {
     let lent = || inner.views.get(ask.transfer, inner.env.now());
     let pin = inner.transfers.get(ask.transfer).or_else(lent);
-    let pin = pin.filter(|pin| pin.replica().id() == of);
+    let pin = pin.filter(|pin| pin.replica().id() == call.to);
     let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
     let replica = pin.replica();
     let since = Sequence(ask.since);
@@ -344,7 +345,9 @@ pub(crate) async fn page<E: Env>(
         };
         let damaged = match page {
             Ok(page) => {
-                meters::add(&inner.meters.resync_sent, page_bytes(&page));
+                let bytes = page_bytes(&page);
+                meters::add(&inner.meters.resync_sent, bytes);
+                progress::note(inner, &pin, &Given { to: call.from, ask, bytes, next: page.next });
                 return Ok(page);
             }
             Err(ReadError::Damaged { blocks, .. }) if rounds < REPAIR_ROUNDS_MAX => blocks,

@@ -191,7 +191,7 @@ async fn dispatch<E: Env>(inner: Rc<Inner<E>>, peer: Identity, frame: Frame) -> 
         }
         Tag::Difference => {
             let ask: DifferenceV1 = decode(body)?;
-            let (page, payload) = encode_page(resync::page(&inner, frame.to, ask).await?);
+            let (page, payload) = encode_page(resync::page(&inner, &frame, ask).await?);
             Ok((page.encode_to_vec().into(), payload))
         }
         Tag::Block => block(&inner, &frame, decode(body)?).await,

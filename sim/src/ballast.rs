@@ -108,10 +108,11 @@ impl Ballast {
     }
 
     fn config(&self, id: NodeId, shard: ShardId) -> NodeConfig {
+        let port = |node| PEER_PORT + u16::from(node == id && self.0.sizes.moved == Some(id));
         let founder = |node: NodeId| Founder {
             node,
             name: format!("n{}", node.0),
-            peer_address: Address::Tcp(SocketAddr::new(ip_of(node), PEER_PORT)),
+            peer_address: Address::Tcp(SocketAddr::new(ip_of(node), port(node))),
         };
         let founders = self.nodes().map(founder).collect();
         let mut config = NodeConfig::new(self.0.cluster, id, pool_of(shard), founders);

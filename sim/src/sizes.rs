@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_block::NodeId;
 use ballast_block::limits::{FAMILY_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 use ballast_node::Reads;
 use ballast_node::config::SLEEP_AFTER;
@@ -42,6 +43,8 @@ pub struct Sizes {
     pub scrub_period: Option<Duration>,
     /// How long nobody uses a volume before it sleeps.
     pub sleep_after: Duration,
+    /// A node that listens elsewhere than the others' configurations say.
+    pub moved: Option<NodeId>,
 }
 
 /// As in the product: longer than any run.
@@ -63,6 +66,7 @@ impl Default for Sizes {
             reads: Reads::default(),
             scrub_period: None,
             sleep_after: SLEEP_AFTER,
+            moved: None,
         }
     }
 }
@@ -119,6 +123,7 @@ impl Sizes {
                 0 => Duration::from_millis(300),
                 _ => SLEEP_AFTER,
             },
+            moved: None,
         }
     }
 }

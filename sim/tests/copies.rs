@@ -69,6 +69,13 @@ async fn a_clone_starts_beside_the_original(scene: Scene) {
         let ready = copy.borrow().as_ref().is_some_and(|copy| copy.is_ready());
         assert!(!ready && scene.serves(N1, ShardId(0)), "the copy takes part");
     }
+    let reason = copy.borrow().as_ref().and_then(Node::refused).expect("it has given up");
+    assert!(reason.contains("this is a copy"), "{reason}");
+    // It does not step in when the original restarts.
+    scene.machine(N1).crash(Crash::Kill);
+    scene.world.sleep_ms(5_000).await;
+    scene.start_node(N1);
+    scene.until("the original is back", || scene.is_ready(N1)).await;
     machine.crash(Crash::Kill);
     assert_eq!(pool_state(&scene), Some(PoolState::Ok));
     scene.end().await;

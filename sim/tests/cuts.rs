@@ -6,14 +6,14 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::{BlockRange, NodeId};
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::SimEnv;
 use ballast_sim::host::nbd::{Command, NbdClient};
 use ballast_sim::machine::{Crash, MachineOptions};
-use ballast_sim::scene::Scene;
+use ballast_sim::scene::{Scene, play};
 use ballast_sim::system::System;
 use ballast_sim::world::run;
 
@@ -158,4 +158,20 @@ fn a_dead_host_keeps_nobody_out_for_long() {
             assert!(waited.is_some_and(|waited| waited < 40_000), "seed {seed}: {waited:?}");
         });
     }
+}
+
+/// Node 1 starts with the old address of node 3 in its configuration, and has no majority without it.
+#[test]
+fn a_node_that_has_moved_is_followed_without_a_majority() {
+    let sizes = Sizes { moved: Some(NodeId(3)), ..Sizes::default() };
+    play(0, sizes, None, async |scene| {
+        scene.machine(NodeId(2)).crash(Crash::Kill);
+        scene.machine(NodeId(1)).crash(Crash::Kill);
+        scene.start_node(NodeId(1));
+        let host = scene.host();
+        host.attach(NodeId(1)).await;
+        host.must_write(BlockRange::new(0, 4)).await;
+        assert!(scene.node(NodeId(1)).is_linked(NodeId(3)));
+        scene.end().await;
+    });
 }

@@ -20,6 +20,7 @@ mod oracle;
 mod pools;
 mod recovery;
 mod repairs;
+mod reports;
 mod retries;
 mod rot;
 mod runs;

@@ -100,8 +100,10 @@ fn each_alert_and_each_reason_of_a_status_is_in_the_guide() {
     let guide = read("docs/guide/trouble.md");
     let alerts = read("deploy/prometheus/ballast-alerts.yaml");
     let alerts = alerts.lines().filter_map(|line| line.trim().strip_prefix("- alert: "));
-    let status = read("daemon/src/admin/status.rs");
-    let status = status.split("#[cfg(test)]").next().expect("there is a beginning");
+    let files = std::fs::read_dir(root().join("daemon/src/admin/status")).expect("it is there");
+    let files = files.flatten().map(|file| read(&file.path().to_string_lossy()));
+    let status: String =
+        files.map(|it| it.split("#[cfg(test)]").take(1).collect::<String>()).collect();
     let is_name = |text: &&str| {
         text.contains('-') && text.bytes().all(|byte| byte.is_ascii_lowercase() || byte == b'-')
     };

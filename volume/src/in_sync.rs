@@ -42,6 +42,11 @@ impl<E: Env> Group<E> {
         if !self.is_asleep() {
             return self.gate().was_followed(FOLLOWED_WITHIN);
         }
+        self.leading_term().is_some() && self.has_majority(linked)
+    }
+
+    /// Whether this replica and those whose nodes are `linked` are a majority of the voters.
+    pub fn has_majority(&self, linked: impl Fn(NodeId) -> bool) -> bool {
         let metrics = self.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
@@ -49,8 +54,7 @@ impl<E: Env> Group<E> {
         let is_there =
             |id: &&u64| **id == own || members.get_node(id).is_some_and(|it| linked(it.node));
         let halves = members.get_joint_config();
-        self.leading_term().is_some()
-            && halves.iter().all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
+        halves.iter().all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
     }
 
     /// The members that are level, if this replica leads. Of a group that sleeps: those that were

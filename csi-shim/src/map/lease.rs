@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use ballast_api::{Client, v1 as api};
 use tokio::task::JoinSet;
@@ -16,7 +16,6 @@ use crate::context::Address;
 use crate::controller::publish::{end_leases, take_lease};
 use crate::error::Refusal;
 use crate::host::HostError;
-use crate::limits::ASIDE_TIME;
 use crate::link::nbd::{self, ConnectError};
 use crate::servers;
 
@@ -122,24 +121,14 @@ pub(super) async fn give_back(
     })
 }
 
-/// Where a volume is served, the best first. Each endpoint is asked, since a node tells only its own address.
+/// Where a volume is served, the best first.
 pub(super) async fn addresses(
     asking: &Asking,
-    endpoints: &[String],
     volume: &api::Volume,
     replicas: &[api::Replica],
 ) -> Result<Vec<Address>, MapError> {
     let list = |client: Client| async move { client.list_nodes(api::ListNodesRequest {}).await };
-    let mut asked = JoinSet::new();
-    for endpoint in endpoints {
-        asked.spawn(list(Client::new([endpoint])?.with_deadline(Instant::now() + ASIDE_TIME)));
-    }
-    let mut nodes = asking.ask(list).await?.nodes;
-    for told in asked.join_all().await.into_iter().flatten().flat_map(|answer| answer.nodes) {
-        if let Some(node) = nodes.iter_mut().find(|node| node.id == told.id) {
-            node.nbd_addresses.extend(told.nbd_addresses);
-        }
-    }
+    let nodes = asking.ask(list).await?.nodes;
     let address = |node: &api::Node| servers::of_node(node, &nodes);
     let mut ranked = servers::ranked(&host_name(), volume.leader_node, replicas, &nodes, address);
     let mut seen = BTreeSet::new();

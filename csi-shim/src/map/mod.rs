@@ -203,7 +203,7 @@ impl Mappings {
         let (volume, replicas) = asking.volume_now(volume_id).await?;
         lease::refuse_leased(&volume, wanted.read_only)?;
         let addresses = match wanted.addresses {
-            [] => lease::addresses(asking, endpoints, &volume, &replicas).await?,
+            [] => lease::addresses(asking, &volume, &replicas).await?,
             given => given.to_vec(),
         };
         let mut record = Record {

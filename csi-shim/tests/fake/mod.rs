@@ -178,7 +178,10 @@ impl Admin for Fake {
                 volume.size_bytes == request.size_bytes && volume.replicas == request.replicas;
             let volume = same.then(|| volume.clone());
             let volume = volume.ok_or_else(|| Status::already_exists("it is different"))?;
-            return Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume) }));
+            return Ok(Response::new(api::CreateVolumeResponse {
+                volume: Some(volume),
+                existed: true,
+            }));
         }
         state.numbers += 1;
         let volume = api::Volume {
@@ -192,7 +195,7 @@ impl Admin for Fake {
         };
         state.created.push(request);
         state.volumes.insert(volume.name.clone(), volume.clone());
-        Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume) }))
+        Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), existed: false }))
     }
 
     /// Whoever looks at a volume finds it ready the next time.

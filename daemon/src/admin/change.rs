@@ -1,6 +1,11 @@
 //! The log's word on each change that somebody asks for: what, from where, with which program, and what came of it.
 
+use ballast_api::client::REASON_KEY;
+use ballast_node::cluster::Volume;
 use tonic::{Code, Request, Status};
+
+/// The target of these lines in the log.
+pub const CHANGES: &str = module_path!();
 
 /// A change that was asked for.
 pub struct Change {
@@ -19,13 +24,36 @@ impl Change {
         let from = request.remote_addr().map_or_else(String::new, |address| address.to_string());
         let by = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
         let (of, by) = (of.to_owned(), by.unwrap_or_default().to_owned());
-        Self { what, of, from, by, reason: String::new(), is_told: false }
+        let reason = request.metadata().get_bin(REASON_KEY).and_then(|it| it.to_bytes().ok());
+        let reason = String::from_utf8_lossy(&reason.unwrap_or_default()).into_owned();
+        Self { what, of, from, by, reason, is_told: false }
     }
 
-    /// With the reason that was given.
+    /// With the reason that the request itself holds, if it holds one.
     pub fn because(mut self, reason: &str) -> Self {
-        reason.clone_into(&mut self.reason);
+        let both = [reason, &self.reason].into_iter().filter(|it| !it.is_empty());
+        self.reason = both.collect::<Vec<_>>().join("; ");
         self
+    }
+
+    /// With the volume's name, where it was asked for by its id.
+    pub fn name(&mut self, volume: &Volume) {
+        self.of = self.of.replace(&volume.id.to_string(), &volume.name);
+    }
+
+    /// As [`Self::came_to`], for a request that may find nothing to do.
+    pub fn came_to_if<T>(
+        mut self,
+        answer: Result<T, Status>,
+        has_changed: impl Fn(&T) -> bool,
+    ) -> Result<T, Status> {
+        if answer.as_ref().is_ok_and(|answer| !has_changed(answer)) {
+            self.is_told = true;
+            let Self { what, of, from, by, reason, .. } = &self;
+            tracing::info!(of, from, by, reason, "administration: {what}, nothing changed");
+            return answer;
+        }
+        self.came_to(answer)
     }
 
     /// Says what came of it, and passes the answer on. What people wrote is quoted: it may hold line breaks.
@@ -34,14 +62,21 @@ impl Change {
         let Self { what, of, from, by, reason, .. } = &self;
         match &answer {
             Ok(_) => tracing::info!(of, from, by, reason, "administration: {what}"),
+            // It may have been decided all the same. A statement of its own has its own allowance in the log.
+            Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
+                let refused = status.message();
+                tracing::warn!(
+                    of,
+                    from,
+                    by,
+                    reason,
+                    refused,
+                    "administration: {what}, not confirmed"
+                );
+            }
             Err(status) => {
                 let refused = status.message();
-                let came_to = match status.code() {
-                    // It may have been decided all the same.
-                    Code::Unavailable | Code::DeadlineExceeded => "not confirmed",
-                    _ => "not done",
-                };
-                tracing::warn!(of, from, by, reason, refused, "administration: {what}, {came_to}");
+                tracing::warn!(of, from, by, reason, refused, "administration: {what}, not done");
             }
         }
         answer

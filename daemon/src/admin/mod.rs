@@ -19,19 +19,22 @@ use std::time::Duration;
 use ballast_api::v1::admin_server::AdminServer;
 use ballast_block::NodeId;
 use ballast_block::limits::ADMIN_REQUEST_BYTES_MAX;
-use ballast_env::network::Address;
 use ballast_node::config::Founder;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tonic::transport::server::TcpIncoming;
 
-use crate::shard::Shard;
+use crate::shard::{LinuxNode, Shard};
+pub use change::CHANGES;
+pub use promise::Promise;
 use service::Service;
 
 /// Requests of one connection that are worked on at a time.
 const REQUESTS_MAX: usize = 32;
 /// Longest that a request may take: above all waits that the node itself bounds.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
+/// How exact "since when" is. Each look asks all nodes about all their replicas.
+const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
 /// How the listeners reach the node.
 #[derive(Clone)]
@@ -42,8 +45,6 @@ pub struct Access {
     pub node: NodeId,
     /// All nodes of its configuration.
     pub configured: Arc<[Founder]>,
-    /// Where it listens for NBD clients.
-    pub nbd_listen: Arc<[Address]>,
     /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.
@@ -56,12 +57,6 @@ impl Access {
         self.first().is_serving() && !*self.stopping.borrow()
     }
 
-    /// Where it listens for NBD clients on TCP.
-    pub fn nbd_addresses(&self) -> Vec<String> {
-        let on_tcp = self.nbd_listen.iter().filter(|address| matches!(address, Address::Tcp(_)));
-        on_tcp.map(Address::to_string).collect()
-    }
-
     /// Shard 0, which has a part in the cluster group.
     pub fn first(&self) -> &Shard {
         self.shards.first().expect("a node has a shard")
@@ -72,28 +67,39 @@ impl Access {
     ///
     /// # Errors
     /// Why not.
-    pub async fn ready(&self) -> Result<(), String> {
+    pub async fn ready(&self, needs_majority: bool) -> Result<(), String> {
         if !self.is_serving() {
             return Err("the node is starting or stopping".into());
         }
-        let ready = self.first().ask(async |node| (node.is_ready(), node.refused())).await;
-        match ready {
-            Ok((true, _)) => Ok(()),
-            Ok((false, Some(reason))) => Err(format!("this node is refused: {reason}")),
-            Ok((false, None)) => {
-                Err("the cluster has not accepted this node's start yet; check that \
-                              most nodes run and see each other"
-                    .into())
-            }
-            Err(ended) => Err(ended.to_string()),
-        }
+        let look = async move |node: LinuxNode| {
+            let problem = match node.refused() {
+                Some(reason) => return Err(format!("this node is refused: {reason}")),
+                None if !node.is_ready() => "the cluster has not accepted this node's start yet",
+                None if needs_majority && !node.reaches_majority() => {
+                    "this node reaches no majority of the cluster"
+                }
+                None => return Ok(()),
+            };
+            Err(format!("{problem}; check that most nodes run and see each other"))
+        };
+        self.first().ask(look).await.map_err(|ended| ended.to_string())?
+    }
+}
+
+/// Takes the status while nobody asks, so that it can say since when something is wrong.
+async fn watch_status(service: Arc<Service>) {
+    loop {
+        tokio::time::sleep(STATUS_INTERVAL).await;
+        // A node that starts or stops has none.
+        let _ = service.status().await;
     }
 }
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, access: Access) {
-    let service =
-        AdminServer::new(Service { access }).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
+    let service = Arc::new(Service { access, onsets: status::Onsets::default() });
+    tokio::spawn(watch_status(service.clone()));
+    let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
     // An answer is several small pieces, each of which would wait for the one before to be acknowledged:
     // 40 ms a call.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));

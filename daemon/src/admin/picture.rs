@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{FamilyId, NodeId, PoolId, ShardId};
-use ballast_node::calls::{NodeReportV1, ReplicaReportV1};
+use ballast_node::calls::{NodeReportV1, RebuildV1, ReplicaReportV1};
 use ballast_node::cluster::{
     ClusterState, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
@@ -81,6 +81,9 @@ impl Picture {
                 picture.ended.insert(shard.id(), error.to_string());
             }
         }
+        for report in picture.reports.values_mut().flat_map(Reports::values_mut) {
+            report.replicas.sort_by_key(|replica| replica.family);
+        }
         Ok(picture)
     }
 
@@ -91,10 +94,14 @@ impl Picture {
 
     /// A node's name in the configuration.
     pub fn name_of(&self, id: NodeId) -> &str {
-        self.state
-            .nodes()
-            .find(|node| node.id == id)
-            .map_or("a node that is not known", |it| &it.name)
+        let configured = self.configured.iter().find(|it| it.node == id).map(|it| &it.name);
+        let name = self.state.node(id).map(|it| &it.name).or(configured);
+        name.map_or("a node that is not known", |name| name)
+    }
+
+    /// When it was taken, by the wall clock of the node that looks.
+    pub fn wall_ms(&self) -> u64 {
+        self.node_report(self.own).map_or(0, |report| report.wall_ms)
     }
 
     /// What a node's shards report.
@@ -104,23 +111,21 @@ impl Picture {
 
     /// What a replica's own node says of it.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
-        let mut replicas = self.reports_of(replica.node).flat_map(|report| &report.replicas);
-        replicas.find(|live| live.replica == replica.id.0)
+        let mut here = self.reports_of(replica.node).filter_map(|it| of_family(it, replica.family));
+        here.find(|live| live.replica == replica.id.0)
     }
 
     /// The node that leads a family and what it says of its replica: of two that think so, the
     /// one in the newer term. Without a majority that follows it there is none.
     pub fn leader(&self, family: FamilyId) -> Option<(NodeId, &ReplicaReportV1)> {
-        let all =
-            self.reports.values().flatten().flat_map(|(node, report)| {
-                report.replicas.iter().map(move |replica| (*node, replica))
-            });
-        all.filter(|(_, replica)| replica.family == family.0 && replica.role == "leader")
-            .filter(|(_, replica)| !replica.alone)
+        let reports = self.reports.values().flatten();
+        let all = reports.filter_map(|(node, report)| Some((*node, of_family(report, family)?)));
+        all.filter(|(_, replica)| replica.role == "leader" && !replica.alone)
             .max_by_key(|(_, replica)| replica.term)
     }
 
-    fn in_sync(&self, replica: &Replica) -> bool {
+    /// Whether a replica and its leader both say that it is in sync.
+    pub fn in_sync(&self, replica: &Replica) -> bool {
         self.report(replica).is_some_and(|live| self.says_in_sync(live))
     }
 
@@ -182,7 +187,26 @@ impl Picture {
             shard: volume.shard.0,
             leases: volume.leases.iter().map(|lease| leases::lease(volume, lease)).collect(),
             lease_revision: Some(volume.lease_revision),
+            used_bytes: self.used_by(volume),
         }
+    }
+
+    /// What a volume holds, by its leader; without one, by the replica that has applied most.
+    fn used_by(&self, volume: &Volume) -> Option<u64> {
+        self.leader(volume.family).and_then(|(_, leader)| leader.used_bytes).or_else(|| {
+            let reports = self.state.replicas_of(volume.family).filter_map(|it| self.report(it));
+            let counted = reports.filter_map(|it| Some((it.applied_index, it.used_bytes?)));
+            counted.max().map(|(_, used_bytes)| used_bytes)
+        })
+    }
+
+    /// How far a replica has come, while it copies blocks from its leader.
+    pub fn rebuild(&self, replica: &Replica) -> Option<api::Rebuild> {
+        let (_, leader) = self.leader(replica.family)?;
+        let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0)?;
+        let &RebuildV1 { done_bytes, left_bytes, bytes_per_second, .. } = found;
+        let seconds_left = left_bytes.checked_div(bytes_per_second);
+        Some(api::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left })
     }
 
     /// Who may write to a volume, as its leader says.
@@ -222,17 +246,25 @@ impl Picture {
             lag_bytes: self.lag_bytes(replica),
             in_sync: self.in_sync(replica),
             live: live.is_some(),
+            rebuild: self.rebuild(replica),
         }
     }
 
     /// What the leader keeps of its log, in the part that the replica is not known to have: a good
-    /// estimate while entries are alike.
+    /// estimate while entries are alike. Of a replica that is rebuilt, what it has yet to copy.
     fn lag_bytes(&self, replica: &Replica) -> u64 {
+        if let Some(rebuild) = self.rebuild(replica) {
+            return rebuild.left_bytes;
+        }
         let Some((_, leader)) = self.leader(replica.family) else { return 0 };
         if leader.replica == replica.id.0 || leader.last_index == 0 {
             return 0;
         }
         let matched = leader.matched.get(&replica.id.0).copied().unwrap_or(0);
+        let is_empty = self.report(replica).is_some_and(|live| live.last_index == 0);
+        if let Some(all) = leader.used_bytes.filter(|_| is_empty) {
+            return all;
+        }
         let kept = leader.last_index.saturating_sub(leader.purged_index).max(1);
         let behind = leader.last_index.saturating_sub(matched).min(kept);
         let bytes = u128::from(leader.retained_bytes) * u128::from(behind) / u128::from(kept);
@@ -250,14 +282,16 @@ impl Picture {
             None => api::NodeLiveness::Down,
         };
         let kept = |replica: &&Replica| replica.state != ReplicaState::Removed;
-        let leads = |replica: &ReplicaReportV1| replica.family != 0 && replica.role == "leader";
+        let leads = |it: &ReplicaReportV1| it.family != 0 && it.role == "leader" && !it.alone;
         let live = self.reports_of(node.id).flat_map(|report| &report.replicas);
         let leaders = live.filter(|replica| leads(replica)).count();
         let working = self.state.pools_on(node.id).filter(|pool| pool.state == PoolState::Ok);
         let (capacity, used) = working.fold((0, 0), |(capacity, used), pool| {
             (capacity + pool.space.capacity_bytes, used + self.used_bytes(pool))
         });
-        let version = if node.id == self.own { env!("CARGO_PKG_VERSION") } else { "" };
+        let version = self.node_report(node.id).map_or("", |report| &report.version);
+        let pools = self.state.pools_on(node.id).filter(|pool| pool.state != PoolState::Lost);
+        let nbd = self.node_report(node.id).into_iter().flat_map(|report| &report.nbd_addresses);
         api::Node {
             id: node.id.0,
             name: node.name.clone(),
@@ -265,13 +299,13 @@ impl Picture {
             labels: node.labels.clone().into_iter().collect(),
             state: state.into(),
             liveness: liveness.into(),
-            pools: count(self.state.pools_on(node.id).count()),
+            pools: count(pools.count()),
             replicas: count(self.state.replicas_on(node.id).filter(kept).count()),
             leaders: count(leaders),
             capacity_bytes: capacity,
             used_bytes: used,
             version: version.to_owned(),
-            nbd_addresses: Vec::new(),
+            nbd_addresses: nbd.filter(|it| !it.starts_with("unix:")).cloned().collect(),
         }
     }
 
@@ -289,6 +323,7 @@ impl Picture {
             replicas: count(replicas),
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
+            path: self.live_pool(pool).map(|it| it.pool_path.clone()).unwrap_or_default(),
         }
     }
 
@@ -332,6 +367,12 @@ impl Picture {
         let report = self.reports.get(&pool.shard)?.get(&pool.node);
         report.filter(|_| only && serves(&pool))
     }
+}
+
+/// A shard runs one replica of a family at most, and [`Picture::take`] has sorted them.
+fn of_family(report: &NodeReportV1, family: FamilyId) -> Option<&ReplicaReportV1> {
+    let at = report.replicas.binary_search_by_key(&family.0, |replica| replica.family).ok()?;
+    report.replicas.get(at)
 }
 
 fn role(replica: &ReplicaReportV1) -> api::ReplicaRole {

@@ -1,9 +1,8 @@
 //! What volumes may come to hold, against what the pools can: volumes are thin, so more can be promised than there is.
 
+use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, PoolState, VolumePhase};
 use tonic::Status;
-
-use crate::size::Size;
 
 /// What was promised, and what is there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -77,15 +76,10 @@ fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), St
         Some(percent) => Err(Status::resource_exhausted(format!(
             "volumes would be promised {} on pools of {}, and volumes.overcommit_percent is {percent}: delete \
              volumes, add pools, or raise it",
-            in_mebibytes(then.promised),
-            in_mebibytes(then.capacity)
+            show_size(then.promised),
+            show_size(then.capacity)
         ))),
     }
-}
-
-/// Nobody reads single bytes here.
-pub fn in_mebibytes(bytes: u64) -> Size {
-    Size(bytes >> 20 << 20)
 }
 
 #[cfg(test)]

@@ -6,6 +6,7 @@ use ballast_api::timeout_of;
 use ballast_api::v1 as api;
 use ballast_api::v1::admin_server::Admin;
 use ballast_block::NodeId;
+use ballast_block::show::show_size;
 use ballast_node::cluster::Volume;
 use tonic::{Request, Response, Status};
 
@@ -14,7 +15,7 @@ use super::change::Change;
 use super::leases;
 use super::picture::Picture;
 use super::pools;
-use super::status::status;
+use super::status::{Onsets, status};
 use super::verify;
 use super::volumes::{self, node_unknown, volume_unknown};
 use crate::shard::{LinuxNode, Shard, ShardEnded};
@@ -23,6 +24,8 @@ use crate::shard::{LinuxNode, Shard, ShardEnded};
 pub struct Service {
     /// How to reach the node.
     pub access: Access,
+    /// Since when each reason of the status has been there.
+    pub onsets: Onsets,
 }
 
 impl Service {
@@ -48,6 +51,14 @@ impl Service {
             Status::unavailable(format!("{node} has no pool for {shard}: ask a node that has"))
         })?;
         Ok((volume, shard))
+    }
+
+    /// How the cluster is now, and since when.
+    pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
+        let picture = self.picture().await?;
+        let mut status = status(&picture);
+        self.onsets.date(&mut status, picture.wall_ms());
+        Ok(status)
     }
 
     async fn picture(&self) -> Result<Picture, Status> {
@@ -101,10 +112,15 @@ impl Admin for Service {
         let change = Change::asked(&request, "create volume", &request.get_ref().name);
         let request = request.into_inner();
         let limits = (timeout, self.access.overcommit_percent);
-        let created = self.ask(move |node| volumes::create(node, request, limits)).await;
-        let volume = change.came_to(created.and_then(|created| created))?;
+        let create = async move |node: LinuxNode| {
+            let before = node.find_volume(&request.name).map(|volume| volume.id);
+            let volume = volumes::create(node, request, limits).await?;
+            Ok((before == Ok(volume.id), volume))
+        };
+        let created = self.ask(create).await;
+        let (existed, volume) = change.came_to_if(created.flatten(), |(existed, _)| !existed)?;
         let volume = Some(self.picture().await?.volume(&volume));
-        Ok(Response::new(api::CreateVolumeResponse { volume }))
+        Ok(Response::new(api::CreateVolumeResponse { volume, existed }))
     }
 
     async fn get_volume(
@@ -144,24 +160,28 @@ impl Admin for Service {
         let change = Change::asked(&request, "delete volume", &request.get_ref().volume);
         let request = request.into_inner();
         let deleted = self.ask(|node| volumes::delete(node, request)).await;
-        change.came_to(deleted.and_then(|deleted| deleted)).map(Response::new)
+        change.came_to_if(deleted.flatten(), |it| it.deleted).map(Response::new)
     }
 
     async fn resize_volume(
         &self,
         request: Request<api::ResizeVolumeRequest>,
     ) -> Result<Response<api::ResizeVolumeResponse>, Status> {
-        let change = Change::asked(&request, "resize volume", &request.get_ref().volume);
+        let api::ResizeVolumeRequest { volume, size_bytes } = request.get_ref();
+        let of = format!("{volume} to {}", show_size(*size_bytes));
+        let mut change = Change::asked(&request, "resize volume", &of);
         let request = request.into_inner();
         let grown = async {
-            let (_, shard) = self.volume_at(&request.volume).await?;
+            let (volume, shard) = self.volume_at(&request.volume).await?;
+            change.name(&volume);
             let percent = self.access.overcommit_percent;
             shard
                 .ask(move |node| volumes::resize(node, request, percent))
                 .await
                 .map_err(unavailable)?
         };
-        let volume = change.came_to(grown.await)?;
+        let grown = grown.await;
+        let volume = change.came_to(grown)?;
         let volume = Some(self.picture().await?.volume(&volume));
         Ok(Response::new(api::ResizeVolumeResponse { volume }))
     }
@@ -173,13 +193,15 @@ impl Admin for Service {
         let api::AcquireLeaseRequest { volume, host, force, reason, .. } = request.get_ref();
         let what = if *force { "grant lease by force" } else { "grant lease" };
         let change = Change::asked(&request, what, &format!("{volume} for {host}"));
-        let change = change.because(reason);
+        let mut change = change.because(reason);
         let request = request.into_inner();
         let granted = async {
             let (volume, shard) = self.volume_at(&request.volume).await?;
+            change.name(&volume);
             shard.ask(|node| leases::acquire(node, volume, request)).await.map_err(unavailable)?
         };
-        let (volume, lease) = change.came_to(granted.await)?;
+        let granted = granted.await;
+        let (volume, lease) = change.came_to(granted)?;
         let (lease, volume) = (Some(lease), Some(self.picture().await?.volume(&volume)));
         Ok(Response::new(api::AcquireLeaseResponse { lease, volume }))
     }
@@ -189,13 +211,15 @@ impl Admin for Service {
         request: Request<api::ReleaseLeaseRequest>,
     ) -> Result<Response<api::ReleaseLeaseResponse>, Status> {
         let api::ReleaseLeaseRequest { volume, host, .. } = request.get_ref();
-        let change = Change::asked(&request, "end lease", &format!("{volume} for {host}"));
+        let mut change = Change::asked(&request, "end lease", &format!("{volume} for {host}"));
         let request = request.into_inner();
         let released = async {
             let (volume, shard) = self.volume_at(&request.volume).await?;
+            change.name(&volume);
             shard.ask(|node| leases::release(node, volume, request)).await.map_err(unavailable)?
         };
-        change.came_to(released.await).map(Response::new)
+        let released = released.await;
+        change.came_to_if(released, |it| it.released).map(Response::new)
     }
 
     async fn list_leases(
@@ -210,10 +234,21 @@ impl Admin for Service {
         &self,
         request: Request<api::SetVolumeContentRequest>,
     ) -> Result<Response<api::SetVolumeContentResponse>, Status> {
+        let (volume, content) = (&request.get_ref().volume, request.get_ref().content());
+        let change = (content != api::VolumeContent::Unspecified)
+            .then(|| Change::asked(&request, "set content", &format!("{volume} to {content:?}")));
         let request = request.into_inner();
-        let (volume, shard) = self.volume_at(&request.volume).await?;
-        let answered = shard.ask(|node| leases::set_content(node, volume, request)).await;
-        answered.map_err(unavailable)?.map(Response::new)
+        let answered = async {
+            let (volume, shard) = self.volume_at(&request.volume).await?;
+            shard
+                .ask(|node| leases::set_content(node, volume, request))
+                .await
+                .map_err(unavailable)?
+        };
+        match change {
+            Some(change) => change.came_to_if(answered.await, |it| !it.refused).map(Response::new),
+            None => answered.await.map(Response::new),
+        }
     }
 
     async fn move_leader(
@@ -252,10 +287,7 @@ impl Admin for Service {
         _request: Request<api::ListNodesRequest>,
     ) -> Result<Response<api::ListNodesResponse>, Status> {
         let picture = self.picture().await?;
-        let mut nodes: Vec<_> = picture.state.nodes().map(|node| picture.node(node)).collect();
-        if let Some(own) = nodes.iter_mut().find(|node| node.id == self.access.node.0) {
-            own.nbd_addresses = self.access.nbd_addresses();
-        }
+        let nodes = picture.state.nodes().map(|node| picture.node(node)).collect();
         Ok(Response::new(api::ListNodesResponse { nodes }))
     }
 
@@ -324,14 +356,14 @@ impl Admin for Service {
         &self,
         _request: Request<api::GetStatusRequest>,
     ) -> Result<Response<api::GetStatusResponse>, Status> {
-        Ok(Response::new(status(&self.picture().await?)))
+        self.status().await.map(Response::new)
     }
 
     async fn health(
         &self,
         _request: Request<api::HealthRequest>,
     ) -> Result<Response<api::HealthResponse>, Status> {
-        let ready = self.access.ready().await;
+        let ready = self.access.ready(true).await;
         Ok(Response::new(api::HealthResponse {
             ready: ready.is_ok(),
             reason: ready.err().unwrap_or_default(),

@@ -19,6 +19,8 @@ const REPLICAS_DEFAULT: u32 = 3;
 /// of 4 MiB, which is that of most clients.
 const PAGE_MAX: usize = 1000;
 const PAGE_LEASES_MAX: usize = 4000;
+/// Time in which a node that has just started is linked.
+const LINK_MAX: Duration = Duration::from_secs(2);
 
 /// Creates a volume, on shard 0. It is waited for until it can be used, but so that the caller, if it
 /// has said how long it waits, hears of one that can't be yet.
@@ -113,6 +115,13 @@ pub async fn move_leader(
         let found = state.find_node(&request.node).map(|node| node.id);
         found.ok_or_else(|| node_unknown(&request.node))?
     };
+    if !node.is_linked(target) {
+        tokio::time::sleep(LINK_MAX).await;
+    }
+    if !node.is_linked(target) {
+        let reason = "it does not answer; start it, or choose another node".to_owned();
+        return Err(status(AdminError::CantMove { volume: request.volume, node: target, reason }));
+    }
     node.move_leader(&request.volume, target).await.map_err(status)?;
     Ok(api::MoveLeaderResponse { leader_node: target.0 })
 }

@@ -28,11 +28,19 @@ impl Network for LinuxEnv {
         async move {
             match &address {
                 Address::Tcp(socket) => Ok(LinuxListener::Tcp(TcpListener::bind(socket).await?)),
+                Address::Host(name, port) => {
+                    Ok(LinuxListener::Tcp(TcpListener::bind((&**name, *port)).await?))
+                }
                 Address::Unix(path) => {
                     Ok(LinuxListener::Unix(listen_unix(path).await?, path.clone()))
                 }
             }
         }
+    }
+
+    async fn resolve(&self, address: &Address) -> io::Result<Vec<Address>> {
+        let Address::Host(name, port) = address else { return Ok(vec![address.clone()]) };
+        Ok(tokio::net::lookup_host((&**name, *port)).await?.map(Address::Tcp).collect())
     }
 
     fn connect(
@@ -43,6 +51,9 @@ impl Network for LinuxEnv {
         async move {
             match &address {
                 Address::Tcp(socket) => LinuxStream::tcp(TcpStream::connect(socket).await?),
+                Address::Host(name, port) => {
+                    LinuxStream::tcp(TcpStream::connect((&**name, *port)).await?)
+                }
                 Address::Unix(path) => Ok(LinuxStream::Unix(UnixStream::connect(path).await?)),
             }
         }

@@ -71,6 +71,29 @@ pub struct ReplicaReportV1 {
     /// Its group sleeps: what it says of other members dates from when it fell asleep.
     #[prost(bool, tag = "21")]
     pub asleep: bool,
+    /// Bytes of the volume that are written and not trimmed; older programs don't say.
+    #[prost(uint64, optional, tag = "22")]
+    pub used_bytes: Option<u64>,
+    /// On the leader: the members that pull a difference from it now.
+    #[prost(message, repeated, tag = "23")]
+    pub rebuilds: Vec<RebuildV1>,
+}
+
+/// How far a replica has come that pulls a difference.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RebuildV1 {
+    /// The replica.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// Payload that it has pulled.
+    #[prost(uint64, tag = "2")]
+    pub done_bytes: u64,
+    /// Payload that it has yet to pull: an estimate.
+    #[prost(uint64, tag = "3")]
+    pub left_bytes: u64,
+    /// The mean rate so far.
+    #[prost(uint64, tag = "4")]
+    pub bytes_per_second: u64,
 }
 
 /// What a node knows of itself.
@@ -94,4 +117,22 @@ pub struct NodeReportV1 {
     /// The nodes that this one has a link to.
     #[prost(uint32, repeated, tag = "6")]
     pub links: Vec<u32>,
+    /// The pool's disk or file. This and what follows is empty where an older program reports.
+    #[prost(string, tag = "7")]
+    pub pool_path: String,
+    /// The version of its program.
+    #[prost(string, tag = "8")]
+    pub version: String,
+    /// Its wall clock, in milliseconds since 1970.
+    #[prost(uint64, tag = "9")]
+    pub wall_ms: u64,
+    /// By node: why the handshake with it fails, although it answers.
+    #[prost(btree_map = "uint32, string", tag = "10")]
+    pub refusals: std::collections::BTreeMap<u32, String>,
+    /// Why the cluster group does not accept this start.
+    #[prost(string, tag = "11")]
+    pub not_accepted: String,
+    /// Of shard 0: where the node listens for NBD clients.
+    #[prost(string, repeated, tag = "12")]
+    pub nbd_addresses: Vec<String>,
 }

@@ -2,6 +2,7 @@
 
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::Marks;
+use ballast_env::network::Address;
 use bytes::Bytes;
 
 use super::connection::PeerError;
@@ -76,12 +77,24 @@ struct HelloV1 {
     known: u32,
     #[prost(uint32, tag = "14")]
     level: u32,
+    #[prost(string, tag = "15")]
+    address: String,
 }
 
 impl Identity {
-    /// The body of a hello, or of the answer to one, which may be a refusal.
+    /// The body of a hello from a node that is reached at `address`.
+    pub fn hello(&self, address: &Address) -> Bytes {
+        let hello = HelloV1 { address: address.to_string(), ..self.message(None) };
+        prost::Message::encode_to_vec(&hello).into()
+    }
+
+    /// The body of the answer to a hello, which may be a refusal.
     pub fn encode(&self, refusal: Option<&Refusal>) -> Bytes {
-        let hello = HelloV1 {
+        prost::Message::encode_to_vec(&self.message(refusal)).into()
+    }
+
+    fn message(&self, refusal: Option<&Refusal>) -> HelloV1 {
+        HelloV1 {
             cluster: self.cluster.as_bytes().to_vec(),
             node: self.node.0,
             pool: self.pool.as_bytes().to_vec(),
@@ -96,8 +109,8 @@ impl Identity {
             shard: self.shard.0,
             known: self.known.number(),
             level: self.level.number(),
-        };
-        prost::Message::encode_to_vec(&hello).into()
+            address: String::new(),
+        }
     }
 
     /// Who said a hello or answered one, and whether with a refusal.
@@ -126,4 +139,10 @@ impl Identity {
         let refusal = Refusal { text: hello.refusal, lost: hello.lost };
         Ok((identity, Some(refusal).filter(|refusal| !refusal.text.is_empty())))
     }
+}
+
+/// Where the sender of a hello says that it is reached. Older programs don't say.
+pub fn address_in(hello: Bytes) -> Option<Address> {
+    let hello: HelloV1 = prost::Message::decode(hello).ok()?;
+    Address::parse_tcp(&hello.address)
 }

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, PeerError, encode_failure};
-use super::identity::{Identity, Refusal};
+use super::identity::{Identity, Refusal, address_in};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::shards::{Arrival, HandOverError};
@@ -51,7 +51,7 @@ pub(super) async fn accept_one<E: Env>(
         }
     };
     if peer.shard == links.identity().shard {
-        return serve(links, connection, stream, peer, from, handler).await;
+        return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
     let handed = links.doors.door(peer.shard).map(|door| (door, links.env.detach(stream)));
     match handed {
@@ -76,7 +76,7 @@ pub(crate) async fn take_in<E: Env>(
     let Ok(peer) = identity_in(&hello) else { return };
     let connection = Connection::new(links.env.now());
     links.keep_accepted(&connection);
-    serve(links, connection, stream, peer, from, handler).await;
+    serve(links, connection, stream, (peer, hello), from, handler).await;
 }
 
 fn identity_in(hello: &Frame) -> Result<Identity, PeerError> {
@@ -90,7 +90,7 @@ async fn serve<E: Env>(
     links: Rc<Links<E>>,
     connection: Connection,
     stream: E::Stream,
-    peer: Identity,
+    (peer, hello): (Identity, Frame),
     from: String,
     handler: Rc<dyn Handler>,
 ) {
@@ -101,6 +101,7 @@ async fn serve<E: Env>(
     };
     if refusal.is_none() {
         connection.belongs_to(&peer);
+        links.let_in(peer.node, address_in(hello.body));
     }
     let identity = Identity { level: handler.level(), ..links.identity() };
     let reply = identity.encode(refusal.as_ref());
@@ -112,7 +113,9 @@ async fn serve<E: Env>(
         peer,
         refused: refusal.is_some(),
     };
-    if let Some(Refusal { text, .. }) = refusal {
+    if let Some(Refusal { text, .. }) = refusal
+        && links.turn_away(peer.node, &text)
+    {
         tracing::warn!(from, peer = %peer.node, refusal = text, "peer refused");
     }
     let (reader, writer) = tokio::io::split(stream);

@@ -1,4 +1,5 @@
-//! Links to all peers: dialling, the handshake, and the pumps of each connection.
+//! Links to all peers: which are up, and who is at their other ends. Connections are made in
+//! `super::dial` and `super::inbound`.
 //!
 //! A link names cluster, node, pool and boot counter before anything else is said (hazard F5), and
 //! a process incarnation, so that peers notice a restart at once (hazard 13). A link that is silent
@@ -18,13 +19,14 @@ use ballast_env::network::{Address, Listener};
 use ballast_env::spawn::OwnedTask;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
 
 use super::connection::{Connection, PeerError};
+use super::dial::Dialler;
 use super::identity::{Identity, Refusal};
 use super::inbound;
-use super::wire::{Frame, FrameReader, Kind};
+use super::wire::Frame;
+use crate::config::Founder;
 use crate::shards::Doors;
 
 /// How long a connection may be silent before it counts as dead.
@@ -33,11 +35,8 @@ pub(super) const PING_INTERVAL: Duration = Duration::from_millis(500);
 /// A process that lives is heard so often at least: with each ping, and one may be late.
 const HEARD_WITHIN: Duration = Duration::from_millis(1200);
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
-/// How long a node can't be reached before its log says why: links that come and go, and nodes that start side by side,
-/// are no news.
-const UNREACHABLE_TOLD_AFTER: Duration = Duration::from_secs(10);
-const REDIAL_MIN: Duration = Duration::from_millis(50);
-const REDIAL_MAX: Duration = Duration::from_secs(1);
+/// Pause after an accept that failed, for want of file descriptors maybe.
+const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The two connections of a link.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -89,9 +88,15 @@ pub trait Handler: 'static {
     fn link_down(&self, node: NodeId);
 }
 
-struct Dialled {
-    connections: BTreeMap<Lane, Connection>,
-    identity: Option<Identity>,
+/// What is known of a node that this one dials.
+#[derive(Default)]
+pub(super) struct Dialled {
+    pub(super) connections: BTreeMap<Lane, Connection>,
+    pub(super) identity: Option<Identity>,
+    /// Where it said that it is reached, when it was let in last.
+    pub(super) announced: Option<Address>,
+    /// Why the last handshake with it failed, although it answered.
+    pub(super) refusal: Option<String>,
     _tasks: Vec<OwnedTask>,
 }
 
@@ -102,7 +107,9 @@ pub struct Links<E: Env> {
     pub(super) buffers: BufferPool,
     /// The ways to the other shards of this node.
     pub(super) doors: Rc<Doors<E>>,
-    peers: RefCell<BTreeMap<NodeId, Dialled>>,
+    pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
+    /// The last refusal of a caller and its time, by node; under `None` for all that are no peers.
+    turned_away: RefCell<BTreeMap<Option<NodeId>, (String, Instant)>>,
     /// Connections that peers dialled, to be closed with the rest.
     accepted: RefCell<Vec<Connection>>,
 }
@@ -117,7 +124,15 @@ impl<E: Env> Links<E> {
     ) -> Rc<Self> {
         let (peers, accepted) = (RefCell::default(), RefCell::default());
         let identity = Cell::new(identity);
-        Rc::new(Self { env, identity, buffers, doors, peers, accepted })
+        Rc::new(Self {
+            env,
+            identity,
+            buffers,
+            doors,
+            peers,
+            turned_away: RefCell::default(),
+            accepted,
+        })
     }
 
     /// This process.
@@ -168,20 +183,50 @@ impl<E: Env> Links<E> {
         self.connection(node, lane)?.call(&self.env, frame, limit).await
     }
 
-    /// Keeps links to a peer from now on.
-    pub fn dial(self: &Rc<Self>, node: NodeId, address: Address, handler: Rc<dyn Handler>) {
+    /// The peers that run and whose handshake fails, and why.
+    pub(crate) fn refusals(&self) -> Vec<(NodeId, String)> {
+        let peers = self.peers.borrow();
+        // One that has moved is not dialled until it is let in.
+        let as_caller = |node| {
+            let (refusal, at) = self.turned_away.borrow().get(&Some(node))?.clone();
+            (self.env.now().since(at) < SILENCE_MAX).then_some(refusal)
+        };
+        let why = |node, peer: &Dialled| peer.refusal.clone().or_else(|| as_caller(node));
+        peers.iter().filter_map(|(&node, peer)| Some((node, why(node, peer)?))).collect()
+    }
+
+    /// Notes that a peer called and was let in.
+    pub(super) fn let_in(&self, node: NodeId, announced: Option<Address>) {
+        self.turned_away.borrow_mut().remove(&Some(node));
+        if let Some(peer) = self.peers.borrow_mut().get_mut(&node) {
+            peer.announced = announced;
+        }
+    }
+
+    /// Notes that a caller was refused. Answers whether the reason is new: it calls again every second.
+    pub(super) fn turn_away(&self, node: NodeId, refusal: &str) -> bool {
+        let key = self.peers.borrow().contains_key(&node).then_some(node);
+        let before =
+            self.turned_away.borrow_mut().insert(key, (refusal.to_owned(), self.env.now()));
+        before.is_none_or(|(before, _)| before != refusal)
+    }
+
+    /// Keeps links to a peer from now on; `own` is this node.
+    pub fn dial(self: &Rc<Self>, own: &Founder, peer: &Founder, handler: &Rc<dyn Handler>) {
+        let node = peer.node;
         let mut tasks = Vec::new();
         for lane in [Lane::Data, Lane::Control] {
             let dialler = Dialler {
                 links: self.clone(),
                 node,
                 lane,
-                address: address.clone(),
+                configured: peer.peer_address.clone(),
+                own: own.peer_address.clone(),
                 handler: handler.clone(),
             };
             tasks.push(OwnedTask(self.env.spawn(dialler.run())));
         }
-        let dialled = Dialled { connections: BTreeMap::new(), identity: None, _tasks: tasks };
+        let dialled = Dialled { _tasks: tasks, ..Dialled::default() };
         self.peers.borrow_mut().insert(node, dialled);
     }
 
@@ -241,7 +286,7 @@ impl<E: Env> Links<E> {
                 }
                 Err(error) => {
                     tracing::warn!(%error, "can't accept a peer");
-                    self.env.sleep(REDIAL_MIN).await;
+                    self.env.sleep(ACCEPT_PAUSE).await;
                 }
             }
         }
@@ -251,8 +296,8 @@ impl<E: Env> Links<E> {
         let own = self.identity();
         if peer.cluster != own.cluster {
             return Err(format!(
-                "node belongs to cluster {}, this one to {}",
-                peer.cluster, own.cluster
+                "node belongs to cluster {}, and {} to {}: `cluster` is the same in all files of a cluster",
+                peer.cluster, own.node, own.cluster
             ));
         }
         if expected.is_some_and(|expected| expected != peer.node) {
@@ -265,163 +310,5 @@ impl<E: Env> Links<E> {
             return Err(format!("two nodes call themselves {}", peer.node));
         }
         Ok(())
-    }
-}
-
-struct Dialler<E: Env> {
-    links: Rc<Links<E>>,
-    node: NodeId,
-    lane: Lane,
-    address: Address,
-    handler: Rc<dyn Handler>,
-}
-
-impl<E: Env> Dialler<E> {
-    async fn run(self) {
-        let mut pause = REDIAL_MIN;
-        let mut last_linked = Some(self.links.env.now());
-        loop {
-            let now = self.links.env.now();
-            match self.once().await {
-                Ok(()) => {
-                    pause = REDIAL_MIN;
-                    last_linked = Some(self.links.env.now());
-                }
-                Err(error) => {
-                    tracing::debug!(node = %self.node, lane = ?self.lane, %error, "no link");
-                    pause = (pause * 2).min(REDIAL_MAX);
-                    let is_long = |since: &mut Instant| now.since(*since) > UNREACHABLE_TOLD_AFTER;
-                    if self.lane == Lane::Control && last_linked.take_if(is_long).is_some() {
-                        let (node, address) = (self.node, &self.address);
-                        tracing::warn!(%node, %address, %error, "can't reach this node");
-                    }
-                }
-            }
-            self.links.env.sleep(pause).await;
-        }
-    }
-
-    async fn once(&self) -> Result<(), PeerError> {
-        let env = &self.links.env;
-        let known = self.handler.known(self.node);
-        let handshake = async {
-            let stream = env.connect(&self.address).await;
-            let stream = stream.map_err(|error| PeerError::Refused(error.to_string()))?;
-            let (reader, writer) = tokio::io::split(stream);
-            let mut reader = FrameReader::new(reader, self.links.buffers.clone());
-            let connection = Connection::new(env.now());
-            let identity = Identity { level: self.handler.level(), ..self.links.identity() };
-            let hello = identity.encode(None);
-            connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;
-            let mut writer = writer;
-            let reply = tokio::select! {
-                biased;
-                reply = reader.next() => reply,
-                _ = connection.write_loop(&mut writer) => return Err(PeerError::ConnectionEnded),
-            };
-            let reply = reply.map_err(|error| PeerError::Refused(error.to_string()))?;
-            Ok((connection, reader, writer, reply))
-        };
-        let (connection, reader, writer, reply) = tokio::select! {
-            biased;
-            done = handshake => done?,
-            () = env.sleep(HANDSHAKE_MAX) => return Err(PeerError::TimedOut),
-        };
-        let (peer, refusal) = Identity::decode(reply.body)?;
-        let verdict = self.links.check(&peer, Some(self.node));
-        if let Some(Refusal { text, lost }) = refusal {
-            tracing::warn!(node = %self.node, refusal = text, "peer refuses this node");
-            if lost && verdict.is_ok() {
-                self.handler.lost(&text);
-            }
-            return Err(PeerError::Refused(text));
-        }
-        let verdict = verdict.map_err(Refusal::from);
-        verdict.and_then(|()| self.handler.admit(&peer, Some(&known))).map_err(
-            |Refusal { text, .. }| {
-                tracing::warn!(node = %self.node, refusal = text, "peer refused");
-                PeerError::Refused(text)
-            },
-        )?;
-        self.handler.raise_pool(peer.level).await.map_err(PeerError::Refused)?;
-        connection.belongs_to(&peer);
-        self.up(&connection, peer);
-        let ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)).await;
-        self.down();
-        connection.close();
-        tracing::debug!(node = %self.node, lane = ?self.lane, ended, "link down");
-        Ok(())
-    }
-
-    fn up(&self, connection: &Connection, peer: Identity) {
-        let both = {
-            let mut peers = self.links.peers.borrow_mut();
-            let entry = peers.get_mut(&self.node).expect("inserted by dial");
-            entry.connections.insert(self.lane, connection.clone());
-            entry.identity = Some(peer);
-            entry.connections.len() == 2
-        };
-        if both {
-            tracing::info!(node = %self.node, "link up");
-            self.handler.link_up(&peer);
-        }
-    }
-
-    fn down(&self) {
-        let was_both = {
-            let mut peers = self.links.peers.borrow_mut();
-            let Some(entry) = peers.get_mut(&self.node) else { return };
-            let was_both = entry.connections.len() == 2;
-            entry.connections.remove(&self.lane);
-            was_both
-        };
-        if was_both {
-            tracing::warn!(node = %self.node, "link down: its replicas are missing until it is back");
-            self.handler.link_down(self.node);
-        }
-    }
-}
-
-/// Runs reading, writing and liveness of a connection until one of them ends it.
-async fn pump<E: Env, R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    env: &E,
-    connection: &Connection,
-    mut reader: FrameReader<R>,
-    mut writer: W,
-    mut on_frame: impl FnMut(Frame),
-) -> String {
-    let read = async {
-        loop {
-            match reader.next().await {
-                Ok(frame) => {
-                    connection.heard(env.now());
-                    match frame.kind {
-                        Kind::Ping => {
-                            let pong = Frame::plain(Kind::Pong, frame.id, Bytes::new());
-                            let _ = connection.send(pong);
-                        }
-                        Kind::Pong => {}
-                        _ => on_frame(frame),
-                    }
-                }
-                Err(error) => return error.to_string(),
-            }
-        }
-    };
-    let liveness = async {
-        loop {
-            env.sleep(PING_INTERVAL).await;
-            if env.now().since(connection.last_heard()) > SILENCE_MAX {
-                return "peer is silent".to_owned();
-            }
-            let _ = connection.send(Frame::plain(Kind::Ping, 0, Bytes::new()));
-        }
-    };
-    tokio::select! {
-        biased;
-        error = read => error,
-        written = connection.write_loop(&mut writer) => format!("{written:?}"),
-        silent = liveness => silent,
-        () = connection.closed() => "closed".to_owned(),
     }
 }

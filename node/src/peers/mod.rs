@@ -4,6 +4,7 @@
 //! heartbeat or vote waits behind a megabyte of payload (hazard 26).
 
 pub mod connection;
+mod dial;
 pub mod identity;
 pub(crate) mod inbound;
 pub mod links;

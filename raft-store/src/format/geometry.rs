@@ -75,6 +75,12 @@ impl PoolGeometry {
                 .is_some_and(|all| all <= bytes.min(BLOCK_SIZE_U64 << PLACE_BITS))
     }
 
+    /// How much of a file or device of `bytes` would be further segments, had the pool been made on it.
+    pub fn unused_of(&self, bytes: u64) -> u64 {
+        let segments = bytes.saturating_sub(SEGMENTS_OFFSET) / self.segment_bytes();
+        segments.saturating_sub(self.segments.into()) * self.segment_bytes()
+    }
+
     /// Length of a segment in bytes.
     pub fn segment_bytes(&self) -> u64 {
         u64::from(self.segment_blocks) * BLOCK_SIZE_U64

@@ -178,6 +178,12 @@ impl Directory {
         self.leaf(range)?.deltas[split(range).1].as_deref()
     }
 
+    /// The ranges at or behind `from`, below `end`, that have a page or a change.
+    pub fn present(&self, from: u32, end: u32) -> impl Iterator<Item = u32> {
+        let next = move |range: &u32| self.next_present(range + 1, end);
+        std::iter::successors(self.next_present(from, end), next)
+    }
+
     /// The first range at or behind `from`, below `end`, that has a page or a change.
     pub fn next_present(&self, from: u32, end: u32) -> Option<u32> {
         let mut at = from;

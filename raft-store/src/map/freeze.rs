@@ -350,6 +350,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             state.trim_wide(wide.branch, wide.sequence, wide.start, wide.end);
         }
         state.find_history();
+        state.estimate_usage();
         if root.untidy {
             state.look_for_dead();
         }

@@ -41,6 +41,7 @@ mod salvage;
 mod scrub;
 mod state;
 mod types;
+mod usage;
 mod version;
 
 #[cfg(test)]
@@ -276,11 +277,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     async fn fetch(&self, missing: Vec<Missing>, loaded: &mut Loaded) -> Result<(), MapError> {
         for one in missing {
             let at = one.at;
-            // Twice, if need be: what went wrong on the way is not on the disk.
-            let opened = match self.open_page(&one).await {
-                Err(_) => self.open_page(&one).await,
-                whole => whole,
-            };
+            let opened = self.open_page(&one).await;
             let mut state = self.state.borrow_mut();
             match opened {
                 // Replaced while it was read: its space may be in use again. Whoever asked for it
@@ -302,7 +299,15 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
+    /// Reads twice, if need be: what went wrong on the way is not on the disk.
     async fn open_page(&self, one: &Missing) -> Result<Page, MapError> {
+        match self.open_page_once(one).await {
+            Err(_) => self.open_page_once(one).await,
+            whole => whole,
+        }
+    }
+
+    async fn open_page_once(&self, one: &Missing) -> Result<Page, MapError> {
         let what = PageSubject::Blocks(u64::from(one.range) * RANGE_BLOCKS);
         let at = one.at;
         let read = self.io.read_page(at).await;

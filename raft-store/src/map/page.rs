@@ -306,6 +306,11 @@ impl Page {
     }
 }
 
+/// The most blocks that a head page of this length can map: one run, and a checksum for each.
+pub(super) fn mapped_max(page_bytes: usize) -> usize {
+    page_bytes.saturating_sub(HEADER_BYTES + RUN_ENTRY) / size_of::<u32>()
+}
+
 fn record(bytes: &[u8], i: usize) -> Version {
     let at = HEADER_BYTES + i * RECORD;
     let entry = &bytes[at..at + RECORD];

@@ -8,6 +8,7 @@ use super::delta::{ChangeKind, Delta};
 use super::directory::{Directory, Leaf, split};
 use super::page::Page;
 use super::types::{Move, PageAddress, ROOT_BRANCH};
+use super::usage::Usage;
 use super::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 
 /// Ranges from which on a trim is one record for all of them, not one each.
@@ -52,6 +53,7 @@ pub(super) struct State {
     pub directory: Directory,
     pub branches: Branches,
     pub wide: Vec<Wide>,
+    pub usage: Usage,
     pub delta_bytes: usize,
     /// Pages that are not on disk yet: see `Page::dirty_bytes`.
     pub dirty_bytes: usize,
@@ -95,6 +97,7 @@ impl State {
             directory: Directory::default(),
             branches,
             wide: Vec::new(),
+            usage: Usage::default(),
             delta_bytes: 0,
             dirty_bytes: 0,
             clean_bytes: 0,
@@ -156,6 +159,7 @@ impl State {
             let within = block % RANGE_BLOCKS;
             let count = crcs.len().min((RANGE_BLOCKS - within) as usize);
             let (these, rest) = crcs.split_at(count);
+            self.usage.written(range_of(block));
             self.change(range_of(block), |delta, tag| {
                 delta.push_write(within as u8, tag, branch, sequence, place, these);
             });
@@ -184,6 +188,7 @@ impl State {
             let stop = end.min((u64::from(range) + 1) * RANGE_BLOCKS);
             if mark || self.directory.next_present(range, range + 1).is_some() {
                 let blocks = ((block % RANGE_BLOCKS) as u8, ((stop - 1) % RANGE_BLOCKS) as u8);
+                self.usage.changed(range);
                 self.change(range, |delta, tag| {
                     delta.push_hole(kind, blocks, tag, branch, sequence);
                 });
@@ -197,6 +202,9 @@ impl State {
         self.next_id += 1;
         self.wide.push(Wide { id, branch, sequence, start, end, cursor });
         self.delta_bytes += WIDE_BYTES;
+        for range in self.directory.present(cursor, range_of(end - 1) + 1) {
+            self.usage.changed(range);
+        }
     }
 
     pub fn relocate(&mut self, one: &Move) {
@@ -350,6 +358,7 @@ impl State {
     /// Lets go of a range unseen: its pages can't be read. Answers the memory that left the cache.
     pub fn forget(&mut self, range: u32) -> usize {
         self.take_delta(range);
+        self.usage.changed(range);
         let slots = std::mem::take(&mut self.directory.range_mut(range).slots);
         let mut uncached = 0;
         for slot in slots.as_slice() {

@@ -25,6 +25,7 @@ mod types;
 
 use std::rc::Rc;
 
+use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, BranchId, FamilyId, Payload, ReplicaId, Sequence};
 use ballast_env::Env;
 use bytes::Bytes;
@@ -137,6 +138,21 @@ impl<E: Env> Replica<E> {
             self.inner.clone().append_entries([first], IOFlushed::noop()).await?;
         }
         self.settle_log().await.map(drop)
+    }
+
+    /// Bytes of the volume that are written and not trimmed, as counted last.
+    pub fn used_bytes(&self) -> u64 {
+        self.inner.map().mapped_blocks() * BLOCK_SIZE_U64
+    }
+
+    /// Brings [`Self::used_bytes`] a small step nearer to the present.
+    pub async fn recount(&self) {
+        self.inner.map().recount().await;
+    }
+
+    /// Whether [`Self::recount`] has something to do.
+    pub fn needs_recount(&self) -> bool {
+        self.inner.alive().is_ok() && !self.inner.map().is_counted()
     }
 
     /// What the last checkpoint (or install) had. The log holds the rest.

@@ -49,6 +49,11 @@ impl<E: Env> Pin<E> {
         self.sequence
     }
 
+    /// About the most payload that a difference since `since` can have in `blocks`, in bytes. Reads no page.
+    pub fn difference_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
+        self.map.mapped_in_changed(since, blocks) * BLOCK_SIZE as u64
+    }
+
     /// Whether the pool has filled up, perhaps with overwritten blocks that only this view keeps.
     pub fn fills_pool(&self) -> bool {
         let shared = &self.replica.inner.shared;

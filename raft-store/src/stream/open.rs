@@ -8,6 +8,7 @@ use std::path::Path;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{BATCH_WRITE_BYTES_MAX, RECOVERY_READ_BYTES};
+use ballast_block::show::show_size;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
@@ -155,6 +156,11 @@ pub async fn open<E: Env>(
     let (copies, findings) = read_superblocks(&file).await?;
     let superblock = newest(&copies);
     check_expected(&superblock, &expect, file.size())?;
+    if let unused @ 1.. = superblock.geometry.unused_of(file.size()) {
+        tracing::warn!(path = %path.display(), unused = show_size(unused),
+            "the disk has grown, and a pool keeps its size: only a new one uses all of it \
+            (`ballastctl pool replace`)");
+    }
     let recovered = recover(&file, superblock, findings).await?;
     let Recovered { mut superblock, table, body, scan, replay, findings } = recovered;
     raise_boot_counter(&file, &mut superblock, &copies, env.random_u64()).await?;

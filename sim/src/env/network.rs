@@ -224,6 +224,7 @@ pub(crate) async fn listen(env: SimEnv, address: Address) -> io::Result<SimListe
             }
             (Port::Tcp(address.port()), Address::Tcp(address))
         }
+        Address::Host(..) => return Err(no_names()),
         Address::Unix(path) => (Port::Unix(path.clone()), Address::Unix(path)),
     };
     let key = (env.node(), port);
@@ -243,6 +244,7 @@ pub(crate) async fn connect(env: SimEnv, address: Address) -> io::Result<SimStre
     let world = env.world().clone();
     let from = env.node();
     let (to, port) = match &address {
+        Address::Host(..) => return Err(no_names()),
         Address::Unix(path) => (from, Port::Unix(path.clone())),
         Address::Tcp(address) => (machine_at(from, *address), Port::Tcp(address.port())),
     };
@@ -261,6 +263,10 @@ pub(crate) async fn connect(env: SimEnv, address: Address) -> io::Result<SimStre
         Ok(outcome) => outcome,
         Err(_) => std::future::pending().await,
     }
+}
+
+fn no_names() -> io::Error {
+    io::Error::new(io::ErrorKind::NotFound, "the simulated world has no name server")
 }
 
 fn machine_at(from: NodeId, address: SocketAddr) -> NodeId {

@@ -178,6 +178,7 @@ impl World {
             family: volume.family.0,
             created_at_ms: volume.created_at_ms,
             leader_node: leader,
+            used_bytes: (leader != 0).then_some(volume.size_bytes / 8),
             shard: volume.shard.0,
             lease_revision: Some(volume.lease_revision),
             leases: volume.leases.iter().map(|it| lease(volume, it)).collect(),
@@ -268,6 +269,7 @@ impl World {
             replicas: self.cluster.replicas().filter(|it| it.pool == pool.id).count() as u32,
             boot_counter: pool.boot_counter,
             shard: pool.shard.0,
+            path: "/dev/nvme0n1".to_owned(),
             ..Default::default()
         };
         shown.set_state(match pool.state {
@@ -298,6 +300,7 @@ impl World {
             code: "node-down".to_owned(),
             object: "storage-3".to_owned(),
             message: "node 3 does not answer: start ballastd there".to_owned(),
+            since_ms: 1_700_000_000_000,
             ..Default::default()
         };
         reason.set_severity(v1::ClusterHealth::Degraded);
@@ -354,7 +357,8 @@ impl Admin for Fixture {
             absent: Vec::new(),
         }))?;
         let Reply::Volume(volume) = reply else { panic!("not a volume") };
-        Ok(Response::new(v1::CreateVolumeResponse { volume: Some(world.volume(&volume)) }))
+        let volume = Some(world.volume(&volume));
+        Ok(Response::new(v1::CreateVolumeResponse { volume, existed: false }))
     }
 
     /// A volume that is being created becomes ready after it was looked at.

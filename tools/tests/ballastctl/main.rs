@@ -59,7 +59,7 @@ fn a_volume_from_creation_to_deletion() {
     assert_golden("create.txt", &done(&node, "volume create db --size 16GiB"));
     assert_golden("create-again.json", &done(&node, "volume create db --size 16GiB -o json"));
     assert_golden("create-wait.txt", &done(&node, "volume create db --size 16GiB --wait"));
-    assert_eq!(done(&node, "volume move-leader db --node storage-2"), "node 2 leads\n");
+    assert_eq!(done(&node, "volume move-leader db --node storage-2"), "storage-2 leads\n");
     assert_golden("show.txt", &done(&node, "volume show db"));
     assert_golden("show.json", &done(&node, "-o json volume show db"));
     assert_golden("resize.txt", &done(&node, "volume resize db --size 20Gi"));
@@ -76,10 +76,10 @@ fn lists() {
     let node = Node::start();
     assert_eq!(
         done(&node, "volume list"),
-        "NAME  SIZE  REPLICAS  PHASE  HEALTH  LEADER  ID\n",
+        "NAME  SIZE  REPLICAS  PHASE  HEALTH  LEADER  ID  USED\n",
         "an empty list still says what it lists"
     );
-    for name in ["c", "a", "b", "e", "d"] {
+    for name in ["c", "a", "b", "d-10", "d-2"] {
         done(&node, &format!("volume create {name} --size 1536MiB --replicas 1"));
     }
     assert_golden("list.txt", &done(&node, "volume list"));
@@ -130,7 +130,7 @@ fn leases_are_acquired_taken_and_released() {
     assert_eq!(
         failed(&node, "volume delete db --yes", 1),
         "error: volume \"db\" is leased to host \"host-2\" (single-node-writer): a volume in use \
-         is not deleted; release its leases first (see `ballastctl lease list`)\n"
+         is not deleted; release its leases first (`ballastctl lease list`, `ballastctl volume detach`)\n"
     );
     let not_there = "not there: nothing to release\n";
     assert_eq!(done(&node, "lease release db --host host-1"), not_there, "taken by force");
@@ -189,8 +189,8 @@ fn refusals_name_the_remedy() {
     for (line, message) in [
         (
             "volume create db --size 32GiB",
-            "error: volume \"db\" exists and is different: it has 17179869184 bytes, not \
-             34359738368; use another name, or ask for what it has\n",
+            "error: volume \"db\" exists and is different: it has 16 GiB, not \
+             32 GiB; use another name, or ask for what it has\n",
         ),
         (
             "volume create DB --size 1GiB",
@@ -229,7 +229,7 @@ fn refusals_name_the_remedy() {
     done(&node, "volume create db --size 16GiB --wait");
     assert_eq!(
         failed(&node, "volume resize db --size 8GiB", 1),
-        "error: volume \"db\" has 17179869184 bytes and can't shrink to 8589934592: create a \
+        "error: volume \"db\" has 16 GiB and can't shrink to 8 GiB: create a \
          smaller volume and copy\n"
     );
 }

@@ -8,7 +8,9 @@ use ballast_block::{BlockRange, BranchId, Sequence};
 
 use super::disk::{Accounts, Disk};
 use super::model::{Data, Model, ModelBranch};
-use crate::map::{ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, Run, RunContent, turn};
+use crate::map::{
+    ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, ROOT_BRANCH, Run, RunContent, turn,
+};
 use crate::place::Place;
 
 /// A small generator of pseudo-random numbers: the seed is the whole input.
@@ -368,6 +370,14 @@ impl Family {
             for spot in SPOTS {
                 self.compare(branch, at, spot, 280).await;
             }
+        }
+        if !self.many_branches {
+            while !self.map.is_counted() {
+                self.map.recount().await;
+            }
+            let visible = |&block| self.model.visible(ROOT_BRANCH.0, self.sequence, block)?.2;
+            let mapped = self.blocks.iter().filter_map(visible).count();
+            assert_eq!(self.map.mapped_blocks(), mapped as u64);
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use ballast_block::limits::LEASE_REASON_BYTES_MAX;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 use crate::size::parse_size;
@@ -50,6 +51,10 @@ pub struct Cli {
         value_parser = parse_seconds
     )]
     pub timeout: Duration,
+
+    /// Why a change is made: for the log of the node that is asked
+    #[arg(long, global = true, value_name = "TEXT", value_parser = parse_why)]
+    pub why: Option<String>,
 
     /// What to do
     #[command(subcommand)]
@@ -132,8 +137,10 @@ pub enum VolumeCommand {
     #[command(after_help = "Example:\n  ballastctl volume create db --size 100GiB --wait")]
     Create(CreateVolume),
     /// List all volumes
+    #[command(visible_alias = "ls")]
     List,
     /// Show a volume and its replicas
+    #[command(visible_alias = "get")]
     Show {
         /// Name or id
         volume: String,
@@ -184,6 +191,7 @@ pub enum VolumeCommand {
 pub enum LeaseCommand {
     /// List all leases, or those of a volume or a host
     #[command(after_help = "Example:\n  ballastctl lease list --host host-1")]
+    #[command(visible_alias = "ls")]
     List {
         /// The volume's name or id
         #[arg(long)]
@@ -302,8 +310,10 @@ pub struct CreateVolume {
 #[derive(Debug, Subcommand)]
 pub enum NodeCommand {
     /// List all nodes
+    #[command(visible_alias = "ls")]
     List,
     /// Show a node and its pools
+    #[command(visible_alias = "get")]
     Show {
         /// Name or number
         node: String,
@@ -314,6 +324,7 @@ pub enum NodeCommand {
 #[derive(Debug, Subcommand)]
 pub enum PoolCommand {
     /// List the pools of all nodes, or of one
+    #[command(visible_alias = "ls")]
     List {
         /// The node's name or number
         #[arg(long)]
@@ -342,6 +353,13 @@ pub enum PoolCommand {
         #[arg(long, requires = "force")]
         reason: Option<String>,
     },
+}
+
+fn parse_why(text: &str) -> Result<String, String> {
+    match text.len() <= LEASE_REASON_BYTES_MAX {
+        true => Ok(text.to_owned()),
+        false => Err(format!("say it in {LEASE_REASON_BYTES_MAX} bytes")),
+    }
 }
 
 fn parse_seconds(text: &str) -> Result<Duration, String> {

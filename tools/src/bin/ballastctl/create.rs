@@ -1,9 +1,10 @@
 //! `ballastctl volume create`: the request, and the wait until the volume can be used.
 //!
-//! Never decides that a volume is ready: its phase does. What it still waits for is put into words
+//! Never decides that a volume is ready: its phase and its health do. What it still waits for is put into words
 //! from what the nodes said last.
 
 use std::collections::BTreeMap;
+use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
@@ -11,9 +12,13 @@ use tonic::{Code, Status};
 
 use crate::cli::CreateVolume;
 use crate::run::Failure;
+use crate::view::Created;
 
 /// Time between two looks at a volume that is being created.
 const WAIT_STEP: Duration = Duration::from_millis(200);
+
+/// How long a volume that can be used is given to be in sync, too.
+const SETTLE_MAX: Duration = Duration::from_secs(1);
 
 /// Has the volume made; with `--wait` it can be used then. `timeout` ends at the deadline.
 pub async fn volume(
@@ -21,7 +26,7 @@ pub async fn volume(
     create: &CreateVolume,
     timeout: Duration,
     deadline: Instant,
-) -> Result<v1::Volume, Failure> {
+) -> Result<Created, Failure> {
     let CreateVolume { name, size, replicas, prefer, wait } = create;
     if *replicas == 0 {
         // On the wire 0 asks for the default, and who wrote 0 did not.
@@ -34,18 +39,40 @@ pub async fn volume(
         replicas: *replicas,
         preferred_nodes: prefer.clone(),
     };
-    let created = client.create_volume(request).await?.volume;
-    let created = created.ok_or(Failure::AnswerIncomplete("volume"))?;
-    if !wait || created.phase() != v1::VolumePhase::Creating {
-        return Ok(created);
+    let v1::CreateVolumeResponse { volume, existed } = client.create_volume(request).await?;
+    let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
+    if !wait {
+        return Ok(Created { volume: created.into(), existed });
+    }
+    if !is_awaited(&created) {
+        return Ok(Created { volume: settled(client, created).await.into(), existed });
+    }
+    if io::stderr().is_terminal() {
+        let _ = writeln!(io::stderr(), "volume {name:?} is created; waiting until it can be used");
     }
     let mut seen = Seen::default();
     let ready = watch(client, &created.id, &mut seen);
     let ready = tokio::time::timeout_at(deadline.into(), ready).await;
-    ready.unwrap_or_else(|_| {
+    let ready = ready.unwrap_or_else(|_| {
         let (name, missing) = (name.clone(), seen.missing());
         Err(Failure::NotReadyInTime { name, waited: timeout, missing })
-    })
+    })?;
+    Ok(Created { volume: settled(client, ready).await.into(), existed })
+}
+
+/// A majority makes a volume ready, and its last replica follows a moment later: no reason to call it degraded.
+async fn settled(client: &Client, mut volume: v1::Volume) -> v1::Volume {
+    let end = Instant::now() + SETTLE_MAX;
+    while volume.health() == v1::VolumeHealth::Degraded && Instant::now() < end {
+        tokio::time::sleep(WAIT_STEP).await;
+        let request = v1::GetVolumeRequest { volume: volume.id.clone(), fresh: false };
+        volume = client.get_volume(request).await.ok().and_then(|it| it.volume).unwrap_or(volume);
+    }
+    volume
+}
+
+fn is_awaited(volume: &v1::Volume) -> bool {
+    volume.phase() == v1::VolumePhase::Creating || volume.health() == v1::VolumeHealth::Unavailable
 }
 
 /// Looks at a volume until it is made. A look without an answer is no reason to end the wait.
@@ -55,7 +82,7 @@ async fn watch(client: &Client, volume: &str, seen: &mut Seen) -> Result<v1::Vol
         match client.get_volume(request).await {
             Ok(answer) => {
                 let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
-                if volume.phase() != v1::VolumePhase::Creating {
+                if !is_awaited(&volume) {
                     return Ok(volume);
                 }
                 seen.replicas = Some(answer.replicas);

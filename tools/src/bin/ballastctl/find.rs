@@ -3,9 +3,9 @@
 //! A storage node listens on an address of its own. `BALLAST_CONFIG`, or the file where packages and manifests put
 //! it, says on which; in a pod it bears the node's name.
 
-use std::net::SocketAddr;
 use std::path::PathBuf;
 
+use ballast_env::network::Address;
 use serde::Deserialize;
 
 /// Asked in this order where there is no such file: the port of the documents, and an earlier one.
@@ -36,7 +36,10 @@ pub fn endpoints() -> Vec<String> {
 
 fn of_config(text: &str) -> Option<String> {
     let config: Config = toml::from_str(text).ok()?;
-    let mut address: SocketAddr = config.listen.grpc.trim().parse().ok()?;
+    let mut address = match Address::parse_tcp(&config.listen.grpc)? {
+        Address::Tcp(address) => address,
+        named => return Some(format!("http://{named}")),
+    };
     if address.ip().is_unspecified() {
         // It listens on all addresses, also on the one that nobody else reaches.
         let loopback = if address.is_ipv4() {
@@ -60,6 +63,7 @@ mod tests {
         assert_eq!(of("10.0.0.1:7431").as_deref(), Some("http://10.0.0.1:7431"));
         assert_eq!(of("0.0.0.0:7431").as_deref(), Some("http://127.0.0.1:7431"));
         assert_eq!(of("[::]:9").as_deref(), Some("http://[::1]:9"));
+        assert_eq!(of("alpha:7431").as_deref(), Some("http://alpha:7431"));
         assert_eq!(of("here"), None);
         assert_eq!(of_config("node = 1"), None);
     }

@@ -10,6 +10,7 @@ mod create;
 mod find;
 mod leases;
 mod map;
+mod names;
 mod render;
 mod run;
 mod size;
@@ -22,6 +23,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::Parser;
+use tonic::Code;
 
 use crate::cli::Cli;
 use crate::run::Failure;
@@ -37,6 +39,9 @@ fn main() -> ExitCode {
     };
     match runtime.block_on(run::run(&cli)) {
         Ok(answer) => print(&answer),
+        Err(Failure::Refused(it)) if cli.endpoint.is_empty() && it.code() == Code::Unavailable => {
+            fail(&Failure::NotHere(it))
+        }
         Err(failure) => fail(&failure),
     }
 }

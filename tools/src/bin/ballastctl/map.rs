@@ -5,6 +5,7 @@
 use std::io::Write;
 use std::path::PathBuf;
 
+use ballast_block::show::show_size;
 use ballast_csi_shim::cli::{Nbd, parse_address};
 use ballast_csi_shim::context::Address;
 use ballast_csi_shim::map::{self, Condition, Made, MapError, Mappings, Wanted};
@@ -15,7 +16,6 @@ use crate::cli::Cli;
 use crate::find;
 use crate::render::Answer;
 use crate::run::{all, show};
-use crate::size::show_size;
 use crate::table::table;
 
 const MAP_HELP: &str = "\

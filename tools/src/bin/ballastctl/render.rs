@@ -1,18 +1,22 @@
 //! Answers as tables for people. Programs read the JSON: these may change at any time.
 
+use ballast_block::show::show_size;
 use serde::Serialize;
 
 use crate::leases::lease_table;
-use crate::size::show_size;
+use crate::names::{natural_key, node_name};
 use crate::table::{fields, table};
 use crate::time::show_time;
 use crate::view::{
-    Deleted, LeaderMoved, Level, NodeDetail, Nodes, OneVolume, Pool, PoolReplaced, Pools, Reason,
-    Replica, Status, Volume, VolumeDetail, Volumes, Writer,
+    Created, Deleted, LeaderMoved, Level, NodeDetail, Nodes, OneVolume, Pool, PoolReplaced, Pools,
+    Reason, Replica, Status, Volume, VolumeDetail, Volumes, Writer,
 };
 
 /// Reasons of one kind that are listed one by one.
 const REASONS_ALIKE: usize = 3;
+
+/// How the codes of reasons begin from which others follow.
+const CAUSES: [&str; 4] = ["node-", "link-", "shard-", "pool-"];
 
 /// An answer: `Serialize` is its form for programs.
 pub trait Answer: Serialize {
@@ -27,6 +31,13 @@ pub trait Answer: Serialize {
     }
 }
 
+impl Answer for Created {
+    fn text(&self) -> String {
+        let note = if self.existed { "\nIt was there already, and is unchanged.\n" } else { "" };
+        volume_fields(&self.volume) + note
+    }
+}
+
 impl Answer for OneVolume {
     fn text(&self) -> String {
         volume_fields(&self.volume)
@@ -37,6 +48,13 @@ impl Answer for VolumeDetail {
     fn text(&self) -> String {
         let mut text =
             format!("{}\n{}", volume_fields(&self.volume), replica_table(&self.replicas));
+        for replica in &self.replicas {
+            if let Some(rebuild) = &replica.rebuild {
+                text.push('\n');
+                let what = format!("on {}, {}", node_name(replica.node), rebuild.text);
+                text.push_str(&fields(&[("Rebuilding", what)]));
+            }
+        }
         if !self.volume.leases.is_empty() {
             text.push('\n');
             text.push_str(&lease_table(&self.volume.leases));
@@ -58,12 +76,15 @@ impl Answer for Volumes {
                 it.replicas.to_string(),
                 it.phase.to_owned(),
                 it.health.to_owned(),
-                or_dash(it.leader_node),
+                or_dash(it.leader_node.map(node_name)),
                 it.id.clone(),
+                or_dash(it.used_bytes.map(show_size)),
             ]
         };
-        let header = ["NAME", "SIZE", "REPLICAS", "PHASE", "HEALTH", "LEADER", "ID"];
-        table(header, &self.volumes.iter().map(row).collect::<Vec<_>>())
+        let header = ["NAME", "SIZE", "REPLICAS", "PHASE", "HEALTH", "LEADER", "ID", "USED"];
+        let mut rows: Vec<_> = self.volumes.iter().map(row).collect();
+        rows.sort_by_cached_key(|[name, ..]| natural_key(name));
+        table(header, &rows)
     }
 }
 
@@ -76,20 +97,21 @@ impl Answer for Deleted {
 
 impl Answer for LeaderMoved {
     fn text(&self) -> String {
-        format!("node {} leads\n", self.leader_node)
+        format!("{} leads\n", node_name(self.leader_node))
     }
 }
 
 impl Answer for PoolReplaced {
     fn text(&self) -> String {
         let PoolReplaced { pool, node, shard, replacement, without_number } = self;
+        let node = node_name(*node);
         let number = match replacement {
             0 if *without_number => format!(" --shard {shard}"),
             0 => return format!("pool {pool} was replaced already\n"),
             _ => format!(" --replacement {replacement}"),
         };
         format!(
-            "pool {pool} is given up. On node {node}, with the disk that is to take its place:\n  \
+            "pool {pool} is given up. On {node}, with the disk that is to take its place:\n  \
              ballastd format --config FILE{number}\n\
              (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n"
         )
@@ -167,8 +189,8 @@ impl Answer for Status {
         let mut text = fields(&[
             ("Health", self.health.to_owned()),
             ("Cluster", self.cluster_id.clone()),
-            ("Leader", self.leader_node.map_or("-".to_owned(), |node| format!("node {node}"))),
-            ("Answered by", format!("node {}", self.answering_node)),
+            ("Leader", or_dash(self.leader_node.map(node_name))),
+            ("Answered by", node_name(self.answering_node)),
             ("Nodes", format!("{} of {} up", counts.nodes_up, counts.nodes)),
             ("Pools", format!("{} of {} ok", counts.pools_ok, counts.pools)),
             ("Volumes", volume_counts(self)),
@@ -176,21 +198,24 @@ impl Answer for Status {
             ("Used", use_of(counts.used_bytes, counts.capacity_bytes)),
             ("Promised", use_of(counts.promised_bytes, counts.capacity_bytes)),
         ]);
-        if !self.reasons.is_empty() {
-            let rows = reason_rows(&self.reasons, self.detail);
+        let rows = [&self.reasons, &self.notes].map(|it| reason_rows(it, self.detail)).concat();
+        if !rows.is_empty() {
             text.push('\n');
-            text.push_str(&table(["SEVERITY", "REASON", "OBJECT", "WHAT TO DO"], &rows));
+            text.push_str(&table(["SEVERITY", "REASON", "OBJECT", "SINCE", "WHAT TO DO"], &rows));
         }
         text
     }
 }
 
-/// Reasons that many objects share are one line, unless all are wanted.
-fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 4]> {
+/// Causes first: a node that is down before the volumes that wait for it, although that is worse. Reasons that
+/// many objects share are one line, unless all are wanted.
+fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
+    let mut reasons: Vec<&Reason> = reasons.iter().collect();
+    reasons.sort_by_key(|it| !CAUSES.iter().any(|cause| it.code.starts_with(cause)));
     let kind = |it: &Reason| (it.severity, it.code.clone());
     let mut rows = Vec::new();
     let mut told: Vec<(&str, String)> = Vec::new();
-    for reason in reasons {
+    for reason in &reasons {
         let alike = reasons.iter().filter(|other| kind(other) == kind(reason)).count();
         let is_one = detail || alike <= REASONS_ALIKE;
         if !is_one && told.contains(&kind(reason)) {
@@ -202,11 +227,12 @@ fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 4]> {
             true => (object.to_owned(), reason.message.clone()),
             false => {
                 let more = alike - 1;
-                let message = format!("{}; the same for {more} more: --detail", reason.message);
+                let message = format!("{}; likewise {more} more: --detail", reason.message);
                 (format!("{object} +{more}"), message)
             }
         };
-        rows.push([reason.severity.to_owned(), reason.code.clone(), object, message]);
+        let since = or_dash(reason.since_ms.map(show_time));
+        rows.push([reason.severity.to_owned(), reason.code.clone(), object, since, message]);
     }
     rows
 }
@@ -216,10 +242,11 @@ fn volume_fields(volume: &Volume) -> String {
         ("Name", volume.name.clone()),
         ("Id", volume.id.clone()),
         ("Size", format!("{} ({} bytes)", show_size(volume.size_bytes), volume.size_bytes)),
+        ("Used", or_dash(volume.used_bytes.map(show_size))),
         ("Replicas", volume.replicas.to_string()),
         ("Phase", volume.phase.to_owned()),
         ("Health", volume.health.to_owned()),
-        ("Leader", volume.leader_node.map_or("-".to_owned(), |node| format!("node {node}"))),
+        ("Leader", or_dash(volume.leader_node.map(node_name))),
         ("Family", volume.family.to_string()),
         ("Shard", volume.shard.to_string()),
         ("Created", show_time(volume.created_at_ms)),
@@ -230,7 +257,7 @@ fn replica_table(replicas: &[Replica]) -> String {
     let row = |it: &Replica| {
         [
             it.id.to_string(),
-            it.node.to_string(),
+            node_name(it.node),
             it.state.to_owned(),
             it.role.to_owned(),
             or_dash(it.term),
@@ -249,7 +276,7 @@ fn replica_table(replicas: &[Replica]) -> String {
 fn writer_table(writers: &[Writer]) -> String {
     let row = |it: &Writer| {
         let lease = it.epoch.map_or("none".to_owned(), |epoch| epoch.to_string());
-        [format!("node {}", it.node), lease, or_dash(it.host.as_ref())]
+        [node_name(it.node), lease, or_dash(it.host.as_ref())]
     };
     let header = ["WRITTEN THROUGH", "UNDER LEASE", "HOST"];
     table(header, &writers.iter().map(row).collect::<Vec<_>>())
@@ -259,7 +286,7 @@ fn pool_table(pools: &[Pool]) -> String {
     let row = |it: &Pool| {
         [
             it.id.clone(),
-            it.node.to_string(),
+            node_name(it.node),
             it.shard.to_string(),
             it.state.to_owned(),
             show_size(it.used_bytes),
@@ -267,10 +294,12 @@ fn pool_table(pools: &[Pool]) -> String {
             percent(it.used_bytes, it.capacity_bytes),
             it.replicas.to_string(),
             it.boot_counter.to_string(),
+            or_dash(it.path.as_ref()),
         ]
     };
-    let header =
-        ["POOL", "NODE", "SHARD", "STATE", "USED", "CAPACITY", "USE", "REPLICAS", "COUNTER"];
+    let header = [
+        "POOL", "NODE", "SHARD", "STATE", "USED", "CAPACITY", "USE", "REPLICAS", "COUNTER", "PATH",
+    ];
     table(header, &pools.iter().map(row).collect::<Vec<_>>())
 }
 
@@ -315,13 +344,14 @@ mod tests {
             code: code.to_owned(),
             object: format!("pvc-{object}"),
             message: format!("volume pvc-{object} lacks a replica"),
+            since_ms: None,
         };
         let mut reasons = vec![reason("node-down", 0)];
         reasons.extend((1..=101).map(|number| reason("volume-degraded", number)));
         let rows = reason_rows(&reasons, false);
         assert_eq!(rows.len(), 2);
         assert_eq!(rows[1][2], "pvc-1 +100");
-        assert!(rows[1][3].ends_with("the same for 100 more: --detail"));
+        assert!(rows[1][4].ends_with("likewise 100 more: --detail"));
         assert_eq!(reason_rows(&reasons, true).len(), 102);
         assert_eq!(reason_rows(&reasons[..4], false).len(), 4);
     }

@@ -12,7 +12,7 @@ use crate::cli::{
 };
 use crate::confirm::{self, confirm_delete};
 use crate::render::Answer;
-use crate::{create, find, leases, verify, view};
+use crate::{create, find, leases, names, verify, view};
 
 /// Why there is no answer.
 #[derive(Debug, Error)]
@@ -20,6 +20,9 @@ pub enum Failure {
     /// The cluster refused, or nobody answered.
     #[error("{}", status_text(.0))]
     Refused(#[from] Box<Status>),
+    /// As before, of a node that nobody had named.
+    #[error("{}; to ask other nodes, give --endpoint or set BALLAST_ENDPOINT", status_text(.0))]
+    NotHere(Box<Status>),
     /// An endpoint can't be used.
     #[error("{0} (--endpoint or BALLAST_ENDPOINT)")]
     Endpoint(#[from] EndpointError),
@@ -120,7 +123,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
     confirm_first(&cli.command)?;
     // Whoever was asked took the time that he wanted.
     let deadline = Instant::now() + cli.timeout;
-    let client = client.with_deadline(deadline);
+    let client = client.with_deadline(deadline).with_reason(cli.why.as_deref().unwrap_or_default());
     match &cli.command {
         Command::Volume(command) => volume(cli, &client, deadline, command).await,
         Command::Lease(command) => leases::lease(cli, &client, command).await,
@@ -131,12 +134,12 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
         Command::Node(NodeCommand::Show { node }) => {
             let answer = client.get_node(v1::GetNodeRequest { node: node.clone() }).await?;
             let node = answer.node.ok_or(Failure::AnswerIncomplete("node"))?.into();
-            Ok(show(cli, &view::NodeDetail { node, pools: all(answer.pools) }))
+            Ok(show_named(cli, &client, &view::NodeDetail { node, pools: all(answer.pools) }).await)
         }
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
-            Ok(show(cli, &view::Pools { pools: all(pools) }))
+            Ok(show_named(cli, &client, &view::Pools { pools: all(pools) }).await)
         }
         Command::Pool(PoolCommand::Replace { node, pool, force, reason, .. }) => {
             let request = v1::ReplacePoolRequest {
@@ -149,7 +152,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
             let (pool, node, replacement) = (it.pool_id, it.node, it.replacement);
             let (shard, without_number) = (it.shard, it.without_number);
             let replaced = view::PoolReplaced { pool, node, shard, replacement, without_number };
-            Ok(show(cli, &replaced))
+            Ok(show_named(cli, &client, &replaced).await)
         }
         Command::Cluster(ClusterCommand::Level { raise }) => {
             let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
@@ -160,7 +163,8 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
         Command::Status { exit_code, detail } => {
             let status = client.get_status(v1::GetStatusRequest {}).await?;
             let health = status.health();
-            let answer = show(cli, &view::Status { detail: *detail, ..status.into() });
+            let answer =
+                show_named(cli, &client, &view::Status { detail: *detail, ..status.into() }).await;
             match health {
                 v1::ClusterHealth::Degraded if *exit_code => Err(Failure::Degraded(answer)),
                 v1::ClusterHealth::Unavailable if *exit_code => Err(Failure::Unavailable(answer)),
@@ -178,18 +182,19 @@ async fn volume(
 ) -> Result<String, Failure> {
     match command {
         VolumeCommand::Create(it) => {
-            let volume = create::volume(client, it, cli.timeout, deadline).await?;
-            one_volume(cli, Some(volume))
+            let created = create::volume(client, it, cli.timeout, deadline).await?;
+            Ok(show_named(cli, client, &created).await)
         }
         VolumeCommand::List => {
             let volumes = client.all_volumes().await?;
-            Ok(show(cli, &view::Volumes { volumes: all(volumes) }))
+            Ok(show_named(cli, client, &view::Volumes { volumes: all(volumes) }).await)
         }
         VolumeCommand::Show { volume } => {
             let request = v1::GetVolumeRequest { volume: volume.clone(), fresh: false };
             let answer = client.get_volume(request).await?;
             let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
-            Ok(show(cli, &view::VolumeDetail::new(volume, answer.replicas, answer.writers)))
+            let detail = view::VolumeDetail::new(volume, answer.replicas, answer.writers);
+            Ok(show_named(cli, client, &detail).await)
         }
         VolumeCommand::Delete { volume, .. } => {
             let request = v1::DeleteVolumeRequest { volume: volume.clone() };
@@ -198,12 +203,14 @@ async fn volume(
         }
         VolumeCommand::Resize { volume, size } => {
             let request = v1::ResizeVolumeRequest { volume: volume.clone(), size_bytes: *size };
-            one_volume(cli, client.resize_volume(request).await?.volume)
+            let volume = client.resize_volume(request).await?.volume;
+            let volume = volume.ok_or(Failure::AnswerIncomplete("volume"))?.into();
+            Ok(show_named(cli, client, &view::OneVolume { volume }).await)
         }
         VolumeCommand::MoveLeader { volume, node } => {
             let request = v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone() };
             let leader_node = client.move_leader(request).await?.leader_node;
-            Ok(show(cli, &view::LeaderMoved { leader_node }))
+            Ok(show_named(cli, client, &view::LeaderMoved { leader_node }).await)
         }
         VolumeCommand::Verify { volume } => verify::volume(cli, client, volume).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
@@ -242,9 +249,12 @@ fn confirm_pool(node: &str) -> Result<(), Failure> {
     }
 }
 
-fn one_volume(cli: &Cli, volume: Option<v1::Volume>) -> Result<String, Failure> {
-    let volume = volume.ok_or(Failure::AnswerIncomplete("volume"))?.into();
-    Ok(show(cli, &view::OneVolume { volume }))
+/// As [`show`], for an answer that speaks of nodes.
+pub async fn show_named(cli: &Cli, client: &Client, answer: &impl Answer) -> String {
+    if cli.output == Format::Table {
+        names::learn(client).await;
+    }
+    show(cli, answer)
 }
 
 /// An answer in the form that was asked for.

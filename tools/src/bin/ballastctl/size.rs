@@ -1,9 +1,7 @@
-//! Sizes as people write and read them. Never ambiguous: only units of 1024 are known.
+//! Sizes as people write them. Never ambiguous: only units of 1024 are known.
 
+use ballast_block::show::UNITS;
 use thiserror::Error;
-
-const UNITS: [(&str, u64); 4] =
-    [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 /// A size that can't be read, and how to write it.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -60,19 +58,6 @@ fn unit_scale(number: &str, unit: &str) -> Result<u64, SizeError> {
     Err(SizeError::UnknownUnit(unit.to_owned()))
 }
 
-/// A size for people: `16 GiB`, `1.5 TiB`; exact numbers are in the JSON.
-pub fn show_size(bytes: u64) -> String {
-    let Some((unit, scale)) = UNITS.into_iter().find(|(_, scale)| bytes >= *scale) else {
-        return format!("{bytes} B");
-    };
-    if bytes.is_multiple_of(scale) {
-        return format!("{} {unit}", bytes / scale);
-    }
-    // Rounded down: what is shown as free must be there.
-    let tenths = u128::from(bytes) * 10 / u128::from(scale);
-    format!("{}.{} {unit}", tenths / 10, tenths % 10)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -124,19 +109,5 @@ mod tests {
             parse_size("10G").unwrap_err().to_string(),
             "\"G\" may mean a power of 1000 or of 1024: write 10GiB"
         );
-    }
-
-    #[test]
-    fn sizes_for_people() {
-        for (bytes, text) in [
-            (0, "0 B"),
-            (1023, "1023 B"),
-            (1 << 20, "1 MiB"),
-            ((1 << 30) + (1 << 29), "1.5 GiB"),
-            ((1 << 40) - 1, "1023.9 GiB"),
-            (u64::MAX, "16777215.9 TiB"),
-        ] {
-            assert_eq!(show_size(bytes), text);
-        }
     }
 }

@@ -5,12 +5,13 @@ use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
 use ballast_api::{Client, v1};
+use ballast_block::show::show_size;
 use serde::Serialize;
 
 use crate::cli::Cli;
+use crate::names::node_name;
 use crate::render::Answer;
-use crate::run::{Failure, show};
-use crate::size::show_size;
+use crate::run::{Failure, show_named};
 use crate::table::{fields, table};
 
 /// Blocks that are listed for people; programs get all.
@@ -105,7 +106,7 @@ pub async fn volume(cli: &Cli, client: &Client, volume: &str) -> Result<String, 
         progress.show(next, verified.size_bytes);
     }
     drop(progress);
-    let answer = show(cli, &verified);
+    let answer = show_named(cli, client, &verified).await;
     match verified.ok {
         true => Ok(answer),
         false => Err(Failure::NotWell { volume: volume.to_owned(), answer }),
@@ -139,11 +140,19 @@ impl Drop for Progress {
 
 impl Answer for Verified {
     fn text(&self) -> String {
-        let damaged: Vec<String> =
-            self.damaged.iter().map(|(node, count)| format!("{count} on node {node}")).collect();
+        let damaged: Vec<String> = self
+            .damaged
+            .iter()
+            .map(|(node, count)| format!("{count} on {}", node_name(*node)))
+            .collect();
         let damaged = if damaged.is_empty() { "nothing".to_owned() } else { damaged.join(", ") };
+        let result = match self.unmended.is_empty() && self.differing.is_empty() {
+            true if self.ok => "ok",
+            true => "incomplete: nothing is wrong with what was read",
+            false => "not well",
+        };
         let mut text = fields(&[
-            ("Result", if self.ok { "ok" } else { "not well" }.to_owned()),
+            ("Result", result.to_owned()),
             ("Size", show_size(self.size_bytes)),
             ("Read", format!("{} on all nodes", show_size(self.read_bytes))),
             ("Damaged", damaged),
@@ -163,9 +172,10 @@ impl Verified {
     fn problems(&self) -> Vec<[String; 2]> {
         let left_out = self.left_out.iter();
         let left_out =
-            left_out.map(|(node, reason)| [format!("node {node}"), format!("left out: {reason}")]);
+            left_out.map(|(node, reason)| [node_name(*node), format!("left out: {reason}")]);
         let unmended = self.unmended.iter().map(|it| {
-            let what = format!("damaged on node {}, and no other replica could give it", it.node);
+            let what =
+                format!("damaged on {}, and no other replica could give it", node_name(it.node));
             [format!("byte {}", it.offset_bytes), what]
         });
         let differing = self.differing.iter().map(|it| {
@@ -182,5 +192,5 @@ fn side(it: &Side) -> String {
         (_, _, Some(reason)) => format!("not known: {reason}"),
         _ => "nothing".to_owned(),
     };
-    format!("node {}: {holds}", it.node)
+    format!("{}: {holds}", node_name(it.node))
 }

@@ -14,6 +14,7 @@ pub struct Volume {
     pub id: String,
     pub name: String,
     pub size_bytes: u64,
+    pub used_bytes: Option<u64>,
     pub replicas: u32,
     pub phase: &'static str,
     pub health: &'static str,
@@ -39,6 +40,19 @@ pub struct Replica {
     pub applied_index: Option<u64>,
     pub lag_bytes: Option<u64>,
     pub in_sync: Option<bool>,
+    pub rebuild: Option<Rebuild>,
+}
+
+/// How far a replica has come that copies blocks from its leader.
+#[derive(Debug, Serialize)]
+pub struct Rebuild {
+    pub done_bytes: u64,
+    pub left_bytes: u64,
+    pub bytes_per_second: u64,
+    pub seconds_left: Option<u64>,
+    /// For people.
+    #[serde(skip)]
+    pub text: String,
 }
 
 /// A node.
@@ -69,6 +83,7 @@ pub struct Pool {
     pub used_bytes: u64,
     pub replicas: u32,
     pub boot_counter: u64,
+    pub path: Option<String>,
 }
 
 /// The cluster.
@@ -76,6 +91,7 @@ pub struct Pool {
 pub struct Status {
     pub health: &'static str,
     pub reasons: Vec<Reason>,
+    pub notes: Vec<Reason>,
     pub cluster_id: String,
     pub generation: u64,
     pub leader_node: Option<u32>,
@@ -102,6 +118,7 @@ pub struct Reason {
     pub code: String,
     pub object: String,
     pub message: String,
+    pub since_ms: Option<u64>,
 }
 
 /// How many there are.
@@ -122,7 +139,15 @@ pub struct Counts {
     pub promised_bytes: u64,
 }
 
-/// `ballastctl volume create`, `volume resize`.
+/// `ballastctl volume create`.
+#[derive(Debug, Serialize)]
+pub struct Created {
+    pub volume: Volume,
+    /// It was there before, and nothing has changed.
+    pub existed: bool,
+}
+
+/// `ballastctl volume resize`.
 #[derive(Debug, Serialize)]
 pub struct OneVolume {
     pub volume: Volume,
@@ -217,6 +242,7 @@ impl From<v1::Volume> for Volume {
             id: it.id,
             name: it.name,
             size_bytes: it.size_bytes,
+            used_bytes: it.used_bytes,
             replicas: it.replicas,
             family: it.family,
             shard: it.shard,
@@ -265,12 +291,20 @@ impl From<v1::Replica> for Replica {
             applied_index: it.live.then_some(it.applied_index),
             lag_bytes: it.live.then_some(it.lag_bytes),
             in_sync: it.live.then_some(it.in_sync),
+            rebuild: it.rebuild.map(Rebuild::from),
             id: it.id,
             volume: it.volume,
             volume_id: it.volume_id,
             node: it.node,
             pool_id: it.pool_id,
         }
+    }
+}
+
+impl From<v1::Rebuild> for Rebuild {
+    fn from(it: v1::Rebuild) -> Self {
+        let v1::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left } = it;
+        Self { done_bytes, left_bytes, bytes_per_second, seconds_left, text: it.to_string() }
     }
 }
 
@@ -320,6 +354,7 @@ impl From<v1::Pool> for Pool {
             used_bytes: it.used_bytes,
             replicas: it.replicas,
             boot_counter: it.boot_counter,
+            path: known(it.path),
         }
     }
 }
@@ -332,11 +367,13 @@ impl From<v1::GetStatusResponse> for Status {
             code: reason.code,
             object: reason.object,
             message: reason.message,
+            since_ms: known(reason.since_ms),
         };
         let counts = it.counts.unwrap_or_default();
         Self {
             health,
             reasons: it.reasons.into_iter().map(reason).collect(),
+            notes: it.notes.into_iter().map(reason).collect(),
             cluster_id: it.cluster_id,
             generation: it.generation,
             leader_node: known(it.leader_node),

@@ -1,0 +1,69 @@
+//! Addresses as the configuration file and the command line write them.
+
+use std::str::FromStr;
+
+use ballast_env::network::Address;
+use serde::Deserialize;
+use thiserror::Error;
+
+/// A text that is no address.
+#[derive(Debug, Error)]
+pub enum AddressError {
+    /// Where only TCP will do.
+    #[error("{0:?} is not an address: write HOST:PORT, IP:PORT or [IPv6]:PORT, without spaces")]
+    Tcp(String),
+    /// Where a Unix socket will do, too.
+    #[error("{0:?} is not an address: write HOST:PORT, IP:PORT, [IPv6]:PORT or unix:PATH")]
+    Any(String),
+    /// `unix:` alone.
+    #[error("unix: needs a path after it")]
+    NoPath,
+}
+
+/// `HOST:PORT`, where the host is a name or an IP address.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct TcpAddress(pub Address);
+
+impl FromStr for TcpAddress {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        Address::parse_tcp(text).map(Self).ok_or_else(|| AddressError::Tcp(text.to_owned()))
+    }
+}
+
+impl TryFrom<String> for TcpAddress {
+    type Error = AddressError;
+
+    fn try_from(text: String) -> Result<Self, AddressError> {
+        text.parse()
+    }
+}
+
+/// That, or `unix:PATH`.
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+pub struct ListenAddress(pub Address);
+
+impl FromStr for ListenAddress {
+    type Err = AddressError;
+
+    fn from_str(text: &str) -> Result<Self, AddressError> {
+        match text.strip_prefix("unix:") {
+            Some("") => Err(AddressError::NoPath),
+            Some(path) => Ok(Self(Address::Unix(path.into()))),
+            None => {
+                Address::parse_tcp(text).map(Self).ok_or_else(|| AddressError::Any(text.into()))
+            }
+        }
+    }
+}
+
+impl TryFrom<String> for ListenAddress {
+    type Error = AddressError;
+
+    fn try_from(text: String) -> Result<Self, AddressError> {
+        text.parse()
+    }
+}

@@ -1,0 +1,231 @@
+//! Whether the cluster is well, and if not, why. Each code has its remedy in docs/guide/trouble.md.
+
+mod nodes;
+mod notes;
+mod onsets;
+mod pools;
+mod volumes;
+
+use ballast_api::v1 as api;
+use ballast_block::{FamilyId, ShardId};
+use ballast_node::cluster::{PoolState, ReplicaState, VolumePhase};
+use ballast_node::config::Founder;
+
+use super::picture::{Picture, count};
+use super::promise::Promise;
+pub use onsets::Onsets;
+
+/// The answer to `GetStatus`.
+pub fn status(picture: &Picture) -> api::GetStatusResponse {
+    let mut reasons = Vec::new();
+    nodes::own_shards(picture, &mut reasons);
+    // A node that is refused hears of nobody: what it thinks of the others is worth nothing.
+    if !picture.refused.contains_key(&ShardId(0)) {
+        // Causes before what follows from them.
+        quorum(picture, &mut reasons);
+        nodes::configured(picture, &mut reasons);
+        nodes::absent(picture, &mut reasons);
+        nodes::links(picture, &mut reasons);
+        for pool in picture.state.pools() {
+            pools::pool(picture, pool, &mut reasons);
+        }
+        pools::promised(picture, &mut reasons);
+        volumes::all(picture, &mut reasons);
+    }
+    reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
+    let worst = reasons.first().map(|reason| reason.severity);
+    let leader = picture.leader(FamilyId::CLUSTER).map_or(0, |(node, _)| node.0);
+    api::GetStatusResponse {
+        health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
+        reasons,
+        cluster_id: picture.state.cluster().to_string(),
+        generation: picture.state.generation(),
+        leader_node: leader,
+        revision: picture.state.revision(),
+        answering_node: picture.own.0,
+        counts: Some(counts(picture)),
+        notes: notes::all(picture),
+    }
+}
+
+fn reason(
+    severity: api::ClusterHealth,
+    code: &str,
+    object: &str,
+    message: String,
+) -> api::HealthReason {
+    let (code, object) = (code.to_owned(), object.to_owned());
+    api::HealthReason { severity: severity.into(), code, object, message, since_ms: 0 }
+}
+
+/// How many nodes answer, and how many the cluster group needs.
+pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
+    let answering = picture.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
+    let leader = picture.leader(FamilyId::CLUSTER);
+    // Fewer than all nodes have a member after a recovery.
+    let voters = leader.map_or(0, |(_, report)| report.voters.len());
+    let members = if voters == 0 { picture.configured.len() } else { voters };
+    (answering, members / 2 + 1)
+}
+
+fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, wanted) = answering_and_needed(picture);
+    if answering >= wanted && picture.leader(FamilyId::CLUSTER).is_some() {
+        return;
+    }
+    let message = format!(
+        "the cluster group has no leader among the {answering} of {} nodes that answer; {wanted} \
+         must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
+         format nothing and see docs/guide/recover.md",
+        picture.configured.len()
+    );
+    reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
+}
+
+fn counts(picture: &Picture) -> api::Counts {
+    let state = &picture.state;
+    let living = || state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
+    let health = |wanted: api::VolumeHealth| {
+        count(living().filter(|volume| picture.health(volume) == wanted).count())
+    };
+    let is_missing = |founder: &&Founder| state.node(founder.node).is_none();
+    let missing = picture.configured.iter().filter(is_missing).count();
+    let up = state.nodes().filter(|node| picture.node_report(node.id).is_some()).count();
+    let working = || state.pools().filter(|pool| picture.pool_state(pool) == api::PoolState::Ok);
+    let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
+    let known = state.pools().filter(|pool| pool.state != PoolState::Lost).count();
+    api::Counts {
+        nodes: count(state.nodes().count() + missing),
+        nodes_up: count(up),
+        pools: count(known),
+        pools_ok: count(working().filter(|it| picture.node_report(it.node).is_some()).count()),
+        volumes: count(state.volumes().count()),
+        volumes_ok: health(api::VolumeHealth::Ok),
+        volumes_degraded: health(api::VolumeHealth::Degraded),
+        volumes_unavailable: health(api::VolumeHealth::Unavailable),
+        volumes_deleting: count(state.volumes().count() - living().count()),
+        replicas: count(kept.count()),
+        capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
+        used_bytes: working().map(|pool| picture.used_bytes(pool)).sum(),
+        promised_bytes: Promise::of(state).promised,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::{NodeId, PoolId};
+    use ballast_env::network::Address;
+    use ballast_node::calls::{NodeReportV1, ReplicaReportV1};
+    use ballast_node::cluster::{Command, PoolSpace, RegisterNode};
+
+    use super::*;
+    use crate::admin::volumes::tests::{leased, picture};
+
+    #[test]
+    fn what_was_found_is_no_good_health() {
+        let mut picture = picture(leased(1, 0));
+        let replica = *picture.state.replicas().next().expect("the volume has one");
+        let mut said = |differing, unmended, waits_ms| {
+            let (family, replica_id) = (replica.family.0, replica.id.0);
+            let report = ReplicaReportV1 {
+                family,
+                replica: replica_id,
+                differing,
+                unmended,
+                waits_ms,
+                ..ReplicaReportV1::default()
+            };
+            let report = NodeReportV1 { replicas: vec![report], ..NodeReportV1::default() };
+            picture.reports.insert(ShardId(0), [(replica.node, report)].into());
+            let codes = status(&picture).reasons.into_iter().map(|reason| reason.code);
+            let known = ["replicas-differ", "blocks-damaged", "writes-wait"];
+            codes.filter(|code| known.contains(&&**code)).collect::<Vec<_>>()
+        };
+        assert_eq!(said(0, 0, 900), [""; 0]);
+        assert_eq!(said(2, 0, 0), ["replicas-differ"]);
+        assert_eq!(said(0, 1, 0), ["blocks-damaged"]);
+        assert_eq!(said(0, 0, 60_000), ["writes-wait"]);
+    }
+
+    #[test]
+    fn more_promised_than_may_be_is_told() {
+        let mut state = leased(3, 0);
+        let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
+        let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
+        state.apply(Command::ReportPool { pool, space, state: state_of_pool });
+        let mut picture = picture(state);
+        let mut told = |percent| {
+            picture.overcommit_percent = percent;
+            let status = status(&picture);
+            assert_eq!(status.counts.expect("counts").promised_bytes, 3 << 20);
+            let is_fault = status.reasons.iter().any(|reason| reason.code == "overcommitted");
+            assert_ne!(is_fault, status.notes.iter().any(|note| note.code == "thin-provisioned"));
+            is_fault
+        };
+        assert!(!told(None) && !told(Some(300)) && told(Some(299)));
+    }
+
+    /// The message of that code where nodes 1 and 2 report so.
+    fn said(code: &str, reports: [NodeReportV1; 2]) -> Option<String> {
+        let mut picture = picture(leased(0, 0));
+        picture.state.apply(Command::RegisterNode(RegisterNode {
+            node: NodeId(2),
+            name: "n2".to_owned(),
+            peer_address: "10.0.0.2:7430".to_owned(),
+            labels: [].into(),
+        }));
+        picture.reports.insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
+        let status = status(&picture);
+        let mut all = status.reasons.into_iter().chain(status.notes);
+        all.find(|reason| reason.code == code).map(|reason| reason.message)
+    }
+
+    #[test]
+    fn a_pool_is_nearly_full_from_85_percent_on() {
+        let free = |gib: u64| NodeReportV1 { pool_free: gib << 30, ..Default::default() };
+        assert_eq!(said("pool-nearly-full", [154, 0].map(free)), None);
+        assert!(said("pool-nearly-full", [153, 0].map(free)).unwrap().contains("has 153 GiB left"));
+    }
+
+    #[test]
+    fn clocks_that_differ_are_noted() {
+        let clock = |wall_ms| NodeReportV1 { wall_ms, ..Default::default() };
+        assert_eq!(said("clock-differs", [50_000, 51_000].map(clock)), None);
+        assert_eq!(said("clock-differs", [50_000, 0].map(clock)), None, "an older program");
+        let note = said("clock-differs", [1, 10_800_001].map(clock)).unwrap();
+        assert!(note.contains("n2 and n1 are 3 h apart"), "{note}");
+    }
+
+    #[test]
+    fn a_link_that_is_missing_between_nodes_that_answer_is_told() {
+        let linked = |links| NodeReportV1 { links, ..Default::default() };
+        assert_eq!(said("link-down", [vec![2], vec![1]].map(linked)), None);
+        let message = said("link-down", [vec![2], vec![]].map(linked)).unwrap();
+        assert!(message.contains("n2 has no link to n1"), "{message}");
+    }
+
+    #[test]
+    fn a_node_that_never_joined_is_missed() {
+        let mut picture = picture(leased(1, 0));
+        let known = picture.state.nodes().next().expect("a node").clone();
+        let founder = |node, name: &str| Founder {
+            node,
+            name: name.to_owned(),
+            peer_address: "127.0.0.1:7430".parse().map(Address::Tcp).expect("an address"),
+        };
+        let mut said = |configured| {
+            picture.configured = configured;
+            let status = status(&picture);
+            let codes = status.reasons.into_iter().map(|reason| reason.code);
+            let codes: Vec<_> = codes.filter(|code| code.starts_with("node-")).collect();
+            (codes, status.counts.expect("counts").nodes)
+        };
+        let own = founder(known.id, &known.name);
+        let (before, nodes) = said(vec![own.clone()]);
+        let (missing, more) = said(vec![own, founder(NodeId(77), "late")]);
+        assert!(missing.contains(&"node-missing".to_owned()) && more == nodes + 1, "{missing:?}");
+        assert!(!before.contains(&"node-missing".to_owned()), "{before:?}");
+        let (renamed, _) = said(vec![founder(known.id, "other")]);
+        assert!(renamed.contains(&"node-renamed".to_owned()), "{renamed:?}");
+    }
+}

@@ -1,0 +1,141 @@
+//! What is wrong with nodes, and with the links between them.
+
+use std::collections::BTreeSet;
+
+use ballast_api::v1 as api;
+use ballast_block::{NodeId, ShardId};
+use ballast_node::cluster::Volume;
+
+use super::{answering_and_needed, reason};
+use crate::admin::picture::Picture;
+
+/// Shards of the node that answers which take no part.
+pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let object = picture.own.to_string();
+    for (shard, why) in &picture.refused {
+        let (severity, code, message) = match *shard {
+            ShardId(0) => (
+                api::ClusterHealth::Unavailable,
+                "node-refused",
+                format!(
+                    "the cluster refuses this node, so it can't tell how the others are: {why}; ask another node \
+                     with --endpoint"
+                ),
+            ),
+            _ => (
+                api::ClusterHealth::Degraded,
+                "shard-refused",
+                format!("{shard} of this node is refused: {why}"),
+            ),
+        };
+        reasons.push(reason(severity, code, &object, message));
+    }
+    for (shard, why) in &picture.ended {
+        let message = format!(
+            "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
+             restart the node, or give its pool up: `ballastctl pool replace`"
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
+    }
+    let unseen = |volume: &&Volume| !picture.reports.contains_key(&volume.shard);
+    let unseen: BTreeSet<_> =
+        picture.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
+    for shard in unseen {
+        let count = picture.state.volumes().filter(|volume| volume.shard == shard).count();
+        let message = format!(
+            "this node does not serve {shard} and can't tell how its {count} volumes are: ask a \
+             node that does"
+        );
+        reasons.push(reason(api::ClusterHealth::Degraded, "shard-unseen", &object, message));
+    }
+}
+
+/// Nodes of the configuration that the cluster does not know as they are there.
+pub fn configured(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    // Before it has joined, a node has heard of nobody.
+    let has_joined = picture.state.node(picture.own).is_some();
+    let known = picture.configured.iter().filter(|it| has_joined || it.node == picture.own);
+    for founder in known {
+        let (name, id) = (&founder.name, founder.node);
+        let (code, message) = match picture.state.node(id) {
+            None if id == picture.own => {
+                let why = picture.configured.iter().find_map(|it| refusal(picture, it.node));
+                let why = why.unwrap_or("if that lasts, its log says why");
+                ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
+            }
+            None => {
+                let address = &founder.peer_address;
+                let why = refusal(picture, id).unwrap_or("start it, or check the network between");
+                ("node-missing", format!("node {name}, at {address}, has never joined: {why}"))
+            }
+            Some(known) if known.name != *name => (
+                "node-renamed",
+                format!(
+                    "node {} joined as {}, and is called {name} in the configuration of the node that answers: a name \
+                     stays for ever, change it back in all files",
+                    id.0, known.name
+                ),
+            ),
+            Some(_) => continue,
+        };
+        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    }
+}
+
+/// Nodes that answer, and don't reach each other: the next one that fails may take a majority along.
+pub fn links(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let Some(reports) = picture.reports.get(&ShardId(0)) else { return };
+    for (&from, report) in reports {
+        let lacks = |to: &&NodeId| **to != from && !report.links.contains(&to.0);
+        let joined = reports.keys().filter(|to| picture.state.node(**to).is_some());
+        let lacking: Vec<&str> = joined.filter(lacks).map(|&to| picture.name_of(to)).collect();
+        if !lacking.is_empty() && picture.state.node(from).is_some() {
+            let (name, others) = (picture.name_of(from), lacking.join(" and "));
+            let message = format!(
+                "node {name} has no link to {others}, and both answer: see the addresses in its configuration, its \
+                 log, and the network between"
+            );
+            reasons.push(reason(api::ClusterHealth::Degraded, "link-down", name, message));
+        }
+    }
+}
+
+/// Why the node that looks has no link to one that answers its calls.
+fn refusal(picture: &Picture, node: NodeId) -> Option<&str> {
+    picture.node_report(picture.own)?.refusals.get(&node.0).map(String::as_str)
+}
+
+/// Nodes that have joined, and take no part now.
+pub fn absent(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, needed) = answering_and_needed(picture);
+    for node in picture.state.nodes() {
+        let (name, address) = (&node.name, &node.peer_address);
+        let is_configured = picture.configured.iter().any(|it| it.node == node.id);
+        let (code, problem) = match (picture.node_report(node.id), refusal(picture, node.id)) {
+            (Some(report), _) if report.not_accepted.is_empty() => continue,
+            (Some(report), _) => {
+                ("node-refused", format!("runs, and is not accepted: {}", report.not_accepted))
+            }
+            (None, Some(why)) => ("node-down", format!("runs, and has no link to this one: {why}")),
+            (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
+            (None, None) if !is_configured => (
+                "node-down",
+                "is not in the configuration of the node that answers: add it there; nodes can't be \
+                 taken out of a cluster"
+                    .to_owned(),
+            ),
+            (None, None) if answering < needed => {
+                ("node-down", format!("does not answer at {address}: start it, or check the network between"))
+            }
+            (None, None) => (
+                "node-down",
+                format!(
+                    "does not answer at {address}: start it, or check the network between; if its disk is \
+                     gone for good, `ballastctl pool replace --node {name}`"
+                ),
+            ),
+        };
+        let message = format!("node {name} {problem}");
+        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    }
+}

@@ -1,0 +1,121 @@
+//! What is wrong with pools, and with their space.
+
+use ballast_api::v1 as api;
+use ballast_block::ShardId;
+use ballast_block::show::show_size;
+use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
+
+use super::reason;
+use crate::admin::picture::Picture;
+use crate::admin::promise::Promise;
+
+/// Free space of a pool, in percent, under which it is nearly full: as for the alert.
+const NEARLY_FULL_PERCENT: u64 = 15;
+
+/// What becomes of volumes of which a replaced pool had a replica, and too few others were left for a new one.
+fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
+    let mut gone = Vec::new();
+    let mut left = Vec::new();
+    for volume in picture.state.volumes() {
+        let all: Vec<&Replica> = picture.state.replicas_of(volume.family).collect();
+        let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
+        if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
+            continue;
+        }
+        match all.iter().filter(is_lost).count() == all.len() {
+            true => gone.push(volume.name.as_str()),
+            false => left.push(volume.name.as_str()),
+        }
+    }
+    match left.is_empty() {
+        true => format!(
+            "no replica is left of {}: export what the old disk still has (docs/guide/last-copy.md), then delete those volumes",
+            gone.join(", ")
+        ),
+        false => format!(
+            "a copy is left of {}: take it up again with `ballastd recover` (docs/guide/recover.md), and delete nothing",
+            left.join(", ")
+        ),
+    }
+}
+
+/// What is to be done for a lost pool that has no successor yet.
+fn next_pool(picture: &Picture, pool: &Pool) -> String {
+    let node = picture.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
+    match node.filter(|node| node.replacing) {
+        Some(node) => format!(
+            "it was given up; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
+             {}`, then start the node",
+            node.name,
+            node.cluster_member().0
+        ),
+        None => "replace it: `ballastctl pool replace` says how".to_owned(),
+    }
+}
+
+/// Whether a pool serves, and has room.
+pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
+    let id = pool.id.to_string();
+    let (on, shard) = (picture.name_of(pool.node), pool.shard);
+    let mut add = |code: &str, message: String| {
+        reasons.push(reason(api::ClusterHealth::Degraded, code, &id, message));
+    };
+    match picture.pool_state(pool) {
+        api::PoolState::Lost => {
+            let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
+            let serves = |other: &Pool| other.state != PoolState::Lost;
+            let remedy = match picture.state.pools_of(pool.node, pool.shard).any(serves) {
+                // It was replaced. What stays in it had no majority of replicas left.
+                true if !picture.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
+                true => lost_volumes(picture, pool),
+                false => next_pool(picture, pool),
+            };
+            let text = format!("pool {id} of {on} is lost and never serves again: {remedy}");
+            add("pool-lost", text);
+            return;
+        }
+        api::PoolState::Failed => {
+            let text = match picture.is_silent(pool) && pool.state == PoolState::Ok {
+                true => format!(
+                    "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
+                     opened, or was refused, or has failed; that node's log and `ballastctl \
+                     status` there say which"
+                ),
+                false => format!(
+                    "pool {id} ({shard}) of {on} failed: check its disk and the node's log, then \
+                     restart the node; if the disk is gone for good, give the pool up: \
+                     `ballastctl pool replace`"
+                ),
+            };
+            add("pool-failed", text);
+        }
+        _ => {}
+    }
+    let free = picture.free_bytes(pool);
+    if free == 0 {
+        add(
+            "pool-full",
+            format!(
+                "pool {id} of {on} is full: writes that add blocks to its volumes wait (pods wait on, \
+                 other clients may be refused in the end); delete or trim"
+            ),
+        );
+    } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
+        let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
+        add("pool-nearly-full", format!("pool {id} of {on} has {free} left: {remedy}"));
+    }
+}
+
+/// Pools that were lost, or a limit that was lowered, leave more promised than may be.
+pub fn promised(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    let now = Promise::of(&picture.state);
+    let Some(percent) = picture.overcommit_percent.filter(|&percent| now.is_beyond(percent)) else {
+        return;
+    };
+    let (promised, capacity) = (show_size(now.promised), show_size(now.capacity));
+    let message = format!(
+        "volumes were promised {promised} on pools of {capacity}, and volumes.overcommit_percent is {percent}: \
+         add pools or delete volumes before they fill up"
+    );
+    reasons.push(reason(api::ClusterHealth::Degraded, "overcommitted", "", message));
+}

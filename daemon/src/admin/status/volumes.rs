@@ -1,0 +1,147 @@
+//! What is wrong with volumes.
+
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+use ballast_node::cluster::{Replica, ReplicaState, Volume};
+
+use super::reason;
+use crate::admin::picture::{Picture, count};
+
+/// How long a write waits for room before people are told: shorter waits are part of a busy pool's life.
+const WAITS_MIN: Duration = Duration::from_secs(5);
+
+/// The reasons of each volume.
+pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+    for volume in picture.state.volumes() {
+        let name = &volume.name;
+        match picture.health(volume) {
+            api::VolumeHealth::Unavailable => reasons.push(reason(
+                api::ClusterHealth::Unavailable,
+                "volume-unavailable",
+                name,
+                unavailable(picture, volume),
+            )),
+            api::VolumeHealth::Degraded => reasons.push(reason(
+                api::ClusterHealth::Degraded,
+                "volume-degraded",
+                name,
+                degraded(picture, volume),
+            )),
+            api::VolumeHealth::Ok | api::VolumeHealth::Unspecified => {}
+        }
+        waiting(picture, volume, reasons);
+        scrubbed(picture, volume, reasons);
+    }
+}
+
+/// Which replicas a volume lacks, and how far they are.
+fn degraded(picture: &Picture, volume: &Volume) -> String {
+    let is_well = |it: &Replica| it.state == ReplicaState::Ready && picture.in_sync(it);
+    let describe = |replica: &Replica| {
+        let how = match (picture.rebuild(replica), picture.node_report(replica.node)) {
+            (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
+            _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
+            (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
+            (None, Some(_)) if picture.report(replica).is_none() => "does not run".to_owned(),
+            (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
+        };
+        format!("its replica on {} {how}", picture.name_of(replica.node))
+    };
+    let lacking = picture.state.replicas_of(volume.family).filter(|it| !is_well(it));
+    let mut parts: Vec<String> = lacking.map(describe).collect();
+    let (has, wanted) = (count(volume.replicas.len()), volume.replica_count);
+    if has < wanted {
+        parts.push(format!(
+            "it has {has} of {wanted} replicas, and gets the others when nodes with a lost pool have a new one"
+        ));
+    }
+    format!("volume {}: {}", volume.name, parts.join("; "))
+}
+
+/// What keeps a volume from being used.
+fn unavailable(picture: &Picture, volume: &Volume) -> String {
+    let all: Vec<&Replica> = picture.state.replicas_of(volume.family).collect();
+    let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
+    let name = &volume.name;
+    if lost == all.len() {
+        return format!(
+            "all replicas of volume {name} are lost for good: what can be read of the disks that held them \
+             `ballast-inspect export` gives (docs/guide/last-copy.md); delete the volume when it is not needed any more"
+        );
+    }
+    if lost * 2 >= all.len() {
+        return format!(
+            "{lost} of {} replicas of volume {name} are lost for good, and hosts wait: take it up again from what is left \
+             with `ballastd recover` (docs/guide/recover.md), and delete nothing",
+            all.len()
+        );
+    }
+    let is_filling = |it: &&&Replica| picture.report(it).is_some_and(|it| it.role == "learner");
+    let filling = all.iter().filter(is_filling).count();
+    let away = all.iter().filter(|it| picture.report(it).is_none());
+    let away: Vec<&str> = away.map(|it| picture.name_of(it.node)).collect();
+    let (answer, all) = (all.len() - away.len(), all.len());
+    match answer * 2 > all {
+        true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
+            "{answer} of {all} replicas of volume {name} answer, {filling} of them not filled yet, and hosts wait: start {}, \
+             or see docs/guide/recover.md",
+            away.join(" and ")
+        ),
+        true => format!(
+            "volume {name} has no leader although {answer} of its {all} replicas answer, and hosts wait: one is being \
+             chosen, which takes some seconds; if it lasts, check the network between their nodes, and see \
+             docs/guide/recover.md"
+        ),
+        false => format!(
+            "{answer} of {all} replicas of volume {name} answer, and hosts wait: start {}, or check the network to \
+             them",
+            away.join(" and ")
+        ),
+    }
+}
+
+/// Whether its hosts' writes stand still for want of room.
+fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let replicas = picture.state.replicas_of(volume.family);
+    let waits =
+        replicas.filter_map(|replica| picture.report(replica)).map(|report| report.waits_ms);
+    let waits = Duration::from_millis(waits.max().unwrap_or_default());
+    if waits < WAITS_MIN {
+        return;
+    }
+    let (name, waits) = (&volume.name, waits.as_secs());
+    let message = format!(
+        "writes of volume {name} have been waiting for room in a pool for {waits} s (pods wait on, other \
+         clients may be refused in the end): delete or trim (`ballastctl pool list` says where)"
+    );
+    reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
+}
+
+/// What reading all of a volume's replicas has found.
+fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let name = &volume.name;
+    let replicas = picture.state.replicas_of(volume.family);
+    let found = replicas.filter_map(|replica| picture.report(replica));
+    let found = found.map(|report| (report.differing, report.unmended));
+    let (differing, unmended) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));
+    let mut add = |code: &str, message: String| {
+        reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
+    };
+    if differing > 0 {
+        add(
+            "replicas-differ",
+            format!(
+                "replicas of volume {name} hold {differing} blocks otherwise than others: keep their pools, and see `ballastctl volume verify {name}`"
+            ),
+        );
+    }
+    if unmended > 0 {
+        add(
+            "blocks-damaged",
+            format!(
+                "{unmended} blocks of volume {name} are damaged on a disk, and no other replica that answers has them: start the nodes that are down"
+            ),
+        );
+    }
+}

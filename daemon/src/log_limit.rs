@@ -1,0 +1,93 @@
+//! Bounds the log, whatever happens: each statement of the code, ours or a library's, has its own allowance.
+//!
+//! So what repeats can't crowd out what is rare. Changes that were made on request are never left out, and
+//! neither is what somebody switched on to look for a fault (`debug`, `trace`).
+
+use std::collections::BTreeMap;
+use std::sync::{Mutex, MutexGuard};
+use std::time::Duration;
+
+use ballast_block::limits::{LOG_BURST_LINES, LOG_LINES_PER_MINUTE};
+use tracing::{Event, Level, Subscriber};
+use tracing_subscriber::layer::{Context, Layer};
+
+use crate::admin::CHANGES;
+
+/// A statement that logs: its target and its line.
+type Statement = (&'static str, Option<u32>);
+
+/// What a statement has used of its allowance, and how many lines it was denied in this minute.
+#[derive(Default)]
+struct Account {
+    used: u32,
+    left_out: u64,
+}
+
+/// At most as many accounts as the program has statements.
+struct Accounts(BTreeMap<Statement, Account>);
+
+impl Accounts {
+    fn allows(&mut self, statement: Statement) -> bool {
+        let account = self.0.entry(statement).or_default();
+        let is_allowed = account.used < LOG_BURST_LINES;
+        account.used += u32::from(is_allowed);
+        account.left_out += u64::from(!is_allowed);
+        is_allowed
+    }
+
+    /// Gives a minute's allowance back. Answers the lines that were left out in it, by target.
+    fn end_minute(&mut self) -> BTreeMap<&'static str, u64> {
+        let mut left_out = BTreeMap::new();
+        for (&(target, _), account) in &mut self.0 {
+            account.used = account.used.saturating_sub(LOG_LINES_PER_MINUTE);
+            if account.left_out > 0 {
+                *left_out.entry(target).or_default() += std::mem::take(&mut account.left_out);
+            }
+        }
+        left_out
+    }
+}
+
+fn accounts() -> MutexGuard<'static, Accounts> {
+    static ACCOUNTS: Mutex<Accounts> = Mutex::new(Accounts(BTreeMap::new()));
+    ACCOUNTS.lock().expect("nothing panics while it is held")
+}
+
+/// The layer that leaves lines out.
+pub struct Limit;
+
+impl<S: Subscriber> Layer<S> for Limit {
+    fn event_enabled(&self, event: &Event<'_>, _: Context<'_, S>) -> bool {
+        let of = event.metadata();
+        let is_change = of.target() == CHANGES && *of.level() == Level::INFO;
+        is_change || *of.level() > Level::INFO || accounts().allows((of.target(), of.line()))
+    }
+}
+
+/// Renews the allowances, and says what was left out, until the process ends.
+pub async fn renew() {
+    loop {
+        tokio::time::sleep(Duration::from_secs(60)).await;
+        let left_out = accounts().end_minute();
+        if !left_out.is_empty() {
+            tracing::warn!(?left_out, "lines that repeat were left out in the last minute");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_repeats_is_counted_and_does_not_silence_the_rest() {
+        let mut accounts = Accounts(BTreeMap::new());
+        let flood = |it: &mut Accounts| (0..1000).filter(|_| it.allows(("a", Some(1)))).count();
+        assert_eq!(flood(&mut accounts), 200);
+        assert!(accounts.allows(("a", Some(2))));
+        assert_eq!(accounts.end_minute(), [("a", 800)].into());
+        assert_eq!(flood(&mut accounts), 4);
+        assert_eq!(accounts.end_minute(), [("a", 996)].into());
+        assert!(accounts.end_minute().is_empty());
+    }
+}

@@ -1,0 +1,268 @@
+//! Connections that this node makes: where it looks for a peer, its side of the handshake, and the pump.
+//!
+//! A peer that has moved is followed to the address that it names when it calls and is let in. The address
+//! in the cluster's state is never dialled: copies of a cluster's pools that are started elsewhere, for a
+//! test or a rescue, would call the nodes that they were copied from.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_env::Env;
+use ballast_env::clock::{Instant, timeout};
+use ballast_env::network::Address;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::connection::{Connection, PeerError};
+use super::identity::{Identity, Refusal};
+use super::links::{HANDSHAKE_MAX, Handler, Lane, Links, PING_INTERVAL, SILENCE_MAX};
+use super::wire::{Frame, FrameReader, Kind};
+
+/// How long a node can't be reached before its log says why: links that come and go, and nodes that start side by side,
+/// are no news.
+const UNREACHABLE_TOLD_AFTER: Duration = Duration::from_secs(10);
+const REDIAL_MIN: Duration = Duration::from_millis(50);
+const REDIAL_MAX: Duration = Duration::from_secs(1);
+
+/// How long a round waits for a name server. A later answer is taken by a later round.
+const LOOKUP_WAIT_MAX: Duration = Duration::from_millis(500);
+
+/// Look-ups of names that have no answer yet.
+type Lookups<'a> = BTreeMap<Address, LocalBoxFuture<'a, io::Result<Vec<Address>>>>;
+
+/// Why an attempt gave no link.
+#[derive(Debug, Error)]
+enum NoLink {
+    /// Nobody answered, or another node did.
+    #[error(transparent)]
+    Unreachable(#[from] PeerError),
+    /// It answered, and one side does not let the other in.
+    #[error("{0}")]
+    Refused(String),
+}
+
+/// Keeps one lane to one peer up.
+pub(super) struct Dialler<E: Env> {
+    pub(super) links: Rc<Links<E>>,
+    pub(super) node: NodeId,
+    pub(super) lane: Lane,
+    /// The peer's address in this node's configuration.
+    pub(super) configured: Address,
+    /// This node's address there.
+    pub(super) own: Address,
+    pub(super) handler: Rc<dyn Handler>,
+}
+
+impl<E: Env> Dialler<E> {
+    pub(super) async fn run(self) {
+        let env = &self.links.env;
+        let mut pause = REDIAL_MIN;
+        let mut last_linked = Some(env.now());
+        let (mut last_address, mut lookups) = (None, Lookups::new());
+        loop {
+            let now = env.now();
+            match self.round(last_address.clone(), &mut lookups).await {
+                Ok(address) => {
+                    (pause, last_linked, last_address) =
+                        (REDIAL_MIN, Some(env.now()), Some(address));
+                }
+                Err(NoLink::Refused(refusal)) => {
+                    pause = (pause * 2).min(REDIAL_MAX);
+                    self.note_refusal(Some(refusal));
+                }
+                Err(NoLink::Unreachable(error)) => {
+                    tracing::debug!(node = %self.node, lane = ?self.lane, %error, "no link");
+                    pause = (pause * 2).min(REDIAL_MAX);
+                    self.note_refusal(None);
+                    let is_long = |since: &mut Instant| now.since(*since) > UNREACHABLE_TOLD_AFTER;
+                    if self.lane == Lane::Control && last_linked.take_if(is_long).is_some() {
+                        let (node, address) = (self.node, &self.configured);
+                        tracing::warn!(%node, %address, %error, "can't reach this node");
+                    }
+                }
+            }
+            env.sleep(pause).await;
+        }
+    }
+
+    /// Tries each place where the peer may be. Answers the one that gave a link, once that has ended.
+    ///
+    /// Where it was `last` comes first and needs no name server, which may keep its data on these volumes.
+    async fn round<'a>(
+        &'a self,
+        last: Option<Address>,
+        lookups: &mut Lookups<'a>,
+    ) -> Result<Address, NoLink> {
+        let announced =
+            self.links.peers.borrow().get(&self.node).and_then(|it| it.announced.clone());
+        let announced = announced.filter(|address| *address != self.configured);
+        lookups.retain(|place, _| *place == self.configured || Some(place) == announced.as_ref());
+        let (mut tried, mut failures) = (Vec::new(), VecDeque::new());
+        for place in [last, Some(self.configured.clone()), announced].into_iter().flatten() {
+            let addresses = self.resolve(place, lookups).await.unwrap_or_else(|error| {
+                failures.push_back(PeerError::Refused(error.to_string()).into());
+                Vec::new()
+            });
+            for address in addresses {
+                if tried.contains(&address) {
+                    continue;
+                }
+                match self.once(&address).await {
+                    Ok(()) => return Ok(address),
+                    // A refusal says more than silence does.
+                    Err(refused @ NoLink::Refused(_)) => failures.push_front(refused),
+                    Err(silence) => failures.push_back(silence),
+                }
+                tried.push(address);
+            }
+        }
+        Err(failures.pop_front().unwrap_or(PeerError::NotConnected.into()))
+    }
+
+    async fn resolve<'a>(
+        &'a self,
+        place: Address,
+        lookups: &mut Lookups<'a>,
+    ) -> io::Result<Vec<Address>> {
+        let (env, name) = (&self.links.env, place.clone());
+        let pending = lookups.remove(&place);
+        let mut lookup =
+            pending.unwrap_or_else(|| Box::pin(async move { env.resolve(&name).await }));
+        timeout(env, LOOKUP_WAIT_MAX, &mut lookup).await.unwrap_or_else(|| {
+            lookups.insert(place, lookup);
+            Err(io::Error::other("the name server does not answer"))
+        })
+    }
+
+    /// Keeps the reason for `status`, and logs it when it is new.
+    fn note_refusal(&self, refusal: Option<String>) {
+        let mut peers = self.links.peers.borrow_mut();
+        let Some(peer) = peers.get_mut(&self.node) else { return };
+        if refusal.is_some() && refusal != peer.refusal {
+            tracing::warn!(node = %self.node, refusal, "peer answers, and there is no link");
+        }
+        peer.refusal = refusal;
+    }
+
+    async fn once(&self, address: &Address) -> Result<(), NoLink> {
+        let env = &self.links.env;
+        let known = self.handler.known(self.node);
+        let handshake = async {
+            let stream = env.connect(address).await;
+            let stream = stream.map_err(|error| PeerError::Refused(error.to_string()))?;
+            let (reader, writer) = tokio::io::split(stream);
+            let mut reader = FrameReader::new(reader, self.links.buffers.clone());
+            let connection = Connection::new(env.now());
+            let identity = Identity { level: self.handler.level(), ..self.links.identity() };
+            let hello = identity.hello(&self.own);
+            connection.send(Frame::plain(Kind::Hello, self.lane as u64, hello))?;
+            let mut writer = writer;
+            let reply = tokio::select! {
+                biased;
+                reply = reader.next() => reply,
+                _ = connection.write_loop(&mut writer) => return Err(PeerError::ConnectionEnded),
+            };
+            let reply = reply.map_err(|error| PeerError::Refused(error.to_string()))?;
+            Ok((connection, reader, writer, reply))
+        };
+        let shaken = timeout(env, HANDSHAKE_MAX, handshake).await;
+        let (connection, reader, writer, reply) = shaken.unwrap_or(Err(PeerError::TimedOut))?;
+        let (peer, refusal) = Identity::decode(reply.body)?;
+        self.links.check(&peer, Some(self.node)).map_err(|why| match peer.node == self.node {
+            true => NoLink::Refused(why),
+            false => PeerError::Refused(why).into(),
+        })?;
+        if let Some(Refusal { text, lost }) = refusal {
+            if lost {
+                self.handler.lost(&text);
+            }
+            return Err(NoLink::Refused(format!("{} says: {text}", self.node)));
+        }
+        self.handler.admit(&peer, Some(&known)).map_err(|refusal| NoLink::Refused(refusal.text))?;
+        self.handler.raise_pool(peer.level).await.map_err(NoLink::Refused)?;
+        connection.belongs_to(&peer);
+        self.up(&connection, peer, address);
+        let ended = pump(env, &connection, reader, writer, |frame| connection.deliver(frame)).await;
+        self.down();
+        connection.close();
+        tracing::debug!(node = %self.node, lane = ?self.lane, ended, "link down");
+        Ok(())
+    }
+
+    fn up(&self, connection: &Connection, peer: Identity, address: &Address) {
+        let both = {
+            let mut peers = self.links.peers.borrow_mut();
+            let entry = peers.get_mut(&self.node).expect("inserted by dial");
+            entry.connections.insert(self.lane, connection.clone());
+            (entry.identity, entry.refusal) = (Some(peer), None);
+            entry.connections.len() == 2
+        };
+        if both {
+            tracing::info!(node = %self.node, %address, "link up");
+            self.handler.link_up(&peer);
+        }
+    }
+
+    fn down(&self) {
+        let was_both = {
+            let mut peers = self.links.peers.borrow_mut();
+            let Some(entry) = peers.get_mut(&self.node) else { return };
+            let was_both = entry.connections.len() == 2;
+            entry.connections.remove(&self.lane);
+            was_both
+        };
+        if was_both {
+            tracing::warn!(node = %self.node, "link down: its replicas are missing until it is back");
+            self.handler.link_down(self.node);
+        }
+    }
+}
+
+/// Runs reading, writing and liveness of a connection until one of them ends it.
+async fn pump<E: Env, R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    env: &E,
+    connection: &Connection,
+    mut reader: FrameReader<R>,
+    mut writer: W,
+    mut on_frame: impl FnMut(Frame),
+) -> String {
+    let read = async {
+        loop {
+            match reader.next().await {
+                Ok(frame) => {
+                    connection.heard(env.now());
+                    match frame.kind {
+                        Kind::Ping => {
+                            let pong = Frame::plain(Kind::Pong, frame.id, Bytes::new());
+                            let _ = connection.send(pong);
+                        }
+                        Kind::Pong => {}
+                        _ => on_frame(frame),
+                    }
+                }
+                Err(error) => return error.to_string(),
+            }
+        }
+    };
+    let liveness = async {
+        loop {
+            env.sleep(PING_INTERVAL).await;
+            if env.now().since(connection.last_heard()) > SILENCE_MAX {
+                return "peer is silent".to_owned();
+            }
+            let _ = connection.send(Frame::plain(Kind::Ping, 0, Bytes::new()));
+        }
+    };
+    tokio::select! {
+        biased;
+        error = read => error,
+        written = connection.write_loop(&mut writer) => format!("{written:?}"),
+        silent = liveness => silent,
+        () = connection.closed() => "closed".to_owned(),
+    }
+}

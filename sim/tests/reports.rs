@@ -1,0 +1,90 @@
+//! What nodes report of space and of rebuilds, against what hosts wrote.
+
+use ballast_block::{BlockRange, NodeId};
+use ballast_node::calls::RebuildV1;
+use ballast_sim::ballast::Sizes;
+use ballast_sim::env::network::Link;
+use ballast_sim::machine::Crash;
+use ballast_sim::oracle::Outcome;
+use ballast_sim::scene::{Scene, play};
+use ballast_sim::system::{Act, System};
+
+const N1: NodeId = NodeId(1);
+const N3: NodeId = NodeId(3);
+
+const MIB: u64 = 1 << 20;
+
+/// MiB of the volume.
+const RANGES: u64 = 48;
+
+fn sizes() -> Sizes {
+    Sizes { volume_blocks: RANGES * 256, ..Sizes::default() }
+}
+
+async fn until_used(scene: &Scene, blocks: u64) {
+    scene.level().await;
+    let is_right = |id| scene.member(id).group().replica().used_bytes() == blocks * 4096;
+    scene.until("all have counted", || scene.nodes().into_iter().all(is_right)).await;
+}
+
+#[test]
+fn used_space_follows_writes_and_trims_and_outlasts_a_power_loss() {
+    play(0, sizes(), None, async |scene| {
+        let host = scene.host();
+        host.attach(N1).await;
+        for (start, count) in [(0, 256), (250, 10), (1000, 1), (1010, 1), (1000, 1)] {
+            host.must_write(BlockRange::new(start, count)).await;
+        }
+        until_used(&scene, 262).await;
+        assert_eq!(host.trim(BlockRange::new(100, 100)).within(5000).await, Some(Outcome::Done));
+        until_used(&scene, 162).await;
+        scene.ballast.act(&scene.world, N3, Act::PurgeLogs).await;
+        scene.machine(N3).crash(Crash::PowerLoss);
+        scene.start_node(N3);
+        scene.until("it is back", || scene.is_ready(N3)).await;
+        until_used(&scene, 162).await;
+        scene.end().await;
+    });
+}
+
+async fn rebuild(scene: &Scene) -> Option<RebuildV1> {
+    let reports = scene.ask(N1, async |node| node.reports().await).await;
+    reports[&N1].replicas.iter().find_map(|replica| replica.rebuilds.first().copied())
+}
+
+/// A quarter of each MiB changes while node 3 is away; it pulls that at 2 MB/s.
+#[test]
+fn a_rebuild_tells_what_is_done_what_is_left_and_its_rate() {
+    play(0, sizes(), None, async |scene| {
+        let host = scene.host();
+        host.attach(N1).await;
+        scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+        for range in 0..RANGES {
+            host.must_write(BlockRange::new(range * 256, 256)).await;
+        }
+        until_used(&scene, RANGES * 256).await;
+        scene.ballast.act(&scene.world, N3, Act::PurgeLogs).await;
+        scene.machine(N3).crash(Crash::Kill);
+        for range in 0..RANGES {
+            host.must_write(BlockRange::new(range * 256, 64)).await;
+        }
+        scene.ballast.act(&scene.world, N1, Act::PurgeLogs).await;
+        scene.world.sleep_ms(5_000).await;
+        let slow = Link { bytes_per_ms: 2000, ..Link::default() };
+        scene.world.net().set_link(&scene.world, N1, N3, slow);
+        scene.start_node(N3);
+        let mut seen = Vec::new();
+        for _ in 0..30 {
+            seen.extend(rebuild(&scene).await);
+            scene.world.sleep_ms(500).await;
+        }
+        assert!(seen.len() > 5 && seen[0].done_bytes < seen[4].done_bytes, "{seen:?}");
+        assert!(
+            seen.iter().all(|it| it.done_bytes + it.left_bytes == RANGES * MIB / 4),
+            "{seen:?}"
+        );
+        assert!((1_500_000..2_800_000).contains(&seen[5].bytes_per_second), "{seen:?}");
+        assert_eq!(rebuild(&scene).await, None, "it has ended");
+        scene.end().await;
+    });
+}
