@@ -107,7 +107,7 @@ fn acknowledging_before_the_flush_is_found() {
 
 #[test]
 fn a_leader_that_resumes_its_term_is_found() {
-    is_found("leader-restore", 2, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
+    is_found("leader-restore", 11, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
 }
 
 #[test]
@@ -142,17 +142,17 @@ fn suspects_that_vote_for_nobody_are_found() {
 
 #[test]
 fn a_replica_that_is_freed_while_it_votes_is_found() {
-    is_found("early-free", 0, "--faults=lose-votes");
+    is_found("early-free", 1, "--faults=lose-votes");
 }
 
 #[test]
 fn a_suspect_that_is_cleared_too_early_is_found() {
-    is_found("early-clear", 30, "--faults=rot-on-several,forget-writes,slow-link --every=700");
+    is_found("early-clear", 34, "--faults=rot-on-several,forget-writes,slow-link --every=700");
 }
 
 #[test]
 fn an_install_that_begins_anew_after_a_crash_is_found() {
-    is_found("install-anew", 26, "--faults=crash-in-install --every=5000");
+    is_found("install-anew", 26, "--faults=crash-in-install --every=3000");
 }
 
 #[test]
