@@ -450,6 +450,10 @@ pub const SHARD_PROPOSALS_MAX: usize = 64;
 /// gets no more. As many as open at once when a peer or a host comes back.
 pub const SHARD_ARRIVALS_MAX: usize = 256;
 
+/// Reads of a block on which the end of the log depends, before it counts as damaged: of a disk that fails every
+/// third read, less than one in ten million is given up wrongly.
+pub const RECOVERY_READ_ATTEMPTS: u32 = 16;
+
 /// The share of its time in which a shard counts the space of its volumes, waits for the disk included:
 /// thousands of MiB a second where the map is in memory, and a read or two on a spinning disk.
 pub const RECOUNT_TIME_ONE_IN: u32 = 50;

@@ -381,3 +381,17 @@ fn a_disk_that_reads_nothing_is_not_a_torn_tail() {
         );
     });
 }
+
+#[test]
+fn read_errors_that_pass_are_not_a_torn_tail() {
+    run(async {
+        let sample = sample(3).await;
+        let mut image = sample.image.clone();
+        for batch in sample.batches.iter().rev().take(3) {
+            image.fail_reads(batch.header, 8);
+        }
+        let opened = open_image(&image).await.unwrap();
+        assert_eq!(opened.findings, []);
+        assert_eq!(ids(&opened.replay), sample.records(|_| true));
+    });
+}

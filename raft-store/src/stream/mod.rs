@@ -4,6 +4,7 @@
 //! Owns what lies between the log and the disk. Of what a record means it knows only whether that can
 //! be read without the payload.
 
+mod block_reader;
 mod commit;
 mod open;
 mod queue;

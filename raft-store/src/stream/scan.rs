@@ -12,16 +12,17 @@
 //! | R4 | header damaged, or payload without which a record says nothing | no such proof | torn, never acknowledged: it and all behind it are dropped, the stream goes on in a fresh segment |
 //! | R5 | header whole, payload of writes damaged | no such proof | replayed; torn, or acknowledged and rotten since: the peers know |
 
-use ballast_block::limits::{BATCH_WRITE_BYTES_MAX, RECOVERY_READ_BYTES};
-use ballast_block::{AlignedBuf, BLOCK_SIZE, PoolId, ReplicaId};
+use ballast_block::limits::BATCH_WRITE_BYTES_MAX;
+use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_env::disk::File;
 use bytes::Bytes;
 use thiserror::Error;
 
+use super::block_reader::BlockReader;
 use super::record::{RecordKind, StreamId};
 use super::verdict::Finding;
 use crate::entry::is_write;
-use crate::format::batch::{Batch, DecodeBatchError, claims, may_be_header};
+use crate::format::batch::{Batch, BatchRecord, DecodeBatchError, claims, may_be_header};
 use crate::format::fields::{crc_of_block, digest_of};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
@@ -84,12 +85,13 @@ impl ScannedBatch {
     /// checksums are in the header.
     fn can_stand(&self) -> bool {
         let mut records = self.batch.records.iter().zip(&self.payload_good);
-        records.all(|(record, good)| {
-            *good
-                || record.kind == RecordKind::MovedEntry
-                || record.kind == RecordKind::Entry && is_write(&record.body)
-        })
+        records.all(|(record, good)| *good || can_stand(record))
     }
+}
+
+fn can_stand(record: &BatchRecord) -> bool {
+    record.kind == RecordKind::MovedEntry
+        || record.kind == RecordKind::Entry && is_write(&record.body)
 }
 
 /// A segment that the stream was followed through.
@@ -267,6 +269,7 @@ impl<'a, F: File> Scanner<'a, F> {
             if limit == self.expected {
                 return Ok((SegmentEnd::Continues, next));
             }
+            self.reader.insist(walked.segment, block).await;
             if let Some(batch) = self.batch_at(walked, block, limit).await?
                 && batch.fields.sequence == self.expected
                 && self.previous_crc.is_none_or(|crc| crc == batch.fields.previous_crc)
@@ -322,6 +325,9 @@ impl<'a, F: File> Scanner<'a, F> {
             let first = block + 1 + record.payload_first;
             let mut crcs = Vec::with_capacity(record.payload_blocks as usize);
             for at in first..first + record.payload_blocks {
+                if !can_stand(record) {
+                    self.reader.insist(walked.segment, at).await;
+                }
                 crcs.extend(self.reader.block(walked.segment, at).await.map(crc_of_block));
             }
             let is_whole = crcs.len() == record.payload_blocks as usize;
@@ -473,6 +479,7 @@ impl<'a, F: File> Scanner<'a, F> {
         segment: SegmentNumber,
         sequence: u64,
     ) -> Option<SegmentHeader> {
+        self.reader.insist(segment, 0).await;
         let header = SegmentHeader::decode(self.reader.block(segment, 0).await?).ok()?;
         let belongs = header.pool == self.pool
             && header.used_for == SegmentUse::Stream(StreamId::Hot)
@@ -535,60 +542,5 @@ fn decode_batch(
             Err(ScanError::NewerProgram { place, error })
         }
         Err(_) => Ok(None),
-    }
-}
-
-/// Reads single blocks through a large window.
-struct BlockReader<'a, F: File> {
-    file: &'a F,
-    geometry: PoolGeometry,
-    segment: SegmentNumber,
-    first: u32,
-    window: AlignedBuf,
-    /// By block of the window: whether the disk gave it.
-    readable: Vec<bool>,
-    blocks_read: u64,
-}
-
-impl<'a, F: File> BlockReader<'a, F> {
-    fn new(file: &'a F, geometry: PoolGeometry) -> Self {
-        let mut window = AlignedBuf::zeroed(RECOVERY_READ_BYTES);
-        window.set_len(0);
-        let segment = SegmentNumber(u32::MAX);
-        Self { file, geometry, segment, first: 0, window, readable: Vec::new(), blocks_read: 0 }
-    }
-
-    /// A block, or `None` when the disk can't read it.
-    async fn block(&mut self, segment: SegmentNumber, block: u32) -> Option<&[u8]> {
-        let is_inside = self.segment == segment
-            && (self.first..self.first + self.readable.len() as u32).contains(&block);
-        if !is_inside {
-            self.fill(segment, block).await;
-        }
-        let index = (block - self.first) as usize;
-        self.readable[index].then(|| &self.window[index * BLOCK_SIZE..(index + 1) * BLOCK_SIZE])
-    }
-
-    async fn fill(&mut self, segment: SegmentNumber, block: u32) {
-        // A look at a header alone does not need the rest.
-        let most = if block == 0 { 1 } else { RECOVERY_READ_BYTES / BLOCK_SIZE };
-        let blocks = (self.geometry.segment_blocks - block).min(most as u32);
-        let place = self.geometry.place(segment, block);
-        let mut buffer = std::mem::replace(&mut self.window, AlignedBuf::zeroed(0));
-        buffer.set_len(blocks as usize * BLOCK_SIZE);
-        let (result, buffer) = self.file.read_at(place.offset(), buffer).await;
-        self.window = buffer;
-        (self.segment, self.first) = (segment, block);
-        self.readable = vec![result.is_ok(); blocks as usize];
-        self.blocks_read += u64::from(blocks);
-        if result.is_ok() {
-            return;
-        }
-        for index in 0..blocks as usize {
-            let at = place.plus(index as u64).offset();
-            let (result, one) = self.file.read_at(at, AlignedBuf::zeroed(BLOCK_SIZE)).await;
-            self.readable[index] = result.is_ok();
-            self.window[index * BLOCK_SIZE..(index + 1) * BLOCK_SIZE].copy_from_slice(&one);
-        }
     }
 }

@@ -30,7 +30,8 @@ pub const SECTOR: usize = 512;
 pub struct Image {
     pub size: u64,
     blocks: BTreeMap<u64, Rc<[u8]>>,
-    unreadable: BTreeMap<u64, ()>,
+    /// How many more reads of each block fail.
+    unreadable: BTreeMap<u64, std::cell::Cell<u32>>,
 }
 
 impl Image {
@@ -77,7 +78,12 @@ impl Image {
 
     /// Reads of it fail until it is written again.
     pub fn make_unreadable(&mut self, block: u64) {
-        self.unreadable.insert(block, ());
+        self.fail_reads(block, u32::MAX);
+    }
+
+    /// So many reads of the block fail, and then it is read well.
+    pub fn fail_reads(&mut self, block: u64, times: u32) {
+        self.unreadable.insert(block, times.into());
     }
 
     /// It can be read again, and is what it was.
@@ -240,7 +246,8 @@ impl File for MemoryFile {
             assert!(offset.is_multiple_of(4096) && buffer.len().is_multiple_of(4096));
             for (index, block) in buffer.chunks_exact_mut(BLOCK_SIZE).enumerate() {
                 let at = offset / BLOCK_SIZE as u64 + index as u64;
-                if image.unreadable.contains_key(&at) {
+                if let Some(left) = image.unreadable.get(&at).filter(|left| left.get() > 0) {
+                    left.set(left.get() - 1);
                     return (Err(io::Error::other("medium error")), buffer);
                 }
                 match image.blocks.get(&at) {
