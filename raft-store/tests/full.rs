@@ -506,3 +506,24 @@ fn an_install_without_changes_waits_for_no_room() {
         assert!(machine.replica.lost().is_some(), "what can't be merged is given up");
     });
 }
+
+/// Each start begins a segment, and a retained entry keeps all of its segment.
+#[test]
+fn a_short_log_from_many_starts_does_not_use_up_the_pool() {
+    run(async {
+        let (mut env, mut pool, mut machine) = fresh().await;
+        for index in 0..40 {
+            append(&machine.replica, vec![write(index, 0, blocks(1, index))]).await.unwrap();
+            apply_all(&machine).await;
+            pool.checkpoint().await.unwrap();
+            if let Some(target) = machine.replica.purge_target(1 << 20) {
+                machine.replica.log().purge(target).await.unwrap();
+            }
+            env.sleep(Duration::from_secs(3)).await;
+            assert!(admits(&pool), "after {index} starts");
+            env = MemoryEnv::with_image(&path(), env.image(&path()));
+            (pool, _) = store::open(&env, &path()).await.unwrap();
+            machine = Machine::new(pool.clone(), pool.replica(ReplicaId(1)).unwrap());
+        }
+    });
+}

@@ -301,7 +301,9 @@ impl<E: Env> Shared<E> {
                 .expect("less than bytes"),
             false => bytes,
         };
-        (share, self.log_age().saturating_sub(most))
+        // Entries from before the opening have age 0. Each start begins a segment, so few of them may hold many.
+        let horizon_min = u64::from(self.pressure() == Pressure::Tight);
+        (share, self.log_age().saturating_sub(most).max(horizon_min))
     }
 
     /// Rings the keeper when segments become few: once for each that is taken.
