@@ -23,7 +23,7 @@ use crate::nemesis::{Nemesis, start_if_down};
 use crate::oracle::{Oracle, Violation};
 use crate::panics;
 use crate::plan::Plan;
-use crate::system::{ReplicaView, System};
+use crate::system::{Act, ReplicaView, System};
 use crate::world::{World, run};
 
 /// First machine number of hosts.
@@ -482,6 +482,7 @@ impl<S: System> Cluster<S> {
             if late && !said {
                 said = true;
                 self.world.note(format!("replicas are not level yet: {views:?}"));
+                self.system.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
             }
             let is_level = |volume: usize| {
                 let of_volume = || views.iter().map(|(_, one)| one).filter(|r| r.volume == volume);

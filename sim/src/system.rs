@@ -160,6 +160,8 @@ pub trait System: Clone + 'static {
 /// What is done to a node through its program.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
+    /// Raises the feature level where a volume needs that to get a lost replica back, as `status` advises.
+    RaiseLevel,
     /// An administrator moves the leaders of all volumes to it.
     TakeLeads,
     /// It stops in order, as on SIGTERM.

@@ -19,6 +19,12 @@ pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
                 let _ = node.move_leader(&volume.name, node.identity().node).await;
             }
         }
+        Act::RaiseLevel => {
+            let state = node.cluster_state().clone();
+            if node.shard().0 == 0 && state.replicas().any(|it| state.is_left_behind(it.id)) {
+                let _ = node.raise_level().await;
+            }
+        }
         Act::Stop => node.stop().await,
         Act::PurgeLogs => {
             let _ = node.pool().checkpoint().await;

@@ -16,16 +16,26 @@ const NEARLY_FULL_PERCENT: u64 = 15;
 fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
     let mut gone = Vec::new();
     let mut left = Vec::new();
+    let mut serving = Vec::new();
     for volume in picture.state.volumes() {
         let all: Vec<&Replica> = picture.state.replicas_of(volume.family).collect();
         let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
         if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
             continue;
         }
-        match all.iter().filter(is_lost).count() == all.len() {
-            true => gone.push(volume.name.as_str()),
-            false => left.push(volume.name.as_str()),
+        match all.iter().filter(is_lost).count() {
+            lost if lost == all.len() => gone.push(volume.name.as_str()),
+            lost if lost * 2 >= all.len() && picture.leader(volume.family).is_none() => {
+                left.push(volume.name.as_str())
+            }
+            _ => serving.push(volume.name.as_str()),
         }
+    }
+    if gone.is_empty() && left.is_empty() {
+        let volumes = serving.join(", ");
+        return format!(
+            "new replicas of {volumes} are made from feature level 2 on: `ballastctl cluster level --raise`"
+        );
     }
     match left.is_empty() {
         true => format!(
