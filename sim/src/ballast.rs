@@ -520,7 +520,11 @@ impl Ballast {
 
     async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
         let family = self.member(id, volume)?;
-        if family.group().replica().is_draining() {
+        // A node that lags may know the name as that of a deleted volume.
+        let of_name = self.nodes().filter_map(|node| self.member(node, volume));
+        let newest = of_name.map(|member| member.group().replica().family()).max();
+        let own = family.group().replica();
+        if own.is_draining() || Some(own.family()) != newest {
             return None;
         }
         let applied = family.group().applied_id()?.1;
