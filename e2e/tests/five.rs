@@ -90,7 +90,8 @@ fn nodes_that_are_down_are_passed_by_and_what_is_left_is_not_given_up() {
     let replace = ["--endpoint", &grpc, "pool", "replace", "--yes", "--node", &node];
     let refused = output(&program, &replace);
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    let says = "1 of the 3 replicas of volume \"demo\" are in sync";
+    // One, or none once its leader has noticed that nobody follows it.
+    let says = "of the 3 replicas of volume \"demo\" are in sync, which is no majority";
     assert!(!refused.status.success() && text.contains(says), "{text}");
     // With one of them back the other one can be missed.
     cluster.restart(second);

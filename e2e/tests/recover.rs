@@ -79,7 +79,7 @@ fn a_cluster_is_taken_up_from_its_last_disk() {
     run("nbdcopy", &[&cluster.uri(3), &cluster.scratch.file("after.raw")]);
     run("cmp", &[&whole, &cluster.scratch.file("after.raw")]);
     wait::until_true("it is told which replicas are left", 30, || {
-        cluster.ballastctl(3, &["status"]).contains("demo has 1 of 3 replicas")
+        cluster.ballastctl(3, &["status"]).contains("demo: it has 1 of 3 replicas")
     });
 
     for id in [1, 2] {

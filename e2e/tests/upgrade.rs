@@ -68,7 +68,7 @@ fn from_the_first_program_and_back_until_the_level_rises() {
     for node in [2, 3] {
         let named = format!("node-{node} runs a program that knows level 1");
         assert!(held.contains(&named), "{held}");
-        let left_out = format!("node {node}  left out: it runs an older program");
+        let left_out = format!("node-{node}  left out: it runs an older program");
         assert!(verified.contains(&left_out), "{verified}");
     }
     update(&mut cluster, &mut load, &new);
