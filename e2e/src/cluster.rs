@@ -490,8 +490,16 @@ impl Cluster {
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            print_end("ballastd dev", &self.supervisor);
-            self.restarted.iter().for_each(|(id, it)| print_end(&format!("node {id}"), it));
+            print_end("ballastd dev", &self.supervisor.log());
+            for node in 1..=5 {
+                let path = self.data().join(format!("node-{node}/log"));
+                if let Ok(log) = std::fs::read_to_string(path) {
+                    print_end(&format!("node {node}"), &log);
+                }
+            }
+            for (node, process) in &self.restarted {
+                print_end(&format!("restarted node {node}"), &process.log());
+            }
         }
         // First the supervisor, which might start nodes again, then whatever names our folder.
         let _ = process::output("kill", &["-KILL", &self.supervisor.pid().to_string()]);
@@ -513,8 +521,7 @@ impl Drop for Cluster {
     }
 }
 
-fn print_end(name: &str, process: &Running) {
-    let log = process.log();
+fn print_end(name: &str, log: &str) {
     let tail: Vec<&str> = log.lines().rev().take(40).collect();
     eprintln!("the end of {name}'s log, last line first:\n{}", tail.join("\n"));
 }

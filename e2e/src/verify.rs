@@ -123,7 +123,8 @@ impl Verify {
                 return;
             }
         }
-        panic!("{what} did not come in {seconds} s; last: {}", self.latest);
+        let (latest, lost) = (&self.latest, &self.lost);
+        panic!("{what} did not come in {seconds} s; last: {latest}; connections lost at {lost:?}");
     }
 
     /// Has the tool stand still until [`Verify::go_on`]: it asks for nothing, nor takes an answer.
