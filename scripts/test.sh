@@ -169,7 +169,7 @@ echo "simulator seed of this commit: BALLAST_SIM_SEED=$BALLAST_SIM_SEED"
 run_stage simulator 1 'sim/*'
 seeds_stage fixed-seeds --seeds "0..$fixed_seeds" --jobs 2
 # Seeds that once failed. Their histories change with the product, so scripts hold what they found.
-for seed in 50 77 93 238 340 450 10526 21681 22024 23818 43087 200321 201948 203149 303599 303933 304094 810187 1766000162; do
+for seed in 50 77 93 238 340 450 10526 21681 22024 23818 43087 200321 201948 203149 303599 303933 304094 401819 810187 1766000162; do
     seeds_stage "seed-$seed" --seed "$seed"
 done
 seeds_stage rot-seed --seed 5 --faults rot,kill-soon,cut-one-way,power-loss-of-all --every 300
