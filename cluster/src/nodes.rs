@@ -231,7 +231,7 @@ impl ClusterState {
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
         let kept = volume.replicas.iter().filter(kept).count();
         // The replicas of a new volume each write its first members into their logs, and must agree on them
-        // (`node/src/forming.rs`).
+        // (`node/src/groups/forming.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
             return false;
         }

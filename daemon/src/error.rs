@@ -4,8 +4,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use ballast_node::node::StartNodeError;
-use ballast_node::recover::RecoverError;
+use ballast_node::error::StartNodeError;
+use ballast_node::offline::recover::RecoverError;
 use thiserror::Error;
 
 use crate::config::ConfigError;

@@ -3,7 +3,7 @@
 use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
-use ballast_node::node;
+use ballast_node::offline::format;
 use ballast_node::wipe::Holds;
 
 use crate::cli::FormatArguments;
@@ -82,7 +82,7 @@ fn check(config: &NodeConfig, making: Making) -> Result<(), DaemonError> {
         return Err(DaemonError::Foreign { path: config.pool.clone(), holds });
     }
     let checked = LinuxShard::run(async |env| {
-        node::check_format(&env, config, create, overwrite_foreign).await
+        format::check_format(&env, config, create, overwrite_foreign).await
     });
     Ok(checked.map_err(DaemonError::system("start a shard"))??)
 }
@@ -94,8 +94,8 @@ fn check(config: &NodeConfig, making: Making) -> Result<(), DaemonError> {
 pub fn format(config: &NodeConfig, shard: ShardId, making: Making) -> Result<PoolId, DaemonError> {
     let Making { create, overwrite_foreign, replacement } = making;
     let made = LinuxShard::run(async |env| match shard {
-        ShardId(0) => node::format(&env, config, create, overwrite_foreign, replacement).await,
-        _ => node::format_further(&env, config, create, overwrite_foreign).await,
+        ShardId(0) => format::format(&env, config, create, overwrite_foreign, replacement).await,
+        _ => format::format_further(&env, config, create, overwrite_foreign).await,
     });
     Ok(made.map_err(DaemonError::system("start a shard"))??)
 }

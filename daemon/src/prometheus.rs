@@ -58,7 +58,7 @@ impl Metrics {
         let recorder = Arc::new(builder.build_recorder());
         let handle = recorder.handle();
         assert!(metrics::set_global_recorder(recorder.clone()).is_ok(), "installed once");
-        ballast_node::metrics::describe();
+        ballast_node::admin::describe_metrics();
         describe();
         let of = settings.first();
         let (cluster, node) = (of.cluster.to_string(), of.node.0.to_string());
@@ -99,9 +99,9 @@ impl Metrics {
 
 async fn collect(shard: &Shard) {
     let collected = shard.ask(async |node| {
-        node.collect_metrics();
+        node.admin().collect_metrics();
         if node.shard() == ShardId(0) {
-            let Promise { promised, capacity } = Promise::of(&node.cluster_state());
+            let Promise { promised, capacity } = Promise::of(&node.admin().cluster_state());
             gauge!("ballast_cluster_promised_bytes").set(promised as f64);
             gauge!("ballast_cluster_capacity_bytes").set(capacity as f64);
         }

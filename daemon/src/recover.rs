@@ -6,7 +6,7 @@ use std::fmt::Write as _;
 
 use ballast_block::ReplicaId;
 use ballast_env::linux::LinuxShard;
-use ballast_node::recover::{self, Fate, Group, Plan};
+use ballast_node::offline::recover::{self, Fate, Group, Plan};
 
 use crate::cli::RecoverArguments;
 use crate::error::DaemonError;

@@ -178,7 +178,7 @@ async fn tell(node: NodeId, shard: Shard, first: Shard) {
 /// Has shard 0 tell the cluster, as soon as that can be told.
 async fn report_ended(first: &Shard, ended: ShardId) {
     loop {
-        match first.ask(move |node| async move { node.report_ended(ended).await }).await {
+        match first.ask(move |node| async move { node.admin().report_ended(ended).await }).await {
             Ok(true) | Err(ShardEnded::Ended(..) | ShardEnded::Stopping(_)) => return,
             Ok(false) | Err(ShardEnded::Starting(_)) => tokio::time::sleep(REPORT_PAUSE).await,
         }

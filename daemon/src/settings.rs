@@ -8,8 +8,8 @@ use ballast_block::limits::{NO_SPACE_SECONDS_MAX, NODE_SHARDS_MAX, SCRUB_DAYS, S
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
+use ballast_node::config::LeasePolicy;
 use ballast_node::config::{Founder, NodeConfig};
-use ballast_node::leases::LeasePolicy;
 use ballast_node::{RaftSettings, Reads};
 
 use crate::cli::Overrides;

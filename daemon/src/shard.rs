@@ -218,7 +218,7 @@ impl Life {
                         Ok(reason) => reason.as_ref().map(ToString::to_string).unwrap_or_default(),
                         Err(_) => "the pool was closed".to_owned(),
                     };
-                    node.report_failure().await;
+                    node.admin().report_failure().await;
                     // Told before the thread ends: that may take as long as a failed disk does.
                     let error = Arc::new(DaemonError::NodeEnded(reason));
                     self.tell.send_replace(Condition::Ended(error));

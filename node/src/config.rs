@@ -10,9 +10,6 @@ use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
-use crate::leases::LeasePolicy;
-use crate::level::RISE_AFTER;
-
 /// Time without any request after which a volume's group sleeps: long against an election, short against
 /// the cost of a hundred idle volumes.
 pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
@@ -95,3 +92,16 @@ impl NodeConfig {
         self.founders.iter().find(|founder| founder.node == self.node)
     }
 }
+
+/// Whether an export needs a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LeasePolicy {
+    /// Always.
+    Required,
+    /// Whoever connects may use a volume that has no lease, and read any: for development.
+    Optional,
+}
+
+/// How long all nodes must have run before the level rises by itself: for this long after an update one may
+/// go back.
+pub const RISE_AFTER: Duration = Duration::from_secs(24 * 3600);

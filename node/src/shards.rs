@@ -5,26 +5,19 @@
 //! others, and a connection that was accepted on one shard travels to the one that it is for. All
 //! of it is bounded channels; nothing here waits for another shard on the way of a read or write.
 
-use std::rc::{Rc, Weak};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
 use ballast_block::limits::{SHARD_ARRIVALS_MAX, SHARD_PROPOSALS_MAX};
-use ballast_block::{ClusterId, ShardId};
-use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_block::{ClusterId, Level, PoolId, ShardId};
+use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
 use ballast_env::Env;
 use ballast_env::network::Network;
 use ballast_nbd::{OpenExport, SuspendedHandshake};
+use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
-
-use crate::cluster_group::ProposeClusterError;
-use crate::level::PoolLevels;
-use crate::nbd_target;
-use crate::node::Inner;
-use crate::peers::inbound;
-use crate::peers::links::Handler;
-use crate::peers::wire::Frame;
 
 /// A connection on its way to the shard that it is for.
 pub(crate) enum Arrival<E: Env> {
@@ -33,7 +26,7 @@ pub(crate) enum Arrival<E: Env> {
         /// The connection.
         stream: <E as Network>::Detached,
         /// What it said.
-        hello: Frame,
+        hello: Bytes,
         /// Where it comes from, for people.
         from: String,
     },
@@ -42,7 +35,7 @@ pub(crate) enum Arrival<E: Env> {
         /// The connection.
         stream: <E as Network>::Detached,
         /// The handshake so far.
-        handshake: SuspendedHandshake,
+        handshake: Box<SuspendedHandshake>,
         /// The export.
         open: OpenExport,
         /// Where it comes from, for people.
@@ -53,7 +46,8 @@ pub(crate) enum Arrival<E: Env> {
 /// A command that shard 0 proposes for another one.
 pub(crate) struct Proposal {
     pub(crate) command: Command,
-    pub(crate) reply: oneshot::Sender<Result<Reply, ProposeClusterError>>,
+    /// `None`: the cluster group has no quorum.
+    pub(crate) reply: oneshot::Sender<Option<Reply>>,
 }
 
 /// What a shard has of the cluster group's state.
@@ -150,83 +144,27 @@ pub fn places<E: Env>(cluster: ClusterId, count: usize) -> Vec<Place<E>> {
     (0..).zip(arrivals).map(place).collect()
 }
 
-/// Shard 0's service to the others: the state as it changes, and their proposals. Ends, and with it
-/// their part in the cluster, when shard 0 takes no part any more.
-pub(crate) async fn serve_others<E: Env>(
-    node: Weak<Inner<E>>,
-    publish: watch::Sender<Arc<ClusterState>>,
-    mut proposals: mpsc::Receiver<Proposal>,
-) {
-    if publish.receiver_count() == 0 {
-        return;
-    }
-    let publish = Rc::new(publish);
-    let Some(inner) = node.upgrade() else { return };
-    publish.send_replace(Arc::new(inner.cluster.state().clone()));
-    let mut changes = inner.cluster.changes();
-    let mut stopping = inner.stopping.subscribe();
-    let env = inner.env.clone();
-    drop(inner);
-    loop {
-        let proposal = tokio::select! {
-            biased;
-            _ = stopping.wait_for(|&stop| stop) => return,
-            going_on = changes.next() => match going_on {
-                true => None,
-                false => return,
-            },
-            Some(proposal) = proposals.recv() => Some(proposal),
-        };
-        let Some(inner) = node.upgrade() else { return };
-        publish_state(&inner, &publish);
-        if let Some(Proposal { command, reply }) = proposal {
-            let publish = Rc::downgrade(&publish);
-            env.spawn(async move {
-                let proposed = inner.cluster.propose(&command).await;
-                if let Some(publish) = publish.upgrade() {
-                    publish_state(&inner, &publish);
-                }
-                // Who asked may have given up.
-                let _ = reply.send(proposed);
-            });
-        }
-    }
+/// The pools of one process and their levels; its shards share it.
+#[derive(Clone)]
+pub(crate) struct PoolLevels(pub(crate) Arc<watch::Sender<SharedLevels>>);
+
+pub(crate) struct SharedLevels {
+    /// The level that all pools were asked to rise to.
+    pub(crate) wanted: Level,
+    pub(crate) pools: BTreeMap<ShardId, (PoolId, PoolStart, Level)>,
 }
 
-fn publish_state<E: Env>(inner: &Inner<E>, publish: &watch::Sender<Arc<ClusterState>>) {
-    let state = inner.cluster.state();
-    publish.send_if_modified(|published| {
-        let changed = **published != *state;
-        if changed {
-            *published = Arc::new(state.clone());
-        }
-        changed
-    });
-}
+impl PoolLevels {
+    pub(crate) fn new() -> Self {
+        let (wanted, pools) = (Level::FIRST, BTreeMap::new());
+        Self(Arc::new(watch::Sender::new(SharedLevels { wanted, pools })))
+    }
 
-/// Takes the connections in that other shards of the node accepted for this one.
-pub(crate) async fn take_in<E: Env>(
-    node: Weak<Inner<E>>,
-    mut arrivals: mpsc::Receiver<Arrival<E>>,
-    handler: Rc<dyn Handler>,
-) {
-    while let Some(arrival) = arrivals.recv().await {
-        let Some(inner) = node.upgrade() else { return };
-        let (Arrival::Peer { from: source, .. } | Arrival::Nbd { from: source, .. }) = &arrival;
-        let source = source.clone();
-        let taken = match arrival {
-            Arrival::Peer { stream, hello, from } => inner.env.adopt(stream).map(|stream| {
-                let links = inner.links.clone();
-                let served = inbound::take_in(links, stream, hello, from, handler.clone());
-                inner.env.spawn(served);
-            }),
-            Arrival::Nbd { stream, handshake, open, from } => {
-                let adopted = inner.env.adopt(stream);
-                adopted.map(|stream| nbd_target::resume(&inner, stream, handshake, open, from))
-            }
-        };
-        if let Err(error) = taken {
-            tracing::warn!(from = source, %error, "can't take a connection in");
-        }
+    pub(crate) fn want(&self, level: Level) {
+        self.0.send_if_modified(|shared| {
+            let is_news = shared.wanted < level;
+            shared.wanted = shared.wanted.max(level);
+            is_news
+        });
     }
 }

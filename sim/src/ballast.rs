@@ -23,11 +23,12 @@ use ballast_env::clock::Clock;
 use ballast_env::network::Address;
 use ballast_env::spawn::Spawn;
 use ballast_node::Reads;
+use ballast_node::admin::LeaseAsk;
+use ballast_node::config::LeasePolicy;
 use ballast_node::config::{Founder, NodeConfig};
-use ballast_node::leases::LeasePolicy;
-use ballast_node::leasing::LeaseAsk;
-use ballast_node::node::{self, Node};
-use ballast_node::recover::{self, Plan, RecoverError};
+use ballast_node::node::Node;
+use ballast_node::offline::format;
+use ballast_node::offline::recover::{self, Plan, RecoverError};
 use ballast_node::shards::{self, Place};
 use ballast_raft_store::replica::{ReadContent, ReadError};
 use ballast_volume::family::Family;
@@ -151,14 +152,14 @@ impl Ballast {
     /// The shard of a volume, as machine `id` knows it.
     pub fn shard_of(&self, id: NodeId, volume: usize) -> Option<ShardId> {
         let node = self.running_shards(id).into_iter().next()?;
-        let shard = node.cluster_state().volume_by_name(&volume_name(volume))?.shard;
+        let shard = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.shard;
         Some(shard)
     }
 
     /// The volume's member on machine `id`, if its shard got that far.
     pub fn member(&self, id: NodeId, volume: usize) -> Option<Family<SimEnv>> {
         let node = self.shard(id, self.shard_of(id, volume)?)?;
-        let family = node.cluster_state().volume_by_name(&volume_name(volume))?.family;
+        let family = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.family;
         node.family(family)
     }
 
@@ -183,8 +184,8 @@ impl Ballast {
                 // What an attempt left that a crash or the disk ended.
                 env.world().disk(id).restore_file(&pool_of(shard), None);
                 let made = match shard {
-                    ShardId(0) => node::format(env, &config, bytes, false, replacement).await,
-                    _ => node::format_further(env, &config, bytes, false).await,
+                    ShardId(0) => format::format(env, &config, bytes, false, replacement).await,
+                    _ => format::format_further(env, &config, bytes, false).await,
                 };
                 match made {
                     Ok(_) => break,
@@ -236,7 +237,7 @@ impl Ballast {
         let mut failure = node.failure();
         let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
         env.world().note(format!("{id} {shard} ends: {failed:?}"));
-        node.report_failure().await;
+        node.admin().report_failure().await;
     }
 }
 
@@ -289,7 +290,9 @@ impl System for Ballast {
         let first = NodeId(1);
         let ready = |id| {
             let level = if self.takes_widest_writes() { Level::NEWEST } else { Level::FIRST };
-            let is_up = |node: Node<_>| node.is_ready() && node.cluster_state().level() >= level;
+            let is_up = |node: Node<_>| {
+                node.admin().is_ready() && node.admin().cluster_state().level() >= level
+            };
             let is_ready = |shard| self.shard(id, shard).is_some_and(is_up);
             self.shards().all(is_ready)
         };
@@ -303,7 +306,8 @@ impl System for Ballast {
             for index in 0..sizes.volumes {
                 let node = this.running(first).expect("it was ready");
                 let bytes = sizes.volume_blocks * BLOCK_SIZE_U64;
-                let made = node.create_volume(&volume_name(index), bytes, sizes.replicas).await;
+                let made =
+                    node.admin().create_volume(&volume_name(index), bytes, sizes.replicas).await;
                 made.expect("a volume can be created while all is well");
                 created.set(created.get() + 1);
             }
@@ -356,7 +360,7 @@ impl System for Ballast {
     }
 
     fn serves(&self, id: NodeId, nth: usize) -> bool {
-        self.shard(id, ShardId(nth as u32)).is_some_and(|node| node.is_ready())
+        self.shard(id, ShardId(nth as u32)).is_some_and(|node| node.admin().is_ready())
     }
 
     async fn act(&self, world: &World, id: NodeId, act: Act) {
@@ -483,7 +487,7 @@ impl Ballast {
         let shard = self.shard_of(through, volume)?;
         let name = volume_name(volume);
         let taken = self.call(&world, through, shard, move |node| async move {
-            node.acquire_lease(&name, ask).await
+            node.admin().acquire_lease(&name, ask).await
         });
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
@@ -510,7 +514,7 @@ impl Ballast {
     /// A volume as the node that runs on machine `id` knows it.
     pub fn known_to(&self, id: NodeId, volume: VolumeId) -> Option<Volume> {
         let node = self.running_shards(id).into_iter().next()?;
-        node.cluster_state().volume(volume).cloned()
+        node.admin().cluster_state().volume(volume).cloned()
     }
 
     /// Any of the nodes.

@@ -15,7 +15,7 @@ use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::Replacement;
 use ballast_node::node::Node;
-use ballast_node::recover::{Plan, RecoverError};
+use ballast_node::offline::recover::{Plan, RecoverError};
 use ballast_volume::family::Family;
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
@@ -166,13 +166,13 @@ impl Scene {
 
     /// Whether a shard of the node says that it serves.
     pub fn serves(&self, id: NodeId, shard: ShardId) -> bool {
-        let ready = |node: Node<SimEnv>| node.is_ready();
+        let ready = |node: Node<SimEnv>| node.admin().is_ready();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(ready)
     }
 
     /// Whether a shard of the node says that the cluster does not take its pool.
     pub fn is_refused(&self, id: NodeId, shard: ShardId) -> bool {
-        let refused = |node: Node<SimEnv>| node.refused().is_some();
+        let refused = |node: Node<SimEnv>| node.admin().refused().is_some();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(refused)
     }
 
@@ -281,7 +281,8 @@ impl Scene {
     pub async fn give_pool_up(&self, id: NodeId, shard: ShardId, pool: PoolId, force: bool) {
         let other = self.nodes().into_iter().find(|other| self.is_ready(*other));
         let other = other.expect("a node that serves");
-        let asked = move |node: Node<_>| async move { node.replace_pool(id, pool, force).await };
+        let asked =
+            move |node: Node<_>| async move { node.admin().replace_pool(id, pool, force).await };
         let member = match self.ask(other, asked).await.expect("a lost pool is replaced") {
             Replacement::Member(member) => Some(member),
             Replacement::NoMember => None,
@@ -323,7 +324,7 @@ impl Scene {
     pub async fn move_leader(&self, to: NodeId) {
         let shard = self.ballast.shard_of(to, self.volume()).expect("the node is up");
         let (node, name) = (self.shard(to, shard), volume_name(self.volume()));
-        let moved = self.run_there(to, async move { node.move_leader(&name, to).await });
+        let moved = self.run_there(to, async move { node.admin().move_leader(&name, to).await });
         moved.await.expect("all is well");
         self.until("the leader moved", || self.leader() == Some(to)).await;
     }
@@ -427,7 +428,7 @@ impl Scene {
     /// Waits until a node has installed a difference, and so has not caught up by the log alone. What is installed is
     /// applied, and level, a moment before it is counted.
     pub async fn until_installed(&self, id: NodeId) {
-        self.until("it gets a difference", || self.node(id).resyncs().installed > 0).await;
+        self.until("it gets a difference", || self.node(id).admin().resyncs().installed > 0).await;
     }
 
     /// Reads all that was ever written, through a node.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use ballast_block::NodeId;
 use ballast_block::limits::{FAMILY_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 use ballast_node::Reads;
+use ballast_node::config::RISE_AFTER;
 use ballast_node::config::SLEEP_AFTER;
-use ballast_node::level::RISE_AFTER;
 
 use crate::host::islands;
 use crate::rng::Rng;

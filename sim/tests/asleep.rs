@@ -85,7 +85,8 @@ async fn a_leader_of_many_dies(scene: Scene) {
     let sleeps = |node, volume| member(node, volume).group().is_asleep();
     let volumes: Vec<usize> = (0..MANY).collect();
     for volume in [1, 5, 7].map(volume_name) {
-        let move_it = move |node: Node<SimEnv>| async move { node.move_leader(&volume, N2).await };
+        let move_it =
+            move |node: Node<SimEnv>| async move { node.admin().move_leader(&volume, N2).await };
         scene.ask(N2, move_it).await.expect("all is well");
     }
     let all_sleep = || volumes.iter().all(|&it| scene.nodes().into_iter().all(|id| sleeps(id, it)));

@@ -53,7 +53,7 @@ async fn clone_node_1(scene: &Scene) -> (Machine, Running) {
 
 fn pool_state(scene: &Scene) -> Option<PoolState> {
     let node = scene.node(N2);
-    let state = node.cluster_state();
+    let state = node.admin().cluster_state();
     state.pools_of(N1, ShardId(0)).next().map(|pool| pool.state)
 }
 
@@ -66,10 +66,11 @@ async fn a_clone_starts_beside_the_original(scene: Scene) {
     for _ in 0..100 {
         writer.must_write(BLOCKS).await;
         scene.world.sleep_ms(100).await;
-        let ready = copy.borrow().as_ref().is_some_and(|copy| copy.is_ready());
+        let ready = copy.borrow().as_ref().is_some_and(|copy| copy.admin().is_ready());
         assert!(!ready && scene.serves(N1, ShardId(0)), "the copy takes part");
     }
-    let reason = copy.borrow().as_ref().and_then(Node::refused).expect("it has given up");
+    let reason =
+        copy.borrow().as_ref().and_then(|copy| copy.admin().refused()).expect("it has given up");
     assert!(reason.contains("this is a copy"), "{reason}");
     // It does not step in when the original restarts.
     scene.machine(N1).crash(Crash::Kill);
@@ -99,7 +100,7 @@ async fn a_clone_takes_the_place_of_the_original(scene: Scene) {
     assert!(!scene.is_refused(N1, ShardId(0)));
     scene.set_isolated(N1, false);
     scene.until("the original stops", || scene.is_refused(N1, ShardId(0))).await;
-    let reason = scene.node(N1).refused().expect("it is refused");
+    let reason = scene.node(N1).admin().refused().expect("it is refused");
     assert!(reason.contains("a later start of pool"), "{reason}");
     assert_eq!(pool_state(&scene), Some(PoolState::Ok), "it did not go back in time");
     writer.must_write(BLOCKS).await;
@@ -127,7 +128,7 @@ async fn a_greeting_arrives_late(scene: Scene) {
     let pool = early.pool;
     scene.machine(N2).crash(Crash::Kill);
     scene.start_node(N2);
-    let known = || scene.node(N1).cluster_state().pool(pool).map(|pool| pool.boot_counter);
+    let known = || scene.node(N1).admin().cluster_state().pool(pool).map(|pool| pool.boot_counter);
     scene.until("the later start is known", || known() > Some(early.boot)).await;
     let answer: Rc<RefCell<Option<Refusal>>> = Rc::default();
     let told = answer.clone();
@@ -141,9 +142,10 @@ async fn a_greeting_arrives_late(scene: Scene) {
     // For ever as far as that process goes; the pool goes on.
     assert!(refusal.lost && refusal.text.contains("later start"), "{refusal:?}");
     // Behind whatever the node may have proposed because of it.
-    let made = scene.ask(N1, |node| async move { node.create_volume("late", 64 << 20, 3).await });
+    let made =
+        scene.ask(N1, |node| async move { node.admin().create_volume("late", 64 << 20, 3).await });
     made.await.expect("all is well");
-    let state = scene.node(N1).cluster_state().pool(pool).map(|pool| pool.state);
+    let state = scene.node(N1).admin().cluster_state().pool(pool).map(|pool| pool.state);
     assert_eq!(state, Some(PoolState::Ok));
     assert!(!scene.is_refused(N2, ShardId(0)));
     scene.end().await;

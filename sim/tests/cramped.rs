@@ -89,7 +89,8 @@ impl Scene {
 
     fn is_mixed(&self) -> bool {
         let Some(node) = self.ballast.running(BEHIND) else { return false };
-        let family = node.cluster_state().volume_by_name("vol-0").map(|volume| volume.family);
+        let family =
+            node.admin().cluster_state().volume_by_name("vol-0").map(|volume| volume.family);
         let family = family.and_then(|family| node.family(family));
         family.is_some_and(|family| family.group().replica().is_mixed())
     }

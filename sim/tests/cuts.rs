@@ -171,7 +171,7 @@ fn a_node_that_has_moved_is_followed_without_a_majority() {
         let host = scene.host();
         host.attach(NodeId(1)).await;
         host.must_write(BlockRange::new(0, 4)).await;
-        assert!(scene.node(NodeId(1)).is_linked(NodeId(3)));
+        assert!(scene.node(NodeId(1)).admin().is_linked(NodeId(3)));
         scene.end().await;
     });
 }

@@ -20,7 +20,7 @@ const FORMED_MS: u64 = 24;
 /// The node that forms the group of the volume of that name, once the cluster has the volume.
 fn former(scene: &Scene, asked: NodeId, name: &str) -> Option<NodeId> {
     let node = scene.node(asked);
-    let state = node.cluster_state();
+    let state = node.admin().cluster_state();
     let family = state.volume_by_name(name)?.family;
     state.replicas_of(family).next().map(|replica| replica.node)
 }
@@ -42,13 +42,14 @@ async fn is_usable(scene: Scene, after_ms: u64) {
     let name = volume_name(scene.volume());
     let asked = NodeId(2);
     let deleted = name.clone();
-    let deleted = scene.ask(asked, |node| async move { node.delete_volume(&deleted).await });
+    let deleted =
+        scene.ask(asked, |node| async move { node.admin().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let bytes = 1_024 * BLOCK_SIZE_U64;
     let made = Rc::new(RefCell::new(None));
     let (told, node, created) = (made.clone(), scene.node(asked), name.clone());
     scene.machine(asked).inject(async move {
-        told.replace(Some(node.create_volume(&created, bytes, 3).await));
+        told.replace(Some(node.admin().create_volume(&created, bytes, 3).await));
     });
     scene.until("it is placed", || former(&scene, asked, &name).is_some()).await;
     let first = former(&scene, asked, &name).expect("it is placed");
@@ -60,7 +61,8 @@ async fn is_usable(scene: Scene, after_ms: u64) {
     scene.until("the node serves", || scene.is_ready(first)).await;
     let again = name.clone();
     let node = if first == asked { NodeId(1) } else { asked };
-    let asked = scene.ask(node, |node| async move { node.create_volume(&again, bytes, 3).await });
+    let asked =
+        scene.ask(node, |node| async move { node.admin().create_volume(&again, bytes, 3).await });
     assert!(asked.await.is_ok(), "after {after_ms} ms: it can't be made");
     writer(&scene, node).await;
     scene.end().await;
@@ -79,11 +81,11 @@ fn a_volume_is_there_when_its_first_entry_is_durable() {
 async fn is_made_by_the_others(scene: Scene, after_ms: u64, dies: bool) {
     let name = volume_name(scene.volume());
     let deleted = name.clone();
-    let deleted = scene.ask(N1, |node| async move { node.delete_volume(&deleted).await });
+    let deleted = scene.ask(N1, |node| async move { node.admin().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let (node, created) = (scene.node(N1), name.clone());
     scene.machine(N1).inject(async move {
-        let _ = node.create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
+        let _ = node.admin().create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
     });
     scene.until("it is placed", || replicas(&scene, N1, &name).len() == 3).await;
     let [first, second, last] = replicas(&scene, N1, &name)[..] else { panic!("three replicas") };
@@ -92,7 +94,8 @@ async fn is_made_by_the_others(scene: Scene, after_ms: u64, dies: bool) {
         true => scene.machine(first.node).crash(Crash::PowerLoss),
         false => scene.hang_disk(last.node),
     }
-    let phase = || scene.node(second.node).cluster_state().volume_by_name(&name).map(|it| it.phase);
+    let phase =
+        || scene.node(second.node).admin().cluster_state().volume_by_name(&name).map(|it| it.phase);
     scene.until_within(15_000, "it is ready", || phase() == Some(VolumePhase::Ready)).await;
     writer(&scene, second.node).await;
     scene.read_back(second.node).await;
@@ -113,11 +116,13 @@ async fn is_made_without(scene: Scene, away: NodeId) {
     let [asked, other] = others[..] else { panic!("three nodes") };
     let name = volume_name(scene.volume());
     let deleted = name.clone();
-    let deleted = scene.ask(asked, |node| async move { node.delete_volume(&deleted).await });
+    let deleted =
+        scene.ask(asked, |node| async move { node.admin().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     scene.machine(away).crash(Crash::PowerLoss);
     let bytes = 1_024 * BLOCK_SIZE_U64;
-    let made = scene.ask(asked, |node| async move { node.create_volume(&name, bytes, 3).await });
+    let made =
+        scene.ask(asked, |node| async move { node.admin().create_volume(&name, bytes, 3).await });
     assert!(made.await.is_ok(), "it waits for {away}");
     let host = writer(&scene, asked).await;
     scene.start_node(away);
@@ -140,7 +145,7 @@ fn a_volume_is_made_while_a_node_is_away() {
 /// The replicas of the volume of that name, as a node has heard.
 fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
     let node = scene.node(asked);
-    let state = node.cluster_state();
+    let state = node.admin().cluster_state();
     let Some(volume) = state.volume_by_name(name) else { return Vec::new() };
     state.replicas_of(volume.family).copied().collect()
 }
@@ -148,15 +153,15 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
 /// A node dies before it has made its replica, and then a disk is lost. Too few replicas are there to give that one a
 /// successor at once.
 async fn loses_a_disk_too(scene: Scene) {
-    let is_up = || scene.node(N1).cluster_state().level() == Level::NEWEST;
+    let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
     scene.until("the level has risen", is_up).await;
     let name = volume_name(scene.volume());
     let deleted = name.clone();
-    let deleted = scene.ask(N1, |node| async move { node.delete_volume(&deleted).await });
+    let deleted = scene.ask(N1, |node| async move { node.admin().delete_volume(&deleted).await });
     assert_eq!(deleted.await, Ok(true));
     let (node, created) = (scene.node(N1), name.clone());
     scene.machine(N1).inject(async move {
-        let _ = node.create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
+        let _ = node.admin().create_volume(&created, 1_024 * BLOCK_SIZE_U64, 3).await;
     });
     scene.until("it is placed", || replicas(&scene, N1, &name).len() == 3).await;
     let placed = replicas(&scene, N1, &name);

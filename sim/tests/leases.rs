@@ -7,7 +7,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch, FamilyId, NodeId};
 use ballast_cluster::LeaseMode;
-use ballast_node::leasing::LeaseAsk;
+use ballast_node::admin::LeaseAsk;
 use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -145,14 +145,14 @@ async fn is_forced_in(host: &ScriptHost, through: NodeId) -> bool {
 /// The newest lease of the volume that a node has heard of, and its holder.
 fn newest(scene: &Scene, at: NodeId) -> Option<(Epoch, String)> {
     let node = scene.node(at);
-    let state = node.cluster_state();
+    let state = node.admin().cluster_state();
     let volume = state.volume_by_name(&volume_name(scene.volume()))?;
     volume.leases.iter().map(|lease| (lease.epoch, lease.host.clone())).max()
 }
 
 /// The node that leads the cluster group.
 async fn cluster_leader(scene: &Scene) -> NodeId {
-    let reports = scene.ask(N1, |node| async move { node.reports().await }).await;
+    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |one: &&NodeId| {
         let mut replicas = reports[*one].replicas.iter();
         replicas.any(|it| it.family == FamilyId::CLUSTER.0 && it.role == "leader")
@@ -253,14 +253,15 @@ fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
         let (name, host) = (volume_name(scene.volume()), format!("host-{}", holder.id().0));
         let volume = name.clone();
         let released = scene.ask(N2, |node| async move {
-            let released = node.release_lease(&volume, &host, Epoch(0), None).await;
-            (released, node.delete_volume(&volume).await)
+            let released = node.admin().release_lease(&volume, &host, Epoch(0), None).await;
+            (released, node.admin().delete_volume(&volume).await)
         });
         assert_eq!(released.await, (Ok(true), Ok(true)));
         let VolumeView { blocks, replicas, .. } = scene.ballast.volumes()[scene.volume()];
         let bytes = blocks * BLOCK_SIZE_U64;
-        let made =
-            scene.ask(N2, |node| async move { node.create_volume(&name, bytes, replicas).await });
+        let made = scene.ask(N2, |node| async move {
+            node.admin().create_volume(&name, bytes, replicas).await
+        });
         made.await.expect("the name is free");
         let next = scene.host();
         assert!(next.take_lease(N2, LeaseMode::SingleNodeWriter, false, PATIENCE_MS).await);
@@ -289,7 +290,7 @@ enum GivenUp {
 
 fn revision(scene: &Scene, node: NodeId) -> u64 {
     let node = scene.node(node);
-    let state = node.cluster_state();
+    let state = node.admin().cluster_state();
     let volume = state.volume_by_name(&volume_name(scene.volume()));
     volume.expect("it is there").lease_revision
 }
@@ -304,14 +305,16 @@ async fn acquire(
     let (name, host) = (volume_name(scene.volume()), host.to_owned());
     let (mode, by_force) = (LeaseMode::SingleNodeWriter, force.then(|| "it moves".to_owned()));
     let ask = LeaseAsk { host, mode, read_only: false, by_force, seen_revision: seen };
-    let asked = scene.ask(through, |node| async move { node.acquire_lease(&name, ask).await });
+    let asked =
+        scene.ask(through, |node| async move { node.admin().acquire_lease(&name, ask).await });
     asked.await.is_ok()
 }
 
 async fn release(scene: &Scene, through: NodeId, seen: Option<u64>) -> bool {
     let name = volume_name(scene.volume());
-    let asked = scene
-        .ask(through, |node| async move { node.release_lease(&name, "h1", Epoch(0), seen).await });
+    let asked = scene.ask(through, |node| async move {
+        node.admin().release_lease(&name, "h1", Epoch(0), seen).await
+    });
     asked.await.is_ok()
 }
 
@@ -404,7 +407,8 @@ fn a_volume_grows_under_its_writer() {
         assert_eq!(refused, Some(Outcome::Refused), "it lies outside");
         let bytes = (old + 1_024) * BLOCK_SIZE_U64;
         let name = volume_name(scene.volume());
-        let grown = scene.ask(N3, |node| async move { node.resize_volume(&name, bytes).await });
+        let grown =
+            scene.ask(N3, |node| async move { node.admin().resize_volume(&name, bytes).await });
         assert_eq!(grown.await.map(|volume| volume.size_bytes), Ok(bytes));
         scene.world.sleep_ms(100).await;
         holder.must_write(beyond).await;

@@ -15,7 +15,7 @@ fn levels(scene: &Scene) -> Vec<Level> {
     let mut levels = Vec::new();
     for id in scene.nodes().into_iter().filter(|id| scene.machine(*id).is_running()) {
         for shard in scene.ballast.shards().filter_map(|shard| scene.ballast.shard(id, shard)) {
-            let level = shard.cluster_state().level();
+            let level = shard.admin().cluster_state().level();
             let pool = shard.pool().level();
             assert!(pool >= level, "{id} {}: pool at {pool}, cluster at {level}", shard.shard());
             levels.push(level);
@@ -47,8 +47,8 @@ async fn crashes_while_it_rises(scene: Scene) {
         .await;
     let alike = || {
         let first = scene.node(nodes[0]);
-        let first = first.cluster_state();
-        nodes.iter().all(|id| *scene.node(*id).cluster_state() == *first)
+        let first = first.admin().cluster_state();
+        nodes.iter().all(|id| *scene.node(*id).admin().cluster_state() == *first)
     };
     scene.until("all members have one state", alike).await;
     scene.end().await;

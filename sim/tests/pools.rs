@@ -36,9 +36,9 @@ pub async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
 async fn fail_one_write(scene: &Scene, node: NodeId) {
     let running = scene.node(node);
     let failure = running.failure();
-    assert!(running.is_ready());
+    assert!(running.admin().is_ready());
     scene.until_within(2_000, "the pool stops", || failure.borrow().is_some()).await;
-    assert!(!running.is_ready(), "a node without a pool is not ready");
+    assert!(!running.admin().is_ready(), "a node without a pool is not ready");
     scene.mend_disk(node);
 }
 
@@ -296,9 +296,9 @@ async fn a_difference_breaks(scene: Scene) {
     scene.until("it is back", || scene.is_ready(N3)).await;
     let bytes = CHANGED * 4096;
     for part in [4, 2] {
-        let reached = || scene.node(N3).resyncs().received >= bytes / part;
+        let reached = || scene.node(N3).admin().resyncs().received >= bytes / part;
         scene.until("a part of the difference is there", reached).await;
-        assert_eq!(scene.node(N3).resyncs().installed, 0);
+        assert_eq!(scene.node(N3).admin().resyncs().installed, 0);
         for other in [N1, N2] {
             scene.world.net().reset_between(&scene.world, other, N3);
         }
@@ -306,7 +306,7 @@ async fn a_difference_breaks(scene: Scene) {
     }
     scene.level().await;
     scene.until_installed(N3).await;
-    let resyncs = scene.node(N3).resyncs();
+    let resyncs = scene.node(N3).admin().resyncs();
     println!("{resyncs:?} of {bytes} bytes");
     assert!(resyncs.received < bytes + bytes / 4, "{resyncs:?}: it began again, of {bytes} bytes");
     scene.end().await;
@@ -333,7 +333,7 @@ async fn a_follower_is_stuck(scene: Scene) {
     for round in 0..WAITING {
         writer.must_write(BlockRange::new(round % 4 * u64::from(LARGE), LARGE)).await;
         pending = pending.max(scene.node(N3).pool().stats().pending_bytes);
-        queued = queued.max(scene.node(N2).peer_queue_bytes());
+        queued = queued.max(scene.node(N2).admin().peer_queue_bytes());
         for id in [N2, N3] {
             assert_eq!(scene.ballast.over_limit(id, false), None, "{id}");
         }

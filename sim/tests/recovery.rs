@@ -5,7 +5,7 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
-use ballast_node::recover::{Fate, RecoverError};
+use ballast_node::offline::recover::{Fate, RecoverError};
 use ballast_sim::ballast::{POOL, Sizes};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
@@ -205,7 +205,7 @@ fn learners(scene: &Scene) -> Vec<NodeId> {
 
 /// The disks that are to have copies again are lost before they have them.
 async fn two_more_disks(scene: Scene) {
-    let is_up = || scene.node(N1).cluster_state().level() == Level::NEWEST;
+    let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
     scene.until("the level has risen", is_up).await;
     let left = one_volume_is_taken_up(&scene).await;
     scene.until("two replicas are to be filled", || learners(&scene).len() == 2).await;

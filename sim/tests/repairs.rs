@@ -63,7 +63,9 @@ async fn a_new_disk_fills_slowly(scene: Scene) {
     scene.replace_pool(N3, ShardId(0), pool).await;
     slow_down_links_to_3(&scene, 600);
     scene.start_node(N3);
-    scene.until("it pulls", || scene.is_ready(N3) && scene.node(N3).resyncs().received > 0).await;
+    scene
+        .until("it pulls", || scene.is_ready(N3) && scene.node(N3).admin().resyncs().received > 0)
+        .await;
     for _ in 0..3 {
         write_most(&scene, &writer).await;
     }
@@ -84,7 +86,7 @@ async fn a_difference_in_place_breaks(scene: Scene) {
     scene.world.sleep_ms(10_000).await;
     slow_down_links_to_3(&scene, 1_000);
     scene.start_node(N3);
-    let received = || scene.node(N3).resyncs().received;
+    let received = || scene.node(N3).admin().resyncs().received;
     scene.until("most is there", || scene.is_ready(N3) && received() > bytes * 3 / 4).await;
     assert!(scene.member(N3).group().replica().is_mixed());
     scene.world.net().reset_between(&scene.world, N2, N3);
@@ -121,7 +123,8 @@ fn an_attachment_that_its_host_gave_up_fences_nobody() {
 /// One of two volumes loses its majority just when a new disk is taken into its group.
 async fn a_change_of_members_never_commits(scene: Scene) {
     scene.move_leader(N2).await;
-    let moved = scene.ask(N2, |node| async move { node.move_leader(&volume_name(1), N2).await });
+    let moved =
+        scene.ask(N2, |node| async move { node.admin().move_leader(&volume_name(1), N2).await });
     moved.await.expect("all is well");
     let other = scene.ballast.member(N2, 1).expect("it runs").group().replica().clone();
     let (before, pool) = (other.members(), scene.node(N3).pool().id());

@@ -1,7 +1,7 @@
 //! What nodes report of space and of rebuilds, against what hosts wrote.
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_node::calls::RebuildV1;
+use ballast_node::groups::RebuildV1;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
@@ -48,7 +48,7 @@ fn used_space_follows_writes_and_trims_and_outlasts_a_power_loss() {
 }
 
 async fn rebuild(scene: &Scene) -> Option<RebuildV1> {
-    let reports = scene.ask(N1, async |node| node.reports().await).await;
+    let reports = scene.ask(N1, async |node| node.admin().reports().await).await;
     reports[&N1].replicas.iter().find_map(|replica| replica.rebuilds.first().copied())
 }
 

@@ -146,7 +146,8 @@ async fn an_entry_rots_on_two(scene: Scene) {
     let write = second.write(BLOCKS).within(30_000).await;
     assert_eq!(write, Some(Outcome::Done), "one has a whole copy");
     scene.read_back(N2).await;
-    let verify = |node: Node<SimEnv>| async move { node.verify_volume(&volume_name(0), 0).await };
+    let verify =
+        |node: Node<SimEnv>| async move { node.admin().verify_volume(&volume_name(0), 0).await };
     let told = scene.ask(N2, verify).await.expect("all is well");
     assert_eq!((told.unmended.len(), told.differing.len()), (0, 0), "{told:?}");
     scene.end().await;
@@ -419,7 +420,7 @@ fn h27_a_lost_vote_costs_no_copy_that_is_needed() {
 
 /// Who leads the cluster group.
 async fn cluster_leader(scene: &Scene) -> Option<NodeId> {
-    let reports = scene.ask(N1, |node| async move { node.reports().await }).await;
+    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |node: &NodeId| {
         let mut replicas = reports[node].replicas.iter();
         replicas.any(|one| one.family == FamilyId::CLUSTER.0 && one.role == "leader")
@@ -495,7 +496,7 @@ async fn a_damaged_replica_is_handed_the_lead(scene: Scene) {
     };
     futures_util::join!(found, scene.until("its map is found damaged", is_damaged));
     let name = volume_name(scene.volume());
-    let asked = scene.ask(N1, |node| async move { node.move_leader(&name, N3).await });
+    let asked = scene.ask(N1, |node| async move { node.admin().move_leader(&name, N3).await });
     let watched = async {
         for _ in 0..1_500 {
             assert!(!is_damaged() || scene.leader() != Some(N3), "it leads without its map");

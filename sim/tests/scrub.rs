@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::{AlignedBuf, BlockRange, BranchId, NodeId};
-use ballast_node::compare::Side;
+use ballast_node::repair::Side;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, ResyncBase};
 use ballast_raft_store::stream::StreamId;
@@ -46,7 +46,7 @@ async fn until(scene: &Scene, what: &str, mut done: impl FnMut() -> bool) {
 
 /// Whether these nodes have read their pools whole since they started.
 fn have_read(scene: &Scene, nodes: &[NodeId]) -> bool {
-    let now = |id: &NodeId| scene.ballast.running(*id).map(|node| node.scrubbed());
+    let now = |id: &NodeId| scene.ballast.running(*id).map(|node| node.admin().scrubbed());
     nodes.iter().all(|id| now(id).is_some_and(|now| now.whole_ago.is_some()))
 }
 
@@ -97,7 +97,7 @@ async fn a_follower_rots(scene: Scene) {
     until(&scene, "the pool is read whole", || have_read(&scene, &[N3])).await;
     let node = scene.node(N3);
     assert!(node.pool().stats().repaired_blocks >= 8);
-    assert_eq!(node.scrubbed().unmended, 0);
+    assert_eq!(node.admin().scrubbed().unmended, 0);
     scene.end().await;
 }
 
@@ -169,7 +169,7 @@ async fn plant_at_3(scene: &Scene, block: u64) {
 /// What each replica has of a block that differs, as an administrator is told.
 async fn sides(scene: &Scene, through: NodeId) -> Vec<(u64, Vec<Side>)> {
     let name = volume_name(0);
-    let told = scene.ask(through, |node| async move { node.verify_volume(&name, 0).await });
+    let told = scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
     let told = told.await.expect("all is well");
     assert_eq!((told.next, told.left_out.len(), told.unmended.len()), (None, 0, 0));
     told.differing.into_iter().map(|it| (it.block, it.sides)).collect()
@@ -198,17 +198,18 @@ async fn replicas_differ(scene: Scene) {
     }
     let differing = |count: usize| {
         let scene = &scene;
-        move || scene.nodes().iter().any(|id| scene.node(*id).scrubbed().differing == count)
+        move || scene.nodes().iter().any(|id| scene.node(*id).admin().scrubbed().differing == count)
     };
     until(&scene, "it is told", differing(2)).await;
-    let reports = scene.ask(N1, |node| async move { node.reports().await }).await;
+    let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let mut replicas = reports.values().flat_map(|node| &node.replicas);
     assert!(replicas.any(|replica| replica.differing == 2), "all nodes are told");
     // Nothing was repaired by guessing; a host that writes there settles it.
     assert_eq!(sides(&scene, N1).await.len(), 2);
     writer.must_write(BLOCKS).await;
     writer.must_write(BlockRange::new(700, 1)).await;
-    let settled = || scene.nodes().iter().all(|id| scene.node(*id).scrubbed().differing == 0);
+    let settled =
+        || scene.nodes().iter().all(|id| scene.node(*id).admin().scrubbed().differing == 0);
     until(&scene, "it is over", settled).await;
     scene.end().await;
 }
@@ -247,7 +248,8 @@ async fn all_is_well_under_load(scene: Scene) {
         let compared = async {
             while !over.get() {
                 let name = volume_name(0);
-                let told = scene.ask(N2, |node| async move { node.verify_volume(&name, 0).await });
+                let told =
+                    scene.ask(N2, |node| async move { node.admin().verify_volume(&name, 0).await });
                 assert_eq!(told.await.expect("two of three are there").differing, []);
             }
         };
@@ -255,7 +257,7 @@ async fn all_is_well_under_load(scene: Scene) {
         away.into_iter().for_each(|node| scene.start_node(node));
     }
     until(&scene, "all is read", || have_read(&scene, &scene.nodes())).await;
-    let compared = |id: &NodeId| scene.node(*id).scrubbed().compared;
+    let compared = |id: &NodeId| scene.node(*id).admin().scrubbed().compared;
     assert!(scene.nodes().iter().all(|id| compared(id) > 0), "nothing was compared");
     scene.end().await;
 }
@@ -281,7 +283,8 @@ async fn one_is_behind(scene: Scene) {
     scene.world.sleep_ms(3_000).await;
     for through in [N1, N3] {
         let name = volume_name(0);
-        let told = scene.ask(through, |node| async move { node.verify_volume(&name, 0).await });
+        let told =
+            scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
         let told = told.await.expect("two of three can be compared").left_out;
         assert!(told.keys().eq([&N1]), "{through}: {told:?}");
     }

@@ -198,7 +198,7 @@ async fn a_further_shard_opens_late(scene: Scene) {
     assert!(scene.world.now_ms() < opens_at && !scene.serves(N2, FURTHER));
     scene.until("the other shard is back", || scene.is_ready(N2)).await;
     scene.world.sleep_ms(3_000).await;
-    assert!(scene.is_ready(N1), "{:?}", scene.shard(N1, FURTHER).refused());
+    assert!(scene.is_ready(N1), "{:?}", scene.shard(N1, FURTHER).admin().refused());
     scene.end().await;
 }
 

@@ -3,10 +3,10 @@
 use ballast_api::v1 as api;
 use ballast_block::Epoch;
 use ballast_block::limits::FS_TYPE_BYTES_MAX;
+use ballast_node::admin::LeaseAsk;
 use ballast_node::cluster::{Lease, LeaseMode, Volume};
 use ballast_node::content::Content;
-use ballast_node::leases::ContentReply;
-use ballast_node::leasing::LeaseAsk;
+use ballast_node::groups::ContentReply;
 use tonic::Status;
 
 use super::volumes::status;
@@ -25,7 +25,7 @@ pub async fn acquire(
     let api::AcquireLeaseRequest { host, read_only, force, reason, .. } = request;
     let (by_force, seen_revision) = (force.then_some(reason), request.seen_lease_revision);
     let ask = LeaseAsk { host, mode, read_only, by_force, seen_revision };
-    let (volume, granted) = node.acquire_lease_of(volume.id, ask).await.map_err(status)?;
+    let (volume, granted) = node.admin().acquire_lease_of(volume.id, ask).await.map_err(status)?;
     let granted = lease(&volume, &granted);
     Ok((volume, granted))
 }
@@ -40,7 +40,8 @@ pub async fn release(
     request: api::ReleaseLeaseRequest,
 ) -> Result<api::ReleaseLeaseResponse, Status> {
     let api::ReleaseLeaseRequest { host, epoch, seen_lease_revision, .. } = request;
-    let released = node.release_lease_of(&volume, &host, Epoch(epoch), seen_lease_revision).await;
+    let released =
+        node.admin().release_lease_of(&volume, &host, Epoch(epoch), seen_lease_revision).await;
     Ok(api::ReleaseLeaseResponse { released: released.map_err(status)? })
 }
 
@@ -53,8 +54,8 @@ pub async fn list(
     request: api::ListLeasesRequest,
 ) -> Result<api::ListLeasesResponse, Status> {
     let mut volumes: Vec<Volume> = match request.volume.as_str() {
-        "" => node.cluster_state().volumes().cloned().collect(),
-        name => vec![node.find_volume_surely(name).await.map_err(status)?],
+        "" => node.admin().cluster_state().volumes().cloned().collect(),
+        name => vec![node.admin().find_volume_surely(name).await.map_err(status)?],
     };
     volumes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     let leases = volumes.iter().flat_map(|volume| {
@@ -75,7 +76,7 @@ pub async fn set_content(
 ) -> Result<api::SetVolumeContentResponse, Status> {
     let asked = content(&request)?;
     let epoch = Epoch(request.epoch);
-    let reply = node.set_volume_content(&volume, asked, epoch).await.map_err(status)?;
+    let reply = node.admin().set_volume_content(&volume, asked, epoch).await.map_err(status)?;
     let ContentReply { refused, content, ever_written } = reply;
     let fs_type = content.fs_type().to_owned();
     let content = match content {

@@ -72,10 +72,12 @@ impl Access {
             return Err("the node is starting or stopping".into());
         }
         let look = async move |node: LinuxNode| {
-            let problem = match node.refused() {
+            let problem = match node.admin().refused() {
                 Some(reason) => return Err(format!("this node is refused: {reason}")),
-                None if !node.is_ready() => "the cluster has not accepted this node's start yet",
-                None if needs_majority && !node.reaches_majority() => {
+                None if !node.admin().is_ready() => {
+                    "the cluster has not accepted this node's start yet"
+                }
+                None if needs_majority && !node.admin().reaches_majority() => {
                     "this node reaches no majority of the cluster"
                 }
                 None => return Ok(()),

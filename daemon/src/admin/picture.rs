@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_block::{FamilyId, NodeId, PoolId, ShardId};
-use ballast_node::calls::{NodeReportV1, RebuildV1, ReplicaReportV1};
 use ballast_node::cluster::{
     ClusterState, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
 use ballast_node::config::Founder;
+use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1};
 
 use super::{Access, leases};
 use crate::shard::{Condition, LinuxNode, ShardEnded};
@@ -46,10 +46,10 @@ impl Picture {
     /// [`ShardEnded`]: shard 0 does not serve.
     pub async fn take(access: &Access) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
-        let heard = async |node: LinuxNode| (node.refused(), node.reports().await);
+        let heard = async |node: LinuxNode| (node.admin().refused(), node.admin().reports().await);
         let looked = first.ask(async move |node: LinuxNode| {
             let (refused, reports) = heard(node.clone()).await;
-            let state = node.cluster_state().clone();
+            let state = node.admin().cluster_state().clone();
             (state, refused, reports)
         });
         let others = further.iter().map(async |shard| {

@@ -73,7 +73,7 @@ pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Resul
 /// Gives it up, unless the cluster's records speak against it.
 pub async fn replace(node: LinuxNode, asked: Asked) -> Result<api::ReplacePoolResponse, Status> {
     let Asked { node: of, pool, shard, force } = asked;
-    let (replacement, without_number) = match node.replace_pool(of, pool, force).await {
+    let (replacement, without_number) = match node.admin().replace_pool(of, pool, force).await {
         Ok(Replacement::Member(member)) => (member.0, false),
         Ok(Replacement::NoMember) => (0, true),
         Ok(Replacement::Serves) => (0, false),

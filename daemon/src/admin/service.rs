@@ -44,7 +44,8 @@ impl Service {
     /// A volume, and the shard of this node that serves its replicas.
     async fn volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
         let name = volume.to_owned();
-        let found = self.ask(async move |node| node.find_volume_surely(&name).await).await?;
+        let found =
+            self.ask(async move |node| node.admin().find_volume_surely(&name).await).await?;
         let volume = found.map_err(volumes::status)?;
         let shard = self.access.shards.get(volume.shard.0 as usize).ok_or_else(|| {
             let (node, shard) = (self.access.node, volume.shard);
@@ -113,7 +114,7 @@ impl Admin for Service {
         let request = request.into_inner();
         let limits = (timeout, self.access.overcommit_percent);
         let create = async move |node: LinuxNode| {
-            let before = node.find_volume(&request.name).map(|volume| volume.id);
+            let before = node.admin().find_volume(&request.name).map(|volume| volume.id);
             let volume = volumes::create(node, request, limits).await?;
             Ok((before == Ok(volume.id), volume))
         };
@@ -131,9 +132,9 @@ impl Admin for Service {
         let asked = name.clone();
         let find = async move |node: LinuxNode| {
             if fresh {
-                node.hear_all().await?;
+                node.admin().hear_all().await?;
             }
-            node.find_volume_surely(&asked).await
+            node.admin().find_volume_surely(&asked).await
         };
         let found = self.ask(find).await?;
         found.map_err(volumes::status)?;
@@ -336,9 +337,9 @@ impl Admin for Service {
         let change = raise.then(|| Change::asked(&request, "raise feature level", ""));
         let asked = async move |node: LinuxNode| {
             if raise {
-                node.raise_level().await?;
+                node.admin().raise_level().await?;
             }
-            Ok(node.level().await)
+            Ok(node.admin().level().await)
         };
         let now = self.ask(asked).await.and_then(|now| now.map_err(volumes::status));
         let now = match change {

@@ -6,7 +6,7 @@ use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_node::admin::{AdminError, READY_MAX};
 use ballast_node::cluster::{ClusterState, RefusalCode, Volume};
-use ballast_node::leases::LeaseError;
+use ballast_node::groups::LeaseError;
 use tonic::{Code, Status};
 
 use super::picture::Picture;
@@ -39,10 +39,10 @@ pub async fn create(
     let promised = (size_bytes, replicas);
     let may = |state: &ClusterState| promise::check_new(state, overcommit_percent, name, promised);
     surely(&node, may).await?;
-    match node.create_volume_near(name, size_bytes, replicas, preferred, ready_max).await {
+    match node.admin().create_volume_near(name, size_bytes, replicas, preferred, ready_max).await {
         Ok(volume) => Ok(volume),
         // It is placed; that it can't be used yet is what its phase says.
-        Err(AdminError::NotReady(name)) => node.find_volume(&name).map_err(status),
+        Err(AdminError::NotReady(name)) => node.admin().find_volume(&name).map_err(status),
         Err(error) => Err(status(error)),
     }
 }
@@ -53,12 +53,12 @@ async fn surely<T>(
     node: &LinuxNode,
     look: impl Fn(&ClusterState) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let known = look(&node.cluster_state());
+    let known = look(&node.admin().cluster_state());
     if known.is_ok() {
         return known;
     }
-    node.hear_all().await.map_err(status)?;
-    look(&node.cluster_state())
+    node.admin().hear_all().await.map_err(status)?;
+    look(&node.admin().cluster_state())
 }
 
 /// The nodes of those names or numbers, each once. One that has no room is passed by later; one that
@@ -82,7 +82,7 @@ pub async fn delete(
     node: LinuxNode,
     request: api::DeleteVolumeRequest,
 ) -> Result<api::DeleteVolumeResponse, Status> {
-    let deleted = node.delete_volume(&request.volume).await.map_err(status)?;
+    let deleted = node.admin().delete_volume(&request.volume).await.map_err(status)?;
     Ok(api::DeleteVolumeResponse { deleted })
 }
 
@@ -99,7 +99,7 @@ pub async fn resize(
     let may =
         |state: &ClusterState| promise::check_growth(state, overcommit_percent, volume, bytes);
     surely(&node, may).await?;
-    node.resize_volume(&request.volume, request.size_bytes).await.map_err(status)
+    node.admin().resize_volume(&request.volume, request.size_bytes).await.map_err(status)
 }
 
 /// Moves a volume's leader, on the volume's shard.
@@ -111,18 +111,18 @@ pub async fn move_leader(
     request: api::MoveLeaderRequest,
 ) -> Result<api::MoveLeaderResponse, Status> {
     let target = {
-        let state = node.cluster_state();
+        let state = node.admin().cluster_state();
         let found = state.find_node(&request.node).map(|node| node.id);
         found.ok_or_else(|| node_unknown(&request.node))?
     };
-    if !node.is_linked(target) {
+    if !node.admin().is_linked(target) {
         tokio::time::sleep(LINK_MAX).await;
     }
-    if !node.is_linked(target) {
+    if !node.admin().is_linked(target) {
         let reason = "it does not answer; start it, or choose another node".to_owned();
         return Err(status(AdminError::CantMove { volume: request.volume, node: target, reason }));
     }
-    node.move_leader(&request.volume, target).await.map_err(status)?;
+    node.admin().move_leader(&request.volume, target).await.map_err(status)?;
     Ok(api::MoveLeaderResponse { leader_node: target.0 })
 }
 

@@ -39,7 +39,7 @@ pub(super) async fn accept_one<E: Env>(
     let read = hello.and_then(|hello| {
         let peer = identity_in(&hello)?;
         let stream = reader.into_inner().map_err(|error| PeerError::Refused(error.to_string()))?;
-        Ok((stream, hello, peer))
+        Ok((stream, hello.body, peer))
     });
     let (stream, hello, peer) = match read {
         Ok(read) => read,
@@ -69,11 +69,11 @@ pub(super) async fn accept_one<E: Env>(
 pub(crate) async fn take_in<E: Env>(
     links: Rc<Links<E>>,
     stream: E::Stream,
-    hello: Frame,
+    hello: Bytes,
     from: String,
     handler: Rc<dyn Handler>,
 ) {
-    let Ok(peer) = identity_in(&hello) else { return };
+    let Ok((peer, _)) = Identity::decode(hello.clone()) else { return };
     let connection = Connection::new(links.env.now());
     links.keep_accepted(&connection);
     serve(links, connection, stream, (peer, hello), from, handler).await;
@@ -90,7 +90,7 @@ async fn serve<E: Env>(
     links: Rc<Links<E>>,
     connection: Connection,
     stream: E::Stream,
-    (peer, hello): (Identity, Frame),
+    (peer, hello): (Identity, Bytes),
     from: String,
     handler: Rc<dyn Handler>,
 ) {
@@ -101,7 +101,7 @@ async fn serve<E: Env>(
     };
     if refusal.is_none() {
         connection.belongs_to(&peer);
-        links.let_in(peer.node, address_in(hello.body));
+        links.let_in(peer.node, address_in(hello));
     }
     let identity = Identity { level: handler.level(), ..links.identity() };
     let reply = identity.encode(refusal.as_ref());

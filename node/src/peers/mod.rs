@@ -3,11 +3,15 @@
 //! Two connections to each peer in each direction, one for data and one for control, so that no
 //! heartbeat or vote waits behind a megabyte of payload (hazard 26).
 
+pub(crate) mod admission;
+pub mod calls;
 pub mod connection;
 mod dial;
+pub(crate) mod forgotten;
 pub mod identity;
 pub(crate) mod inbound;
 pub mod links;
 pub mod raft_codec;
-pub mod raft_net;
+pub(crate) mod raft_net;
+pub(crate) mod transfers;
 pub mod wire;

@@ -6,7 +6,7 @@
 //! releases the purge of the log (hazard F8).
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
-use ballast_raft_store::replica::{Pin, Replica};
+use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
 use ballast_volume::snapshot::GroupSnapshot;
@@ -33,12 +33,12 @@ use openraft::raft::{
 use openraft::type_config::alias::SnapshotOf;
 use tokio::sync::mpsc::UnboundedReceiver;
 
+use super::calls::Tag;
 use super::connection::{Connection, PeerError};
 use super::links::{Lane, Links};
-use super::raft_codec as codec;
+use super::transfers::{OfferV1, Transfers};
 use super::wire::{Frame, Kind};
-use crate::calls::{OfferV1, Tag};
-use crate::forgotten;
+use super::{forgotten, raft_codec as codec};
 
 /// Longest wait for an answer on a stream that has one outstanding. A dead or stopped peer is
 /// noticed earlier, by its silence; this is for one whose disk hangs.
@@ -67,61 +67,18 @@ const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
 
 type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
-/// Views that are being pulled by peers, by transfer id.
-pub struct Transfers<E: Env> {
-    pins: RefCell<BTreeMap<u64, Rc<Pin<E>>>>,
-    next: Cell<u64>,
-}
-
-impl<E: Env> Default for Transfers<E> {
-    fn default() -> Self {
-        Self { pins: RefCell::default(), next: Cell::new(1) }
-    }
-}
-
-impl<E: Env> Transfers<E> {
-    /// The view of a transfer that still runs.
-    pub fn get(&self, transfer: u64) -> Option<Rc<Pin<E>>> {
-        self.pins.borrow().get(&transfer).cloned()
-    }
-
-    /// Drops views that fill the pool: hosts' writes go before a peer that catches up. The peer keeps what
-    /// it has pulled, and is offered a newer view.
-    pub fn make_room(&self) {
-        self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
-    }
-
-    fn begin(self: &Rc<Self>, pin: Rc<Pin<E>>) -> RunningTransfer<E> {
-        let id = self.next.get();
-        self.next.set(id + 1);
-        self.pins.borrow_mut().insert(id, pin);
-        RunningTransfer { transfers: self.clone(), id }
-    }
-}
-
-struct RunningTransfer<E: Env> {
-    transfers: Rc<Transfers<E>>,
-    id: u64,
-}
-
-impl<E: Env> Drop for RunningTransfer<E> {
-    fn drop(&mut self) {
-        self.transfers.pins.borrow_mut().remove(&self.id);
-    }
-}
-
 /// Makes the clients of one group.
 pub struct RaftNet<E: Env> {
     /// The environment.
-    pub env: E,
+    env: E,
     /// Links to all peers.
-    pub links: Rc<Links<E>>,
+    links: Rc<Links<E>>,
     /// This node's replica of the group.
-    pub replica: Replica<E>,
+    replica: Replica<E>,
     /// Where views are kept while a peer pulls them.
-    pub transfers: Rc<Transfers<E>>,
+    transfers: Rc<Transfers<E>>,
     /// When members followed this replica, if it leads.
-    pub acks: Acks,
+    acks: Acks,
 }
 
 impl<E: Env> NotesAcks for RaftNet<E> {
@@ -131,6 +88,16 @@ impl<E: Env> NotesAcks for RaftNet<E> {
 }
 
 impl<E: Env> RaftNet<E> {
+    /// The network of the group that `replica` is a member of.
+    pub(crate) fn new(
+        links: &Rc<Links<E>>,
+        transfers: &Rc<Transfers<E>>,
+        replica: Replica<E>,
+    ) -> Self {
+        let (env, acks) = (links.env.clone(), Acks::default());
+        Self { env, links: links.clone(), replica, transfers: transfers.clone(), acks }
+    }
+
     fn client(&self, target: u64, member: &Member, lane: Lane) -> RaftClient<E> {
         RaftClient {
             env: self.env.clone(),

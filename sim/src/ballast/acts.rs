@@ -14,15 +14,15 @@ const INSTALL_MS: u64 = 4_000;
 pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
     match act {
         Act::TakeLeads => {
-            let volumes: Vec<_> = node.cluster_state().volumes().cloned().collect();
+            let volumes: Vec<_> = node.admin().cluster_state().volumes().cloned().collect();
             for volume in volumes.iter().filter(|volume| volume.shard == node.shard()) {
-                let _ = node.move_leader(&volume.name, node.identity().node).await;
+                let _ = node.admin().move_leader(&volume.name, node.identity().node).await;
             }
         }
         Act::RaiseLevel => {
-            let state = node.cluster_state().clone();
+            let state = node.admin().cluster_state().clone();
             if node.shard().0 == 0 && state.replicas().any(|it| state.is_left_behind(it.id)) {
-                let _ = node.raise_level().await;
+                let _ = node.admin().raise_level().await;
             }
         }
         Act::Stop => node.stop().await,

@@ -35,7 +35,11 @@ pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Op
         ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
         ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),
         // Small frames always fit.
-        ("queue to a peer", node.peer_queue_bytes(), PEER_QUEUE_BYTES_MAX + TRANSFER_BYTES_MAX),
+        (
+            "queue to a peer",
+            node.admin().peer_queue_bytes(),
+            PEER_QUEUE_BYTES_MAX + TRANSFER_BYTES_MAX,
+        ),
         ("not yet durable", stats.pending_bytes, pending),
     ];
     let shard = node.shard();
@@ -48,7 +52,7 @@ pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Op
     if calm && stats.retained_bytes > retained {
         return Some(over("retained log", stats.retained_bytes, retained));
     }
-    let differing = node.scrubbed().differing;
+    let differing = node.admin().scrubbed().differing;
     if differing > 0 {
         return Some(format!("{shard}: {differing} blocks differ between replicas"));
     }

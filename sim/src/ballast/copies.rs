@@ -49,7 +49,9 @@ impl Ballast {
             std::future::pending().await
         });
         world.sleep_ms(ADMITTED_MS).await;
-        if clone.borrow().as_ref().is_some_and(Node::is_ready) || !self.serves(id, 0) {
+        if clone.borrow().as_ref().is_some_and(|node| node.admin().is_ready())
+            || !self.serves(id, 0)
+        {
             return Some(format!("a clone of {id} was let in while {id} was heard"));
         }
         machine.crash(Crash::Kill);

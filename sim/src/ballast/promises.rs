@@ -96,7 +96,7 @@ impl Promises {
     fn freed_early(&mut self, node: &Node<SimEnv>, volumes: usize) -> Option<String> {
         node.pool().dropped().into_iter().find_map(|id| {
             let seen = self.replicas.remove(&id)?;
-            let name = node.cluster_state().volume_of_family(seen.family)?.name.clone();
+            let name = node.admin().cluster_state().volume_of_family(seen.family)?.name.clone();
             let is_broken = seen.incarnation == node.identity().incarnation
                 && (0..volumes).any(|index| volume_name(index) == name)
                 && self.groups[&seen.family].members.voter_ids().any(|voter| voter == id.0);

@@ -22,7 +22,7 @@ impl Ballast {
         let mut is_replaced = false;
         for &through in others.iter().cycle() {
             let asked = self.call(world, through, ShardId(0), move |node| async move {
-                node.replace_pool(id, pool, false).await
+                node.admin().replace_pool(id, pool, false).await
             });
             let member = match asked.await {
                 Some(Ok(Replacement::Member(member))) => Some(member),

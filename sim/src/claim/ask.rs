@@ -7,9 +7,9 @@ use ballast_block::{Epoch, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
 use ballast_env::clock::Clock;
 use ballast_node::admin::AdminError;
+use ballast_node::admin::LeaseAsk;
 use ballast_node::content::Content;
-use ballast_node::leases::ContentReply;
-use ballast_node::leasing::LeaseAsk;
+use ballast_node::groups::ContentReply;
 use ballast_node::node::Node;
 
 use super::{Claim, Life, PATIENCE_MS};
@@ -65,16 +65,17 @@ impl Claim {
         let asking = Asking { env, rng: &self.rng, patience_ms: PATIENCE_MS };
         let (name, replicas) = (self.name(), self.ballast.volumes()[0].replicas);
         let created = self.ask(&asking, move |node| async move {
-            let error = match node.create_volume(&name, bytes, replicas).await {
+            let error = match node.admin().create_volume(&name, bytes, replicas).await {
                 Ok(volume) => return Some(volume.id),
                 Err(error) => error,
             };
-            let other = node.find_volume(&name).ok().filter(|other| other.size_bytes != bytes);
+            let other =
+                node.admin().find_volume(&name).ok().filter(|other| other.size_bytes != bytes);
             if matches!(error, AdminError::Refused(_))
                 && let Some(other) = other
             {
                 // A failure is tried again with the creation.
-                let _ = node.delete_volume(&other.id.to_string()).await;
+                let _ = node.admin().delete_volume(&other.id.to_string()).await;
             }
             None
         });
@@ -87,12 +88,14 @@ impl Claim {
         let released = self.ask_about(&asking, volume, |node, volume| async move {
             for lease in &volume.leases {
                 // What remains leased can't be deleted.
-                let _ = node.release_lease_of(&volume, &lease.host, lease.epoch, None).await;
+                let _ =
+                    node.admin().release_lease_of(&volume, &lease.host, lease.epoch, None).await;
             }
         });
         released.await;
-        let deleted = self
-            .ask(&asking, move |node| async move { node.delete_volume(&volume.to_string()).await });
+        let deleted = self.ask(&asking, move |node| async move {
+            node.admin().delete_volume(&volume.to_string()).await
+        });
         matches!(deleted.await, Some(Ok(_)))
     }
 
@@ -112,7 +115,7 @@ impl Claim {
             seen_revision: None,
         };
         let taken = self.ask_about(asking, life.id, |node, volume| async move {
-            node.acquire_lease_of(volume.id, ask).await
+            node.admin().acquire_lease_of(volume.id, ask).await
         });
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
@@ -121,7 +124,7 @@ impl Claim {
     pub(super) async fn release(&self, asking: &Asking<'_>, life: &Life, host: &str, epoch: Epoch) {
         let host = host.to_owned();
         let released = self.ask_about(asking, life.id, |node, volume| async move {
-            let _ = node.release_lease_of(&volume, &host, epoch, None).await;
+            let _ = node.admin().release_lease_of(&volume, &host, epoch, None).await;
         });
         released.await;
     }
@@ -135,7 +138,7 @@ impl Claim {
         epoch: Epoch,
     ) -> Option<Result<ContentReply, AdminError>> {
         let said = self.ask_about(asking, life.id, |node, volume| async move {
-            node.set_volume_content(&volume, Some(content), epoch).await
+            node.admin().set_volume_content(&volume, Some(content), epoch).await
         });
         said.await
     }

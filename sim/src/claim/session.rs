@@ -12,7 +12,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch};
 use ballast_env::clock::Clock;
 use ballast_node::content::Content;
-use ballast_node::leases::ContentReply;
+use ballast_node::groups::ContentReply;
 use futures_util::future::join_all;
 
 use super::ask::Asking;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use ballast_block::{BlockRange, Epoch, NodeId};
 use ballast_cluster::LeaseMode;
 use ballast_env::clock::timeout;
-use ballast_node::leasing::LeaseAsk;
+use ballast_node::admin::LeaseAsk;
 use ballast_node::node::Node;
 
 use super::{Asked, Judge, PATIENCE_MS, Scene};
@@ -88,7 +88,7 @@ impl ScriptHost {
         let epoch = self.lease.take().expect("it has one").epoch;
         let (host, name) = (format!("host-{}", self.id().0), volume_name(self.volume as usize));
         let release = move |node: Node<SimEnv>| async move {
-            node.release_lease(&name, &host, epoch, None).await
+            node.admin().release_lease(&name, &host, epoch, None).await
         };
         assert_eq!(scene.ask(through, release).await, Ok(true));
     }

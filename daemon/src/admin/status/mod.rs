@@ -115,8 +115,8 @@ fn counts(picture: &Picture) -> api::Counts {
 mod tests {
     use ballast_block::{NodeId, PoolId};
     use ballast_env::network::Address;
-    use ballast_node::calls::{NodeReportV1, ReplicaReportV1};
     use ballast_node::cluster::{Command, PoolSpace, RegisterNode};
+    use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
     use super::*;
     use crate::admin::volumes::tests::{leased, picture};

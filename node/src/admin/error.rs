@@ -1,0 +1,85 @@
+//! Why an administrator's request was not carried out.
+
+use ballast_block::{Level, NodeId};
+use ballast_cluster::{InTheWay, Refusal};
+use thiserror::Error;
+
+use crate::groups::LeaseError;
+
+/// Why an administrator's request was not carried out.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum AdminError {
+    /// The cluster refused it.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// There is no such volume.
+    #[error("there is no volume {0:?}: see the list of volumes")]
+    VolumeUnknown(String),
+    /// There is no such node.
+    #[error("there is no {0}: see the list of nodes")]
+    NodeUnknown(NodeId),
+    /// No quorum.
+    #[error(transparent)]
+    NoQuorum(#[from] crate::cluster_group::ProposeClusterError),
+    /// The cluster can't hold more volumes.
+    #[error(
+        "the cluster has {volumes} volumes, and its state {bytes} bytes: from {limit} on it takes no \
+         more volumes; delete some, or make a second cluster"
+    )]
+    StateFull {
+        /// How many there are.
+        volumes: usize,
+        /// Length of the state.
+        bytes: usize,
+        /// Its limit.
+        limit: usize,
+    },
+    /// The volume was created, but is not usable yet.
+    #[error("volume {0:?} is created but has no quorum of replicas yet; check its nodes")]
+    NotReady(String),
+    /// What is known here lags behind.
+    #[error(
+        "this node has not heard yet what was decided about volume {0:?}: ask again, here or at \
+         another node"
+    )]
+    NotHeard(String),
+    /// The family did not take over what was decided. That stands: asked again, it goes on.
+    #[error(transparent)]
+    NotTaken(#[from] LeaseError),
+    /// The lease was granted and has ended before the answer: another host took it, or it was released.
+    #[error(
+        "lease of volume {volume:?} was granted to host {host:?} and taken away at once: see the \
+             volume's leases"
+    )]
+    LeaseGone {
+        /// The volume.
+        volume: String,
+        /// Who was to have it.
+        host: String,
+    },
+    /// A node would not understand what the others write, or its administrator holds it back.
+    #[error("the cluster can't rise to feature {to}: {}", list(in_the_way))]
+    LevelHeld {
+        /// The level.
+        to: Level,
+        /// Each node in the way, and why.
+        in_the_way: Vec<InTheWay>,
+    },
+    /// No replica can be read.
+    #[error("no replica of volume {0:?} can be read now: {1}")]
+    NotRead(String, String),
+    /// The leader can't be moved there.
+    #[error("leader of {volume:?} can't move to {node}: {reason}")]
+    CantMove {
+        /// The volume.
+        volume: String,
+        /// Where to.
+        node: NodeId,
+        /// Why not.
+        reason: String,
+    },
+}
+
+fn list(in_the_way: &[InTheWay]) -> String {
+    in_the_way.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ")
+}

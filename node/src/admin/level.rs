@@ -1,0 +1,236 @@
+//! How the feature level of pools and of the cluster rises.
+//!
+//! A pool rises before anything of a level can lie on it: a program that does not know the level then
+//! refuses the pool, in words, where it would misread it. So all pools rise first, and the cluster by an
+//! entry of its group after them (`cluster/src/level.rs` decides). A pool that comes later rises when its
+//! node hears of the level from a peer, before that connection carries anything else.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{Feature, Level, NodeId, PoolId};
+use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, Reply};
+use ballast_env::Env;
+use prost::Message;
+
+use super::Admin;
+use super::error::AdminError;
+use crate::peers::calls::{Tag, decode};
+use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+use crate::shards::SharedLevels;
+
+/// How often in that time somebody looks whether it is over.
+const LOOKS: u32 = 24;
+/// Longest wait for the pools of a process to rise: a disk that hangs is in the way, and named.
+const POOLS_MAX: Duration = Duration::from_secs(2);
+const CALL_MAX: Duration = Duration::from_secs(3);
+
+/// Asks a node what it knows, and to raise its pools.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LevelAskV1 {
+    /// The level that they are to have; 0 = only say.
+    #[prost(uint32, tag = "1")]
+    pools: u32,
+}
+
+/// What a node says.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct LevelReportV1 {
+    /// The highest level that its program knows.
+    #[prost(uint32, tag = "1")]
+    known: u32,
+    /// The highest that its configuration allows.
+    #[prost(uint32, tag = "2")]
+    level_max: u32,
+    /// How long its process has run, in milliseconds.
+    #[prost(uint64, tag = "3")]
+    running_ms: u64,
+    /// The pools that it serves, as far as they have the level that was asked for.
+    #[prost(message, repeated, tag = "4")]
+    pools: Vec<PoolStartV1>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct PoolStartV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    pool: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    boot: u64,
+    #[prost(fixed64, tag = "3")]
+    incarnation: u64,
+}
+
+fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
+    let mut starts = BTreeMap::new();
+    for PoolStartV1 { pool, boot, incarnation } in report.pools {
+        let id =
+            pool.try_into().map_err(|_| PeerError::Refused("a pool's id is damaged".into()))?;
+        starts.insert(PoolId::from_bytes(id), PoolStart { boot_counter: boot, incarnation });
+    }
+    let (known, level_max) = (Level(report.known), Level(report.level_max));
+    Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts })
+}
+
+/// What all nodes say, after their pools rose to a level. Programs that know no levels are not asked.
+async fn ask_all<E: Env>(admin: &Admin<E>, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
+    let ask = LevelAskV1 { pools: pools.number() };
+    let asks = admin.config.founders.iter().map(|founder| async {
+        let node = founder.node;
+        if node == admin.config.node {
+            return (node, understand(admin.answer_level(ask).await).ok());
+        }
+        let Some(peer) = admin.links.peer(node) else { return (node, None) };
+        if !peer.known.has(Feature::RaisedLevel) {
+            return (node, Some(NodeLevel::of_old_program()));
+        }
+        let frame = Frame::plain(Kind::Call, 0, Tag::Level.message(&ask));
+        let answer = admin.links.call(node, Lane::Control, frame, CALL_MAX).await;
+        let said = answer.and_then(|reply| decode(reply.body)).and_then(understand);
+        (node, said.ok())
+    });
+    futures_util::future::join_all(asks).await.into_iter().collect()
+}
+
+/// How the cluster's level is.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LevelNow {
+    /// What all nodes understand.
+    pub level: Level,
+    /// The next one, if there is one that this program knows.
+    pub next: Option<Level>,
+    /// What keeps it from rising.
+    pub in_the_way: Vec<InTheWay>,
+}
+
+impl<E: Env> Admin<E> {
+    /// The cluster's level, and what keeps it from rising.
+    pub async fn level(&self) -> LevelNow {
+        let level = self.cluster_state().level();
+        if level >= Level::NEWEST {
+            return LevelNow { level, next: None, in_the_way: Vec::new() };
+        }
+        let said = ask_all(self, Level::FIRST).await;
+        let (next, in_the_way) = self.cluster_state().next_level(&said);
+        LevelNow { level, next: Some(next), in_the_way }
+    }
+
+    /// Raises the cluster's level now. At the newest that this program knows, there is nothing to do.
+    ///
+    /// # Errors
+    /// [`AdminError::LevelHeld`] names the nodes in the way.
+    pub async fn raise_level(&self) -> Result<(), AdminError> {
+        raise(self, Duration::ZERO).await
+    }
+
+    /// Raises this shard's pool to a level, unless it has it or a higher one.
+    pub(crate) async fn raise_pool(&self, level: Level) -> Result<(), String> {
+        if level > Level::NEWEST {
+            let known = Level::NEWEST;
+            return Err(format!(
+                "the cluster is at {level}, and this program knows {known}: install the program that the \
+                 other nodes run"
+            ));
+        }
+        self.pool.raise_level(level).await.map_err(|error| error.to_string())?;
+        let identity = self.links.identity();
+        let start = PoolStart { boot_counter: identity.boot, incarnation: identity.incarnation };
+        let now = (identity.pool, start, self.pool.level());
+        self.levels.0.send_if_modified(|shared| {
+            shared.pools.insert(identity.shard, now).is_none_or(|before| before != now)
+        });
+        Ok(())
+    }
+
+    /// Keeps this shard's pool at what the cluster has, or is about to have.
+    pub(crate) async fn run_pool_level(self: Rc<Self>) {
+        let mut asked = self.levels.0.subscribe();
+        let mut changes = self.cluster.changes();
+        loop {
+            changes.seen();
+            let wanted = asked.borrow_and_update().wanted.max(self.cluster.state().level());
+            if let Err(problem) = self.raise_pool(wanted).await {
+                return tracing::error!(%wanted, problem, "pool can't rise to its feature level");
+            }
+            tokio::select! {
+                biased;
+                changed = asked.changed() => if changed.is_err() { return },
+                going_on = changes.next() => if !going_on { return },
+            }
+        }
+    }
+
+    /// This process's word, after its pools rose as asked, as far as they can.
+    pub(crate) async fn answer_level(&self, ask: LevelAskV1) -> LevelReportV1 {
+        let level = Level::from_number(ask.pools).min(Level::NEWEST);
+        self.levels.want(level);
+        let mut shared = self.levels.0.subscribe();
+        let all = |shared: &SharedLevels| shared.pools.values().all(|&(_, _, now)| now >= level);
+        tokio::select! {
+            biased;
+            _ = shared.wait_for(all) => {}
+            () = self.env.sleep(POOLS_MAX) => {}
+        }
+        let shared = self.levels.0.borrow();
+        let pools = shared.pools.values().filter(|&&(_, _, now)| now >= level);
+        let pools = pools.map(|(pool, start, _)| PoolStartV1 {
+            pool: pool.as_bytes().to_vec(),
+            boot: start.boot_counter,
+            incarnation: start.incarnation,
+        });
+        LevelReportV1 {
+            known: Level::NEWEST.0,
+            level_max: self.config.level_max.0,
+            running_ms: self.env.now().since(self.begun).as_millis() as u64,
+            pools: pools.collect(),
+        }
+    }
+
+    /// Raises the level by itself, where the cluster group's leader is, some time after the last update.
+    pub(crate) async fn run_cluster_level(self: Rc<Self>) {
+        let (env, after) = (&self.env, self.config.level_after);
+        loop {
+            env.sleep(after / LOOKS).await;
+            let leads = self.cluster.group().is_some_and(|group| group.leading_term().is_some());
+            if leads && let Err(error) = raise(&self, after).await {
+                tracing::debug!(%error, "the feature level does not rise yet");
+            }
+        }
+    }
+}
+
+/// The next level and what all nodes say, after their pools rose to one, if nothing is in the way.
+async fn all_ready<E: Env>(
+    admin: &Admin<E>,
+    pools: Level,
+) -> Result<(Level, Vec<NodeLevel>), AdminError> {
+    let said = ask_all(admin, pools).await;
+    let (to, in_the_way) = admin.cluster.state().next_level(&said);
+    match in_the_way.is_empty() {
+        true => Ok((to, said.into_values().flatten().collect())),
+        false => Err(AdminError::LevelHeld { to, in_the_way }),
+    }
+}
+
+/// Raises the level if all nodes have run for so long.
+async fn raise<E: Env>(admin: &Admin<E>, running: Duration) -> Result<(), AdminError> {
+    if admin.cluster.state().level() >= Level::NEWEST {
+        return Ok(());
+    }
+    // Nothing is raised while something is in the way: its node may want to go back.
+    let (to, said) = all_ready(admin, Level::FIRST).await?;
+    if said.iter().any(|it| u128::from(it.running_ms) < running.as_millis()) {
+        return Ok(());
+    }
+    let (still, said) = all_ready(admin, to).await?;
+    let (to, starts) = (to.min(still), said.into_iter().flat_map(|it| it.starts).collect());
+    match admin.cluster.propose(&Command::RaiseLevel { to, starts }).await? {
+        Reply::Refused(refusal) => Err(refusal.into()),
+        _ => {
+            tracing::info!(%to, "the cluster has risen to a feature level");
+            Ok(())
+        }
+    }
+}

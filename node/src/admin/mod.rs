@@ -1,0 +1,210 @@
+//! What an administrator can ask of a node, free of any protocol: the daemon puts gRPC before it.
+
+mod error;
+mod leasing;
+mod level;
+mod metrics;
+mod volumes;
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{FamilyId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_cluster::{ClusterState, Command, PoolState, Reply};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::pool::{Pool, RecoveryReport};
+use tokio::sync::watch;
+
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::{Groups, NodeReportV1};
+use crate::hosts::Hosts;
+use crate::peers::links::Links;
+use crate::repair::{Repair, Resyncs, ScrubNow};
+use crate::shards::PoolLevels;
+use crate::space::Space;
+
+pub use self::error::AdminError;
+pub use self::leasing::LeaseAsk;
+pub use self::level::LevelNow;
+pub use self::metrics::describe_metrics;
+pub use self::volumes::READY_MAX;
+
+/// Longest that a node whose disk has failed goes on, to say so.
+const FAILURE_REPORT_MAX: Duration = Duration::from_secs(2);
+
+/// What takes the place of a pool that was given up.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Replacement {
+    /// A pool that is to be formatted with this member of the cluster group: shard 0's.
+    Member(ReplicaId),
+    /// A pool that is to be formatted without one: another shard's.
+    NoMember,
+    /// One that serves already.
+    Serves,
+}
+
+/// What an administrator can ask of one shard. Has no state of its own: it asks the rooms below.
+pub struct Admin<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    pool: Pool<E>,
+    begun: Instant,
+    opened_in: Duration,
+    recovery: RecoveryReport,
+    stopping: watch::Sender<bool>,
+    levels: PoolLevels,
+    links: Rc<Links<E>>,
+    cluster: Rc<ClusterGroup<E>>,
+    space: Rc<Space<E>>,
+    groups: Rc<Groups<E>>,
+    repair: Rc<Repair<E>>,
+    hosts: Rc<Hosts<E>>,
+}
+
+impl<E: Env> Admin<E> {
+    #[allow(clippy::too_many_arguments, reason = "the top room asks all the others")]
+    pub(crate) fn new(
+        context: &ShardContext<E>,
+        levels: &PoolLevels,
+        links: &Rc<Links<E>>,
+        cluster: &Rc<ClusterGroup<E>>,
+        space: &Rc<Space<E>>,
+        groups: &Rc<Groups<E>>,
+        repair: &Rc<Repair<E>>,
+        hosts: &Rc<Hosts<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            pool: context.pool.clone(),
+            begun: context.begun,
+            opened_in: context.opened_in,
+            recovery: context.recovery.clone(),
+            stopping: context.stopping.clone(),
+            levels: levels.clone(),
+            links: links.clone(),
+            cluster: cluster.clone(),
+            space: space.clone(),
+            groups: groups.clone(),
+            repair: repair.clone(),
+            hosts: hosts.clone(),
+        })
+    }
+
+    /// The cluster's state as this node knows it.
+    pub fn cluster_state(&self) -> std::cell::Ref<'_, ClusterState> {
+        self.cluster.state()
+    }
+
+    /// Whether this node serves: its pool is open and the cluster has accepted it.
+    pub fn is_ready(&self) -> bool {
+        self.groups.is_accepted() && self.pool.failure().borrow().is_none()
+    }
+
+    /// Whether this node has links to a majority of the cluster group. For shard 0.
+    pub fn reaches_majority(&self) -> bool {
+        let is_linked = |node| self.is_linked(node);
+        self.cluster.group().is_some_and(|group| group.has_majority(is_linked))
+    }
+
+    /// Whether that is this node, or one that it has a link to.
+    pub fn is_linked(&self, node: NodeId) -> bool {
+        node == self.config.node || self.links.peer(node).is_some()
+    }
+
+    /// Why the cluster does not take this node's pool, for ever, if so.
+    pub fn refused(&self) -> Option<String> {
+        self.groups.refusal()
+    }
+
+    /// Tells the cluster that this node's pool has failed, for others to see; best effort, the node
+    /// is about to end.
+    pub async fn report_failure(&self) {
+        self.stopping.send_replace(true);
+        let id = self.links.identity().pool;
+        let space = self.cluster.state().pool(id).map(|pool| pool.space);
+        let Some(space) = space else { return };
+        let failed = Command::ReportPool { pool: id, space, state: PoolState::Failed };
+        tokio::select! {
+            biased;
+            _ = self.cluster.propose(&failed) => {}
+            () = self.env.sleep(FAILURE_REPORT_MAX) => {}
+        }
+    }
+
+    /// Tells the cluster that the pool of another shard of this node does not serve, for others to
+    /// see and for placement to pass by. Answers whether the cluster knows now. Its next start says
+    /// that it serves again.
+    pub async fn report_ended(&self, shard: ShardId) -> bool {
+        let pools: Vec<_> = {
+            let state = self.cluster_state();
+            let of_shard = state.pools_of(self.config.node, shard);
+            of_shard.filter(|pool| pool.state == PoolState::Ok).copied().collect()
+        };
+        for pool in pools {
+            let (id, space) = (pool.id, pool.space);
+            let failed = Command::ReportPool { pool: id, space, state: PoolState::Failed };
+            if self.cluster.propose(&failed).await.is_err() {
+                return false;
+            }
+        }
+        true
+    }
+
+    /// Gives a node's pool up for ever, so that a fresh one can take its place. Refused when a volume
+    /// or the cluster group had no majority without it, unless by force.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn replace_pool(
+        &self,
+        node: NodeId,
+        pool: PoolId,
+        force: bool,
+    ) -> Result<Replacement, AdminError> {
+        let replace = Command::ReplacePool { node, pool, guarded: !force };
+        match self.cluster.propose(&replace).await? {
+            Reply::Replacing { member } => Ok(Replacement::Member(member)),
+            Reply::GivenUp => Ok(Replacement::NoMember),
+            Reply::Done => Ok(Replacement::Serves),
+            Reply::Refused(refusal) => Err(refusal.into()),
+            reply => unreachable!("replacing a pool was answered {reply:?}"),
+        }
+    }
+
+    /// What every node that answers reports of itself.
+    pub async fn reports(&self) -> BTreeMap<NodeId, NodeReportV1> {
+        self.groups.all_reports(self.report()).await
+    }
+
+    /// This shard's own report.
+    pub(crate) fn report(&self) -> NodeReportV1 {
+        let mut report = self.groups.report();
+        for replica in report.replicas.iter_mut().filter(|it| it.family != FamilyId::CLUSTER.0) {
+            replica.rebuilds = self.repair.rebuilds_of(FamilyId(replica.family));
+            (replica.differing, replica.unmended) =
+                self.repair.scrubs().found(ReplicaId(replica.replica));
+        }
+        report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
+        report
+    }
+
+    /// What scrubbing has found on the pool.
+    pub fn scrubbed(&self) -> ScrubNow {
+        self.repair.scrubbed()
+    }
+
+    /// Resyncs since the start.
+    pub fn resyncs(&self) -> Resyncs {
+        self.repair.resyncs()
+    }
+
+    /// Bytes that wait in the longest queue to a peer.
+    pub fn peer_queue_bytes(&self) -> u64 {
+        self.links.queued_bytes_max() as u64
+    }
+}

@@ -1,0 +1,233 @@
+//! Creates, finds, grows, verifies and deletes volumes, and moves their leaders.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
+use ballast_block::{NodeId, VolumeId};
+use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
+use ballast_env::Env;
+
+use super::Admin;
+use super::error::AdminError;
+use crate::groups::{HELD, MoveLeaderV1, MovedV1};
+use crate::peers::calls::{Tag, decode};
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+use crate::repair::Verified;
+
+/// Longest wait for a new volume to become usable.
+pub const READY_MAX: Duration = Duration::from_secs(20);
+
+/// Longest wait for a volume's leader to be where it was sent.
+const MOVED_MAX: Duration = Duration::from_secs(5);
+
+const CALL_MAX: Duration = Duration::from_secs(3);
+
+const POLL: Duration = Duration::from_millis(20);
+
+/// Refuses a new volume where the state has grown to what members can still hand each other. One that
+/// exists is asked for again.
+fn room_for_volume(state: &ClusterState, name: &str) -> Result<(), AdminError> {
+    let (bytes, limit) = (state.encode().len(), CLUSTER_STATE_BYTES_MAX);
+    if bytes < limit || state.volume_by_name(name).is_some() {
+        return Ok(());
+    }
+    Err(AdminError::StateFull { volumes: state.volumes().count(), bytes, limit })
+}
+
+impl<E: Env> Admin<E> {
+    /// Creates a volume and waits until it can be used.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn create_volume(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        replicas: u32,
+    ) -> Result<Volume, AdminError> {
+        self.create_volume_near(name, size_bytes, replicas, Vec::new(), READY_MAX).await
+    }
+
+    /// As [`Admin::create_volume`], with replicas on the preferred nodes if there is room, and answered
+    /// after `ready_max` also if it can't be used yet: [`AdminError::NotReady`].
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn create_volume_near(
+        &self,
+        name: &str,
+        size_bytes: u64,
+        replicas: u32,
+        preferred: Vec<NodeId>,
+        ready_max: Duration,
+    ) -> Result<Volume, AdminError> {
+        room_for_volume(&self.cluster_state(), name)?;
+        let env = &self.env;
+        let end = env.now().after(ready_max);
+        let command = Command::CreateVolume(CreateVolume {
+            volume: VolumeId::from_random(env.random_16()),
+            name: name.to_owned(),
+            size_bytes,
+            replicas,
+            created_at_ms: env.wall_ms(),
+            preferred,
+            absent: self.absent(),
+        });
+        let volume = self.propose_about_volume(&command).await?;
+        loop {
+            let now = self.cluster_state().volume(volume.id).cloned();
+            match now {
+                Some(volume) if volume.phase == VolumePhase::Ready => return Ok(volume),
+                None => return Err(AdminError::VolumeUnknown(name.to_owned())),
+                Some(_) if env.now() >= end => {
+                    return Err(AdminError::NotReady(name.to_owned()));
+                }
+                Some(_) => env.sleep(POLL).await,
+            }
+        }
+    }
+
+    /// Nodes that this one has no connection to now: also those that its configuration has dropped.
+    fn absent(&self) -> Vec<NodeId> {
+        let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
+        all.extend(self.config.founders.iter().map(|founder| founder.node));
+        let others = all.into_iter().filter(|&node| node != self.config.node);
+        others.filter(|&node| self.links.peer(node).is_none()).collect()
+    }
+
+    /// The volume of that name or id.
+    ///
+    /// # Errors
+    /// [`AdminError::VolumeUnknown`].
+    pub fn find_volume(&self, name_or_id: &str) -> Result<Volume, AdminError> {
+        let state = self.cluster_state();
+        let found = state.find_volume(name_or_id).cloned();
+        found.ok_or_else(|| AdminError::VolumeUnknown(name_or_id.to_owned()))
+    }
+
+    /// The volume of that name or id. Asks the cluster group before it says that there is none: what
+    /// this node knows may be older than the volume.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn find_volume_surely(&self, name_or_id: &str) -> Result<Volume, AdminError> {
+        if let Ok(known) = self.find_volume(name_or_id) {
+            return Ok(known);
+        }
+        self.hear_all().await?;
+        self.find_volume(name_or_id)
+    }
+
+    /// Waits until this node knows all that the cluster group had decided when it was asked.
+    ///
+    /// # Errors
+    /// [`AdminError::NoQuorum`].
+    pub async fn hear_all(&self) -> Result<(), AdminError> {
+        // No volume has this id. When the entry is applied here, so is what was decided before.
+        let nothing = Command::DeleteVolume { volume: VolumeId::from_bytes([0; 16]) };
+        self.cluster.propose(&nothing).await?;
+        Ok(())
+    }
+
+    /// Deletes a volume; one that is gone is done. Answers whether it was there.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn delete_volume(&self, name_or_id: &str) -> Result<bool, AdminError> {
+        let volume = match self.find_volume_surely(name_or_id).await {
+            Ok(volume) => volume,
+            Err(AdminError::VolumeUnknown(_)) => return Ok(false),
+            Err(error) => return Err(error),
+        };
+        match self.cluster.propose(&Command::DeleteVolume { volume: volume.id }).await? {
+            Reply::Refused(refusal) => Err(refusal.into()),
+            _ => Ok(volume.phase != VolumePhase::Deleting),
+        }
+    }
+
+    /// Grows a volume and waits until its group has taken the size: from then on what lies beyond
+    /// the old end can be written. For a node of the volume's shard.
+    ///
+    /// # Errors
+    /// [`AdminError`]; [`AdminError::NotTaken`] when the size is decided and not in force yet.
+    pub async fn resize_volume(
+        &self,
+        name_or_id: &str,
+        size_bytes: u64,
+    ) -> Result<Volume, AdminError> {
+        let volume = self.find_volume_surely(name_or_id).await?.id;
+        let command = Command::ResizeVolume { volume, size_bytes };
+        let grown = self.propose_about_volume(&command).await?;
+        self.take_over(&grown).await?;
+        Ok(grown)
+    }
+
+    /// For commands that are answered with the volume.
+    pub(crate) async fn propose_about_volume(
+        &self,
+        command: &Command,
+    ) -> Result<Volume, AdminError> {
+        match self.cluster.propose(command).await? {
+            Reply::Volume(volume) => Ok(volume),
+            Reply::Refused(refusal) => Err(refusal.into()),
+            reply => unreachable!("{command} was answered {reply:?}"),
+        }
+    }
+
+    /// Hands a volume's lead to a node and waits until it leads.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
+        let volume = self.find_volume(name_or_id)?;
+        if self.cluster_state().node(node).is_none() {
+            return Err(AdminError::NodeUnknown(node));
+        }
+        let env = &self.env;
+        let end = env.now().after(MOVED_MAX);
+        let mut reason = "no leader answers; check the volume's nodes".to_owned();
+        while env.now() < end {
+            for (leader, report) in self.reports().await {
+                let leads = report
+                    .replicas
+                    .iter()
+                    .any(|replica| replica.family == volume.family.0 && replica.role == "leader");
+                if leads && leader == node {
+                    return Ok(());
+                }
+                if leads
+                    && let Some(moved) = self.ask_to_move(leader, &volume, node).await
+                    && moved.code == HELD
+                {
+                    reason = moved.reason;
+                }
+            }
+            env.sleep(POLL * 5).await;
+        }
+        Err(AdminError::CantMove { volume: volume.name, node, reason })
+    }
+
+    async fn ask_to_move(&self, leader: NodeId, volume: &Volume, node: NodeId) -> Option<MovedV1> {
+        if leader == self.config.node {
+            return Some(self.groups.move_leader_here(volume.family, node).await);
+        }
+        let ask = MoveLeaderV1 { node: node.0, suspect: 0 };
+        let plain = Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask));
+        let frame = Frame { family: volume.family, ..plain };
+        let reply = self.links.call(leader, Lane::Control, frame, CALL_MAX).await.ok()?;
+        decode(reply.body).ok()
+    }
+
+    /// Reads and compares a piece of a volume on all its nodes, from block `from` on. Call it on the
+    /// volume's shard.
+    ///
+    /// # Errors
+    /// [`AdminError`]; [`AdminError::NotRead`] when no replica can be read at all.
+    pub async fn verify_volume(&self, name_or_id: &str, from: u64) -> Result<Verified, AdminError> {
+        let volume = self.find_volume_surely(name_or_id).await?;
+        let verified = self.repair.verify(&volume, from).await;
+        verified.map_err(|reasons| AdminError::NotRead(volume.name, reasons))
+    }
+}

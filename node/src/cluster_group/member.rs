@@ -1,0 +1,203 @@
+//! Shard 0's member of the cluster group, and how it gets a command to the group's leader.
+
+use std::cell::{Ref, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{NodeId, ReplicaId};
+use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_env::Env;
+use ballast_raft_store::entry::Command as LogCommand;
+use ballast_raft_store::replica::Replica;
+use ballast_raft_store::types::{ApplyReply, Member};
+use ballast_volume::group::{Group, ProposeError, StartGroupError};
+use bytes::Bytes;
+use prost::Message;
+use thiserror::Error;
+
+use super::machine::ClusterMachine;
+use crate::context::{ShardContext, checkpoint_of};
+use crate::peers::calls::{Tag, decode};
+use crate::peers::connection::PeerError;
+use crate::peers::links::{Lane, Links};
+use crate::peers::raft_net::RaftNet;
+use crate::peers::transfers::Transfers;
+use crate::peers::wire::{Frame, Kind};
+
+/// Longest wait for a cluster command before its caller is told that there is no quorum.
+pub const PROPOSE_MAX: Duration = Duration::from_secs(10);
+
+const ATTEMPT_MAX: Duration = Duration::from_secs(3);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// The founding bytes of the cluster group's replicas.
+#[derive(Clone, PartialEq, Message)]
+pub struct ClusterFoundingV1 {
+    /// The founding nodes.
+    #[prost(uint32, repeated, tag = "1")]
+    pub nodes: Vec<u32>,
+}
+
+/// A command for the cluster group, or its answer.
+#[derive(Clone, PartialEq, Message)]
+pub struct ClusterCallV1 {
+    /// 0 done, 1 not the leader, 2 stopped here.
+    #[prost(uint32, tag = "1")]
+    pub code: u32,
+    /// The node to ask next.
+    #[prost(uint32, tag = "2")]
+    pub hint: u32,
+    /// The command, or the machine's answer.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub bytes: Bytes,
+    /// The log index at which it was applied.
+    #[prost(uint64, tag = "4")]
+    pub index: u64,
+}
+
+/// The replica id of the cluster group's member on a founding node. Volumes' replicas start far
+/// above.
+pub fn cluster_replica(node: NodeId) -> ReplicaId {
+    ReplicaId(u64::from(node.0))
+}
+
+/// A cluster command could not be carried out; whether it was is unknown.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ProposeClusterError {
+    /// No leader answered in time.
+    #[error(
+        "the cluster group has no quorum at the moment; check that most nodes run and see each other"
+    )]
+    NoQuorum,
+}
+
+/// The cluster group's member on this node.
+pub struct ClusterMember<E: Env> {
+    env: E,
+    links: Rc<Links<E>>,
+    group: Group<E>,
+    machine: Rc<RefCell<ClusterMachine>>,
+    nodes: Vec<NodeId>,
+}
+
+impl<E: Env> ClusterMember<E> {
+    /// Starts the member that `replica` is.
+    pub(crate) async fn start(
+        context: &ShardContext<E>,
+        links: &Rc<Links<E>>,
+        transfers: &Rc<Transfers<E>>,
+        replica: Replica<E>,
+    ) -> Result<Self, StartGroupError> {
+        let ShardContext { env, config, pool, .. } = context;
+        let net = RaftNet::new(links, transfers, replica.clone());
+        let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
+        let checkpoint = checkpoint_of(pool);
+        let group =
+            Group::start(env.clone(), replica, machine.clone(), net, config.raft, checkpoint)
+                .await?;
+        let nodes = config.founders.iter().map(|founder| founder.node).collect();
+        Ok(Self { env: env.clone(), links: links.clone(), group, machine, nodes })
+    }
+
+    /// The Raft group.
+    pub fn group(&self) -> &Group<E> {
+        &self.group
+    }
+
+    /// The state as applied here; may be behind the leader's.
+    pub fn state(&self) -> Ref<'_, ClusterState> {
+        Ref::map(self.machine.borrow(), ClusterMachine::state)
+    }
+
+    /// Forms the group of all founders; called on every node, done by the lowest.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn form(&self) -> Result<(), ProposeError> {
+        let member = |&node: &NodeId| (cluster_replica(node).0, Member { node });
+        let members: BTreeMap<u64, Member> = self.nodes.iter().map(member).collect();
+        self.group.initialize(members).await
+    }
+
+    /// Gets `command` applied by the group, and waits until it is known here.
+    ///
+    /// # Errors
+    /// [`ProposeClusterError`].
+    pub async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
+        if let Err(refusal) = self.state().check_level(command) {
+            return Ok(Reply::Refused(refusal));
+        }
+        let bytes: Bytes = command.encode().into();
+        let attempts = async {
+            let mut hint = None;
+            let mut turn = 0;
+            // Who leads here may be old news: who does not answer is not asked twice in a row.
+            let mut silent = None;
+            loop {
+                let leader = || self.group.leader_node().filter(|&leader| Some(leader) != silent);
+                let target = hint.take().or_else(leader).unwrap_or_else(|| {
+                    turn += 1;
+                    self.nodes[turn % self.nodes.len()]
+                });
+                silent = None;
+                match self.propose_at(target, bytes.clone()).await {
+                    Ok(reply) if reply.code == 0 => return reply,
+                    Ok(reply) => hint = (reply.hint != 0).then_some(NodeId(reply.hint)),
+                    Err(error) => {
+                        tracing::debug!(%target, %error, "cluster command not taken");
+                        silent = Some(target);
+                    }
+                }
+                self.env.sleep(RETRY_PAUSE).await;
+            }
+        };
+        let reply = tokio::select! {
+            biased;
+            reply = attempts => reply,
+            () = self.env.sleep(PROPOSE_MAX) => return Err(ProposeClusterError::NoQuorum),
+        };
+        self.wait_applied(reply.index).await;
+        Reply::decode(&reply.bytes).map_err(|error| {
+            tracing::error!(%error, "reply of a newer cluster group");
+            ProposeClusterError::NoQuorum
+        })
+    }
+
+    /// Waits until this node has applied the entry at `index`, or too long.
+    async fn wait_applied(&self, index: u64) {
+        let mut applied = self.group.applied();
+        let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index));
+        tokio::select! {
+            biased;
+            _ = reached => {}
+            () = self.env.sleep(ATTEMPT_MAX) => {}
+        }
+    }
+
+    async fn propose_at(&self, target: NodeId, bytes: Bytes) -> Result<ClusterCallV1, PeerError> {
+        if target == self.links.identity().node {
+            return Ok(self.propose_here(bytes).await);
+        }
+        let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
+        let frame = Frame::plain(Kind::Call, 0, Tag::Propose.message(&call));
+        decode(self.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
+    }
+
+    /// Proposes here, if this member leads.
+    pub async fn propose_here(&self, bytes: Bytes) -> ClusterCallV1 {
+        match self.group.propose(LogCommand::control(bytes), None).await {
+            Ok((id, ApplyReply::Control(bytes))) => {
+                ClusterCallV1 { code: 0, hint: 0, bytes, index: id.index }
+            }
+            Ok((id, reply)) => unreachable!("control entry {id} was answered {reply}"),
+            Err(ProposeError::NotLeader { hint }) => ClusterCallV1 {
+                code: 1,
+                hint: hint.map_or(0, |node| node.0),
+                ..ClusterCallV1::default()
+            },
+            Err(ProposeError::Stopped) => ClusterCallV1 { code: 2, ..ClusterCallV1::default() },
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! The cluster group as a shard has it: shard 0 its member, the others a copy of the state; the
+//! group's machine, and how any node gets a command into its log.
+
+mod copy;
+mod machine;
+mod member;
+mod publish;
+
+use std::cell::Ref;
+use std::sync::Arc;
+
+use ballast_cluster::{ClusterState, Command, Reply};
+use ballast_env::Env;
+use ballast_raft_store::types::LogId;
+use ballast_volume::group::Group;
+use tokio::sync::watch;
+
+pub(crate) use self::copy::ClusterCopy;
+pub(crate) use self::machine::ClusterMachine;
+pub use self::member::ProposeClusterError;
+pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
+
+/// The cluster group, for the shard that has this.
+pub(crate) enum ClusterGroup<E: Env> {
+    /// On shard 0.
+    Member(ClusterMember<E>),
+    /// On the others.
+    Copy(ClusterCopy<E>),
+}
+
+/// Tells when the state may have changed.
+pub(crate) enum Changes {
+    Applied(watch::Receiver<Option<LogId>>),
+    Published(watch::Receiver<Arc<ClusterState>>),
+}
+
+impl Changes {
+    /// What changed up to now is known.
+    pub(crate) fn seen(&mut self) {
+        match self {
+            Self::Applied(applied) => drop(applied.borrow_and_update()),
+            Self::Published(published) => drop(published.borrow_and_update()),
+        }
+    }
+
+    /// Waits for the next change; `false`: there are no more.
+    pub(crate) async fn next(&mut self) -> bool {
+        match self {
+            Self::Applied(applied) => applied.changed().await.is_ok(),
+            Self::Published(published) => published.changed().await.is_ok(),
+        }
+    }
+}
+
+impl<E: Env> ClusterGroup<E> {
+    /// The member, on shard 0.
+    pub(crate) fn member(&self) -> Option<&ClusterMember<E>> {
+        match self {
+            Self::Member(member) => Some(member),
+            Self::Copy(_) => None,
+        }
+    }
+
+    /// The member's Raft group, on shard 0.
+    pub(crate) fn group(&self) -> Option<&Group<E>> {
+        self.member().map(ClusterMember::group)
+    }
+
+    /// The state as known here; may be behind the leader's.
+    pub(crate) fn state(&self) -> Ref<'_, ClusterState> {
+        match self {
+            Self::Member(member) => member.state(),
+            Self::Copy(copy) => copy.state(),
+        }
+    }
+
+    /// Tells when the state may have changed.
+    pub(crate) fn changes(&self) -> Changes {
+        match self {
+            Self::Member(member) => Changes::Applied(member.group().applied()),
+            Self::Copy(copy) => Changes::Published(copy.published()),
+        }
+    }
+
+    /// Gets `command` applied by the group, whichever node leads, and waits until it is known here
+    /// too. Commands are idempotent: a retry does no harm.
+    ///
+    /// # Errors
+    /// [`ProposeClusterError`].
+    pub(crate) async fn propose(&self, command: &Command) -> Result<Reply, ProposeClusterError> {
+        match self {
+            Self::Member(member) => member.propose(command).await,
+            Self::Copy(copy) => copy.propose(command).await,
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Shard 0's service to the other shards: it publishes the cluster's state and proposes for them.
+
+use std::rc::Rc;
+use std::sync::Arc;
+
+use ballast_cluster::ClusterState;
+use ballast_env::Env;
+use tokio::sync::{mpsc, watch};
+
+use super::ClusterGroup;
+use crate::shards::Proposal;
+
+impl<E: Env> ClusterGroup<E> {
+    /// Shard 0's service to the others: the state as it changes, and their proposals. Ends, and with it
+    /// their part in the cluster, when shard 0 takes no part any more.
+    pub(crate) async fn serve_other_shards(
+        self: Rc<Self>,
+        env: E,
+        mut stopping: watch::Receiver<bool>,
+        publish: watch::Sender<Arc<ClusterState>>,
+        mut proposals: mpsc::Receiver<Proposal>,
+    ) {
+        if publish.receiver_count() == 0 {
+            return;
+        }
+        let publish = Rc::new(publish);
+        publish.send_replace(Arc::new(self.state().clone()));
+        let mut changes = self.changes();
+
+        loop {
+            let proposal = tokio::select! {
+                biased;
+                _ = stopping.wait_for(|&stop| stop) => return,
+                going_on = changes.next() => match going_on {
+                    true => None,
+                    false => return,
+                },
+                Some(proposal) = proposals.recv() => Some(proposal),
+            };
+            publish_state(&self, &publish);
+            if let Some(Proposal { command, reply }) = proposal {
+                let (cluster, publish) = (self.clone(), Rc::downgrade(&publish));
+                env.spawn(async move {
+                    let proposed = cluster.propose(&command).await;
+                    if let Some(publish) = publish.upgrade() {
+                        publish_state(&cluster, &publish);
+                    }
+                    // Who asked may have given up.
+                    let _ = reply.send(proposed.ok());
+                });
+            }
+        }
+    }
+}
+
+fn publish_state<E: Env>(cluster: &ClusterGroup<E>, publish: &watch::Sender<Arc<ClusterState>>) {
+    let state = cluster.state();
+    publish.send_if_modified(|published| {
+        let changed = **published != *state;
+        if changed {
+            *published = Arc::new(state.clone());
+        }
+        changed
+    });
+}

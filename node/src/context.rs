@@ -1,0 +1,86 @@
+//! What every room of a shard is built from: environment, configuration and the open pool.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::buffer::BufferPool;
+use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_cluster::Marks;
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
+use ballast_volume::snapshot::Checkpoint;
+use tokio::sync::watch;
+
+use crate::config::{Founder, NodeConfig};
+use crate::error::StartNodeError;
+
+/// Each room copies the handles that it needs from here.
+pub(crate) struct ShardContext<E: Env> {
+    pub(crate) env: E,
+    pub(crate) config: Rc<NodeConfig>,
+    pub(crate) shard: ShardId,
+    pub(crate) pool: Pool<E>,
+    pub(crate) buffers: BufferPool,
+    /// When the shard was started.
+    pub(crate) begun: Instant,
+    /// How long it took to open the pool.
+    pub(crate) opened_in: Duration,
+    pub(crate) recovery: RecoveryReport,
+    /// Turns true when the shard stops serving, and stays so.
+    pub(crate) stopping: watch::Sender<bool>,
+}
+
+impl<E: Env> ShardContext<E> {
+    /// Opens the shard's pool, and logs what recovery found.
+    pub(crate) async fn open(
+        env: E,
+        config: NodeConfig,
+        shard: ShardId,
+    ) -> Result<Self, StartNodeError> {
+        let begun = env.now();
+        let (pool, recovery) = open(&env, &config, None).await?;
+        let opened_in = env.now().since(begun);
+        tracing::info!(node = %config.node, %shard, pool = %pool.id(), boot = pool.boot_counter(),
+            ?recovery, ?opened_in, "pool is open");
+        let (config, buffers) = (Rc::new(config), BufferPool::default());
+        let stopping = watch::Sender::new(false);
+        Ok(Self { env, config, shard, pool, buffers, begun, opened_in, recovery, stopping })
+    }
+}
+
+pub(crate) fn check(config: &NodeConfig) -> Result<&Founder, StartNodeError> {
+    let ids: BTreeSet<NodeId> = config.founders.iter().map(|founder| founder.node).collect();
+    let count = config.founders.len();
+    if ids.len() != count || ![1, 3, 5].contains(&count) {
+        return Err(StartNodeError::FoundersInvalid(count));
+    }
+    config.own().ok_or(StartNodeError::NodeNotListed(config.node))
+}
+
+pub(crate) async fn open<E: Env>(
+    env: &E,
+    config: &NodeConfig,
+    pool: Option<PoolId>,
+) -> Result<(Pool<E>, RecoveryReport), StartNodeError> {
+    let expect = PoolExpectation { cluster: config.cluster, node: config.node, pool };
+    Pool::open(env.clone(), &config.pool, expect).await.map_err(|problem| {
+        StartNodeError::OpenPool { path: config.pool.display().to_string(), problem }
+    })
+}
+
+pub(crate) fn marks_of<E: Env>(pool: &Pool<E>) -> Marks {
+    let Lineage { settled, settled_boot, offered, .. } = pool.lineage();
+    Marks { settled, settled_boot, offered }
+}
+
+/// How groups make the pool checkpoint.
+pub(crate) fn checkpoint_of<E: Env>(pool: &Pool<E>) -> Checkpoint {
+    let pool = pool.clone();
+    Rc::new(move || {
+        let pool = pool.clone();
+        Box::pin(async move { pool.checkpoint().await.map_err(io::Error::other) })
+    })
+}

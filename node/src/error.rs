@@ -1,0 +1,66 @@
+//! Why a node could not be formatted or started.
+
+use std::io;
+
+use ballast_block::{NodeId, ShardId};
+use ballast_env::network::Address;
+use ballast_raft_store::pool::{CreateReplicaError, FormatPoolError, OpenPoolError};
+use ballast_volume::group::StartGroupError;
+use thiserror::Error;
+
+/// A node could not be made ready or started.
+#[derive(Debug, Error)]
+pub enum StartNodeError {
+    /// This node is not among the founders.
+    #[error("{0} is not among the nodes of the configuration: add it to `nodes`")]
+    NodeNotListed(NodeId),
+    /// Not 1, 3 or 5 nodes, or one twice.
+    #[error("{0} nodes are configured; a cluster starts with 1, 3 or 5 different ones")]
+    FoundersInvalid(usize),
+    /// The pool can't be formatted.
+    #[error(transparent)]
+    FormatPool(#[from] FormatPoolError),
+    /// The pool can't be opened.
+    #[error("{path}: {problem}")]
+    OpenPool {
+        /// Its path.
+        path: String,
+        /// Why.
+        problem: OpenPoolError,
+    },
+    /// The cluster group's replica can't be made.
+    #[error("can't make the cluster group's replica: {0}")]
+    CreateReplica(#[from] CreateReplicaError),
+    /// The pool has no replica of the cluster group.
+    #[error(
+        "pool {0} has no replica of the cluster group: either it is not the node's first one, then put \
+         the node's pools back in their order; or formatting it was cut short, then wipe it \
+         (`ballastd wipe`) and format it again"
+    )]
+    ClusterReplicaMissing(String),
+    /// A pool of a further shard has a replica of the cluster group.
+    #[error(
+        "pool {path} is a node's first one, and is configured for {shard}: put the node's pools back \
+         in their order"
+    )]
+    ClusterReplicaUnexpected {
+        /// Its path.
+        path: String,
+        /// The shard that it is configured for.
+        shard: ShardId,
+    },
+    /// Shard 0 could not be started, or has ended.
+    #[error("shard 0 of this node is not there: {0} can't start without it")]
+    FirstShardEnded(ShardId),
+    /// A group can't be started.
+    #[error(transparent)]
+    StartGroup(#[from] StartGroupError),
+    /// An address can't be listened on.
+    #[error("can't listen on {address}: {problem}")]
+    Listen {
+        /// The address.
+        address: Address,
+        /// What the system says.
+        problem: io::Error,
+    },
+}

@@ -1,0 +1,90 @@
+//! What becomes of a replica's last writes that a crash left without their payload, before the replica
+//! takes part in its group.
+//!
+//! Such a write was under way when the power went, and was acknowledged to nobody; or it was
+//! acknowledged and has rotted since. The disk can't tell (docs/disk-format.md, row R5), the other
+//! members can: one has the payload, or knows that the entry was committed, or none of them has it, and it is void.
+//! Until they have said so the replica neither votes nor acknowledges: without it, those who lack the
+//! entry are mostly no majority.
+
+use std::time::Duration;
+
+use ballast_block::limits::DOUBT_SECONDS_MAX;
+use ballast_env::Env;
+use ballast_raft_store::replica::Replica;
+use ballast_raft_store::types::LogId;
+use bytes::Bytes;
+
+use super::Groups;
+use super::fetch::Told;
+
+/// Longest wait for a member's word; the next round asks again.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// What is known of an entry in doubt.
+enum Word {
+    /// Its payload.
+    Payload(Bytes),
+    /// What is at its place in the log is committed.
+    Committed,
+    /// It was acknowledged to nobody, or nobody has it any more.
+    Void,
+    /// Too few members have answered.
+    Open,
+}
+
+/// Whether the replica may take part in its group. Asks the members about what is in doubt, once.
+pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>) -> bool {
+    let own = replica.id();
+    while let Some(id) = replica.doubtful_entry() {
+        let settled = match word_on(groups, replica, id).await {
+            Word::Payload(payload) => {
+                tracing::info!(replica = %own, %id, "last write is had from a peer");
+                replica.repair_entry(id, payload).await.map_err(|error| error.to_string())
+            }
+            Word::Committed => {
+                replica.end_doubt(id);
+                Ok(())
+            }
+            Word::Void => {
+                tracing::info!(replica = %own, %id, "last write was torn: nobody has it");
+                replica.void_from(id).await.map_err(|error| error.to_string())
+            }
+            Word::Open => {
+                tracing::warn!(replica = %own, %id,
+                    "last write is damaged: waits for the word of the other members");
+                return false;
+            }
+        };
+        if let Err(error) = settled {
+            tracing::error!(replica = %own, %id, error, "last write is not mended yet");
+            return false;
+        }
+    }
+    true
+}
+
+async fn word_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) -> Word {
+    let own = replica.id();
+    let (mut voters, mut heard) = (0, 0);
+    let mut committed = false;
+    for (to, (node, votes)) in replica.members() {
+        voters += usize::from(votes);
+        let told = match to == own {
+            true => Ok(Told::Nothing),
+            false => groups.fetch_entry(replica, (node, to), id, ANSWER_MAX).await,
+        };
+        match told {
+            Ok(Told::Payload(payload)) => return Word::Payload(payload),
+            Ok(Told::Committed) => committed = true,
+            Ok(Told::Nothing) => heard += usize::from(votes),
+            Err(error) => tracing::debug!(replica = %own, %node, %error, "no word on {id}"),
+        }
+    }
+    let waited = groups.env.now().since(groups.begun) >= Duration::from_secs(DOUBT_SECONDS_MAX);
+    match heard == voters || waited && heard * 2 > voters {
+        _ if committed => Word::Committed,
+        true => Word::Void,
+        false => Word::Open,
+    }
+}

@@ -1,0 +1,174 @@
+//! Copies of single blocks and log entries: asking a peer for one, and answering such a call.
+
+use std::time::Duration;
+
+use ballast_block::{FamilyId, NodeId, Payload, ReplicaId};
+use ballast_env::Env;
+use ballast_raft_store::entry::{Body, WriteData};
+use ballast_raft_store::replica::{DamagedBlock, Replica};
+use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::storage::RaftLogReader;
+use prost::Message;
+
+use super::Groups;
+use crate::peers::calls::{CallReply, Tag, decode, refused};
+use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+
+/// Longest wait for a peer's copy of a damaged block.
+const FETCH_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+
+/// Asks for the bytes of one block.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct BlockV1 {
+    /// The branch.
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    /// The block.
+    #[prost(uint64, tag = "2")]
+    pub block: u64,
+    /// The write that made it.
+    #[prost(uint64, tag = "3")]
+    pub sequence: u64,
+    /// Its checksum.
+    #[prost(fixed32, tag = "4")]
+    pub crc: u32,
+}
+
+/// Names a log entry.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct EntryV1 {
+    /// Its term.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// Its index.
+    #[prost(uint64, tag = "2")]
+    pub index: u64,
+}
+
+/// What a member that can't give an entry's payload knows of it.
+#[derive(Clone, Copy, PartialEq, Message)]
+struct EntryReplyV1 {
+    /// What is at its place in the log is committed, and is not known to be another entry.
+    #[prost(bool, tag = "1")]
+    committed: bool,
+}
+
+/// What one member knows.
+pub(crate) enum Told {
+    Payload(Bytes),
+    Committed,
+    Nothing,
+}
+
+impl<E: Env> Groups<E> {
+    /// Asks the other replicas in turn for their copy of a block that is damaged here.
+    pub(crate) async fn fetch_block(
+        &self,
+        family: FamilyId,
+        wanted: DamagedBlock,
+    ) -> Option<Payload> {
+        let own = self.config.node;
+        let peers: Vec<(NodeId, ReplicaId)> = {
+            let state = self.cluster.state();
+            let replicas = state.replicas_of(family).filter(|replica| replica.node != own);
+            replicas.map(|replica| (replica.node, replica.id)).collect()
+        };
+        let ask = BlockV1 {
+            branch: wanted.branch.0,
+            block: wanted.block,
+            sequence: wanted.sequence.0,
+            crc: wanted.crc,
+        };
+        for (node, to) in peers {
+            let plain = Frame::plain(Kind::Call, 0, Tag::Block.message(&ask));
+            let frame = Frame { family, to, ..plain };
+            match self.links.call(node, Lane::Data, frame, FETCH_MAX).await {
+                Ok(reply) => {
+                    if let Some(payload) = reply.payload.into_iter().next() {
+                        return Some(payload);
+                    }
+                }
+                Err(error) => tracing::warn!(%node, %error, "no copy of a damaged block"),
+            }
+        }
+        None
+    }
+
+    /// Answers a peer that asks for a block.
+    pub(crate) async fn answer_block(&self, frame: &Frame, ask: BlockV1) -> CallReply {
+        let group = self.addressed_by(frame)?;
+        let wanted = DamagedBlock {
+            branch: ballast_block::BranchId(ask.branch),
+            block: ask.block,
+            sequence: ballast_block::Sequence(ask.sequence),
+            crc: ask.crc,
+        };
+        let payload = group.replica().read_record(wanted).await.map_err(refused)?;
+        Ok((Bytes::new(), payload.into_iter().collect()))
+    }
+
+    /// Asks a member about an entry.
+    pub(crate) async fn fetch_entry(
+        &self,
+        replica: &Replica<E>,
+        (node, to): (NodeId, ReplicaId),
+        id: LogId,
+        longest: Duration,
+    ) -> Result<Told, PeerError> {
+        let ask = EntryV1 { term: term_of(&id), index: id.index };
+        let plain = Frame::plain(Kind::Call, 0, Tag::Entry.message(&ask));
+        let frame = Frame { family: replica.family(), from: replica.id(), to, ..plain };
+        let reply = match self.links.call(node, Lane::Data, frame, longest).await {
+            // Its pool was replaced since, or it never had the replica.
+            Err(PeerError::ReplicaNotHere) => return Ok(Told::Nothing),
+            reply => reply?,
+        };
+        if let Some(payload) = reply.payload.into_iter().next() {
+            return Ok(Told::Payload(payload));
+        }
+        match decode::<EntryReplyV1>(reply.body)?.committed {
+            true => Ok(Told::Committed),
+            false => Ok(Told::Nothing),
+        }
+    }
+
+    /// Answers a peer that asks for the payload of exactly that entry: also while the replica takes no part
+    /// in its group itself.
+    pub(crate) async fn answer_entry(
+        &self,
+        frame: &Frame,
+        ask: EntryV1,
+    ) -> Result<(Bytes, Vec<Bytes>), PeerError> {
+        let replica = self.pool.replica(frame.to).filter(|one| one.family() == frame.family);
+        let replica = replica.ok_or(PeerError::ReplicaNotHere)?;
+        let unreadable = |error: std::io::Error| PeerError::Refused(error.to_string());
+        if let Some(payload) = entry_payload(&replica, ask).await.map_err(unreadable)? {
+            return Ok((Bytes::new(), vec![payload]));
+        }
+        let held = replica.log().try_get_log_entries(ask.index..=ask.index).await;
+        let held = held.map_err(unreadable)?.first().map(|entry| entry.log_id);
+        let passed = replica.applied().is_some_and(|applied| applied.index >= ask.index);
+        let committed = passed && held.is_none_or(|held| held == log_id(ask.term, ask.index));
+        Ok((EntryReplyV1 { committed }.encode_to_vec().into(), Vec::new()))
+    }
+}
+
+/// The payload of exactly that entry, if this replica has it and it is a write.
+async fn entry_payload<E: Env>(
+    replica: &Replica<E>,
+    ask: EntryV1,
+) -> std::io::Result<Option<Bytes>> {
+    let found = replica.log().limited_get_log_entries(ask.index, ask.index + 1).await?;
+    let entry = found.into_iter().find(|entry| entry.log_id == log_id(ask.term, ask.index));
+    Ok(match entry.map(|entry| entry.payload) {
+        Some(EntryPayload::Normal(command)) => match command.body {
+            Body::Write { data: WriteData::Memory(payload), .. } => Some(payload),
+            _ => None,
+        },
+        _ => None,
+    })
+}

@@ -1,0 +1,112 @@
+//! How the Raft group of a new volume begins.
+//!
+//! A volume's replicas do not change before it is ready, so each writes the same first entry itself, and
+//! any majority of them can elect a leader: the volume depends on no single node. To save the wait for an
+//! election time-out, the lowest replica campaigns as soon as all are there. One that is made later
+//! joins like a follower that has been away.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::{FamilyId, NodeId};
+use ballast_cluster::{Command, Replica, ReplicaState, VolumePhase};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_raft_store::pool::PoolFailure;
+use ballast_raft_store::types::{Member, Membership};
+
+use super::Groups;
+
+/// How long a new volume waits for the replica of a node that answers. Making one takes milliseconds.
+const STRAGGLER_MAX: Duration = Duration::from_secs(5);
+
+/// How long one round of `reconcile` waits for the first election.
+const ELECTION_MAX: Duration = Duration::from_secs(1);
+
+/// The replicas of a volume that is being created; `None` when it is ready, and may have others.
+fn founders<E: Env>(groups: &Groups<E>, family: FamilyId) -> Option<Vec<Replica>> {
+    let state = groups.cluster.state();
+    let is_new = state.volume_of_family(family)?.phase == VolumePhase::Creating;
+    is_new.then(|| state.replicas_of(family).copied().collect())
+}
+
+fn members(replicas: &[Replica]) -> BTreeMap<u64, Member> {
+    replicas.iter().map(|it| (it.id.0, Member { node: it.node })).collect()
+}
+
+/// Gives a replica that was just made its group's first entry, if the volume is new.
+pub(crate) async fn begin_log<E: Env>(
+    groups: &Groups<E>,
+    own: &Replica,
+) -> Result<(), PoolFailure> {
+    match (founders(groups, own.family), groups.pool.replica(own.id)) {
+        (Some(all), Some(stored)) => stored.begin_log(Membership::from(members(&all))).await,
+        _ => Ok(()),
+    }
+}
+
+/// Tells the cluster that a new volume is ready, once its group has committed an entry.
+pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
+    let family = own.family;
+    let (Some(all), Some(group)) = (founders(groups, family), groups.group(family)) else { return };
+    let answers = |node| node == groups.config.node || groups.links.peer(node).is_some();
+    if can_form(&all, own, answers) {
+        if group.replica().last().is_some() {
+            group.campaign_first().await;
+        } else if group.initialize(members(&all)).await.is_err() {
+            // An older program made this replica, with an empty log.
+            return;
+        }
+        let mut applied = group.applied();
+        timeout(&groups.env, ELECTION_MAX, applied.wait_for(Option::is_some)).await;
+    } else if group.uptime() < STRAGGLER_MAX {
+        return;
+    }
+    if group.applied_id().is_some() {
+        let _ = groups.cluster.propose(&Command::FamilyFormed { family }).await;
+    }
+}
+
+/// Whether it is for `own` to form the group of these replicas. `answers`: whether a node does.
+fn can_form(all: &[Replica], own: &Replica, answers: impl Fn(NodeId) -> bool) -> bool {
+    let all_but_away = all.iter().filter(|it| answers(it.node));
+    let (there, others): (Vec<&Replica>, Vec<&Replica>) =
+        all_but_away.partition(|it| it.state == ReplicaState::Ready);
+    let is_awaited = others.iter().any(|it| it.state == ReplicaState::Creating);
+    let first = there.iter().map(|it| it.id).min();
+    there.len() * 2 > all.len() && !is_awaited && first == Some(own.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::{PoolId, ReplicaId};
+
+    use super::*;
+
+    #[test]
+    fn a_group_forms_without_replicas_whose_nodes_are_away() {
+        let mut all = [1, 2, 3].map(|number: u8| Replica {
+            id: ReplicaId(number.into()),
+            family: FamilyId(1),
+            node: NodeId(number.into()),
+            pool: PoolId::from_bytes([number; 16]),
+            state: ReplicaState::Creating,
+        });
+        let formers = |all: &[Replica], away: &[u32]| -> Vec<u32> {
+            let answers = |node: NodeId| !away.contains(&node.0);
+            let formers = all.iter().filter(|own| can_form(all, own, answers));
+            formers.map(|replica| replica.node.0).collect()
+        };
+        let none: [u32; 0] = [];
+        all[1].state = ReplicaState::Ready;
+        assert_eq!(formers(&all, &[1, 3]), none, "one of three is no majority");
+        all[2].state = ReplicaState::Ready;
+        assert_eq!(formers(&all, &[]), none, "the first one will be there soon");
+        assert_eq!(formers(&all, &[1]), [2]);
+        all[0].state = ReplicaState::Lost;
+        assert_eq!(formers(&all, &[]), [2]);
+        all[0].state = ReplicaState::Ready;
+        assert_eq!(formers(&all, &[]), [1]);
+        assert_eq!(formers(&all, &[1]), [2], "the first one was made, and is away now");
+    }
+}

@@ -1,0 +1,256 @@
+//! Keeps the members of each group that leads here what the cluster group says they should be.
+//!
+//! A replica whose pool was lost is replaced by one with a new id (hazard F5): that joins as a
+//! learner, is brought up like any follower that is far behind, and becomes a voter in the same
+//! change that takes the old one out. Where a group that is led elsewhere has other members than it
+//! should have, its leader is asked whether it has heard of that: one that does not hear the cluster
+//! group makes room. Never makes or drops a replica: `reconcile` does.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_cluster::{Command, Replica, ReplicaState, Reply, VolumePhase};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_raft_store::types::Member;
+use ballast_volume::group::Group;
+use openraft::ChangeMembers;
+use openraft::async_runtime::WatchReceiver;
+
+use super::{Groups, leases};
+
+const ROUND: Duration = Duration::from_secs(1);
+
+/// How long a round waits for a change of members. One that takes longer stays in the log, and a later
+/// round finishes it: a group without a majority must not stop the repairs of the others.
+const CHANGE_MAX: Duration = Duration::from_secs(3);
+
+/// Every so many rounds a member of a group that is not what it should be asks whether its leader has
+/// heard of that.
+const ASK_ROUNDS: u32 = 5;
+
+impl<E: Env> Groups<E> {
+    pub(crate) async fn run_membership(self: Rc<Self>) {
+        let mut unsettled = BTreeMap::new();
+        loop {
+            let env = &self.env;
+            if self.refusal().is_none() {
+                round(&self, &mut unsettled).await;
+            }
+            env.sleep(ROUND).await;
+        }
+    }
+}
+
+/// `unsettled` has for how many rounds in turn a group that is led elsewhere was not what it should be.
+async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<FamilyId, u32>) {
+    if let Some(group) = groups.cluster.group() {
+        timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
+    }
+    let families = groups.families();
+    let mut before = std::mem::take(unsettled);
+    for family in families {
+        let group = family.group();
+        if group.leading_term().is_some() && tell_who_is_left(groups, group).await {
+            continue;
+        }
+        let Some(wanted) = wanted_of_family(groups, group) else { continue };
+        if group.leading_term().is_some() {
+            timeout(&groups.env, CHANGE_MAX, settle(group, wanted)).await;
+        } else if is_unsettled(group, &wanted) {
+            let id = group.replica().family();
+            let rounds = before.remove(&id).unwrap_or(0) + 1;
+            unsettled.insert(id, rounds);
+            if rounds.is_multiple_of(ASK_ROUNDS)
+                && let Some(leader) = group.leader_node()
+            {
+                leases::ask_to_hear(groups, leader, id).await;
+            }
+        }
+    }
+}
+
+/// A group that a recovery took up again has members fewer than its volume is to have replicas: the cluster
+/// is told who is left, and places others. Answers whether there was something to tell.
+async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool {
+    let family = group.replica().family();
+    let Members { voters, is_joint, .. } = members_of(group);
+    // A learner that is lost again before it was filled holds nothing.
+    let members = {
+        let state = groups.cluster.state();
+        let voters = voters.into_iter().map(ReplicaId);
+        let members: BTreeSet<_> = voters.filter(|&id| !state.is_left_behind(id)).collect();
+        if is_joint || !state.lacks_replicas(family, &members) {
+            return false;
+        }
+        members
+    };
+    // Only who leads for certain knows.
+    if group.pass().await.is_err() {
+        return true;
+    }
+    tracing::warn!(%family, ?members, "tells the cluster which replicas are left");
+    match groups.cluster.propose(&Command::ReplicasLeft { family, members }).await {
+        Ok(Reply::Refused(refusal)) => tracing::error!(%family, %refusal, "no replica is added"),
+        Ok(_) => {}
+        Err(error) => tracing::debug!(%family, %error, "the cluster is not told yet"),
+    }
+    true
+}
+
+/// The cluster group's members. A replacement counts once its pool was seen; who is replaced counts until
+/// then, unless a recovery took the member out.
+fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u64, Member> {
+    let known = members_of(group).known;
+    let state = groups.cluster.state();
+    let joined = state.nodes().filter(|node| node.member.is_some() && !node.replacing);
+    let joined: BTreeMap<_, _> = joined.map(|node| (node.id, node.cluster_member())).collect();
+    let is_taken_out = |node: NodeId| {
+        let replacing = state.node(node).is_some_and(|it| it.replacing);
+        replacing && !known.values().any(|member| member.node == node)
+    };
+    let founders = groups.config.founders.iter().filter(|it| !is_taken_out(it.node));
+    let founders = founders.map(|founder| {
+        let own = ReplicaId(u64::from(founder.node.0));
+        // One that waits for its next pool is in the group as it was; its first id would be an older one.
+        let held = known.iter().filter(|(_, member)| member.node == founder.node);
+        let held = held.map(|(&id, _)| ReplicaId(id)).max();
+        let member = joined.get(&founder.node).copied().or(held).unwrap_or(own);
+        (member.0, Member { node: founder.node })
+    });
+    founders.collect()
+}
+
+fn wanted_of_family<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTreeMap<u64, Member>> {
+    let state = groups.cluster.state();
+    let family = group.replica().family();
+    let volume = state.volume_of_family(family)?;
+    if volume.phase != VolumePhase::Ready {
+        return None;
+    }
+    let all = state.replicas_of(family);
+    // A replica that is still to be made can't be brought up yet. One that the group was formed without is a
+    // member already.
+    let voters = members_of(group).voters;
+    let is_member = |replica: &&Replica| match replica.state {
+        ReplicaState::Creating => voters.contains(&replica.id.0),
+        state => matches!(state, ReplicaState::Ready | ReplicaState::Lost),
+    };
+    let wanted: BTreeMap<_, _> = all
+        .filter(is_member)
+        .map(|replica| (replica.id.0, Member { node: replica.node }))
+        .collect();
+    // While one is missing the group may grow, and nothing else.
+    let only_grows = voters.iter().all(|id| wanted.contains_key(id));
+    (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
+}
+
+/// The members of a group as its leader has them.
+struct Members {
+    voters: BTreeSet<u64>,
+    known: BTreeMap<u64, Member>,
+    /// Those that have all but what is on its way (`ballast_volume::in_sync`).
+    level: BTreeSet<ReplicaId>,
+    /// A change was begun and not ended.
+    is_joint: bool,
+}
+
+fn members_of<E: Env>(group: &Group<E>) -> Members {
+    let level = group.level();
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let membership = metrics.membership_config.membership();
+    Members {
+        voters: membership.voter_ids().collect(),
+        known: membership.nodes().map(|(&id, &member)| (id, member)).collect(),
+        level,
+        is_joint: membership.get_joint_config().len() > 1,
+    }
+}
+
+/// Whether a group is not, or not yet, what this node has heard that it should be.
+fn is_unsettled<E: Env>(group: &Group<E>, wanted: &BTreeMap<u64, Member>) -> bool {
+    let Members { voters, known, .. } = members_of(group);
+    !is_outdated(wanted, &known) && !voters.iter().eq(wanted.keys())
+}
+
+/// A node's ids only rise: whether the group knows a newer one, so that this node's view of the
+/// cluster is old.
+fn is_outdated(wanted: &BTreeMap<u64, Member>, known: &BTreeMap<u64, Member>) -> bool {
+    wanted
+        .iter()
+        .any(|(id, old)| known.iter().any(|(other, member)| member.node == old.node && other > id))
+}
+
+/// Learners that were replaced in their turn before they became voters.
+fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTreeSet<u64> {
+    let is_replaced = |id: u64, node| known.range(id + 1..).any(|(_, later)| later.node == node);
+    let learners = known.iter().filter(|(id, _)| !voters.contains(id));
+    learners.filter(|(id, member)| is_replaced(**id, member.node)).map(|(id, _)| *id).collect()
+}
+
+/// One step towards `wanted`, if this node leads the group and it is not there yet.
+async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
+    if group.leading_term().is_none() {
+        return;
+    }
+    let Members { voters, known, level, is_joint } = members_of(group);
+    let lost_learners = lost_learners(&voters, &known);
+    if !is_joint && voters.iter().eq(wanted.keys()) && lost_learners.is_empty() {
+        return;
+    }
+    if is_outdated(&wanted, &known) {
+        return;
+    }
+    // It may sleep; a change of members is something to be awake for.
+    if group.pass().await.is_err() {
+        return;
+    }
+    let family = group.replica().family();
+    if is_joint {
+        // Whoever began the change has judged it: it is finished, not turned round.
+        let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
+        if let Err(error) = group.raft().change_membership(finish, false).await {
+            tracing::warn!(%family, %error, "change of members not finished");
+        }
+        return;
+    }
+    if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
+        tracing::warn!(%family, replica = next, "a replacement joins as a learner");
+        if let Err(error) = group.raft().add_learner(next, member, false).await {
+            tracing::warn!(%family, replica = next, %error, "learner not added");
+        }
+        return;
+    }
+    if !lost_learners.is_empty() {
+        let change = ChangeMembers::RemoveNodes(lost_learners);
+        if let Err(error) = group.raft().change_membership(change, false).await {
+            tracing::warn!(%family, %error, "lost learners not removed");
+        }
+        return;
+    }
+    // Until its replacement is level, the lost one stays: it counts for nothing but the size of a
+    // majority. A group of one (after a recovery) becomes one of two on the way to three: either of them
+    // stops it then, but no write is on one disk only.
+    let before = |node| known.iter().find(|(id, old)| voters.contains(id) && old.node == node);
+    let target: BTreeSet<u64> = wanted
+        .iter()
+        .filter_map(|(id, member)| match voters.contains(id) || level.contains(&ReplicaId(*id)) {
+            true => Some(*id),
+            false => before(member.node).map(|(&id, _)| id),
+        })
+        .collect();
+    // Lost ones without a successor on their node go when others can take their places.
+    let shrinks = target.len() < wanted.len().min(voters.len());
+    if shrinks || target == voters {
+        return;
+    }
+    match group.raft().change_membership(target.clone(), false).await {
+        Ok(_) => {
+            tracing::warn!(%family, before = ?voters, after = ?target, "lost replicas are replaced")
+        }
+        Err(error) => tracing::warn!(%family, %error, "members not changed"),
+    }
+}

@@ -1,0 +1,175 @@
+//! The Raft groups that have a member on this shard, kept as the cluster group says they should be.
+//!
+//! Owns the running members, the attachments that this node vouches for, and whether the cluster has
+//! accepted the pool. Knows no host protocol, and repairs nothing.
+
+mod attach;
+mod doubt;
+mod families;
+mod fetch;
+mod forgotten;
+mod forming;
+mod leadership;
+mod leases;
+mod members;
+mod messages;
+mod quiesce;
+mod raft_server;
+mod reconcile;
+mod renewal;
+mod report;
+mod report_messages;
+mod standing;
+mod successor;
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use ballast_block::buffer::BufferPool;
+use ballast_block::{AttachmentId, FamilyId, NodeId, ReplicaId, ShardId};
+use ballast_cluster::PoolStart;
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::pool::Pool;
+use ballast_volume::family::Family;
+use ballast_volume::group::Group;
+use openraft::async_runtime::WatchReceiver;
+use tokio::sync::watch;
+
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::peers::links::Links;
+use crate::peers::transfers::Transfers;
+use crate::space::Space;
+
+pub(crate) use self::fetch::Told;
+pub(crate) use self::forgotten::hear_of_log;
+pub(crate) use self::leadership::{MoveLeaderV1, MovedV1};
+pub(crate) use self::leases::COPY_LAG_MAX;
+pub use self::leases::{ContentReply, LeaseError};
+pub(crate) use self::messages::{
+    AttachReplyV1, AttachV1, AttachmentV1, DONE, HELD, LEASED, NOT_LEADER, NOT_LEASED,
+};
+pub(crate) use self::quiesce::SleepV1;
+pub(crate) use self::raft_server::follow;
+pub use self::report_messages::{NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
+
+/// The groups of one shard.
+pub(crate) struct Groups<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    shard: ShardId,
+    pool: Pool<E>,
+    buffers: BufferPool,
+    begun: Instant,
+    stopping: watch::Sender<bool>,
+    links: Rc<Links<E>>,
+    transfers: Rc<Transfers<E>>,
+    cluster: Rc<ClusterGroup<E>>,
+    space: Rc<Space<E>>,
+    families: RefCell<BTreeMap<FamilyId, Family<E>>>,
+    /// Replicas that take no part any more, and of which the log has told.
+    told_of: RefCell<BTreeSet<ReplicaId>>,
+    /// Families that are being started or stopped right now.
+    changing: RefCell<BTreeSet<FamilyId>>,
+    /// Attachments that a client of this node holds now.
+    attachments: RefCell<BTreeMap<AttachmentId, FamilyId>>,
+    /// Whether the cluster has accepted this start of the pool.
+    announced: Cell<bool>,
+    /// A later start of the pool that the cluster knows, as it told this process.
+    told: Cell<Option<PoolStart>>,
+    /// Why the cluster does not take this pool, for ever, if so.
+    refused: RefCell<Option<String>>,
+    /// Why the cluster group refused this start when it was asked last; it is asked again.
+    not_accepted: RefCell<Option<String>>,
+}
+
+impl<E: Env> Groups<E> {
+    pub(crate) fn new(
+        context: &ShardContext<E>,
+        links: &Rc<Links<E>>,
+        transfers: &Rc<Transfers<E>>,
+        cluster: &Rc<ClusterGroup<E>>,
+        space: &Rc<Space<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            shard: context.shard,
+            pool: context.pool.clone(),
+            buffers: context.buffers.clone(),
+            begun: context.begun,
+            stopping: context.stopping.clone(),
+            links: links.clone(),
+            transfers: transfers.clone(),
+            cluster: cluster.clone(),
+            space: space.clone(),
+            families: RefCell::default(),
+            told_of: RefCell::default(),
+            changing: RefCell::default(),
+            attachments: RefCell::default(),
+            announced: Cell::new(false),
+            told: Cell::new(None),
+            refused: RefCell::default(),
+            not_accepted: RefCell::default(),
+        })
+    }
+
+    /// The member that is here of that family's group, or of the cluster group.
+    pub(crate) fn group(&self, family: FamilyId) -> Option<Group<E>> {
+        match family {
+            FamilyId::CLUSTER => self.cluster.group().cloned(),
+            _ => self.families.borrow().get(&family).map(|family| family.group().clone()),
+        }
+    }
+
+    /// All groups that have a member here.
+    pub(crate) fn all(&self) -> Vec<Group<E>> {
+        let families = self.families.borrow();
+        let families = families.values().map(|family| family.group().clone());
+        self.cluster.group().cloned().into_iter().chain(families).collect()
+    }
+
+    /// The family's member on this shard, if it runs.
+    pub(crate) fn family(&self, family: FamilyId) -> Option<Family<E>> {
+        self.families.borrow().get(&family).cloned()
+    }
+
+    /// All families that run on this shard.
+    pub(crate) fn families(&self) -> Vec<Family<E>> {
+        self.families.borrow().values().cloned().collect()
+    }
+
+    /// Whether the cluster has accepted this start of the pool.
+    pub(crate) fn is_accepted(&self) -> bool {
+        self.announced.get()
+    }
+
+    /// Why the cluster has refused this pool for good, if it has.
+    pub(crate) fn refusal(&self) -> Option<String> {
+        self.refused.borrow().clone()
+    }
+
+    /// Stops all members. Their replicas stay on the pool.
+    pub(crate) async fn stop(&self) {
+        let families = self.families.take();
+        for family in families.values() {
+            family.stop().await;
+        }
+        if let Some(group) = self.cluster.group() {
+            group.stop().await;
+        }
+    }
+
+    /// The members of a group on other nodes, by replica id.
+    pub(crate) fn other_members(&self, group: &Group<E>) -> Vec<(NodeId, ReplicaId)> {
+        let metrics = group.raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let nodes = metrics.membership_config.membership().nodes();
+        let own = self.config.node;
+        let others = nodes.filter(|(_, member)| member.node != own);
+        others.map(|(&id, member)| (member.node, ReplicaId(id))).collect()
+    }
+}

@@ -1,0 +1,87 @@
+//! Puts idle families of this node to sleep, and wakes them when a node is lost.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_volume::family::Family;
+use openraft::async_runtime::WatchReceiver;
+use prost::Message;
+
+use super::Groups;
+use crate::peers::calls::{FlagV1, Tag, decode};
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+
+/// Looks at all families in the time after which one sleeps.
+const ROUNDS: u32 = 5;
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Asks a member to sleep.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct SleepV1 {
+    /// The leader's term.
+    #[prost(uint64, tag = "1")]
+    pub(crate) term: u64,
+    /// The last index that every member has.
+    #[prost(uint64, tag = "2")]
+    pub(crate) last: u64,
+}
+
+impl<E: Env> Groups<E> {
+    pub(crate) async fn run_quiesce(self: Rc<Self>) {
+        loop {
+            let env = &self.env;
+            let now = env.now();
+            let idle = self.config.sleep_after;
+            let since = Instant(now.0.saturating_sub(nanos(idle)));
+            let families = self.families();
+            for family in families {
+                if let Some((term, last)) = family.group().may_sleep(since) {
+                    put_to_sleep(&self, &family, SleepV1 { term, last }, since).await;
+                }
+            }
+            env.sleep(idle / ROUNDS).await;
+        }
+    }
+
+    /// The link to a node went down: what it led may be without a leader.
+    pub(crate) fn lost_node(&self, node: NodeId) {
+        for family in self.families.borrow().values() {
+            family.group().lost_node(node);
+        }
+    }
+}
+
+fn nanos(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
+}
+
+/// Every member must agree; one that does not answer keeps the leader awake, and the leader's next
+/// heartbeat wakes those that agreed.
+async fn put_to_sleep<E: Env>(
+    groups: &Groups<E>,
+    family: &Family<E>,
+    ask: SleepV1,
+    since: Instant,
+) {
+    let own = family.group().replica().id();
+    let members: Vec<(ReplicaId, NodeId)> = {
+        let metrics = family.group().raft().server_metrics();
+        let metrics = metrics.borrow_watched();
+        let nodes = metrics.membership_config.membership().nodes();
+        nodes.map(|(&id, member)| (ReplicaId(id), member.node)).collect()
+    };
+    for (to, node) in members.into_iter().filter(|&(id, _)| id != own) {
+        let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&ask));
+        let frame = Frame { family: family.group().replica().family(), from: own, to, ..plain };
+        let answer = groups.links.call(node, Lane::Control, frame, ANSWER_MAX).await;
+        let answer = answer.and_then(|reply| decode::<FlagV1>(reply.body));
+        if !answer.is_ok_and(|agreed| agreed.flag) {
+            return;
+        }
+    }
+    family.group().sleep_as_leader(ask.term, since);
+}

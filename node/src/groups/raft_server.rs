@@ -1,0 +1,139 @@
+//! The receiving side of Raft: votes, heartbeats and streams of entries from other nodes.
+//!
+//! Step 5 of a write, on a follower. A replica that is not here is never created by a message, and a
+//! suspect neither leads nor acknowledges to its old leader (hazards F5, F6).
+
+use std::rc::Rc;
+
+use ballast_env::Env;
+use ballast_raft_store::replica::Health;
+use ballast_raft_store::types::TypeConfig;
+use ballast_volume::group::Group;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::mpsc;
+
+use super::Groups;
+use crate::peers::calls::{CallReply, Tag, refused};
+use crate::peers::connection::PeerError;
+use crate::peers::raft_codec as codec;
+use crate::peers::wire::Frame;
+
+impl<E: Env> Groups<E> {
+    /// The group that a frame speaks to, if exactly that replica is here.
+    pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+        let group = self.group(frame.family);
+        group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
+    }
+
+    /// Answers a vote, a leadership transfer or a heartbeat.
+    pub(crate) async fn answer_raft(&self, tag: Tag, frame: &Frame, body: &[u8]) -> CallReply {
+        let group = self.addressed_by(frame)?;
+        let answer = match tag {
+            Tag::Vote | Tag::PreVote => {
+                let request = codec::decode_vote(body).map_err(refused)?;
+                if !group.may_vote(&request) {
+                    return Err(refused("this replica does not vote for that now"));
+                }
+                let reply = match tag {
+                    Tag::Vote => group.raft().vote(request).await,
+                    _ => group.raft().pre_vote(request).await,
+                };
+                group.wake();
+                codec::encode_vote_reply(&reply.map_err(refused)?).into()
+            }
+            Tag::Transfer => {
+                let request = codec::decode_transfer(body).map_err(refused)?;
+                let is_next = request.to_node_id() == &group.replica().id().0;
+                // The library would have it campaign, whatever forbids its elections: what it may have
+                // lost, and a vote of it, would be missing (hazard F6).
+                let replica = group.replica();
+                if is_next && (replica.health() != Health::Good || replica.lost().is_some()) {
+                    return Err(refused("this replica has lost something: it does not lead"));
+                }
+                let taken = group.raft().handle_transfer_leader(request).await.map_err(refused)?;
+                taken.map_err(refused)?;
+                if is_next {
+                    // A leader that sleeps sends no heartbeats: the others would replace it.
+                    group.wake();
+                }
+                Bytes::new()
+            }
+            _ => {
+                let request = codec::decode_append(body, &frame.payload).map_err(refused)?;
+                accept_from(&group, &request)?;
+                let previous = request.prev_log_id;
+                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                let reply = group.raft().append_entries(request).await.map_err(refused)?;
+                group.wake();
+                codec::encode_append_reply(
+                    &reply.into_stream_result(previous, last),
+                    group.is_whole(),
+                )
+            }
+        };
+        Ok((answer, Vec::new()))
+    }
+}
+
+/// Step 5 of a write on a follower: entries of one leader, in order, into the log.
+pub(crate) async fn follow<E: Env>(
+    group: Group<E>,
+    frames: mpsc::Receiver<Frame>,
+    reply: Box<dyn Fn(Bytes)>,
+) -> Result<(), PeerError> {
+    let stop = Rc::new(std::cell::RefCell::new(None));
+    let failed = stop.clone();
+    let member = group.clone();
+    let requests = futures_util::stream::unfold(frames, move |mut frames| {
+        let (failed, member) = (failed.clone(), member.clone());
+        async move {
+            let frame = frames.recv().await?;
+            match decode_request(&member, &frame) {
+                Ok(request) => Some((request, frames)),
+                Err(error) => {
+                    *failed.borrow_mut() = Some(error);
+                    None
+                }
+            }
+        }
+    });
+    let mut answers = std::pin::pin!(group.raft().stream_append(requests));
+    while let Some(answer) = answers.next().await {
+        reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
+        // After the entry, which is a sign of life of the leader: before it, the first tick of a
+        // woken member would campaign (hazard 14).
+        group.wake();
+    }
+    match stop.borrow_mut().take() {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
+}
+
+fn decode_request<E: Env>(
+    group: &Group<E>,
+    frame: &Frame,
+) -> Result<AppendEntriesRequest<TypeConfig>, PeerError> {
+    let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
+    accept_from(group, &request)?;
+    Ok(request)
+}
+
+fn accept_from<E: Env>(
+    group: &Group<E>,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), PeerError> {
+    let term = request.vote.leader_id.term;
+    if !group.may_acknowledge(term) {
+        return Err(PeerError::Refused(format!(
+            "{} may have lost entries: it waits for a leader of a newer term than {term}",
+            group.replica().id()
+        )));
+    }
+    if let Some(commit) = request.leader_commit {
+        group.note_commit(term, commit);
+    }
+    Ok(())
+}

@@ -1,0 +1,334 @@
+//! Makes this node what the cluster group says it should be, again and again.
+//!
+//! Each step is idempotent and looks at what is there: a crash between any two is made good by the
+//! next round. A replica is made only while the cluster knows it as "creating", so a pool that
+//! lost one never makes it anew under the same id (hazard F5).
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_volume::family::Family;
+use ballast_volume::state::FoundingV1;
+
+use super::standing::{self, announce, space};
+use super::{Groups, forming, leases, successor};
+use crate::cluster_group::cluster_replica;
+
+/// How long a round waits for a change of the cluster's state before it looks anyway.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+
+/// How long a start waits for what peers know of last writes; then the rounds go on with it.
+const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
+
+impl<E: Env> Groups<E> {
+    pub(crate) async fn run_reconcile(self: Rc<Self>) {
+        start_existing(&self).await;
+        form_cluster(&self).await;
+        let mut changes = self.cluster.changes();
+        loop {
+            let env = &self.env;
+            changes.seen();
+            standing::check_is_latest(&self);
+            if self.refusal().is_some() {
+                return;
+            }
+            if !self.is_accepted() {
+                // What was in doubt when no peer was there yet.
+                start_existing(&self).await;
+                announce(&self).await;
+            }
+            if self.is_accepted() {
+                round(&self).await;
+            }
+            tokio::select! {
+                biased;
+                going_on = changes.next() => if !going_on {
+                    // Shard 0 has ended: nobody knows what this one should be any more.
+                    return self.refuse("shard 0 of this node takes no part any more");
+                },
+                () = env.sleep(ROUND_MAX) => {}
+            }
+        }
+    }
+}
+
+/// What is on the pool runs at once: it needs no quorum of the cluster group to serve. But a family
+/// with one replica has no peer that would stop a pool which went back in time: it waits until the
+/// cluster has accepted the pool.
+async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
+    let known = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.shard);
+    if known != Some(groups.shard) {
+        // It is new, or configured for another shard than it was; the cluster will say.
+        return;
+    }
+    let mut in_doubt = Vec::new();
+    for replica in groups.pool.replicas() {
+        let family = replica.family();
+        let is_running = groups.families.borrow().contains_key(&family);
+        if family == ballast_block::FamilyId::CLUSTER || is_running {
+            continue;
+        }
+        // A member joins in only once its creation was confirmed; that may not be known here yet.
+        let (known, alone) = {
+            let state = groups.cluster.state();
+            let known = state.replica(replica.id()).map(|replica| replica.state);
+            (known, state.replicas_of(family).count() < 2)
+        };
+        if known == Some(ReplicaState::Ready) && !alone {
+            groups.start_family(replica.clone()).await;
+            if replica.doubtful_entry().is_some() {
+                in_doubt.push(replica);
+            }
+        }
+    }
+    // Links to those who know are being made.
+    let end = groups.env.now().after(PEERS_THERE_MAX);
+    while !in_doubt.is_empty() && groups.env.now() < end {
+        groups.env.sleep(RETRY_PAUSE).await;
+        for replica in &in_doubt {
+            groups.start_family(replica.clone()).await;
+        }
+        in_doubt.retain(|replica| replica.doubtful_entry().is_some());
+    }
+}
+
+async fn form_cluster<E: Env>(groups: &Rc<Groups<E>>) {
+    let Some(cluster) = groups.cluster.member() else { return };
+    let lowest = groups.config.founders.iter().map(|founder| founder.node).min();
+    let own = cluster.group().replica().id();
+    // A replacement joins the group that there is.
+    if lowest == Some(groups.config.node) && own == cluster_replica(groups.config.node) {
+        let _ = cluster.form().await;
+    }
+}
+
+async fn round<E: Env>(groups: &Rc<Groups<E>>) {
+    let own = {
+        let (node, shard) = (groups.config.node, groups.shard);
+        own_replicas(&groups.cluster.state(), node, shard, groups.pool.id())
+    };
+    for (replica, volume) in own {
+        match (replica.state, volume) {
+            (ReplicaState::Creating, Some(volume)) => create(groups, &replica, &volume).await,
+            (ReplicaState::Ready, Some(volume)) => keep(groups, &replica, &volume).await,
+            (ReplicaState::Removing, _) => remove(groups, &replica).await,
+            (ReplicaState::Lost, _) => stop_lost(groups, &replica).await,
+            _ => {}
+        }
+    }
+    report_pool(groups).await;
+}
+
+/// What the state wants on this pool. What it has on others of this shard is not ours to make: they
+/// were here before this one.
+fn own_replicas(
+    state: &ClusterState,
+    node: NodeId,
+    shard: ShardId,
+    pool: PoolId,
+) -> Vec<(Replica, Option<Volume>)> {
+    let on_shard = state.replicas_on_shard(node, shard);
+    let own = on_shard.filter(|replica| replica.pool == pool).cloned();
+    own.map(|replica| {
+        let volume = state.volume_of_family(replica.family).cloned();
+        (replica, volume)
+    })
+    .collect()
+}
+
+async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
+    let now = space(groups);
+    let pool = groups.links.identity().pool;
+    let worth = {
+        let state = groups.cluster.state();
+        state.pool(pool).filter(|known| known.space.worth_reporting(&now)).map(|known| known.state)
+    };
+    if let Some(state) = worth {
+        let _ = groups.cluster.propose(&Command::ReportPool { pool, space: now, state }).await;
+    }
+}
+
+async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
+    // The one that this one replaces takes no part any more. Its data stays for the time being.
+    stop_others(groups, replica).await;
+    let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes };
+    let made = async {
+        groups.make_replica(replica.id, replica.family, volume.id, founding).await?;
+        forming::begin_log(groups, replica).await.map_err(|error| error.to_string())
+    };
+    match made.await {
+        Ok(()) => {
+            let _ = groups.cluster.propose(&Command::ReplicaReady { replica: replica.id }).await;
+        }
+        Err(reason) => tracing::error!(replica = %replica.id, reason, "replica can't be made"),
+    }
+}
+
+async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
+    stop_others(groups, replica).await;
+    let running = groups.families.borrow().contains_key(&replica.family);
+    if !running {
+        match groups.pool.replica(replica.id) {
+            Some(stored) => groups.start_family(stored).await,
+            // It may have voted and acknowledged: under its id it is never made anew.
+            None => return successor::of_missing(groups, replica, volume).await,
+        }
+    }
+    successor::free_predecessors(groups, replica).await;
+    if volume.phase == VolumePhase::Creating {
+        forming::form(groups, replica).await;
+    }
+    bring_up(groups, volume).await;
+}
+
+/// Stops the family's member if it is one that this replica has taken the place of.
+async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+    let running = groups.family(replica.family);
+    if let Some(member) = running.filter(|it| it.group().replica().id() < replica.id) {
+        groups.families.borrow_mut().remove(&replica.family);
+        member.stop().await;
+    }
+}
+
+/// The family's own log decides on the size that writes are checked against, and under which leases
+/// they are taken.
+async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
+    let family = groups.family(volume.family);
+    let leads = |family: &Family<E>| family.group().leading_term().is_some();
+    let Some(family) = family.filter(leads) else { return };
+    // A group that commits nothing must not keep the other volumes waiting.
+    if let Some(Err(error)) =
+        timeout(&groups.env, ROUND_MAX, leases::bring_up(groups, &family)).await
+    {
+        tracing::debug!(volume = volume.name, %error, "can't take size and leases over yet");
+    }
+}
+
+/// A lost replica must not vote or acknowledge any more; its data stays, for people to look at.
+async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+    let member = groups.families.borrow_mut().remove(&replica.family);
+    if let Some(member) = member {
+        tracing::error!(replica = %replica.id, "the cluster calls this replica lost: stopped");
+        member.stop().await;
+    }
+}
+
+async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+    // With those that it took the place of, if they are still here.
+    let mut ids: Vec<_> =
+        groups.pool.replicas().iter().map(|one| (one.family(), one.id())).collect();
+    ids.retain(|(family, id)| *family == replica.family && *id <= replica.id);
+    for (family, id) in ids {
+        if let Err(reason) = groups.remove_replica(family, id).await {
+            return tracing::error!(replica = %id, reason, "replica can't be removed");
+        }
+    }
+    let _ = groups.cluster.propose(&Command::ReplicaRemoved { replica: replica.id }).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use ballast_block::{ClusterId, Level, ReplicaId, VolumeId};
+    use ballast_cluster::{CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply};
+
+    use super::*;
+    use crate::groups::standing::knows;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn pool(number: u8) -> PoolId {
+        PoolId::from_bytes([number; 16])
+    }
+
+    /// A start of a node with a pool on shard 1: its boot counter and its incarnation.
+    fn boots(state: &mut ClusterState, node: NodeId, number: u8, start: (u64, u64)) {
+        let (boot_counter, incarnation) = start;
+        let space = PoolSpace { capacity_bytes: 1 << 30, used_bytes: 0 };
+        let booted = Command::NodeBooted(NodeBooted {
+            node,
+            pool: pool(number),
+            shard: ShardId(1),
+            boot_counter,
+            incarnation,
+            space,
+            settled: 0,
+            settled_boot: 0,
+            offered: 0,
+            member: None,
+            told: None,
+            level: Level::FIRST,
+        });
+        assert_eq!(state.apply(booted), Reply::Done);
+    }
+
+    /// Three nodes with a pool each, and a volume whose replicas are to be made there.
+    fn older() -> ClusterState {
+        let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
+        for number in 1..=3 {
+            let node = NodeId(number.into());
+            let register = RegisterNode {
+                node,
+                name: format!("n{number}"),
+                peer_address: format!("10.0.0.{number}:7100"),
+                labels: BTreeMap::new(),
+            };
+            assert_eq!(state.apply(Command::RegisterNode(register)), Reply::Done);
+            boots(&mut state, node, number, (1, 100));
+        }
+        let create = CreateVolume {
+            volume: VolumeId::from_bytes([1; 16]),
+            name: "first".to_owned(),
+            size_bytes: 16 << 20,
+            replicas: 3,
+            created_at_ms: 0,
+            preferred: Vec::new(),
+            absent: Vec::new(),
+        };
+        state.apply(Command::CreateVolume(create));
+        let wanted = own_replicas(&state, NODE, ShardId(1), pool(1));
+        let creating = |(it, volume): &(Replica, Option<Volume>)| {
+            it.state == ReplicaState::Creating && volume.is_some()
+        };
+        assert!(wanted.len() == 1 && wanted.iter().all(creating), "{wanted:?}");
+        state
+    }
+
+    #[test]
+    fn a_start_is_known_only_by_a_state_that_has_it() {
+        let mut state = older();
+        assert!(knows(&state, pool(1), (1, 100)));
+        // A later start; another process with the same counter, as on a copy of the pool.
+        for start in [(2, 101), (1, 101)] {
+            assert!(!knows(&state, pool(1), start), "{start:?}");
+        }
+        boots(&mut state, NODE, 1, (2, 101));
+        assert!(knows(&state, pool(1), (2, 101)) && !knows(&state, pool(1), (1, 100)));
+    }
+
+    #[test]
+    fn a_state_from_before_a_pool_was_replaced_makes_no_replica_on_what_replaced_it() {
+        let mut state = older();
+        let before = own_replicas(&state, NODE, ShardId(1), pool(1))[0].0;
+        assert!(!knows(&state, pool(9), (1, 200)));
+        assert!(own_replicas(&state, NODE, ShardId(1), pool(9)).is_empty());
+        let made: Vec<ReplicaId> = state.replicas_of(before.family).map(|it| it.id).collect();
+        for replica in made {
+            state.apply(Command::ReplicaReady { replica });
+        }
+        state.apply(Command::FamilyFormed { family: before.family });
+        let replace = Command::ReplacePool { node: NODE, pool: pool(1), guarded: true };
+        assert_eq!(state.apply(replace), Reply::GivenUp);
+        boots(&mut state, NODE, 9, (1, 200));
+        assert!(knows(&state, pool(9), (1, 200)));
+        let wanted = own_replicas(&state, NODE, ShardId(1), pool(9));
+        assert_eq!(wanted.len(), 1);
+        assert_ne!(wanted[0].0.id, before.id, "an id is made once");
+    }
+}

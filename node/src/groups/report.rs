@@ -1,0 +1,242 @@
+//! What this node knows of itself, for peers and administrators.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_cluster::PoolSpace;
+use ballast_env::Env;
+use ballast_raft_store::pool::Space;
+use ballast_raft_store::types::StoredMembership;
+use ballast_volume::command::Writer;
+use ballast_volume::group::Group;
+use openraft::ServerState;
+use openraft::async_runtime::WatchReceiver;
+
+use super::Groups;
+use super::report_messages::{NodeReportV1, ReplicaReportV1, WriterV1};
+use crate::peers::calls::{Tag, decode};
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+
+/// Longest wait for a peer's report: an administrator waits for it.
+const REPORT_MAX: Duration = Duration::from_secs(1);
+
+/// Entries that a replica may be behind its leader and still count as in sync, where the leader's
+/// program is of before leaders said who is level.
+const NEAR_ENTRIES: u64 = 256;
+
+impl ReplicaReportV1 {
+    /// Whether this replica, which leads, and `replica` itself say that `replica` is in sync
+    /// (`ballast_volume::in_sync`). Both must: a leader that sleeps does not notice that a node is
+    /// gone, and a replica does not know what it lacks.
+    pub fn says_in_sync(&self, replica: &Self) -> bool {
+        // A learner counts for nothing yet, and neither does who is about to become a voter: should
+        // another one be lost now, there might be no majority.
+        let votes = self.voters.contains(&replica.replica);
+        if replica.suspect || replica.term != self.term || !votes {
+            return false;
+        }
+        // It may have restarted with less since its leader heard it last.
+        if self.asleep && replica.last_index < self.last_index {
+            return false;
+        }
+        if self.says_level {
+            return self.level.contains(&replica.replica);
+        }
+        let matched = self.matched.get(&replica.replica).copied().unwrap_or(0);
+        let near = |index: u64| index > 0 && index + NEAR_ENTRIES >= self.last_index;
+        self.replica == replica.replica || near(matched) && near(replica.applied_index)
+    }
+}
+
+/// What people, placement and schedulers are told of a pool: what volumes can use of it, and what of that
+/// they do.
+pub(crate) fn pool_space(space: Space) -> PoolSpace {
+    PoolSpace { capacity_bytes: space.capacity, used_bytes: space.taken() }
+}
+
+impl<E: Env> Groups<E> {
+    /// This shard's report, without what only the rooms above know: rebuilds, scrubs and addresses.
+    pub(crate) fn report(&self) -> NodeReportV1 {
+        let space = self.pool.space();
+        let families = self.families();
+        let of = |group: &Group<E>| {
+            let mut report = replica(group);
+            report.alone = report.role == "leader" && !self.is_followed(group);
+            report
+        };
+        let mut replicas: Vec<_> = self.cluster.group().map(of).into_iter().collect();
+        for family in &families {
+            let mut report = of(family.group());
+            let state = family.state();
+            report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
+            report.size = state.size();
+            let waits = self.space.table().waits(family.group().replica().family(), self.env.now());
+            report.waits_ms = waits.as_millis() as u64;
+            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: it.epoch.0 };
+            report.writers = state.writers().map(writer).collect();
+            replicas.push(report);
+        }
+        let links = self.config.founders.iter().map(|founder| founder.node);
+        let links = links.filter(|&node| self.links.peer(node).is_some()).map(|node| node.0);
+        let failure = self.pool.failure().borrow().as_ref().map(ToString::to_string);
+        NodeReportV1 {
+            replicas,
+            pool_total: space.total,
+            pool_used: pool_space(space).used_bytes,
+            pool_free: space.free,
+            pool_failure: failure.unwrap_or_default(),
+            links: links.collect(),
+            pool_path: self.config.pool.display().to_string(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            wall_ms: self.env.wall_ms(),
+            refusals: self.links.refusals().into_iter().map(|(node, why)| (node.0, why)).collect(),
+            nbd_addresses: Vec::new(),
+            not_accepted: self.not_accepted.borrow().clone().unwrap_or_default(),
+        }
+    }
+
+    /// Whether this node's replica leads as far as hosts are concerned.
+    pub(crate) fn is_followed(&self, group: &Group<E>) -> bool {
+        group.is_followed(|node| self.links.peer(node).is_some())
+    }
+
+    /// The reports of all nodes that answer, with `own` for this one.
+    pub(crate) async fn all_reports(&self, own: NodeReportV1) -> BTreeMap<NodeId, NodeReportV1> {
+        let peers = self.config.founders.iter().filter(|founder| founder.node != self.config.node);
+        let asks = peers.map(|founder| async {
+            let node = founder.node;
+            let frame = Frame::plain(Kind::Call, 0, Tag::NodeReport.message(&()));
+            let reply = self.links.call(node, Lane::Control, frame, REPORT_MAX).await.ok()?;
+            Some((node, decode(reply.body).ok()?))
+        });
+        let answers = futures_util::future::join_all(asks).await;
+        answers.into_iter().flatten().chain([(self.config.node, own)]).collect()
+    }
+}
+
+fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
+    let level = group.level().into_iter().map(|member| member.0).collect();
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let role = match metrics.state {
+        ServerState::Leader => "leader",
+        ServerState::Follower => "follower",
+        ServerState::Candidate => "candidate",
+        ServerState::Learner => "learner",
+        ServerState::Shutdown => "stopped",
+    };
+    let matched: BTreeMap<u64, u64> = metrics
+        .replication
+        .iter()
+        .flatten()
+        .map(|(&id, matched)| (id, matched.map_or(0, |id| id.index)))
+        .collect();
+    let store = group.replica();
+    let applied_index = metrics.last_applied.map_or(0, |id| id.index);
+    ReplicaReportV1 {
+        family: store.family().0,
+        replica: store.id().0,
+        role: role.to_owned(),
+        term: metrics.current_term,
+        last_index: metrics.last_log_index.unwrap_or(0),
+        purged_index: metrics.purged.map_or(0, |id| id.index),
+        applied_index,
+        retained_bytes: store.retained_bytes(),
+        suspect: !group.is_whole(),
+        matched,
+        writer_node: 0,
+        size: 0,
+        writers: Vec::new(),
+        voters: voters_in_force(&metrics.membership_config, applied_index),
+        level,
+        says_level: true,
+        differing: 0,
+        unmended: 0,
+        waits_ms: 0,
+        alone: false,
+        asleep: group.is_asleep(),
+        used_bytes: Some(store.used_bytes()),
+        rebuilds: Vec::new(),
+    }
+}
+
+/// Who counts for every leader that there may be: a change of members is in force at who has it in
+/// its log, and another one may lead before that is a majority.
+fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
+    let configs = members.membership().get_joint_config();
+    let applied = members.log_id().is_none_or(|id| id.index <= applied_index);
+    let Some((last, before)) = configs.split_last() else { return Vec::new() };
+    if before.is_empty() && !applied {
+        return Vec::new();
+    }
+    last.iter().filter(|id| before.iter().all(|config| config.contains(id))).copied().collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use ballast_raft_store::types::{Member, Membership, log_id};
+
+    use super::*;
+
+    #[test]
+    fn leader_and_replica_must_both_say_that_it_is_in_sync() {
+        let leader = ReplicaReportV1 {
+            replica: 1,
+            term: 7,
+            last_index: 9_000,
+            matched: [(2, 8_999), (3, 8_999), (4, 8_999)].into(),
+            voters: vec![1, 2, 3],
+            level: vec![1, 2, 4],
+            says_level: true,
+            ..ReplicaReportV1::default()
+        };
+        let of = |replica| ReplicaReportV1 {
+            replica,
+            term: 7,
+            applied_index: 8_999,
+            ..ReplicaReportV1::default()
+        };
+        assert!(leader.says_in_sync(&leader) && leader.says_in_sync(&of(2)));
+        assert!(!leader.says_in_sync(&of(3)), "near is not enough");
+        assert!(!leader.says_in_sync(&of(4)), "it does not vote");
+        assert!(!leader.says_in_sync(&ReplicaReportV1 { suspect: true, ..of(2) }));
+        assert!(!leader.says_in_sync(&ReplicaReportV1 { term: 6, ..of(2) }));
+        let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
+        assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
+        assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
+        let older = ReplicaReportV1 { level: Vec::new(), says_level: false, ..leader };
+        assert!(older.says_in_sync(&of(3)));
+        assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));
+    }
+
+    fn in_force(configs: &[&[u64]], index: u64, applied: u64) -> Vec<u64> {
+        let nodes = configs.iter().copied().flatten();
+        let nodes: BTreeMap<_, _> = nodes.map(|&id| (id, Member { node: NodeId(1) })).collect();
+        let configs: Vec<BTreeSet<u64>> =
+            configs.iter().map(|config| config.iter().copied().collect()).collect();
+        let members = Membership::new(configs, nodes).unwrap();
+        voters_in_force(&StoredMembership::new(Some(log_id(1, index)), members), applied)
+    }
+
+    #[test]
+    fn neither_reserves_nor_dead_blocks_are_told() {
+        let space = Space { total: 100, capacity: 70, used: 90, live: 30, free: 40 };
+        assert_eq!(pool_space(space), PoolSpace { capacity_bytes: 70, used_bytes: 30 });
+        // What was admitted as it became full may be beyond.
+        let full = Space { live: 72, free: 0, ..space };
+        assert_eq!(pool_space(full).free_bytes(), 0);
+    }
+
+    #[test]
+    fn who_is_about_to_become_a_voter_does_not_count_yet() {
+        assert_eq!(in_force(&[&[1, 2, 3]], 5, 9), [1, 2, 3]);
+        assert_eq!(in_force(&[&[1, 2, 3], &[1, 3, 4]], 10, 9), [1, 3], "begun");
+        assert_eq!(in_force(&[&[1, 2, 3], &[1, 3, 4]], 10, 10), [1, 3], "half-way");
+        assert_eq!(in_force(&[&[1, 3, 4]], 11, 10), [0; 0], "its end is not everywhere yet");
+        assert_eq!(in_force(&[&[1, 3, 4]], 11, 11), [1, 3, 4]);
+    }
+}

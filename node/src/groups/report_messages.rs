@@ -1,0 +1,147 @@
+//! What a node reports of itself and its replicas, as it travels. [`super::report`] fills it in.
+
+use prost::Message;
+
+/// What a node knows of one of its replicas.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReplicaReportV1 {
+    /// The family.
+    #[prost(uint64, tag = "1")]
+    pub family: u64,
+    /// The replica.
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    /// "leader", "follower", "candidate", "learner", "stopped".
+    #[prost(string, tag = "3")]
+    pub role: String,
+    /// Its term.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// Last log index.
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// Last applied index.
+    #[prost(uint64, tag = "6")]
+    pub applied_index: u64,
+    /// Retained log in bytes.
+    #[prost(uint64, tag = "7")]
+    pub retained_bytes: u64,
+    /// Whether it may have lost something that it acknowledged, or can't read all of it now.
+    #[prost(bool, tag = "8")]
+    pub suspect: bool,
+    /// On the leader: (replica, matched index) of every member.
+    #[prost(btree_map = "uint64, uint64", tag = "9")]
+    pub matched: std::collections::BTreeMap<u64, u64>,
+    /// The writer's node, 0 = none.
+    #[prost(uint32, tag = "10")]
+    pub writer_node: u32,
+    /// The volume's size, in bytes, as applied here.
+    #[prost(uint64, tag = "11")]
+    pub size: u64,
+    /// Last purged index.
+    #[prost(uint64, tag = "12")]
+    pub purged_index: u64,
+    /// On the leader: the replicas that votes and majorities count, whoever leads next. While the
+    /// members change, those that count before and after; none until the end of that is applied.
+    #[prost(uint64, repeated, tag = "13")]
+    pub voters: Vec<u64>,
+    /// Who may write, as applied here.
+    #[prost(message, repeated, tag = "14")]
+    pub writers: Vec<WriterV1>,
+    /// On the leader: the members that are level (`ballast_volume::in_sync`).
+    #[prost(uint64, repeated, tag = "15")]
+    pub level: Vec<u64>,
+    /// Whether it says who is level; older programs don't.
+    #[prost(bool, tag = "16")]
+    pub says_level: bool,
+    /// Blocks that another replica has otherwise, as a scrub found.
+    #[prost(uint64, tag = "17")]
+    pub differing: u64,
+    /// Damaged blocks that no other replica could give, as a scrub found.
+    #[prost(uint64, tag = "18")]
+    pub unmended: u64,
+    /// For how long the oldest write has been waiting here for room in a pool, in milliseconds.
+    #[prost(uint64, tag = "19")]
+    pub waits_ms: u64,
+    /// It leads, and no majority follows it: its hosts wait.
+    #[prost(bool, tag = "20")]
+    pub alone: bool,
+    /// Its group sleeps: what it says of other members dates from when it fell asleep.
+    #[prost(bool, tag = "21")]
+    pub asleep: bool,
+    /// Bytes of the volume that are written and not trimmed; older programs don't say.
+    #[prost(uint64, optional, tag = "22")]
+    pub used_bytes: Option<u64>,
+    /// On the leader: the members that pull a difference from it now.
+    #[prost(message, repeated, tag = "23")]
+    pub rebuilds: Vec<RebuildV1>,
+}
+
+/// How far a replica has come that pulls a difference.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RebuildV1 {
+    /// The replica.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// Payload that it has pulled.
+    #[prost(uint64, tag = "2")]
+    pub done_bytes: u64,
+    /// Payload that it has yet to pull: an estimate.
+    #[prost(uint64, tag = "3")]
+    pub left_bytes: u64,
+    /// The mean rate so far.
+    #[prost(uint64, tag = "4")]
+    pub bytes_per_second: u64,
+}
+
+/// What a node knows of itself.
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeReportV1 {
+    /// Its replicas.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: Vec<ReplicaReportV1>,
+    /// Pool size in bytes.
+    #[prost(uint64, tag = "2")]
+    pub pool_total: u64,
+    /// Pool bytes used.
+    #[prost(uint64, tag = "3")]
+    pub pool_used: u64,
+    /// Pool bytes free.
+    #[prost(uint64, tag = "4")]
+    pub pool_free: u64,
+    /// Why the pool stopped; empty = it runs.
+    #[prost(string, tag = "5")]
+    pub pool_failure: String,
+    /// The nodes that this one has a link to.
+    #[prost(uint32, repeated, tag = "6")]
+    pub links: Vec<u32>,
+    /// The pool's disk or file. This and what follows is empty where an older program reports.
+    #[prost(string, tag = "7")]
+    pub pool_path: String,
+    /// The version of its program.
+    #[prost(string, tag = "8")]
+    pub version: String,
+    /// Its wall clock, in milliseconds since 1970.
+    #[prost(uint64, tag = "9")]
+    pub wall_ms: u64,
+    /// By node: why the handshake with it fails, although it answers.
+    #[prost(btree_map = "uint32, string", tag = "10")]
+    pub refusals: std::collections::BTreeMap<u32, String>,
+    /// Why the cluster group does not accept this start.
+    #[prost(string, tag = "11")]
+    pub not_accepted: String,
+    /// Of shard 0: where the node listens for NBD clients.
+    #[prost(string, repeated, tag = "12")]
+    pub nbd_addresses: Vec<String>,
+}
+
+/// An attachment that may write.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct WriterV1 {
+    /// The node that serves it.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The lease that it was made under; 0 = none.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}

@@ -1,0 +1,182 @@
+//! Whether the cluster has accepted this start of the pool: announcing it, and stopping when it is refused.
+//!
+//! A refused node stops all its groups. It votes for nothing and serves nothing, but stays up and
+//! reports the reason.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{PoolId, ReplicaId};
+use ballast_cluster::{
+    ClusterState, Command, NodeBooted, Pool, PoolSpace, PoolState, Refusal, RegisterNode, Reply,
+};
+use ballast_env::Env;
+
+use super::{Groups, report};
+use crate::peers::admission::outrun;
+
+const RETRY_PAUSE: Duration = Duration::from_millis(100);
+/// Pause before a start that the cluster group refused is announced again.
+const REFUSED_PAUSE: Duration = Duration::from_secs(1);
+
+/// Tells the cluster that this node is there, with this start of its pool.
+pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
+    let Some(own) = groups.config.own() else { return };
+    if groups.pool.level() < groups.cluster.state().level() {
+        // It is rising; the cluster takes no new pool below its own level.
+        return groups.env.sleep(RETRY_PAUSE).await;
+    }
+    let register = Command::RegisterNode(RegisterNode {
+        node: own.node,
+        name: own.name.clone(),
+        peer_address: own.peer_address.to_string(),
+        labels: BTreeMap::new(),
+    });
+    let identity = groups.links.identity();
+    let known = groups.cluster.state().pool(identity.pool).map(|pool| pool.shard);
+    if let Some(known) = known.filter(|&known| known != identity.shard) {
+        // The cluster would say the same, in words only: told here, it is a refusal for ever.
+        let (pool, reported) = (identity.pool, identity.shard);
+        let refusal = Refusal::PoolShardDiffers { pool, known, reported };
+        return groups.refuse(&refusal.to_string());
+    }
+    // The pool may rise with the first word from a peer: its level is looked up after that.
+    if !is_taken(groups, &register).await || !is_taken(groups, &booted(groups)).await {
+        return;
+    }
+    // Older states may name replicas of a pool that this one replaced; made here, they would be
+    // voters that have forgotten everything (hazard F5).
+    if !knows_this_start(groups) {
+        tracing::debug!("accepted, but not known here yet");
+        return groups.env.sleep(RETRY_PAUSE).await;
+    }
+    if let Err(error) = groups.pool.settle_lineage().await {
+        tracing::error!(%error, "the cluster's word on this start can't be kept");
+        return;
+    }
+    groups.announced.set(true);
+    groups.not_accepted.take();
+    tracing::info!(node = %own.node, "node is part of the cluster");
+}
+
+/// Tells the cluster of this node. False after a pause if it has to be told again, or is refused.
+async fn is_taken<E: Env>(groups: &Rc<Groups<E>>, command: &Command) -> bool {
+    let pause = match groups.cluster.propose(command).await {
+        Ok(Reply::Done) => return true,
+        Ok(Reply::PoolOlder { known }) => {
+            // This process lives: said again, it is no late report of an earlier one.
+            let boot = groups.links.identity().boot;
+            tracing::error!(?known, boot, "the cluster knows a later start of this pool");
+            groups.told.set(Some(known));
+            RETRY_PAUSE
+        }
+        Ok(Reply::PoolRolledBack { pool, known, reported, .. }) => {
+            let reason = format!(
+                "pool {pool} was accepted with start {known} and says {reported} now: it has been \
+                 rolled back; replace it: `ballastctl pool replace`"
+            );
+            groups.refuse(&reason);
+            return false;
+        }
+        Ok(reply) => {
+            let reason = match reply {
+                Reply::Refused(refusal) => refusal.to_string(),
+                other => format!("{other:?}"),
+            };
+            if groups.not_accepted.replace(Some(reason.clone())).as_ref() != Some(&reason) {
+                tracing::error!(reason, "the cluster does not take this node");
+            }
+            REFUSED_PAUSE
+        }
+        Err(error) => {
+            tracing::debug!(%error, "can't announce this node yet");
+            RETRY_PAUSE
+        }
+    };
+    groups.env.sleep(pause).await;
+    false
+}
+
+/// The report of this start.
+pub(crate) fn booted<E: Env>(groups: &Groups<E>) -> Command {
+    let identity = groups.links.identity();
+    Command::NodeBooted(NodeBooted {
+        node: identity.node,
+        pool: identity.pool,
+        boot_counter: identity.boot,
+        incarnation: identity.incarnation,
+        space: space(groups),
+        settled: identity.marks.settled,
+        settled_boot: identity.marks.settled_boot,
+        offered: identity.marks.offered,
+        member: Some(identity.member).filter(|&member| member != ReplicaId(0)),
+        shard: identity.shard,
+        told: groups.told.get(),
+        level: groups.pool.level(),
+    })
+}
+
+/// Whether the state here has this start of the pool, and so all that was decided before it.
+pub(crate) fn knows_this_start<E: Env>(groups: &Groups<E>) -> bool {
+    let own = groups.links.identity();
+    knows(&groups.cluster.state(), own.pool, (own.boot, own.incarnation))
+}
+
+/// `start`: its boot counter and its incarnation.
+pub(super) fn knows(state: &ClusterState, pool: PoolId, start: (u64, u64)) -> bool {
+    state.pool(pool).is_some_and(|known| (known.boot_counter, known.incarnation) == start)
+}
+
+pub(super) fn space<E: Env>(groups: &Groups<E>) -> PoolSpace {
+    report::pool_space(groups.pool.space())
+}
+
+/// Stops taking part once the cluster knows a later start of this node's pool than this one, which it
+/// had accepted.
+pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
+    let own = groups.links.identity();
+    let known = groups.cluster.state().pool(own.pool).copied();
+    let is_later = |known: &Pool| {
+        let other = known.incarnation != own.incarnation;
+        known.boot_counter > own.boot || known.boot_counter == own.boot && other
+    };
+    if groups.is_accepted() && known.as_ref().is_some_and(is_later) {
+        groups.refuse(&outrun(own.pool));
+    }
+}
+
+impl<E: Env> Groups<E> {
+    /// Makes the verdict the cluster's, so that everybody shows it; the peer can't say it itself.
+    pub(crate) fn declare_lost(self: &Rc<Self>, pool: &Pool) {
+        let (cluster, pool) = (self.cluster.clone(), *pool);
+        self.env.spawn(async move {
+            let (id, space) = (pool.id, pool.space);
+            let lost = Command::ReportPool { pool: id, space, state: PoolState::Lost };
+            match cluster.propose(&lost).await {
+                Ok(_) => {
+                    tracing::error!(pool = %id, node = %pool.node, "pool was rolled back: lost")
+                }
+                // It will try again, and be refused again.
+                Err(error) => tracing::debug!(pool = %id, %error, "loss of a pool not noted yet"),
+            }
+        });
+    }
+
+    /// The cluster does not take this node's pool, and never will: nothing of it may take part.
+    pub(crate) fn refuse(self: &Rc<Self>, reason: &str) {
+        if self.refusal().is_some() {
+            return;
+        }
+        tracing::error!(node = %self.config.node, pool = %self.links.identity().pool, reason,
+            "REFUSED: this pool takes no part in the cluster; it votes for nothing and serves nothing");
+        *self.refused.borrow_mut() = Some(reason.to_owned());
+        self.announced.set(false);
+        self.stopping.send_replace(true);
+        let groups = self.clone();
+        self.env.spawn(async move {
+            groups.links.hang_up();
+            groups.stop().await;
+        });
+    }
+}

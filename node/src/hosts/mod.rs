@@ -1,0 +1,123 @@
+//! Serves volumes to hosts: NBD connections, and the routing of their commands to each volume's leader.
+//!
+//! Owns connections, sessions and the memory of requests. Never decides whether a write is applied.
+
+mod client;
+mod meters;
+mod nbd_exports;
+mod nbd_lanes;
+mod nbd_sizes;
+mod nbd_target;
+mod operate;
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::rc::Rc;
+
+use ballast_block::ShardId;
+use ballast_block::buffer::BufferPool;
+use ballast_env::Env;
+use ballast_env::network::{Address, Listener};
+use ballast_nbd::RequestMemory;
+use prost::Message;
+use tokio::sync::{Notify, watch};
+
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::Groups;
+use crate::peers::calls::CallReply;
+use crate::peers::links::Links;
+use crate::peers::wire::Frame;
+use crate::shards::Doors;
+
+pub(crate) use self::meters::KINDS;
+use self::meters::Meters;
+use self::nbd_lanes::Sessions;
+use self::nbd_sizes::SizesTold;
+use self::operate::OperateV1;
+
+/// The hosts that one shard serves.
+pub(crate) struct Hosts<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    shard: ShardId,
+    buffers: BufferPool,
+    stopping: watch::Sender<bool>,
+    doors: Rc<Doors<E>>,
+    links: Rc<Links<E>>,
+    cluster: Rc<ClusterGroup<E>>,
+    groups: Rc<Groups<E>>,
+    meters: Meters,
+    /// NBD clients connected now.
+    nbd_connections: Cell<usize>,
+    nbd_sessions: Sessions<E>,
+    nbd_sizes: SizesTold,
+    /// Told when there is one connection less.
+    nbd_closed: Notify,
+    request_memory: Rc<RequestMemory>,
+    nbd_addresses: RefCell<Vec<Address>>,
+}
+
+impl<E: Env> Hosts<E> {
+    pub(crate) fn new(
+        context: &ShardContext<E>,
+        doors: &Rc<Doors<E>>,
+        links: &Rc<Links<E>>,
+        cluster: &Rc<ClusterGroup<E>>,
+        groups: &Rc<Groups<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            shard: context.shard,
+            buffers: context.buffers.clone(),
+            stopping: context.stopping.clone(),
+            doors: doors.clone(),
+            links: links.clone(),
+            cluster: cluster.clone(),
+            groups: groups.clone(),
+            meters: Meters::default(),
+            nbd_connections: Cell::new(0),
+            nbd_sessions: RefCell::default(),
+            nbd_sizes: SizesTold::default(),
+            nbd_closed: Notify::new(),
+            request_memory: RequestMemory::new(context.config.request_memory),
+            nbd_addresses: RefCell::default(),
+        })
+    }
+
+    /// The task that accepts NBD clients at `listener`.
+    pub(crate) fn serve_nbd<L>(self: &Rc<Self>, listener: L) -> impl Future<Output = ()> + use<E, L>
+    where
+        L: Listener<Stream = E::Stream>,
+    {
+        self.nbd_addresses.borrow_mut().push(listener.address());
+        nbd_target::accept(self.clone(), listener)
+    }
+
+    /// Where NBD clients connect.
+    pub(crate) fn nbd_addresses(&self) -> Vec<Address> {
+        self.nbd_addresses.borrow().clone()
+    }
+
+    pub(crate) fn meters(&self) -> &Meters {
+        &self.meters
+    }
+
+    pub(crate) fn request_memory(&self) -> &RequestMemory {
+        &self.request_memory
+    }
+
+    /// Runs an operation that another node routed here, if this node leads the volume.
+    pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
+        let (origin, operation) = operate::decode(&ask, &frame.payload)?;
+        let family = self.groups.family(frame.family);
+        let result = match family {
+            Some(family) => family.execute(origin, operation).await,
+            None => Err(ballast_volume::family::ExecuteError::Stopped),
+        };
+        let (reply, payload) = operate::encode_reply(result);
+        Ok((reply.encode_to_vec().into(), payload))
+    }
+}

@@ -1,0 +1,171 @@
+//! Volumes as NBD exports: which there are, and the attachment behind one that a client opens.
+//!
+//! Knows no socket: [`crate::nbd_target`] has the connection.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use ballast_block::{Epoch, NodeId};
+use ballast_cluster::{ReplicaState, Volume, VolumePhase};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
+
+use super::Hosts;
+use super::client::{AttachError, VolumeClient};
+use super::nbd_lanes::{self, Place};
+use crate::config::{LeasePolicy, NodeConfig};
+use crate::groups::COPY_LAG_MAX;
+use crate::shards::HandOverError;
+
+/// The exports of a shard, for one client.
+pub(crate) struct Exports<'a, E: Env> {
+    pub(crate) hosts: &'a Rc<Hosts<E>>,
+    /// The client's address, for the log.
+    pub(crate) from: &'a str,
+}
+
+/// An export that a client has opened.
+pub(crate) struct Opened<E: Env> {
+    pub(crate) info: ExportInfo,
+    /// `None` when the client only asked for a description.
+    pub(crate) client: Option<Rc<VolumeClient<E>>>,
+    /// `Some` when the client writes through several connections.
+    pub(crate) place: Option<Place<E>>,
+}
+
+impl<E: Env> Exports<'_, E> {
+    pub(crate) fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
+        if *self.hosts.stopping.borrow() {
+            return Err(ListExportsError::ShuttingDown);
+        }
+        let state = self.hosts.cluster.state();
+        let ready = state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
+        Ok(ready.map(|volume| volume.name.clone()).collect())
+    }
+
+    /// The volume that a client means.
+    pub(crate) fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
+        let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
+        let name = match (&open.name.volume, names.len()) {
+            (Some(name), _) => name.clone(),
+            (None, 1) => names.remove(0),
+            (None, volumes) => return Err(OpenExportError::NotTheOnlyVolume { volumes }),
+        };
+        let state = self.hosts.cluster.state();
+        state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
+    }
+
+    /// Opens an export, or refuses it when the volume has had no leader for too long.
+    pub(crate) async fn open_in_time(
+        &self,
+        open: &OpenExport,
+        handed_over: bool,
+    ) -> Result<Opened<E>, OpenExportError> {
+        let opening = async {
+            if handed_over {
+                self.hear_of(open).await;
+            }
+            self.open(open).await
+        };
+        let opened = timeout(&self.hosts.env, open_max(&self.hosts.config), opening).await;
+        opened.unwrap_or_else(|| Err(self.no_leader(open)))
+    }
+
+    /// The shard that handed the client over may know the volume a moment earlier than this one.
+    async fn hear_of(&self, open: &OpenExport) {
+        let known = async {
+            let mut changes = self.hosts.cluster.changes();
+            while self.volume_of(open).is_err() && changes.next().await {}
+        };
+        timeout(&self.hosts.env, COPY_LAG_MAX, known).await;
+    }
+
+    /// Why there is none, as far as this node sees.
+    fn no_leader(&self, open: &OpenExport) -> OpenExportError {
+        let volume = match self.volume_of(open) {
+            Ok(volume) => volume,
+            Err(error) => return error,
+        };
+        let hosts = &self.hosts;
+        let state = hosts.cluster.state();
+        let replicas = state.replicas_of(volume.family);
+        let nodes = replicas.filter(|it| it.state == ReplicaState::Ready).map(|it| it.node);
+        let is_away =
+            |&node: &NodeId| node != hosts.config.node && hosts.links.peer(node).is_none();
+        let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+        let unreachable = nodes.filter(is_away).map(name).collect::<Vec<_>>().join(", ");
+        let (from, volume) = (&self.from, volume.name);
+        tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
+        OpenExportError::NoQuorum { unreachable }
+    }
+
+    async fn open(&self, open: &OpenExport) -> Result<Opened<E>, OpenExportError> {
+        let volume = self.volume_of(open)?;
+        let read_only = open.name.access == Access::ReadOnly;
+        if open.purpose == Purpose::Describe {
+            // Nothing is attached: the size is what the cluster knows.
+            let info = export_info(&volume, volume.size_bytes, open);
+            return Ok(Opened { info, client: None, place: None });
+        }
+        if volume.shard != self.hosts.shard {
+            let error = self.hosts.doors.door(volume.shard).err();
+            let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
+            return Err(OpenExportError::NotServedHere { why: error.to_string() });
+        }
+        let epoch = open.name.lease.unwrap_or(Epoch(0));
+        if epoch == Epoch(0) && self.hosts.config.leases == LeasePolicy::Required {
+            return Err(OpenExportError::LeaseNeeded);
+        }
+        let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
+        let join = |lane| nbd_lanes::join(self.hosts, (volume.family, epoch), lane);
+        let place = open.name.lane.map(join);
+        let client = match &place {
+            None => attach().await.map(|client| Some(Rc::new(client))),
+            Some(place) => place.attached(attach).await,
+        };
+        let client = client.map_err(|error| refusal(error, &volume))?;
+        let client = client.ok_or_else(|| OpenExportError::NotServedHere {
+            why: "another connection of this session has ended".to_owned(),
+        })?;
+        tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
+        let info = export_info(&volume, client.size(), open);
+        let state = self.hosts.cluster.state();
+        let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
+        self.hosts.nbd_sizes.tell(volume.family, info.size, known);
+        Ok(Opened { info, client: Some(client), place })
+    }
+}
+
+fn refusal(error: AttachError, volume: &Volume) -> OpenExportError {
+    match error {
+        AttachError::VolumeUnknown(_) => OpenExportError::Unknown,
+        AttachError::Held(node) => {
+            OpenExportError::AlreadyAttached { holder: format!("a client of {node}") }
+        }
+        AttachError::NotLeased(epoch) => OpenExportError::LeaseNotInForce(epoch),
+        AttachError::Leased => OpenExportError::LeasedElsewhere { holder: holders(volume) },
+    }
+}
+
+/// How long a client waits until its export is open.
+fn open_max(config: &NodeConfig) -> Duration {
+    let elections = config.raft.election_max * NBD_OPEN_ELECTIONS;
+    let most = Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX - 1);
+    Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
+}
+
+/// Who holds the volume's leases, for people.
+fn holders(volume: &Volume) -> String {
+    let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
+    if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
+}
+
+fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
+    let read_only = open.name.access == Access::ReadOnly;
+    let multi_connection = read_only || open.name.lane.is_some();
+    // Names and epochs repeat from cluster to cluster: by the id a client knows that it is at the right one.
+    let (name, description) = (volume.name.clone(), volume.id.to_string());
+    ExportInfo { name, description, size, read_only, multi_connection }
+}

@@ -1,0 +1,504 @@
+//! Takes a cluster up again whose majority is lost for good: docs/guide/recover.md.
+//!
+//! Runs in the place of a node, on each one that is left, while all are stopped. Owns which groups have no
+//! majority any more, and what is written into their logs so that those who are left elect a leader among
+//! themselves; after that everything goes the ways of a running cluster. Nothing is written while a plan is
+//! made. A copy that can't serve a whole volume is left as it is, to be read out.
+
+use std::cell::RefCell;
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::checksum::crc32;
+use ballast_block::{FamilyId, Feature, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, VolumePhase};
+use ballast_env::Env;
+use ballast_raft_store::entry::Command as LogCommand;
+use ballast_raft_store::pool::{CheckpointError, OpenPoolError, PoolFailure};
+use ballast_raft_store::replica::{Health, Replica};
+use ballast_raft_store::salvage::SalvagedPool;
+use ballast_raft_store::types::{EntryPayload, LogId, Member, Membership};
+use ballast_volume::machine::DecodeStateError;
+use ballast_volume::offline;
+use openraft::storage::RaftLogStorage;
+use thiserror::Error;
+
+use crate::cluster_group::ClusterMachine;
+use crate::config::NodeConfig;
+use crate::context::open;
+use crate::error::StartNodeError;
+
+/// Longest wait for a node that should be stopped to take a connection.
+const ANSWER_MAX: Duration = Duration::from_secs(3);
+
+/// Why nothing was done.
+#[derive(Debug, Error)]
+pub enum RecoverError {
+    /// A pool can't be opened for reading.
+    #[error("{path}: {problem}")]
+    OpenPool {
+        /// Its path.
+        path: String,
+        /// Why.
+        problem: OpenPoolError,
+    },
+    /// A pool can't be opened for writing.
+    #[error(transparent)]
+    Start(#[from] StartNodeError),
+    /// The node's first pool has no copy of the cluster's state.
+    #[error(
+        "{0} has no copy of the cluster's state: name the node's pools in their order. If its first pool is \
+         lost, only another node can take the cluster up; read volumes out of this pool with \
+         `ballast-inspect export`"
+    )]
+    NoClusterState(String),
+    /// The copy is there and damaged.
+    #[error(
+        "the copy of the cluster's state in {path} is damaged ({problem}): take the cluster up on another \
+         node that is left, or read volumes out with `ballast-inspect export`"
+    )]
+    ClusterStateDamaged {
+        /// The pool.
+        path: String,
+        /// What is wrong.
+        problem: String,
+    },
+    /// Not a node or pool of this cluster.
+    #[error("{name:?} is no node and no pool of this cluster; its nodes are {nodes}")]
+    Unknown {
+        /// What was said.
+        name: String,
+        /// The names that there are.
+        nodes: String,
+    },
+    /// This node is the one that is left.
+    #[error("{0:?} is this node, or a pool of it: name those that are lost for good")]
+    Own(String),
+    /// The way of a running cluster is the safe one.
+    #[error(
+        "most nodes are left ({left} of {voters} have the cluster's state): start them, then give up the \
+         lost pools with `ballastctl pool replace`, with --force if it has to be. Volumes that have no majority after that \
+         are taken up by this command without --lost. If they run and the cluster has no leader, one of them has lost a part \
+         of its log: name it with --lost, too (docs/guide/recover.md)"
+    )]
+    ClusterHasMajority {
+        /// Members that are left.
+        left: usize,
+        /// All that vote.
+        voters: usize,
+    },
+    /// Too many are lost for the cluster group, and nobody said so.
+    #[error(
+        "{0} members of the cluster group are on pools that are lost: say with --lost which nodes or pools never come back"
+    )]
+    NothingNamed(usize),
+    /// It may have what this command would do without.
+    #[error(
+        "{name} answers at {address}: stop it first. A node that runs is not lost; one that has a new disk \
+         is started after this"
+    )]
+    Answers {
+        /// The node.
+        name: String,
+        /// Where.
+        address: String,
+    },
+    /// The pool failed while it was written.
+    #[error("{0}: nothing that was decided is half done; run the same command again")]
+    Write(#[from] PoolFailure),
+    /// The same at its end.
+    #[error("{0}: nothing that was decided is half done; run the same command again")]
+    Checkpoint(#[from] CheckpointError),
+}
+
+/// What becomes of a group.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Fate {
+    /// A majority is left: it goes on by itself when the nodes are started.
+    HasMajority,
+    /// It is taken up, by those of its members.
+    TakenUp(BTreeMap<ReplicaId, Member>),
+    /// The copy here can't serve it.
+    Unfit(String),
+}
+
+/// A group with a replica on this node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Group {
+    /// Which.
+    pub family: FamilyId,
+    /// The volume's name; of the cluster group `cluster`.
+    pub name: String,
+    /// The replica here.
+    pub replica: ReplicaId,
+    /// The last entry here, as term and index.
+    pub last: (u64, u64),
+    /// How many vote.
+    pub voters: usize,
+    /// What becomes of it.
+    pub fate: Fate,
+    shard: usize,
+}
+
+/// What a recovery would do on this node.
+#[derive(Clone, Debug)]
+pub struct Plan {
+    /// The cluster group first, then the volumes that have a replica here.
+    pub groups: Vec<Group>,
+    /// Volumes of which all replicas are lost: name and id.
+    pub gone: Vec<(String, String)>,
+    /// Volumes without a majority whose remaining replicas are on other nodes, with these.
+    pub elsewhere: Vec<(String, Vec<String>)>,
+    /// The names of all nodes.
+    pub nodes: BTreeMap<NodeId, String>,
+    /// For nodes whose first pool is lost: the number to format the next one with.
+    pub replacements: Vec<(String, ReplicaId)>,
+    /// The pools that are lost from then on.
+    lost: BTreeSet<PoolId>,
+    /// Checksum of what the administrator named.
+    decision: u32,
+    generation: u64,
+}
+
+impl Plan {
+    /// Whether anything would be written.
+    pub fn does_something(&self) -> bool {
+        self.groups.iter().any(|group| matches!(group.fate, Fate::TakenUp(_)))
+    }
+}
+
+/// What the copy of the cluster's state here says, with what the administrator adds.
+struct View {
+    state: ClusterState,
+    named: BTreeSet<PoolId>,
+}
+
+impl View {
+    fn is_lost(&self, pool: &Pool) -> bool {
+        pool.state == PoolState::Lost || self.named.contains(&pool.id)
+    }
+
+    /// Whether nothing is left of a node's pools of that shard.
+    fn lost_shard(&self, node: NodeId, shard: ShardId) -> bool {
+        let mut pools = self.state.pools_of(node, shard).peekable();
+        pools.peek().is_some() && pools.all(|pool| self.is_lost(pool))
+    }
+
+    /// Whether a member of a group is left. One that this copy of the state does not know was replaced; or it
+    /// is newer than the copy, and then its node tells.
+    fn is_left(&self, shard: ShardId, id: ReplicaId, member: &Member) -> bool {
+        let of_cluster = self.state.node(member.node).filter(|node| node.cluster_member() == id);
+        match self.state.replica(id) {
+            Some(known) => {
+                let pool = self.state.pool(known.pool);
+                known.state != ReplicaState::Lost && pool.is_some_and(|pool| !self.is_lost(pool))
+            }
+            None if of_cluster.is_some() => !self.lost_shard(member.node, shard),
+            None => !self.state.has_given_out(id) && !self.lost_shard(member.node, shard),
+        }
+    }
+
+    /// What becomes of a group with these members.
+    fn fate(&self, shard: ShardId, members: &Membership) -> Fate {
+        let left = |id: &u64| {
+            members.get_node(id).is_some_and(|it| self.is_left(shard, ReplicaId(*id), it))
+        };
+        let has_majority =
+            |config: &BTreeSet<u64>| config.iter().filter(|id| left(id)).count() * 2 > config.len();
+        if members.get_joint_config().iter().all(has_majority) {
+            return Fate::HasMajority;
+        }
+        let left = members.voter_ids().filter(left);
+        let member = |id| (ReplicaId(id), *members.get_node(&id).expect("voters are members"));
+        Fate::TakenUp(left.map(member).collect())
+    }
+
+    /// What becomes of the group of a replica here. The only one of its group can't be brought up by another
+    /// when its log has lost something: it is taken up as well.
+    fn fate_of<E: Env>(&self, shard: ShardId, replica: &Replica<E>) -> Fate {
+        let members = replica.last_membership();
+        let own = replica.id();
+        let is_stuck = members.voter_ids().eq([own.0]) && replica.health() != Health::Good;
+        match self.fate(shard, &members) {
+            Fate::HasMajority if is_stuck => {
+                let member = *members.get_node(&own.0).expect("a voter is a member");
+                Fate::TakenUp(BTreeMap::from([(own, member)]))
+            }
+            fate => fate,
+        }
+    }
+}
+
+/// Says what taking the cluster up would do on this node, and writes nothing. `shards` are the
+/// configurations of the node's shards, `lost` names nodes (by name or number) and pools.
+///
+/// # Errors
+/// [`RecoverError`].
+pub async fn plan<E: Env>(
+    env: &E,
+    shards: &[NodeConfig],
+    lost: &[String],
+) -> Result<Plan, RecoverError> {
+    let mut pools = Vec::new();
+    for config in shards {
+        let path = config.pool.display().to_string();
+        let opened = SalvagedPool::open(env, &config.pool).await;
+        pools.push(opened.map_err(|problem| RecoverError::OpenPool { path, problem })?);
+    }
+    let first = shards.first().expect("a node has a shard");
+    let path = first.pool.display().to_string();
+    let of_cluster = pools[0].replicas().into_iter().find(|it| it.family() == FamilyId::CLUSTER);
+    let member = of_cluster.ok_or_else(|| RecoverError::NoClusterState(path.clone()))?;
+    let state = cluster_state(first, &member)
+        .await
+        .map_err(|problem| RecoverError::ClusterStateDamaged { path: path.clone(), problem })?;
+    let own: BTreeSet<PoolId> = pools.iter().map(|pool| pool.info().pool).collect();
+    let view = View { named: named(&state, first.node, &own, lost)?, state };
+
+    let mut groups = vec![cluster_group(&view, &member, (&path, lost)).await?];
+    for (shard, pool) in pools.iter().enumerate() {
+        for replica in pool.replicas() {
+            groups.extend(volume_group(&view, shard, &replica).await);
+        }
+    }
+    let takes_cluster = matches!(groups[0].fate, Fate::TakenUp(_));
+    let generation = view.state.generation() + 1;
+    let mut after = view.state.clone();
+    if takes_cluster {
+        after.apply(Command::Recover { generation, lost: view.named.clone() });
+    }
+    let replaced = after.nodes().filter(|node| node.replacing);
+    let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
+    let (gone, elsewhere) = others(&view, &groups);
+    let nodes = view.state.nodes().map(|node| (node.id, node.name.clone())).collect();
+    let (lost, decision) = (view.named, decision_of(&view.state, lost));
+    Ok(Plan { groups, gone, elsewhere, nodes, replacements, lost, decision, generation })
+}
+
+/// The cluster's state at the end of this copy of the log.
+async fn cluster_state<E: Env>(
+    config: &NodeConfig,
+    member: &Replica<E>,
+) -> Result<ClusterState, String> {
+    let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
+    let stopped = offline::replay(member, machine.clone()).await;
+    match stopped.map_err(|DecodeStateError(problem)| problem)? {
+        Some(problem) => Err(problem),
+        None => Ok(machine.borrow().state().clone()),
+    }
+}
+
+/// The same for the same nodes and pools, whatever they are called and whichever copy of the state knows them.
+fn decision_of(state: &ClusterState, lost: &[String]) -> u32 {
+    let meant = lost.iter().map(|name| {
+        let node = state.find_node(name).map(|node| node.id.to_string());
+        node.unwrap_or_else(|| name.clone())
+    });
+    let meant: BTreeSet<String> = meant.collect();
+    crc32(Vec::from_iter(meant).join(" ").as_bytes())
+}
+
+/// The pools that are meant.
+fn named(
+    state: &ClusterState,
+    node: NodeId,
+    own: &BTreeSet<PoolId>,
+    lost: &[String],
+) -> Result<BTreeSet<PoolId>, RecoverError> {
+    let mut named = BTreeSet::new();
+    for name in lost {
+        let of_node = state.find_node(name).map(|node| node.id);
+        let is_meant = |pool: &&Pool| Some(pool.node) == of_node || pool.id.to_string() == *name;
+        let pools: Vec<PoolId> = state.pools().filter(is_meant).map(|pool| pool.id).collect();
+        if of_node == Some(node) || pools.iter().any(|pool| own.contains(pool)) {
+            return Err(RecoverError::Own(name.clone()));
+        }
+        if pools.is_empty() {
+            let nodes: Vec<&str> = state.nodes().map(|node| node.name.as_str()).collect();
+            return Err(RecoverError::Unknown { name: name.clone(), nodes: nodes.join(", ") });
+        }
+        named.extend(pools);
+    }
+    Ok(named)
+}
+
+async fn cluster_group<E: Env>(
+    view: &View,
+    member: &Replica<E>,
+    (path, lost): (&str, &[String]),
+) -> Result<Group, RecoverError> {
+    let members = member.last_membership();
+    let fate = view.fate_of(ShardId(0), member);
+    let voters = members.voter_ids().count();
+    let is_given_up =
+        |pool: &PoolId| view.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
+    match &fate {
+        // Said again of what was taken up already, it is no error.
+        Fate::HasMajority if !view.named.iter().all(is_given_up) => {
+            let is_left = |id: &u64| {
+                members.get_node(id).is_some_and(|it| view.is_left(ShardId(0), ReplicaId(*id), it))
+            };
+            let left = members.voter_ids().filter(is_left).count();
+            return Err(RecoverError::ClusterHasMajority { left, voters });
+        }
+        Fate::TakenUp(left) if lost.is_empty() && left.len() < voters => {
+            return Err(RecoverError::NothingNamed(voters - left.len()));
+        }
+        _ => {}
+    }
+    let problem = match &fate {
+        Fate::TakenUp(left) if !left.contains_key(&member.id()) => {
+            Some("its pool was given up, and may lack what was decided since".to_owned())
+        }
+        Fate::TakenUp(_) => fit(member),
+        _ => None,
+    };
+    if let Some(problem) = problem {
+        return Err(RecoverError::ClusterStateDamaged { path: path.to_owned(), problem });
+    }
+    Ok(group(0, member, "cluster".to_owned(), voters, fate).await)
+}
+
+/// A volume's group, if this replica is one that counts.
+async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -> Option<Group> {
+    let known = view.state.replica(replica.id())?;
+    let volume = view.state.volume_of_family(replica.family())?;
+    if known.state != ReplicaState::Ready || volume.phase != VolumePhase::Ready {
+        return None;
+    }
+    let members = replica.last_membership();
+    let fate = match view.fate_of(volume.shard, replica) {
+        Fate::TakenUp(left) if !left.contains_key(&replica.id()) => {
+            Fate::Unfit("it was still being made: it is no member yet".to_owned())
+        }
+        // A first entry is its own: alone it would serve zeroes in the place of the volume. Without one it
+        // does not even know its group.
+        _ if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) => {
+            Fate::Unfit("it was still being made: it has nothing of the volume".to_owned())
+        }
+        Fate::TakenUp(left) => fit(replica).map_or(Fate::TakenUp(left), Fate::Unfit),
+        fate => fate,
+    };
+    let voters = members.voter_ids().count();
+    Some(group(shard, replica, volume.name.clone(), voters, fate).await)
+}
+
+async fn group<E: Env>(
+    shard: usize,
+    replica: &Replica<E>,
+    name: String,
+    voters: usize,
+    fate: Fate,
+) -> Group {
+    let last = replica.log().get_log_state().await.ok().and_then(|state| state.last_log_id);
+    let last = last.max(replica.applied());
+    let part = |id: LogId| (id.leader_id.term, id.index);
+    let (family, replica) = (replica.family(), replica.id());
+    Group { family, name, replica, last: last.map_or((0, 0), part), voters, fate, shard }
+}
+
+/// Why a replica can't serve without others, if so: what it lacks nobody could give it.
+fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
+    if !replica.map_problems().is_empty() || replica.lost().is_some() {
+        return Some("its extent map is damaged".to_owned());
+    }
+    if replica.is_mixed() {
+        return Some("it was being brought up: its blocks are of different moments".to_owned());
+    }
+    let doubtful = replica.doubtful_entry();
+    let damaged = replica.damaged_entries();
+    let certain = damaged.iter().find(|id| doubtful.is_none_or(|doubtful| **id < doubtful));
+    certain.map(|id| format!("entry {} of its log is damaged", id.index))
+}
+
+/// Volumes without a majority that have no replica here: those with none anywhere, and the others with the
+/// nodes that have one.
+#[expect(clippy::type_complexity, reason = "two lists, named where they are taken")]
+fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
+    let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
+    for volume in view.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
+        if groups.iter().any(|group| group.family == volume.family) {
+            continue;
+        }
+        let replicas = || view.state.replicas_of(volume.family);
+        let is_left = |it: &&ballast_cluster::Replica| {
+            let pool = view.state.pool(it.pool);
+            it.state != ReplicaState::Lost && pool.is_some_and(|pool| !view.is_lost(pool))
+        };
+        let left: Vec<NodeId> = replicas().filter(is_left).map(|it| it.node).collect();
+        let names = left.iter().filter_map(|&node| view.state.node(node));
+        let names: Vec<String> = names.map(|node| node.name.clone()).collect();
+        match left.len() {
+            0 => gone.push((volume.name.clone(), volume.id.to_string())),
+            left if left * 2 <= replicas().count() => elsewhere.push((volume.name.clone(), names)),
+            _ => {}
+        }
+    }
+    (gone, elsewhere)
+}
+
+/// Does what a plan says, on this node. Repeated after a crash, it goes on where it was.
+///
+/// # Errors
+/// [`RecoverError`].
+pub async fn carry_out<E: Env>(
+    env: &E,
+    shards: &[NodeConfig],
+    plan: &Plan,
+) -> Result<(), RecoverError> {
+    let takes_cluster = matches!(plan.groups[0].fate, Fate::TakenUp(_));
+    if takes_cluster {
+        check_silent(env, &shards[0]).await?;
+    }
+    // The cluster group last: as long as it waits, the same command finds the rest to do.
+    for (shard, config) in shards.iter().enumerate().rev() {
+        let mut here: Vec<(&Group, &BTreeMap<ReplicaId, Member>)> = Vec::new();
+        for group in plan.groups.iter().rev().filter(|group| group.shard == shard) {
+            if let Fate::TakenUp(left) = &group.fate {
+                here.push((group, left));
+            }
+        }
+        if here.is_empty() {
+            continue;
+        }
+        let (pool, _) = open(env, config, None).await?;
+        for (group, left) in here {
+            let replica = pool.replica(group.replica).expect("it was there when it was planned");
+            let mut payloads = vec![EntryPayload::Membership(only(left))];
+            if group.family == FamilyId::CLUSTER {
+                pool.raise_level(Feature::RaisedLevel.since()).await.map_err(PoolFailure::from)?;
+                let (generation, lost) = (plan.generation, plan.lost.clone());
+                let command = Command::Recover { generation, lost }.encode();
+                payloads.push(EntryPayload::Normal(LogCommand::control(command.into())));
+            }
+            let end = replica.force(plan.decision, payloads).await?;
+            tracing::warn!(name = group.name, replica = %group.replica, %end, "taken up");
+        }
+        // It leaves behind what the log has lost: found again, that would make a replica suspect again.
+        pool.close().await?;
+    }
+    Ok(())
+}
+
+fn only(left: &BTreeMap<ReplicaId, Member>) -> Membership {
+    let voters: BTreeSet<u64> = left.keys().map(|id| id.0).collect();
+    let nodes: BTreeMap<u64, Member> = left.iter().map(|(id, member)| (id.0, *member)).collect();
+    Membership::new(vec![voters], nodes).expect("all voters are there")
+}
+
+/// Refuses to go on without a node that lives.
+async fn check_silent<E: Env>(env: &E, config: &NodeConfig) -> Result<(), RecoverError> {
+    for founder in config.founders.iter().filter(|founder| founder.node != config.node) {
+        let answers = tokio::select! {
+            biased;
+            connected = env.connect(&founder.peer_address) => connected.is_ok(),
+            () = env.sleep(ANSWER_MAX) => false,
+        };
+        if answers {
+            let (name, address) = (founder.name.clone(), founder.peer_address.to_string());
+            return Err(RecoverError::Answers { name, address });
+        }
+    }
+    Ok(())
+}

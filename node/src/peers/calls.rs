@@ -1,0 +1,141 @@
+//! Calls between nodes: a tag byte, then a Raft message (peers/raft_codec.rs) or protobuf.
+//!
+//! Fields are only ever added; an unknown tag is refused by name.
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+
+use super::connection::PeerError;
+
+/// What a call asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Tag {
+    /// Raft: a vote.
+    Vote = 1,
+    /// Raft: would you vote.
+    PreVote = 2,
+    /// Raft: take over leadership.
+    Transfer = 3,
+    /// Raft: one AppendEntries outside a stream (a heartbeat).
+    Append = 4,
+    /// Raft: a state is offered; the receiver pulls what differs and installs it.
+    Offer = 5,
+    /// One page of the difference that an offer named.
+    Difference = 6,
+    /// The bytes of one block, for a repair.
+    Block = 7,
+    /// An operation of a host on a volume, for the leader.
+    Operate = 8,
+    /// Make an attachment the writer of a volume.
+    Attach = 9,
+    /// End an attachment.
+    Detach = 10,
+    /// Whether an attachment is alive on this node.
+    AttachmentAlive = 11,
+    /// A command for the leader of the cluster group.
+    Propose = 12,
+    /// What this node knows of its pool and groups.
+    NodeReport = 13,
+    /// Hand the leadership of a family to another replica.
+    MoveLeader = 14,
+    /// What leaders elsewhere may count on in this node's pool.
+    Room = 15,
+    /// Sleep with this group, which is idle and in sync.
+    Sleep = 16,
+    /// The payload of one log entry, for a repair.
+    Entry = 17,
+    /// Take over the lead of a family: the asker can't reach its leader.
+    TakeLead = 18,
+    /// Take over the leases and the size of a family's volume that the cluster group knows.
+    InstallLeases = 19,
+    /// What a family's volume holds, or is to hold: a [`ContentAskV1`].
+    Content = 20,
+    /// The receiver has forgotten what it acknowledged.
+    Forgotten = 21,
+    /// Lend a view of what is applied, to pull from: see `refill.rs`.
+    View = 22,
+    /// What this process knows of feature levels, after it raised its pools to one.
+    Level = 23,
+    /// What a replica holds of a stretch, to be compared: see `compare.rs`.
+    Stretch = 24,
+    /// Where the sender's log ends, which leads: for a suspect that does not know what it had.
+    LogEnd = 25,
+    /// Whether the group can do without a replica, for its leader: see `successor.rs`.
+    Retire = 26,
+}
+
+impl Tag {
+    /// From its byte.
+    pub fn from_byte(byte: u8) -> Option<Self> {
+        use Tag::*;
+        [
+            Vote,
+            PreVote,
+            Transfer,
+            Append,
+            Offer,
+            Difference,
+            Block,
+            Operate,
+            Attach,
+            Detach,
+            AttachmentAlive,
+            Propose,
+            NodeReport,
+            MoveLeader,
+            Room,
+            Sleep,
+            Entry,
+            TakeLead,
+            InstallLeases,
+            Content,
+            Forgotten,
+            View,
+            Level,
+            Stretch,
+            LogEnd,
+            Retire,
+        ]
+        .into_iter()
+        .find(|&tag| tag as u8 == byte)
+    }
+
+    /// The body of a call.
+    pub fn body(self, message: &[u8]) -> Bytes {
+        let mut body = Vec::with_capacity(1 + message.len());
+        body.put_u8(self as u8);
+        body.put_slice(message);
+        body.into()
+    }
+
+    /// The body of a call with a protobuf message.
+    pub fn message(self, message: &impl Message) -> Bytes {
+        self.body(&message.encode_to_vec())
+    }
+}
+
+/// Decodes a protobuf body.
+///
+/// # Errors
+/// [`PeerError::Refused`].
+pub fn decode<M: Message + Default>(body: Bytes) -> Result<M, PeerError> {
+    M::decode(body)
+        .map_err(|error| PeerError::Refused(format!("message can't be decoded: {error}")))
+}
+
+/// Yes or no.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct FlagV1 {
+    /// The answer.
+    #[prost(bool, tag = "1")]
+    pub flag: bool,
+}
+
+/// Body and payload of the reply to a call.
+pub(crate) type CallReply = Result<(Bytes, Vec<Bytes>), PeerError>;
+
+/// Refuses a call. The text goes to the caller.
+pub(crate) fn refused(error: impl std::fmt::Display) -> PeerError {
+    PeerError::Refused(error.to_string())
+}

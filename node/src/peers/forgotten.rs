@@ -1,0 +1,49 @@
+//! The call by which a leader tells a member that it has lost acknowledged entries.
+//!
+//! The receiving side is in `node/src/groups/forgotten.rs`.
+
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_env::Env;
+use ballast_raft_store::types::{LogId, term_of};
+use prost::Message;
+
+use super::calls::Tag;
+use super::links::{Lane, Links};
+use super::wire::Frame;
+
+/// Longest wait for the member's answer; it writes to its disk before.
+pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
+
+/// Of a leader to a member that lacks an entry which it acknowledged; or to a suspect, about the end of the
+/// leader's log.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ForgottenV1 {
+    /// The leader's term.
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    /// The last entry that the member acknowledged in that term, or that the leader has: its own term,
+    #[prost(uint64, tag = "2")]
+    pub entry_term: u64,
+    /// and its index.
+    #[prost(uint64, tag = "3")]
+    pub entry_index: u64,
+}
+
+/// Tells a member, which `frame` names, that the leader of `term` saw it acknowledge `entry`.
+pub(crate) async fn tell<E: Env>(
+    links: &Links<E>,
+    node: NodeId,
+    frame: Frame,
+    (term, entry): (u64, LogId),
+) {
+    let word = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
+    let (family, replica) = (frame.family, frame.to);
+    tracing::error!(%family, %replica, %node, term, %entry,
+        "a member has forgotten what it acknowledged: it counts for nothing until it is brought up");
+    let frame = Frame { body: Tag::Forgotten.message(&word), ..frame };
+    if let Err(error) = links.call(node, Lane::Control, frame, ANSWER_MAX).await {
+        tracing::warn!(%family, %replica, %node, %error, "a member was not told what it has forgotten");
+    }
+}

@@ -1,0 +1,70 @@
+//! Views of a replica that its leader has offered to followers, pinned while they pull from them.
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ballast_env::Env;
+use ballast_raft_store::replica::Pin;
+use bytes::Bytes;
+use prost::Message;
+
+/// Offers the sender's state.
+#[derive(Clone, PartialEq, Message)]
+pub struct OfferV1 {
+    /// Names the pinned view for the pages to come.
+    #[prost(uint64, tag = "1")]
+    pub transfer: u64,
+    /// Vote and snapshot description.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub meta: Bytes,
+    /// The machine's state.
+    #[prost(bytes = "bytes", tag = "3")]
+    pub state: Bytes,
+    /// The family's sequence.
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+}
+
+/// Views that are being pulled by peers, by transfer id.
+pub struct Transfers<E: Env> {
+    pins: RefCell<BTreeMap<u64, Rc<Pin<E>>>>,
+    next: Cell<u64>,
+}
+
+impl<E: Env> Default for Transfers<E> {
+    fn default() -> Self {
+        Self { pins: RefCell::default(), next: Cell::new(1) }
+    }
+}
+
+impl<E: Env> Transfers<E> {
+    /// The view of a transfer that still runs.
+    pub fn get(&self, transfer: u64) -> Option<Rc<Pin<E>>> {
+        self.pins.borrow().get(&transfer).cloned()
+    }
+
+    /// Drops views that fill the pool: hosts' writes go before a peer that catches up. The peer keeps what
+    /// it has pulled, and is offered a newer view.
+    pub fn make_room(&self) {
+        self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
+    }
+
+    pub(super) fn begin(self: &Rc<Self>, pin: Rc<Pin<E>>) -> RunningTransfer<E> {
+        let id = self.next.get();
+        self.next.set(id + 1);
+        self.pins.borrow_mut().insert(id, pin);
+        RunningTransfer { transfers: self.clone(), id }
+    }
+}
+
+pub(super) struct RunningTransfer<E: Env> {
+    transfers: Rc<Transfers<E>>,
+    pub(super) id: u64,
+}
+
+impl<E: Env> Drop for RunningTransfer<E> {
+    fn drop(&mut self) {
+        self.transfers.pins.borrow_mut().remove(&self.id);
+    }
+}

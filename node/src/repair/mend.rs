@@ -1,0 +1,259 @@
+//! Mends what recovery or a read found damaged on this node's pool, from the peers.
+//!
+//! Retained log entries whose payload is damaged get it back by log id (hazard 20). Where nobody has
+//! it any more, a leader gives its log up to there, and who lacks it gets the difference; if it is
+//! not applied either, the leader steps aside. A suspect replica asks its leader to hand over,
+//! because only a leader of a newer term may bring it up (hazard F6). Blocks whose damage keeps the
+//! cleaner from freeing their segments are had from a peer. What can't be mended yet is tried again in
+//! the next round.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_raft_store::replica::Health;
+use ballast_raft_store::types::LogId;
+use ballast_volume::group::Group;
+use bytes::Bytes;
+
+use super::refill::Refills;
+use super::{Repair, resync};
+use crate::groups::{DONE, MoveLeaderV1, MovedV1, Told};
+use crate::peers::calls::{Tag, decode};
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+
+const ROUND: Duration = Duration::from_secs(2);
+const FETCH_MAX: Duration = Duration::from_secs(5);
+
+/// Blocks that a peer gives back in about the time that a handover takes.
+const SOON_BLOCKS: u64 = 4096;
+
+/// Entries fetched in one round of one replica: bounds what a badly damaged log asks of its peers.
+const ENTRIES_PER_ROUND: usize = 64;
+
+impl<E: Env> Repair<E> {
+    pub(crate) async fn run_replica_repair(self: Rc<Self>) {
+        let (mut held_up, mut refills) = (BTreeMap::new(), Refills::new());
+        loop {
+            let env = &self.env;
+            resync::drop_stale(&self);
+            let groups = self.groups.all();
+            for group in groups {
+                mend_entries(&self, &group, &mut held_up).await;
+                refill(&self, &group, &mut refills).await;
+                match vote_lost(&group) {
+                    true => self.groups.replace_voteless(&group).await,
+                    false => ask_for_newer_term(&self, &group).await,
+                }
+            }
+            env.sleep(ROUND).await;
+        }
+    }
+
+    /// Repairs what the cleaner could not move, and what a crash tore. It may have to wait for room, so nothing else waits for it.
+    pub(crate) async fn run_block_repair(self: Rc<Self>) {
+        loop {
+            let env = &self.env;
+            for replica in self.pool.replicas() {
+                for block in replica.take_unmoved() {
+                    self.mend_blocks(&replica, vec![block]).await;
+                }
+                // Without a leader the peers are away, or have not applied it yet.
+                if self
+                    .groups
+                    .group(replica.family())
+                    .is_some_and(|group| group.followed_term().is_some())
+                {
+                    self.mend_blocks(&replica, replica.torn_blocks().await).await;
+                }
+            }
+            env.sleep(ROUND).await;
+        }
+    }
+}
+
+/// `held_up` has what could not be mended in the last round, by replica, of entries not applied.
+async fn mend_entries<E: Env>(
+    repair: &Rc<Repair<E>>,
+    group: &Group<E>,
+    held_up: &mut BTreeMap<ReplicaId, LogId>,
+) {
+    let replica = group.replica();
+    let (mut applied, mut ahead) = (None, None);
+    let damaged = replica.damaged_entries();
+    if damaged.is_empty() || group.leading_term().is_none() {
+        group.set_unsendable(0);
+    }
+    for id in damaged.into_iter().take(ENTRIES_PER_ROUND) {
+        let payload = match fetch(repair, group, id).await {
+            Ok(payload) => payload,
+            Err(Unfetched { others_can_elect, .. }) if replica.applied() < Some(id) => {
+                ahead = ahead.or(Some((id, others_can_elect)));
+                continue;
+            }
+            Err(Unfetched { are_all_heard, .. }) => {
+                // It does not hinder a follower: that may wait for those who are not heard.
+                if are_all_heard || group.leading_term().is_some() {
+                    applied = Some(id);
+                }
+                continue;
+            }
+        };
+        match replica.repair_entry(id, payload).await {
+            Ok(()) => tracing::warn!(replica = %replica.id(), %id, "damaged log entry repaired"),
+            Err(error) => {
+                tracing::error!(replica = %replica.id(), %id, %error, "log entry not repaired");
+            }
+        }
+    }
+    if let Some(id) = applied {
+        give_up(repair, group, id).await;
+    }
+    let before = held_up.remove(&replica.id());
+    if let Some((id, others_can_elect)) = ahead {
+        held_up.insert(replica.id(), id);
+        if before == Some(id) {
+            step_aside(group, id, others_can_elect).await;
+        }
+    }
+}
+
+/// Gives up the log up to a damaged entry that is applied and that no peer has in its own log any
+/// more, or none that is heard. A leader can't send it, nor anything behind it to a member of which
+/// it does not know that it has it: that member could never acknowledge again. It gets the
+/// difference, whose blocks are had from any replica's map.
+async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
+    let replica = group.replica();
+    let is_covered = replica.checkpointed().is_some_and(|(covered, _)| covered >= id);
+    if !is_covered && let Err(error) = repair.pool.checkpoint().await {
+        tracing::warn!(replica = %replica.id(), %id, %error, "damaged log entry not given up");
+        return;
+    }
+    if group.leading_term().is_some() {
+        group.set_unsendable(id.index);
+    }
+    if group.purge_log(id).await {
+        tracing::warn!(replica = %replica.id(), %id,
+            "nobody has a damaged log entry: the log is given up to there");
+    }
+}
+
+/// If the others can elect a leader, gives up the lead because of a damaged entry that is not applied here and that nobody has in his
+/// log, or nobody who is heard: it can't be sent, so nothing behind it is ever committed. It was
+/// never acknowledged, or those who applied it can lead without this replica.
+async fn step_aside<E: Env>(group: &Group<E>, id: LogId, others_can_elect: bool) {
+    let Some(term) = group.leading_term() else { return };
+    let replica = group.replica().id();
+    if !others_can_elect {
+        // A member that comes back may have the entry, and a leader can't take its resignation back.
+        return tracing::error!(%replica, term, %id,
+            "leads with a log entry that is damaged and not applied: waits for the other replicas");
+    }
+    match group.resign(id.index).await {
+        Ok(()) => tracing::error!(%replica, term, %id,
+            "leads with a log entry that is damaged and not applied: steps aside"),
+        Err(error) => tracing::debug!(%replica, term, %error, "does not step aside"),
+    }
+}
+
+/// No member has an entry, of those that are heard.
+struct Unfetched {
+    are_all_heard: bool,
+    /// Those that are heard are a majority without this replica, whose longer log votes for none of them.
+    others_can_elect: bool,
+}
+
+async fn fetch<E: Env>(
+    repair: &Repair<E>,
+    group: &Group<E>,
+    id: LogId,
+) -> Result<Bytes, Unfetched> {
+    let (mut are_all_heard, mut heard) = (true, Vec::new());
+    for member in repair.groups.other_members(group) {
+        match repair.groups.fetch_entry(group.replica(), member, id, FETCH_MAX).await {
+            Ok(Told::Payload(payload)) => return Ok(payload),
+            Ok(Told::Committed | Told::Nothing) => heard.push(member.1.0),
+            Err(error) => {
+                are_all_heard = false;
+                tracing::debug!(?member, %error, "no copy of a damaged log entry");
+            }
+        }
+    }
+    let others_can_elect = group
+        .replica()
+        .last_membership()
+        .get_joint_config()
+        .iter()
+        .all(|voters| heard.iter().filter(|id| voters.contains(id)).count() * 2 > voters.len());
+    Err(Unfetched { are_all_heard, others_can_elect })
+}
+
+/// Whether no leader can bring this replica up any more.
+fn vote_lost<E: Env>(group: &Group<E>) -> bool {
+    matches!(group.replica().health(), Health::Suspect { vote_lost: true, .. })
+}
+
+/// Has what the replica's map has lost brought back, and the room of what it knew freed. Where that is much and this replica leads, one that
+/// can read it leads meanwhile.
+async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut Refills) {
+    let lost = group.replica().lost();
+    if lost.is_some() || group.replica().has_leaked() {
+        refills.keep(repair, group);
+    }
+    let Some(lost) = lost else { return };
+    if let Some(term) = group.leading_term()
+        && lost.end - lost.start > SOON_BLOCKS
+    {
+        tracing::warn!(replica = %group.replica().id(), term, ?lost, "leads with half a map: hands over");
+        repair.groups.pass_lead_on(group).await;
+    }
+}
+
+async fn ask_for_newer_term<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>) {
+    let replica = group.replica();
+    let Health::Suspect { term, end, .. } = replica.health() else { return };
+    let is_brought_up = || group.followed_term().is_some_and(|followed| followed > term);
+    if is_brought_up() {
+        // Its leader may be lost before that is done. Until it knows its end it would vote for nobody, and a
+        // leader that is asked to lead tells it.
+        if let Some(leader) = group.leader_node().filter(|_| end.is_none()) {
+            ask_to_hand_over(repair, group, leader, leader).await;
+        }
+        return;
+    }
+    let others = repair.groups.other_members(group);
+    if replica.last_membership().voter_ids().eq([replica.id().0]) {
+        tracing::error!(replica = %replica.id(), "the only copy has lost a part of its log, so it leads nothing: \
+            stop the node, and let `ballastd recover` take it up");
+    }
+    for &(leader, _) in &others {
+        let Some(&(heir, _)) = others.iter().find(|&&(node, _)| node != leader) else { return };
+        tracing::warn!(replica = %replica.id(), term, ?end, %heir, "suspect: asks for a newer leader");
+        if ask_to_hand_over(repair, group, leader, heir).await || is_brought_up() {
+            return;
+        }
+    }
+}
+
+/// Answers whether it led and does so.
+async fn ask_to_hand_over<E: Env>(
+    repair: &Repair<E>,
+    group: &Group<E>,
+    to: NodeId,
+    heir: NodeId,
+) -> bool {
+    let ask = MoveLeaderV1 { node: heir.0, suspect: group.replica().id().0 };
+    let plain = Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask));
+    let frame = Frame { family: group.replica().family(), ..plain };
+    let reply = repair.links.call(to, Lane::Control, frame, FETCH_MAX).await;
+    match reply.and_then(|reply| decode::<MovedV1>(reply.body)) {
+        Ok(moved) => moved.code == DONE,
+        Err(error) => {
+            tracing::debug!(%to, %error, "not asked to hand over");
+            false
+        }
+    }
+}

@@ -1,0 +1,101 @@
+//! Pages of a difference as they travel between nodes. Fields are only ever added.
+
+use ballast_block::{BranchId, Sequence};
+use ballast_raft_store::replica::{DiffChange, DiffPage, DiffRecord};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::peers::connection::PeerError;
+
+/// Asks for a page of a difference.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct DifferenceV1 {
+    /// The offer's name for the view.
+    #[prost(uint64, tag = "1")]
+    pub transfer: u64,
+    /// Changes with a greater sequence are wanted.
+    #[prost(uint64, tag = "2")]
+    pub since: u64,
+    /// From this block on.
+    #[prost(uint64, tag = "3")]
+    pub from_block: u64,
+    /// Only what was trimmed is wanted; an older sender gives everything.
+    #[prost(bool, tag = "4")]
+    pub holes: bool,
+}
+
+/// A page of a difference; the blocks travel as the frame's payload, in order.
+#[derive(Clone, PartialEq, Message)]
+pub struct DifferencePageV1 {
+    /// The changes.
+    #[prost(message, repeated, tag = "1")]
+    pub records: Vec<ChangeV1>,
+    /// Where to go on.
+    #[prost(uint64, optional, tag = "2")]
+    pub next: Option<u64>,
+}
+
+/// A change.
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangeV1 {
+    /// The branch.
+    #[prost(uint32, tag = "1")]
+    pub branch: u32,
+    /// First block.
+    #[prost(uint64, tag = "2")]
+    pub start: u64,
+    /// Number of blocks.
+    #[prost(uint64, tag = "3")]
+    pub count: u64,
+    /// The write that made it.
+    #[prost(uint64, tag = "4")]
+    pub sequence: u64,
+    /// One checksum per block; none = a hole.
+    #[prost(fixed32, repeated, tag = "5")]
+    pub crcs: Vec<u32>,
+}
+
+/// A page as message and payload.
+pub fn encode_page(page: DiffPage) -> (DifferencePageV1, Vec<Bytes>) {
+    let mut payload = Vec::new();
+    let records = page.records.into_iter().map(|record| {
+        let crcs = match record.change {
+            DiffChange::Hole => Vec::new(),
+            DiffChange::Data { crcs, payload: bytes } => {
+                payload.push(bytes);
+                crcs.to_vec()
+            }
+        };
+        let (branch, sequence) = (record.branch.0, record.sequence.0);
+        ChangeV1 { branch, start: record.start, count: record.count, sequence, crcs }
+    });
+    (DifferencePageV1 { records: records.collect(), next: page.next }, payload)
+}
+
+/// The reverse of [`encode_page`].
+///
+/// # Errors
+/// [`PeerError::Refused`] when records and payload don't fit.
+pub fn decode_page(page: DifferencePageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
+    let mut blocks = payload.first().cloned().unwrap_or_default();
+    let mut records = Vec::with_capacity(page.records.len());
+    for change in page.records {
+        let content = if change.crcs.is_empty() {
+            DiffChange::Hole
+        } else {
+            let bytes = change.crcs.len() * ballast_block::BLOCK_SIZE;
+            if bytes > blocks.len() || change.crcs.len() as u64 != change.count {
+                return Err(PeerError::Refused("difference without its blocks".into()));
+            }
+            DiffChange::Data { crcs: change.crcs.into(), payload: blocks.split_to(bytes) }
+        };
+        records.push(DiffRecord {
+            branch: BranchId(change.branch),
+            start: change.start,
+            count: change.count,
+            sequence: Sequence(change.sequence),
+            change: content,
+        });
+    }
+    Ok(DiffPage { records, next: page.next })
+}

@@ -1,0 +1,132 @@
+//! Finds damage on this shard and repairs it from peers; brings replicas up that are behind the log.
+//!
+//! Owns the transfers under way and what scrubbing has found. Never changes the members of a group.
+
+mod compare;
+mod mend;
+mod messages;
+mod progress;
+mod reach;
+mod refill;
+mod resync;
+mod retention;
+mod scrub;
+mod verify;
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ballast_block::ReplicaId;
+use ballast_env::Env;
+use ballast_raft_store::pool::Pool;
+use ballast_raft_store::replica::{DamagedBlock, Replica};
+
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::Groups;
+use crate::peers::links::Links;
+use crate::peers::transfers::Transfers;
+
+pub use self::compare::{Difference, Side};
+pub(crate) use self::messages::encode_page;
+use self::progress::Rebuilds;
+use self::refill::Views;
+use self::resync::Incoming;
+pub use self::scrub::ScrubNow;
+use self::scrub::Scrubs;
+pub use self::verify::Verified;
+
+/// Differences that a node had to do with since its start.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Resyncs {
+    /// Bytes that its replicas pulled.
+    pub received: u64,
+    /// Bytes that peers pulled from it.
+    pub sent: u64,
+    /// Differences that were installed here.
+    pub installed: u64,
+}
+
+/// The repairs of one shard.
+pub(crate) struct Repair<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    pool: Pool<E>,
+    links: Rc<Links<E>>,
+    transfers: Rc<Transfers<E>>,
+    cluster: Rc<ClusterGroup<E>>,
+    groups: Rc<Groups<E>>,
+    /// Views that peers pull from to mend their maps.
+    views: Views<E>,
+    /// What arrived of differences that broke.
+    broken: RefCell<BTreeMap<ReplicaId, Incoming<E>>>,
+    /// What reading all of the pool has found.
+    scrubs: Scrubs,
+    /// Differences that peers pull from here now.
+    rebuilds: Rebuilds,
+    /// Bytes that differences brought to replicas here.
+    resync_received: Cell<u64>,
+    /// Bytes of differences that peers pulled from here.
+    resync_sent: Cell<u64>,
+    /// Differences installed here.
+    resyncs: Cell<u64>,
+}
+
+impl<E: Env> Repair<E> {
+    pub(crate) fn new(
+        context: &ShardContext<E>,
+        links: &Rc<Links<E>>,
+        transfers: &Rc<Transfers<E>>,
+        cluster: &Rc<ClusterGroup<E>>,
+        groups: &Rc<Groups<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            pool: context.pool.clone(),
+            links: links.clone(),
+            transfers: transfers.clone(),
+            cluster: cluster.clone(),
+            groups: groups.clone(),
+            views: Views::default(),
+            broken: RefCell::default(),
+            scrubs: Scrubs::default(),
+            rebuilds: Rebuilds::default(),
+            resync_received: Cell::new(0),
+            resync_sent: Cell::new(0),
+            resyncs: Cell::new(0),
+        })
+    }
+
+    /// What scrubbing has found.
+    pub(crate) fn scrubs(&self) -> &Scrubs {
+        &self.scrubs
+    }
+
+    /// Resyncs since the start.
+    pub(crate) fn resyncs(&self) -> Resyncs {
+        Resyncs {
+            received: self.resync_received.get(),
+            sent: self.resync_sent.get(),
+            installed: self.resyncs.get(),
+        }
+    }
+
+    /// Puts a peer's copy in the place of each of these blocks, which are damaged here. Answers whether
+    /// every one was to be had.
+    async fn mend_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
+        for block in damaged {
+            let Some(payload) = self.groups.fetch_block(replica.family(), block).await else {
+                tracing::error!(replica = %replica.id(), ?block, "no replica has this block");
+                return false;
+            };
+            if let Err(error) = replica.repair(block, payload).await {
+                tracing::error!(replica = %replica.id(), ?block, %error, "can't repair block");
+                return false;
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,96 @@
+//! How far the differences have come that peers pull from this shard. For people only.
+//!
+//! The map bounds a difference by whole ranges, of which few blocks may have changed. So the bound of what
+//! is left is scaled by how the payload so far compares with its bound. For a full copy the two are equal.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+
+use ballast_block::{FamilyId, ReplicaId, Sequence};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::Pin;
+
+use super::Repair;
+use super::messages::DifferenceV1;
+use crate::groups::RebuildV1;
+
+/// One difference under way. Sizes are bytes.
+struct Progress {
+    family: FamilyId,
+    to: ReplicaId,
+    begun: Instant,
+    sent: u64,
+    pass: Pass,
+}
+
+/// The pages that were asked for since one sequence. A difference that goes on after a break has several:
+/// what changed meanwhile in the part that is done, then the rest.
+#[derive(Default)]
+struct Pass {
+    since: Option<Sequence>,
+    sent: u64,
+    bound_sent: u64,
+    bound_left: u64,
+}
+
+impl Progress {
+    fn report(&self, now: Instant) -> RebuildV1 {
+        let Pass { sent, bound_sent, bound_left, .. } = self.pass;
+        let share = if bound_sent > sent { sent as f64 / bound_sent as f64 } else { 1.0 };
+        let milliseconds = now.since(self.begun).as_millis() as u64;
+        RebuildV1 {
+            replica: self.to.0,
+            done_bytes: self.sent,
+            left_bytes: (bound_left as f64 * share) as u64,
+            // Over a second at least: the first page alone says nothing about the rate.
+            bytes_per_second: self.sent * 1000 / milliseconds.max(1000),
+        }
+    }
+}
+
+/// By the numbers of their transfers.
+#[derive(Default)]
+pub(crate) struct Rebuilds(RefCell<BTreeMap<u64, Progress>>);
+
+/// A page that was given to a peer.
+pub(crate) struct Given {
+    pub(crate) to: ReplicaId,
+    pub(crate) ask: DifferenceV1,
+    pub(crate) bytes: u64,
+    /// Where the next one begins; none behind the last.
+    pub(crate) next: Option<u64>,
+}
+
+/// Notes a page of the view `pin`.
+pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
+    let &Given { to, ask, bytes, next } = page;
+    let mut all = repair.rebuilds.0.borrow_mut();
+    all.retain(|&transfer, _| repair.transfers.get(transfer).is_some());
+    if ask.holes || repair.transfers.get(ask.transfer).is_none() {
+        return;
+    }
+    let (family, begun) = (pin.replica().family(), repair.env.now());
+    let new = Progress { family, to, begun, sent: 0, pass: Pass::default() };
+    let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
+    let since = Sequence(ask.since);
+    if pass.since != Some(since) {
+        let bound_left = pin.difference_bound(since, ask.from_block..u64::MAX);
+        *pass = Pass { since: Some(since), bound_left, ..Pass::default() };
+    }
+    let bound = pin.difference_bound(since, ask.from_block..next.unwrap_or(u64::MAX));
+    *sent += bytes;
+    pass.sent += bytes;
+    pass.bound_sent += bound;
+    pass.bound_left = pass.bound_left.saturating_sub(bound);
+}
+
+impl<E: Env> Repair<E> {
+    /// The replicas of a family that pull from here now.
+    pub(crate) fn rebuilds_of(&self, family: FamilyId) -> Vec<RebuildV1> {
+        let all = self.rebuilds.0.borrow();
+        let of_family = all.iter().filter(|(_, progress)| progress.family == family);
+        let running = of_family.filter(|(transfer, _)| self.transfers.get(**transfer).is_some());
+        running.map(|(_, progress)| progress.report(self.env.now())).collect()
+    }
+}

@@ -1,0 +1,271 @@
+//! Brings back what a damaged page of a replica's map had: from a view that a peer lends.
+//!
+//! Any replica of the group may lend one, for what is applied is committed; it only has to have
+//! applied all that the asker had. So nobody needs to lead, and replicas that have lost different
+//! pages help each other. Meanwhile the log goes on here (`ballast_raft_store::replica::ResyncBase`).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::{VIEW_KEPT_SECONDS, VIEW_WAIT_MS_MAX};
+use ballast_block::{NodeId, ReplicaId, Sequence};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_env::spawn::OwnedTask;
+use ballast_raft_store::replica::{Pin, Resync, ResyncBase, ResyncError};
+use ballast_volume::group::Group;
+use prost::Message;
+
+use super::Repair;
+use super::messages::DifferenceV1;
+use super::resync::Source;
+use crate::peers::calls::{Tag, decode, refused};
+use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
+use crate::peers::wire::{Frame, Kind};
+
+/// Longest wait for a view: the peer may have to apply what the asker has applied.
+const VIEW_MAX: Duration = Duration::from_millis(2 * VIEW_WAIT_MS_MAX);
+
+/// Pause between sweeps of a replica that lacks nothing: what is left to free lies among log entries that are still
+/// kept, and a sweep reads a header for each batch in the pool.
+const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
+
+/// Pause after a try that found no room: each costs as much as it pulled.
+const FULL_PAUSE: Duration = Duration::from_secs(60);
+
+/// The names of lent views begin here, those of offered ones at 1.
+const NAMES: u64 = 1 << 63;
+
+/// Asks for a view of a group's volume.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ViewAskV1 {
+    /// It has to have this entry applied.
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+}
+
+/// A view that is lent.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct ViewV1 {
+    /// Its name, for the pages to come: [`DifferenceV1::transfer`].
+    #[prost(uint64, tag = "1")]
+    pub transfer: u64,
+    /// The family's sequence that it shows.
+    #[prost(uint64, tag = "2")]
+    pub sequence: u64,
+}
+
+/// Views that peers pull from, one for each that asks.
+pub(crate) struct Views<E: Env> {
+    lent: RefCell<BTreeMap<ReplicaId, Lent<E>>>,
+    next: Cell<u64>,
+}
+
+struct Lent<E: Env> {
+    name: u64,
+    pin: Rc<Pin<E>>,
+    used: Instant,
+}
+
+impl<E: Env> Default for Views<E> {
+    fn default() -> Self {
+        Self { lent: RefCell::default(), next: Cell::new(NAMES) }
+    }
+}
+
+impl<E: Env> Views<E> {
+    fn lend(&self, to: ReplicaId, pin: Rc<Pin<E>>, now: Instant) -> u64 {
+        let name = self.next.get();
+        self.next.set(name + 1);
+        self.lent.borrow_mut().insert(to, Lent { name, pin, used: now });
+        name
+    }
+
+    /// The view of that name, if it is still lent.
+    pub(crate) fn get(&self, name: u64, now: Instant) -> Option<Rc<Pin<E>>> {
+        let mut lent = self.lent.borrow_mut();
+        let view = lent.values_mut().find(|view| view.name == name)?;
+        view.used = now;
+        Some(view.pin.clone())
+    }
+
+    /// Takes back views that nobody pulls from, or that fill the pool: they hold what was overwritten since.
+    pub(crate) fn make_room(&self, now: Instant) {
+        let kept = Duration::from_secs(VIEW_KEPT_SECONDS);
+        self.lent
+            .borrow_mut()
+            .retain(|_, view| now.since(view.used) < kept && !view.pin.fills_pool());
+    }
+}
+
+impl<E: Env> Repair<E> {
+    /// Lends a view of what is applied here, as soon as that is as much as the asker had.
+    pub(crate) async fn lend_view(
+        &self,
+        group: &Group<E>,
+        to: ReplicaId,
+        ask: ViewAskV1,
+    ) -> Result<ViewV1, PeerError> {
+        let replica = group.replica();
+        let reached = || replica.applied().is_some_and(|id| id.index >= ask.index);
+        let mut applied = group.applied();
+        let waited = self.env.sleep(Duration::from_millis(VIEW_WAIT_MS_MAX));
+        let mut waited = std::pin::pin!(waited);
+        while !reached() {
+            tokio::select! {
+                biased;
+                changed = applied.changed() => changed.map_err(refused)?,
+                () = &mut waited => return Err(refused("has not applied as much as the asker")),
+            }
+        }
+        if replica.is_mixed() || replica.is_draining() {
+            return Err(refused("is being brought up itself"));
+        }
+        let pin = Rc::new(replica.pin());
+        let sequence = pin.sequence().0;
+        Ok(ViewV1 { transfer: self.views.lend(to, pin, self.env.now()), sequence })
+    }
+}
+
+/// What runs for replicas that have lost part of their map.
+pub(crate) struct Refills {
+    running: BTreeMap<ReplicaId, (Rc<Cell<bool>>, OwnedTask)>,
+    /// When replicas that lack nothing were swept last.
+    swept: BTreeMap<ReplicaId, Instant>,
+}
+
+impl Refills {
+    pub(crate) fn new() -> Self {
+        Self { running: BTreeMap::new(), swept: BTreeMap::new() }
+    }
+
+    /// Sees to it that one runs for this replica.
+    pub(crate) fn keep<E: Env>(&mut self, repair: &Rc<Repair<E>>, group: &Group<E>) {
+        self.running.retain(|_, (runs, _)| runs.get());
+        let id = group.replica().id();
+        if self.running.contains_key(&id) {
+            return;
+        }
+        if group.replica().lost().is_none() {
+            let now = repair.env.now();
+            if self.swept.get(&id).is_some_and(|last| now.since(*last) < SWEEP_PAUSE) {
+                return;
+            }
+            self.swept.insert(id, now);
+        }
+        let runs = Rc::new(Cell::new(true));
+        let (ended, shared, group) = (runs.clone(), repair.clone(), group.clone());
+        let task = repair.env.spawn(async move {
+            let replica = group.replica();
+            let refilled = match replica.lost() {
+                Some(_) => refill(&shared, &group).await,
+                None => Ok(()),
+            };
+            let is_full = matches!(refilled, Err(ResyncError::Full(_)));
+            // What the lost part had is in the way, or of no use any more.
+            let swept = match is_full || replica.lost().is_none() {
+                true => replica.sweep().await.unwrap_or(0),
+                false => 0,
+            };
+            if is_full && swept == 0 {
+                tracing::error!(replica = %id, "no room for what the map has lost: delete or trim \
+                    volumes that are on this pool, or replace it by a larger one (`ballastctl pool \
+                    replace`)");
+                shared.env.sleep(FULL_PAUSE).await;
+            }
+            ended.set(false);
+        });
+        self.running.insert(id, (runs, OwnedTask(task)));
+    }
+}
+
+/// Goes round the peers, each of which may have what the one before had not.
+async fn refill<E: Env>(repair: &Repair<E>, group: &Group<E>) -> Result<(), ResyncError> {
+    let replica = group.replica();
+    // It would go on with what the map had when it broke.
+    repair.broken.borrow_mut().remove(&replica.id());
+    let resync = replica.resync(ResyncBase::Lost).await?;
+    let index = replica.applied().map_or(0, |id| id.index);
+    for (peer, to) in repair.groups.other_members(group) {
+        let Some(lost) = replica.lost() else { break };
+        tracing::warn!(replica = %replica.id(), ?lost, %peer, "asks for what its map has lost");
+        let frame = Frame::plain(Kind::Call, 0, Tag::View.message(&ViewAskV1 { index }));
+        let frame = Frame { family: replica.family(), from: replica.id(), to, ..frame };
+        match fill(repair, group, &resync, peer, frame).await {
+            Ok(()) => {}
+            Err(Stopped::Peer(error)) => {
+                tracing::warn!(replica = %replica.id(), %peer, %error, "not all of it");
+            }
+            Err(Stopped::Here(error)) => return Err(error),
+        }
+    }
+    if replica.lost().is_none() {
+        tracing::warn!(replica = %replica.id(), "its extent map is whole again");
+    }
+    Ok(())
+}
+
+enum Stopped {
+    Peer(PeerError),
+    Here(ResyncError),
+}
+
+/// Takes what is lost from one peer, block by block upwards.
+async fn fill<E: Env>(
+    repair: &Repair<E>,
+    group: &Group<E>,
+    resync: &Resync<E>,
+    peer: NodeId,
+    ask: Frame,
+) -> Result<(), Stopped> {
+    let source = Source::behind(repair, peer, &ask);
+    let reply = repair.links.call(peer, Lane::Control, ask, VIEW_MAX).await;
+    let reply = reply.and_then(|reply| decode::<ViewV1>(reply.body));
+    let ViewV1 { transfer, sequence } = reply.map_err(Stopped::Peer)?;
+    let sequence = Sequence(sequence);
+    if sequence < resync.since() {
+        return Err(Stopped::Peer(refused("its view is older than what is here")));
+    }
+    resync.reach(sequence);
+    reach(repair, group, sequence).await;
+    let replica = group.replica();
+    while let Some(lost) = replica.lost() {
+        let from_block = lost.start;
+        let ask = DifferenceV1 { transfer, since: 0, from_block, holes: false };
+        let mut page = source.pull(ask).await.map_err(Stopped::Peer)?;
+        page.records.retain(|record| record.start < lost.end);
+        resync.put(page.records).await.map_err(Stopped::Here)?;
+        let next = page.next.unwrap_or(u64::MAX);
+        if next <= from_block {
+            return Err(Stopped::Peer(refused("its view goes back")));
+        }
+        if !resync.found(next) {
+            // Another try has to bring that, too.
+            return Ok(());
+        }
+    }
+    Ok(())
+}
+
+/// Waits a moment for what the view has to be applied here: until then blocks are of different moments,
+/// and none can be read. Answers whether it is.
+pub(crate) async fn reach<E: Env>(
+    repair: &Repair<E>,
+    group: &Group<E>,
+    sequence: Sequence,
+) -> bool {
+    let mut applied = group.applied();
+    let waited = repair.env.sleep(Duration::from_millis(VIEW_WAIT_MS_MAX));
+    let mut waited = std::pin::pin!(waited);
+    while group.replica().applied_sequence() < sequence {
+        tokio::select! {
+            biased;
+            changed = applied.changed() => if changed.is_err() { return false },
+            () = &mut waited => return false,
+        }
+    }
+    true
+}

@@ -1,0 +1,377 @@
+//! Brings a replica that is behind the leader's log up by difference (hazards F8, F9).
+//!
+//! The receiver pulls: pages of what changed since its own sequence, from the view that the leader
+//! pinned. They are put aside, then one record switches them in. Only what changed travels; what has
+//! arrived when a connection breaks is kept for a while, and the next difference goes on from it.
+//! Where the pool has no room for that, changes replace what is there as they come
+//! (docs/decisions/0004-difference-in-place.md).
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use ballast_block::{FamilyId, NodeId, ReplicaId, Sequence};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
+use ballast_raft_store::replica::{
+    DiffChange, DiffPage, ReadError, Replica, Resync, ResyncBase, ResyncError,
+};
+use ballast_raft_store::types::{LogId, Vote};
+use ballast_volume::group::Group;
+use ballast_volume::snapshot::GroupSnapshot;
+use openraft::storage::Snapshot;
+
+use super::Repair;
+use super::messages::{DifferenceV1, decode_page};
+use super::progress::{self, Given};
+use super::reach::{Gap, Reach};
+use crate::counter;
+use crate::peers::calls::{Tag, decode, refused};
+use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
+use crate::peers::raft_codec;
+use crate::peers::transfers::OfferV1;
+use crate::peers::wire::{Frame, Kind};
+
+/// Payload of one page of a difference, in bytes: a frame holds it with its description.
+pub const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Longest wait for a page: the leader reads it from disk.
+const PAGE_MAX: Duration = Duration::from_secs(30);
+
+/// Rounds of repair of one page: damage may strike again, or a block be overwritten meanwhile, whose
+/// older version nobody else has; the next view does not show it any more.
+const REPAIR_ROUNDS_MAX: u32 = 3;
+
+/// Pause before a difference that found no room is tried again.
+const FULL_PAUSE: Duration = Duration::from_secs(5);
+
+/// How long what arrived of a broken difference is kept: longer than a connection takes to come back
+/// and a leader to be elected. It takes room on the pool.
+const KEPT_MAX: Duration = Duration::from_secs(60);
+
+/// The refusal of a page whose view was dropped. Part of the wire: the receiver goes by these words.
+const VIEW_DROPPED: &str = "transfer is over";
+
+impl<E: Env> Repair<E> {
+    /// Takes an offered state: pulls what differs, installs it. Answers this replica's vote after it.
+    pub(crate) async fn accept_offer(
+        &self,
+        group: Group<E>,
+        from: NodeId,
+        frame: &Frame,
+        offer: OfferV1,
+    ) -> Result<Vote, PeerError> {
+        let (vote, meta) = raft_codec::decode_offer(&offer.meta).map_err(refused)?;
+        let replica = group.replica().clone();
+        let sequence = Sequence(offer.sequence);
+        let bytes = Cell::new(0);
+        let transfer = offer.transfer;
+        let source = Source {
+            repair: self,
+            node: from,
+            family: frame.family,
+            from: frame.to,
+            to: frame.from,
+        };
+        let pulling = Pulling { repair: self, source, transfer, sequence, bytes: &bytes };
+        let resync = pulling.complete(&replica).await?;
+        let in_place = resync.is_in_place();
+        let state = GroupSnapshot::Incoming { resync, state: offer.state, sequence };
+        let index = meta.last_log_id;
+        let snapshot = Snapshot { meta, snapshot: state };
+        let installed =
+            group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
+        tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,
+            "difference installed");
+        counter::add(&self.resyncs, 1);
+        Ok(installed.vote)
+    }
+
+    /// Gives a page of a view that a peer pulls. What is damaged of it here is first mended from others.
+    ///
+    /// A peer may go on to pull after this process has started anew, and given the number to another volume's view: so
+    /// it has to be one of the replica that is asked.
+    pub(crate) async fn answer_page(
+        &self,
+        call: &Frame,
+        ask: DifferenceV1,
+    ) -> Result<DiffPage, PeerError> {
+        let lent = || self.views.get(ask.transfer, self.env.now());
+        let pin = self.transfers.get(ask.transfer).or_else(lent);
+        let pin = pin.filter(|pin| pin.replica().id() == call.to);
+        let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
+        let replica = pin.replica();
+        let since = Sequence(ask.since);
+        let page_max = self.env.knob(Knob::DifferencePageBytes, PAGE_BYTES_MAX);
+        let mut rounds = 0;
+        loop {
+            let page = match ask.holes {
+                true => replica.diff_holes(&pin, since, ask.from_block, page_max).await,
+                false => replica.diff(&pin, since, ask.from_block, page_max).await,
+            };
+            let damaged = match page {
+                Ok(page) => {
+                    let bytes = page_bytes(&page);
+                    counter::add(&self.resync_sent, bytes);
+                    progress::note(
+                        self,
+                        &pin,
+                        &Given { to: call.from, ask, bytes, next: page.next },
+                    );
+                    return Ok(page);
+                }
+                Err(ReadError::Damaged { blocks, .. }) if rounds < REPAIR_ROUNDS_MAX => blocks,
+                Err(error) => return Err(refused(ResyncError::Read(error))),
+            };
+            rounds += 1;
+            if !self.mend_blocks(replica, damaged.clone()).await {
+                let error = ReadError::Damaged { replica: replica.id(), blocks: damaged };
+                return Err(refused(ResyncError::Read(error)));
+            }
+        }
+    }
+}
+
+fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {
+    // What has begun in place goes on in place; what the map has lost is no use to anybody, nor is there
+    // anything to be kept from being mixed.
+    match replica.lost().is_some() || replica.is_mixed() {
+        true => ResyncBase::InPlace(sequence),
+        false => ResyncBase::Applied,
+    }
+}
+
+/// A difference on its way into a replica.
+pub(crate) struct Incoming<E: Env> {
+    resync: Resync<E>,
+    base: ResyncBase,
+    /// What the replica had applied when it began.
+    applied: Option<LogId>,
+    reach: Reach,
+    /// In place, trims are pulled first, to make room: from this block on that is still to do. Once is enough,
+    /// as the pages with data have them, too.
+    holes_from: Option<u64>,
+    /// The view that was pulled last.
+    sequence: Sequence,
+    /// If nothing goes on with it until then, it is dropped.
+    kept_until: Instant,
+}
+
+impl<E: Env> Incoming<E> {
+    async fn begin(
+        replica: &Replica<E>,
+        base: ResyncBase,
+        sequence: Sequence,
+    ) -> Result<Self, PeerError> {
+        let resync = replica.resync(base).await.map_err(refused)?;
+        let lost = replica.lost().filter(|_| resync.is_in_place());
+        let (reach, applied) = (Reach::new(resync.since(), lost), replica.applied());
+        let holes_from = resync.is_in_place().then_some(0);
+        Ok(Self { resync, base, applied, reach, holes_from, sequence, kept_until: Instant(0) })
+    }
+}
+
+/// Keeps what arrived of a difference that broke. In place only how far it came needs keeping.
+fn keep<E: Env>(
+    repair: &Repair<E>,
+    replica: &Replica<E>,
+    mut incoming: Incoming<E>,
+    error: &PeerError,
+) {
+    tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the difference broke");
+    incoming.kept_until = repair.env.now().after(KEPT_MAX);
+    repair.broken.borrow_mut().insert(replica.id(), incoming);
+}
+
+/// The difference that broke, if the one to `to` can go on with it.
+fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Option<Incoming<E>> {
+    let mut kept = repair.broken.borrow_mut().remove(&replica.id())?;
+    // A new leader may not have applied all that was put aside: it would be there before its time.
+    // And what the log brought meanwhile would be here twice.
+    if kept.sequence.max(kept.resync.since()) > to || kept.applied != replica.applied() {
+        return None;
+    }
+    if kept.resync.is_in_place() {
+        kept.resync.reach(to);
+    }
+    kept.sequence = to;
+    Some(kept)
+}
+
+/// Lets go of what broken differences left behind and nobody goes on with.
+pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
+    let now = repair.env.now();
+    let full = repair.pool.room().full;
+    repair.broken.borrow_mut().retain(|replica, kept| {
+        let keep = now < kept.kept_until && (kept.resync.is_in_place() || !full);
+        if !keep {
+            tracing::info!(%replica, "nothing goes on with a broken difference: dropped");
+        }
+        keep
+    });
+}
+
+/// Tells that a difference can't be taken, and waits: the leader offers again at once, but room does
+/// not come that fast, and each try costs as much as it pulled.
+async fn not_taken<E: Env>(
+    repair: &Repair<E>,
+    replica: &Replica<E>,
+    error: ResyncError,
+) -> PeerError {
+    match &error {
+        ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
+            "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
+            a larger one (`ballastctl pool replace`)"),
+        error => tracing::warn!(replica = %replica.id(), %error, "difference not taken"),
+    }
+    repair.env.sleep(FULL_PAUSE).await;
+    refused(error)
+}
+
+/// Why a difference stopped before its end.
+enum Stopped {
+    /// The peer has none since then.
+    NoDifference(String),
+    /// The peer does not answer.
+    Peer(PeerError),
+    /// The replica does not take it.
+    NotTaken(ResyncError),
+}
+
+/// A transfer that a peer offered.
+struct Pulling<'a, E: Env> {
+    repair: &'a Repair<E>,
+    source: Source<'a, E>,
+    transfer: u64,
+    /// What the view goes to.
+    sequence: Sequence,
+    /// Payload that came, in bytes.
+    bytes: &'a Cell<u64>,
+}
+
+impl<E: Env> Pulling<'_, E> {
+    /// Pulls until `replica` has all of the view. Falls back to replacing in place when the pool is
+    /// full, and to a full copy when the sender no longer knows what changed.
+    async fn complete(&self, replica: &Replica<E>) -> Result<Resync<E>, PeerError> {
+        let (repair, from, sequence) = (self.repair, self.source.node, self.sequence);
+        let kept = go_on(repair, replica, sequence);
+        let mut goes_on = kept.is_some();
+        let mut incoming = match kept {
+            Some(kept) => kept,
+            None => Incoming::begin(replica, first_base(replica, sequence), sequence).await?,
+        };
+        loop {
+            tracing::info!(replica = %replica.id(), %from, reach = ?incoming.reach, to = sequence.0,
+                in_place = incoming.resync.is_in_place(), "pulling the difference");
+            let stopped = match self.all(&mut incoming).await {
+                Ok(()) => break,
+                Err(stopped) => stopped,
+            };
+            let base = match (stopped, incoming.base) {
+                (Stopped::NoDifference(reason), base) if goes_on => {
+                    tracing::warn!(replica = %replica.id(), reason, ?base, "does not go on: begins anew");
+                    goes_on = false;
+                    first_base(replica, sequence)
+                }
+                (Stopped::NoDifference(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
+                    // What was trimmed so long ago is forgotten there.
+                    tracing::warn!(replica = %replica.id(), reason, "no difference: pulls everything");
+                    ResyncBase::Empty
+                }
+                (Stopped::NotTaken(ResyncError::Full(_)), ResyncBase::Applied) => {
+                    tracing::warn!(replica = %replica.id(),
+                        "no room for the difference beside what is here: it replaces in place");
+                    ResyncBase::InPlace(sequence)
+                }
+                (Stopped::NotTaken(error), _) => {
+                    drop(incoming);
+                    return Err(not_taken(repair, replica, error).await);
+                }
+                (Stopped::NoDifference(reason), _) => return Err(PeerError::Refused(reason)),
+                (Stopped::Peer(error), _) => {
+                    keep(repair, replica, incoming, &error);
+                    return Err(error);
+                }
+            };
+            drop(incoming);
+            incoming = Incoming::begin(replica, base, sequence).await?;
+        }
+        Ok(incoming.resync)
+    }
+
+    async fn all(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+        self.holes(incoming).await?;
+        let mut is_first = true;
+        while let Some(gap) = incoming.reach.gap(self.sequence) {
+            let page = self.page(gap, is_first, false).await?;
+            is_first = false;
+            let more = page_bytes(&page);
+            self.bytes.set(self.bytes.get() + more);
+            counter::add(&self.repair.resync_received, more);
+            incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
+            incoming.reach.filled(gap, page.next, self.sequence);
+            let next = incoming.reach.gap(self.sequence).map_or(u64::MAX, |gap| gap.from);
+            incoming.resync.found(next);
+        }
+        Ok(())
+    }
+
+    async fn holes(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+        while let Some(from) = incoming.holes_from {
+            let gap = Gap { from, end: None, since: incoming.resync.since() };
+            let mut page = self.page(gap, from == 0, true).await?;
+            // An older sender gives everything.
+            page.records.retain(|record| record.change == DiffChange::Hole);
+            incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
+            incoming.holes_from = page.next;
+        }
+        Ok(())
+    }
+
+    async fn page(&self, gap: Gap, is_first: bool, holes: bool) -> Result<DiffPage, Stopped> {
+        let Gap { from: from_block, since, .. } = gap;
+        let ask = DifferenceV1 { transfer: self.transfer, since: since.0, from_block, holes };
+        match self.source.pull(ask).await {
+            Err(PeerError::Refused(reason))
+                if is_first && since > Sequence(0) && !reason.contains(VIEW_DROPPED) =>
+            {
+                Err(Stopped::NoDifference(reason))
+            }
+            page => page.map_err(Stopped::Peer),
+        }
+    }
+}
+
+/// Where the pages of a view come from.
+pub(crate) struct Source<'a, E: Env> {
+    repair: &'a Repair<E>,
+    node: NodeId,
+    family: FamilyId,
+    from: ReplicaId,
+    to: ReplicaId,
+}
+
+impl<'a, E: Env> Source<'a, E> {
+    /// The replica that `call` goes to, on `node`.
+    pub(crate) fn behind(repair: &'a Repair<E>, node: NodeId, call: &Frame) -> Self {
+        let &Frame { family, from, to, .. } = call;
+        Self { repair, node, family, from, to }
+    }
+
+    pub(crate) async fn pull(&self, ask: DifferenceV1) -> Result<DiffPage, PeerError> {
+        let &Self { repair, node, family, from, to } = self;
+        let plain = Frame::plain(Kind::Call, 0, Tag::Difference.message(&ask));
+        let call = Frame { family, from, to, ..plain };
+        let reply = repair.links.call(node, Lane::Data, call, PAGE_MAX).await?;
+        decode_page(decode(reply.body)?, &reply.payload)
+    }
+}
+
+fn page_bytes(page: &DiffPage) -> u64 {
+    let bytes = page.records.iter().map(|record| match &record.change {
+        DiffChange::Hole => 0,
+        DiffChange::Data { payload, .. } => payload.len() as u64,
+    });
+    bytes.sum()
+}

@@ -1,0 +1,32 @@
+//! Bounds what is kept only for peers that are behind: log entries and pinned views.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_env::Env;
+
+use super::Repair;
+
+/// How often logs are checked against their retention bound.
+const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
+
+impl<E: Env> Repair<E> {
+    /// Bounds what is kept only for peers that are behind: log entries, and views.
+    pub(crate) async fn run_retention(self: Rc<Self>) {
+        loop {
+            let env = &self.env;
+            let keep = self.config.retention_bytes;
+            self.transfers.make_room();
+            self.views.make_room(env.now());
+            let groups = self.groups.all();
+            let wanted = self.pool.purge_wanted();
+            // Side by side: one that hangs keeps no other from giving up its log.
+            futures_util::future::join_all(groups.iter().map(|one| one.trim_log(keep))).await;
+            tokio::select! {
+                biased;
+                () = wanted => {}
+                () = env.sleep(RETENTION_INTERVAL) => {}
+            }
+        }
+    }
+}

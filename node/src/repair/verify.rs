@@ -1,0 +1,164 @@
+//! Reading and comparing all replicas of a volume because an administrator asks.
+//!
+//! Done piece by piece, each asked for by itself: nothing is left here when who asks goes away, and any
+//! node of the volume's shard can go on. Every replica reads its own disk and mends what is damaged.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{FamilyId, NodeId};
+use ballast_cluster::Volume;
+use ballast_env::Env;
+use futures_util::future::join_all;
+
+use super::Repair;
+use super::compare::{self, Difference, Member, StretchAskV1};
+
+/// About how long a piece takes: who asks sees that it goes on.
+const PIECE: Duration = Duration::from_secs(1);
+
+/// How often a replica is asked again that could not say at once, and after which pause: it may be behind
+/// for a moment.
+const ASKS: u32 = 5;
+const PAUSE: Duration = Duration::from_millis(200);
+
+/// Differences that are looked into in one piece: if there are more, these tell enough.
+const DIFFERENCES_MAX: usize = 100;
+
+/// What came of a piece.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Verified {
+    /// The block to go on from; `None` at the end of the volume.
+    pub next: Option<u64>,
+    /// Bytes that were read, on all nodes together.
+    pub bytes: u64,
+    /// Blocks and map pages that were damaged, and on which node.
+    pub damaged: BTreeMap<NodeId, u64>,
+    /// Blocks of them that no other replica could give.
+    pub unmended: BTreeSet<(NodeId, u64)>,
+    /// Blocks that differ between replicas.
+    pub differing: Vec<Difference>,
+    /// Replicas of which not all was read and compared, and why.
+    pub left_out: BTreeMap<NodeId, String>,
+}
+
+impl Verified {
+    fn note(&mut self, node: NodeId, bytes: u64, damaged: u64, unmended: &[u64]) {
+        self.bytes += bytes;
+        if damaged > 0 {
+            *self.damaged.entry(node).or_default() += damaged;
+        }
+        self.unmended.extend(unmended.iter().map(|&block| (node, block)));
+    }
+}
+
+impl<E: Env> Repair<E> {
+    /// Reads and compares a piece of a volume on all its nodes, from a block on. For a node of the volume's
+    /// shard.
+    ///
+    /// # Errors
+    /// Each replica's reason, when no replica can be read at all.
+    pub(crate) async fn verify(&self, volume: &Volume, from: u64) -> Result<Verified, String> {
+        let mut asks = 1;
+        let (members, left_out) = loop {
+            let found = level(self, volume.family).await;
+            // After an election nobody is known to be level for a moment.
+            if found.1.is_empty() || asks == ASKS {
+                break found;
+            }
+            asks += 1;
+            self.env.sleep(PAUSE).await;
+        };
+        let end = self.env.now().after(PIECE);
+        let end_of_volume = volume.size_bytes.div_ceil(BLOCK_SIZE_U64);
+        let next = Some(from).filter(|&from| from < end_of_volume);
+        let mut verified = Verified { next, left_out, ..Verified::default() };
+        while let Some(from) = verified.next
+            && self.env.now() < end
+            && verified.differing.len() < DIFFERENCES_MAX
+        {
+            let next = stretch(self, volume.family, &members, from, &mut verified).await;
+            let Some(next) = next else {
+                let reasons: Vec<String> = verified.left_out.into_values().collect();
+                return Err(reasons.join("; "));
+            };
+            verified.next = Some(next).filter(|&next| next < end_of_volume);
+        }
+        Ok(verified)
+    }
+}
+
+/// The replicas to compare, the nearest first: it says where there is something. Who is behind its leader
+/// would only show what was there once, and is left out.
+async fn level<E: Env>(
+    repair: &Repair<E>,
+    family: FamilyId,
+) -> (Vec<Member>, BTreeMap<NodeId, String>) {
+    let mut members = compare::members(repair, family);
+    members.sort_by_key(|(node, _)| *node != repair.config.node);
+    let reports = repair.groups.all_reports(repair.groups.report()).await;
+    let all = reports.values().flat_map(|node| &node.replicas);
+    let all: Vec<_> = all.filter(|it| it.family == family.0).collect();
+    let leaders = all.iter().filter(|it| it.role == "leader");
+    let Some(leader) = leaders.max_by_key(|it| it.term) else { return (members, BTreeMap::new()) };
+    let mut left_out = BTreeMap::new();
+    members.retain(|&(node, id)| {
+        let Some(it) = all.iter().find(|it| it.replica == id.0) else { return true };
+        let behind = leader.applied_index.saturating_sub(it.applied_index);
+        if behind == 0 || leader.says_in_sync(it) {
+            return true;
+        }
+        left_out.insert(node, format!("its replica is {behind} log entries behind"));
+        false
+    });
+    (members, left_out)
+}
+
+/// Reads and compares what lies in one page of the map; answers the first block behind it, if any
+/// replica could be read.
+async fn stretch<E: Env>(
+    repair: &Repair<E>,
+    family: FamilyId,
+    members: &[Member],
+    from: u64,
+    verified: &mut Verified,
+) -> Option<u64> {
+    let wanted = StretchAskV1 { from, end: u64::MAX, applied: 0, reads: true };
+    let mut others = members.iter().copied();
+    let (mine, first) = loop {
+        let member = others.next()?;
+        match compare::ask(repair, family, member, wanted).await {
+            Ok(said) => break (member, said),
+            Err(error) => _ = verified.left_out.insert(member.0, error.to_string()),
+        }
+    };
+    verified.note(mine.0, first.bytes, first.damaged, &first.unmended);
+    let before = &first.stretch();
+    let compared = others.map(|other| async move {
+        let mut asks = 1;
+        loop {
+            match compare::with(repair, family, (mine, from, before), other, true).await {
+                Err(error) if error.may_pass() && asks < ASKS => {
+                    asks += 1;
+                    repair.env.sleep(PAUSE).await;
+                }
+                outcome => return (other.0, outcome),
+            }
+        }
+    });
+    let mut differing = BTreeSet::new();
+    for (node, outcome) in join_all(compared).await {
+        match outcome {
+            Ok(compared) => {
+                verified.note(node, compared.bytes, compared.damaged, &compared.unmended);
+                differing.extend(compared.blocks);
+            }
+            Err(error) => _ = verified.left_out.insert(node, error.to_string()),
+        }
+    }
+    for block in differing.into_iter().take(DIFFERENCES_MAX) {
+        verified.differing.push(compare::evidence(repair, family, block).await);
+    }
+    Some(before.next)
+}

@@ -1,0 +1,113 @@
+//! Builds the rooms of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see all.
+
+use std::rc::Rc;
+
+use ballast_block::{FamilyId, Level, ReplicaId, ShardId};
+use ballast_env::Env;
+use ballast_raft_store::pool::Pool;
+use ballast_raft_store::replica::Replica;
+
+use crate::admin::Admin;
+use crate::cluster_group::{ClusterCopy, ClusterGroup, ClusterMember};
+use crate::config::NodeConfig;
+use crate::context::{ShardContext, marks_of};
+use crate::error::StartNodeError;
+use crate::groups::Groups;
+use crate::hosts::Hosts;
+use crate::peers::admission::Admission;
+use crate::peers::identity::Identity;
+use crate::peers::links::Links;
+use crate::peers::transfers::Transfers;
+use crate::repair::Repair;
+use crate::shards::{Doors, PoolLevels, Seat};
+use crate::space::Space;
+
+/// The shard that has the cluster group's member and listens.
+const FIRST_SHARD: ShardId = ShardId(0);
+
+/// The rooms of one shard, from the top down.
+pub(crate) struct Rooms<E: Env> {
+    pub(crate) admin: Rc<Admin<E>>,
+    pub(crate) hosts: Rc<Hosts<E>>,
+    pub(crate) repair: Rc<Repair<E>>,
+    pub(crate) groups: Rc<Groups<E>>,
+    pub(crate) space: Rc<Space<E>>,
+    pub(crate) cluster: Rc<ClusterGroup<E>>,
+    pub(crate) admission: Rc<Admission<E>>,
+    pub(crate) links: Rc<Links<E>>,
+    pub(crate) context: ShardContext<E>,
+}
+
+impl<E: Env> Rooms<E> {
+    /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no other
+    /// task.
+    pub(crate) async fn build(
+        context: ShardContext<E>,
+        doors: &Rc<Doors<E>>,
+        seat: &Seat,
+        levels: &PoolLevels,
+    ) -> Result<Self, StartNodeError> {
+        let ShardContext { env, config, pool, shard, buffers, .. } = &context;
+        let identity = identity_of(env, config, pool, *shard)?;
+        let links = Links::new(env.clone(), identity, buffers.clone(), doors.clone());
+        let admission = Admission::new(links.clone());
+        let transfers = Rc::<Transfers<E>>::default();
+        let cluster = Rc::new(match seat {
+            Seat::First { .. } => {
+                let replica = cluster_member(pool).expect("found when the identity was made");
+                ClusterGroup::Member(
+                    ClusterMember::start(&context, &links, &transfers, replica).await?,
+                )
+            }
+            Seat::Further { copy, proposals } => {
+                let copy = ClusterCopy::open(env.clone(), copy.clone(), proposals.clone()).await;
+                ClusterGroup::Copy(copy.ok_or(StartNodeError::FirstShardEnded(*shard))?)
+            }
+        });
+        let space = Space::new(&context, &links);
+        let groups = Groups::new(&context, &links, &transfers, &cluster, &space);
+        let repair = Repair::new(&context, &links, &transfers, &cluster, &groups);
+        let hosts = Hosts::new(&context, doors, &links, &cluster, &groups);
+        let admin =
+            Admin::new(&context, levels, &links, &cluster, &space, &groups, &repair, &hosts);
+        Ok(Self { admin, hosts, repair, groups, space, cluster, admission, links, context })
+    }
+}
+
+fn identity_of<E: Env>(
+    env: &E,
+    config: &NodeConfig,
+    pool: &Pool<E>,
+    shard: ShardId,
+) -> Result<Identity, StartNodeError> {
+    Ok(Identity {
+        cluster: config.cluster,
+        node: config.node,
+        shard,
+        pool: pool.id(),
+        boot: pool.boot_counter(),
+        incarnation: env.random_u64() | 1,
+        marks: marks_of(pool),
+        member: member_on(config, pool, shard)?.map_or(ReplicaId(0), |member| member.id()),
+        known: Level::NEWEST,
+        level: Level::FIRST,
+    })
+}
+
+fn cluster_member<E: Env>(pool: &Pool<E>) -> Option<Replica<E>> {
+    pool.replicas().into_iter().find(|one| one.family() == FamilyId::CLUSTER)
+}
+
+/// The pool's replica of the cluster group: shard 0's has one, the others' have none.
+fn member_on<E: Env>(
+    config: &NodeConfig,
+    pool: &Pool<E>,
+    shard: ShardId,
+) -> Result<Option<Replica<E>>, StartNodeError> {
+    let path = || config.pool.display().to_string();
+    match (cluster_member(pool), shard == FIRST_SHARD) {
+        (None, true) => Err(StartNodeError::ClusterReplicaMissing(path())),
+        (Some(_), false) => Err(StartNodeError::ClusterReplicaUnexpected { path: path(), shard }),
+        (found, _) => Ok(found),
+    }
+}

@@ -1,0 +1,156 @@
+//! Space in the pools of this node and its peers: reports to the peers, and reservations for writes.
+//!
+//! Step 3 of a write. The rules are in [`table`]; this file connects them with clock, pool and links.
+
+mod queue;
+mod table;
+mod usage;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_block::limits::ROOM_ATTEMPT_MS_MAX;
+use ballast_env::Env;
+use ballast_raft_store::pool::Pool;
+use ballast_volume::family::Room;
+
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::peers::calls::Tag;
+use crate::peers::links::{Lane, Links};
+use crate::peers::wire::{Frame, Kind};
+
+use self::queue::Waiter;
+pub(crate) use self::queue::Who;
+use self::table::RoomTable;
+pub(crate) use self::table::RoomV1;
+
+/// How often a node tells its room.
+pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How often while its credit is what writers may use in about one interval.
+pub const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
+
+/// How often the queue is looked through while somebody waits: a word may have come, or the pace
+/// allows the next one.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+/// Credit below which a node tells its room more often, in bytes: a fast disk's half second.
+const CREDIT_SHORT: u64 = 256 << 20;
+
+/// The space reservations of one shard.
+pub(crate) struct Space<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    pool: Pool<E>,
+    links: Rc<Links<E>>,
+    table: RoomTable,
+}
+
+impl<E: Env> Space<E> {
+    pub(crate) fn new(context: &ShardContext<E>, links: &Rc<Links<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            pool: context.pool.clone(),
+            links: links.clone(),
+            table: RoomTable::new(context.config.no_space_patience),
+        })
+    }
+
+    /// Reserves space for a write on each of `nodes`, without waiting.
+    pub(crate) fn take(&self, nodes: &[NodeId], who: Who) -> Room {
+        note_own_room(self);
+        self.table.take(nodes, who, self.env.now())
+    }
+
+    /// Whether one of `nodes` is nearly full.
+    pub(crate) fn is_scarce(&self, nodes: &[NodeId]) -> bool {
+        note_own_room(self);
+        self.table.is_scarce(nodes, self.env.now())
+    }
+
+    /// The reports received, and the writes that wait.
+    pub(crate) fn table(&self) -> &RoomTable {
+        &self.table
+    }
+
+    /// Waits for room in turn: [`Room::Taken`], [`Room::Full`], or [`Room::Wait`] when the time of one
+    /// attempt is over.
+    pub(crate) async fn wait(self: &Rc<Self>, who: Who, nodes: Vec<NodeId>) -> Room {
+        let start = self.env.now();
+        let place = self.table.queue.borrow_mut().enter(who, nodes, start);
+        let kept = PlaceKept { space: self.clone(), place };
+        let place = &kept.place;
+        loop {
+            note_own_room(self);
+            self.table.serve_if_due(self.env.now());
+            if let Some(room) = place.answer.get() {
+                self.table.queue.borrow_mut().remove(place);
+                return room;
+            }
+            if self.env.now().since(start) >= Duration::from_millis(ROOM_ATTEMPT_MS_MAX) {
+                return Room::Wait;
+            }
+            // A full pool has room again when its node says so.
+            let pause = if place.held.get() { TELL_INTERVAL } else { ASK_AGAIN };
+            tokio::select! {
+                biased;
+                () = place.answered.notified() => {}
+                () = self.env.sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Tells the peers what this node has room for, again and again, and people when its pool is full.
+    pub(crate) async fn run_reports(self: Rc<Self>) {
+        let (mut was_full, mut held) = (false, false);
+        loop {
+            let env = &self.env;
+            let is_held = self.table.held() > 0;
+            if is_held && !held {
+                tracing::warn!(
+                    "writes that add blocks are held: a pool is full, or their volume has filled it nearly"
+                );
+            }
+            held = is_held;
+            let word = RoomV1::from(self.pool.room());
+            match (std::mem::replace(&mut was_full, word.full), word.full) {
+                (false, true) => tracing::warn!(
+                    "the pool is full: writes that add blocks are held; \
+                    delete volumes, or trim the file systems on them"
+                ),
+                (true, false) => tracing::info!("the pool has room again: writes go on"),
+                _ => {}
+            }
+            let own = self.config.node;
+            for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
+                let frame = Frame::plain(Kind::Call, 0, Tag::Room.message(&word));
+                if let Ok(connection) = self.links.connection(founder.node, Lane::Control) {
+                    // The answer is of no interest: an unsent word is followed by the next.
+                    let _ = connection.send(frame);
+                }
+            }
+            let short = word.full || word.credit < CREDIT_SHORT;
+            env.sleep(if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }).await;
+        }
+    }
+}
+
+/// Notes what this node itself has room for, which is always of now.
+fn note_own_room<E: Env>(space: &Space<E>) {
+    space.table.note(space.config.node, space.pool.room().into(), space.env.now());
+}
+
+/// Keeps a waiter's place for a while when it goes.
+struct PlaceKept<E: Env> {
+    space: Rc<Space<E>>,
+    place: Rc<Waiter>,
+}
+
+impl<E: Env> Drop for PlaceKept<E> {
+    fn drop(&mut self) {
+        self.space.table.queue.borrow_mut().leave(&self.place, self.space.env.now());
+    }
+}

@@ -1,0 +1,39 @@
+//! Keeps the count of each replica's used space near the present, in a small share of the shard's time.
+
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::RECOUNT_TIME_ONE_IN;
+use ballast_env::Env;
+
+use super::Space;
+
+/// How often the replicas are asked whether they have something to count.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// A real pause, not a yield: only then are sockets and the disk looked at before the next step.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+impl<E: Env> Space<E> {
+    pub(crate) async fn run_usage(self: Rc<Self>) {
+        loop {
+            let env = &self.env;
+            let begun = env.now();
+            let mut waiting = VecDeque::from(self.pool.replicas());
+            while let Some(replica) = waiting.pop_front() {
+                if !replica.needs_recount() {
+                    continue;
+                }
+                let step = env.now();
+                replica.recount().await;
+                if replica.needs_recount() && step.since(begun) < ROUND {
+                    waiting.push_back(replica);
+                }
+                let pause = env.now().since(step) * RECOUNT_TIME_ONE_IN;
+                env.sleep(pause.clamp(PAUSE_MIN, ROUND)).await;
+            }
+            env.sleep(ROUND.saturating_sub(env.now().since(begun))).await;
+        }
+    }
+}
