@@ -5,17 +5,12 @@
 //! Steps 5 (append) and 7 (apply, into the map) of a write, and the disk read of a read. Never
 //! decides what an entry means (that is `volume`), never talks to a peer.
 
-mod checkpoint;
-mod cleaner;
-mod discard;
 pub mod entry;
 pub mod format;
-mod keeper;
 pub mod log;
 pub mod map;
 pub mod place;
 pub mod pool;
-mod read;
 pub mod replica;
 pub mod salvage;
 pub mod segment;

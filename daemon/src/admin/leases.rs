@@ -9,7 +9,8 @@ use ballast_node::content::Content;
 use ballast_node::groups::ContentReply;
 use tonic::Status;
 
-use super::volumes::status;
+use super::errors::status;
+use super::picture::api_lease;
 use crate::shard::LinuxNode;
 
 /// Lets a host use a volume, on the volume's shard.
@@ -26,7 +27,7 @@ pub async fn acquire(
     let (by_force, seen_revision) = (force.then_some(reason), request.seen_lease_revision);
     let ask = LeaseAsk { host, mode, read_only, by_force, seen_revision };
     let (volume, granted) = node.admin().acquire_lease_of(volume.id, ask).await.map_err(status)?;
-    let granted = lease(&volume, &granted);
+    let granted = api_lease(&volume, &granted);
     Ok((volume, granted))
 }
 
@@ -60,7 +61,7 @@ pub async fn list(
     volumes.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
     let leases = volumes.iter().flat_map(|volume| {
         let wanted = |lease: &&Lease| request.host.is_empty() || lease.host == request.host;
-        volume.leases.iter().filter(wanted).map(|it| lease(volume, it))
+        volume.leases.iter().filter(wanted).map(|it| api_lease(volume, it))
     });
     Ok(api::ListLeasesResponse { leases: leases.collect() })
 }
@@ -122,25 +123,4 @@ fn mode(mode: api::LeaseMode) -> Result<LeaseMode, Status> {
         api::LeaseMode::Readers => LeaseMode::Readers,
         api::LeaseMode::Writers => LeaseMode::Writers,
     })
-}
-
-/// A lease of a volume.
-pub fn lease(volume: &Volume, lease: &Lease) -> api::Lease {
-    let mode = match lease.mode {
-        LeaseMode::SingleNodeWriter => api::LeaseMode::SingleNodeWriter,
-        LeaseMode::SingleNodeMultiWriter => api::LeaseMode::SingleNodeMultiWriter,
-        LeaseMode::SingleNodePublisher => api::LeaseMode::SingleNodePublisher,
-        LeaseMode::Readers => api::LeaseMode::Readers,
-        LeaseMode::Writers => api::LeaseMode::Writers,
-    };
-    api::Lease {
-        volume: volume.name.clone(),
-        volume_id: volume.id.to_string(),
-        host: lease.host.clone(),
-        mode: mode.into(),
-        read_only: lease.read_only,
-        epoch: lease.epoch.0,
-        acquired_at_ms: lease.acquired_at_ms,
-        reason: lease.reason.clone(),
-    }
 }

@@ -6,12 +6,15 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::{FamilyId, NodeId, PoolId, ShardId};
 use ballast_node::cluster::{
-    ClusterState, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
+    ClusterState, Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState,
+    Volume, VolumePhase,
 };
 use ballast_node::config::Founder;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1};
+use tonic::Status;
 
-use super::{Access, leases};
+use super::access::Access;
+use super::errors::node_unknown;
 use crate::shard::{Condition, LinuxNode, ShardEnded};
 
 /// Longest wait for what a further shard has heard: one that hangs must not hide the others.
@@ -185,7 +188,7 @@ impl Picture {
             leader_node: self.leader(volume.family).map_or(0, |(node, _)| node.0),
             health: self.health(volume).into(),
             shard: volume.shard.0,
-            leases: volume.leases.iter().map(|lease| leases::lease(volume, lease)).collect(),
+            leases: volume.leases.iter().map(|lease| api_lease(volume, lease)).collect(),
             lease_revision: Some(volume.lease_revision),
             used_bytes: self.used_by(volume),
         }
@@ -388,4 +391,31 @@ fn role(replica: &ReplicaReportV1) -> api::ReplicaRole {
 /// A number of things as the interface has it.
 pub fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
+}
+
+/// The node of that name or number.
+pub fn find_node(picture: &Picture, name_or_id: &str) -> Result<NodeId, Status> {
+    let node = picture.state.find_node(name_or_id);
+    node.map(|node| node.id).ok_or_else(|| node_unknown(name_or_id))
+}
+
+/// A lease of a volume.
+pub fn api_lease(volume: &Volume, lease: &Lease) -> api::Lease {
+    let mode = match lease.mode {
+        LeaseMode::SingleNodeWriter => api::LeaseMode::SingleNodeWriter,
+        LeaseMode::SingleNodeMultiWriter => api::LeaseMode::SingleNodeMultiWriter,
+        LeaseMode::SingleNodePublisher => api::LeaseMode::SingleNodePublisher,
+        LeaseMode::Readers => api::LeaseMode::Readers,
+        LeaseMode::Writers => api::LeaseMode::Writers,
+    };
+    api::Lease {
+        volume: volume.name.clone(),
+        volume_id: volume.id.to_string(),
+        host: lease.host.clone(),
+        mode: mode.into(),
+        read_only: lease.read_only,
+        epoch: lease.epoch.0,
+        acquired_at_ms: lease.acquired_at_ms,
+        reason: lease.reason.clone(),
+    }
 }

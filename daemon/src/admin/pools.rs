@@ -13,10 +13,9 @@ use ballast_node::admin::Replacement;
 use ballast_node::cluster::{ClusterState, Pool, PoolState, VolumePhase};
 use tonic::Status;
 
-use super::picture::Picture;
-use super::service::find_node;
+use super::errors;
+use super::picture::{Picture, find_node};
 use super::status::answering_and_needed;
-use super::volumes;
 use crate::shard::LinuxNode;
 
 /// The pools of all nodes, or of one.
@@ -77,7 +76,7 @@ pub async fn replace(node: LinuxNode, asked: Asked) -> Result<api::ReplacePoolRe
         Ok(Replacement::Member(member)) => (member.0, false),
         Ok(Replacement::NoMember) => (0, true),
         Ok(Replacement::Serves) => (0, false),
-        Err(error) => return Err(volumes::status(error)),
+        Err(error) => return Err(errors::status(error)),
     };
     let (pool_id, node, shard) = (pool.to_string(), of.0, shard.0);
     Ok(api::ReplacePoolResponse { pool_id, node, replacement, without_number, shard })

@@ -2,22 +2,18 @@
 
 use std::future::Future;
 
-use ballast_api::timeout_of;
-use ballast_api::v1 as api;
 use ballast_api::v1::admin_server::Admin;
-use ballast_block::NodeId;
+use ballast_api::{timeout_of, v1 as api};
 use ballast_block::show::show_size;
 use ballast_node::cluster::Volume;
 use tonic::{Request, Response, Status};
 
-use super::Access;
+use super::access::Access;
 use super::change::Change;
-use super::leases;
-use super::picture::Picture;
-use super::pools;
+use super::errors::{self, node_unknown, volume_unknown};
+use super::picture::{Picture, find_node};
 use super::status::{Onsets, status};
-use super::verify;
-use super::volumes::{self, node_unknown, volume_unknown};
+use super::{leases, pools, verify, volumes};
 use crate::shard::{LinuxNode, Shard, ShardEnded};
 
 /// The administration service of one node.
@@ -46,7 +42,7 @@ impl Service {
         let name = volume.to_owned();
         let found =
             self.ask(async move |node| node.admin().find_volume_surely(&name).await).await?;
-        let volume = found.map_err(volumes::status)?;
+        let volume = found.map_err(errors::status)?;
         let shard = self.access.shards.get(volume.shard.0 as usize).ok_or_else(|| {
             let (node, shard) = (self.access.node, volume.shard);
             Status::unavailable(format!("{node} has no pool for {shard}: ask a node that has"))
@@ -72,12 +68,6 @@ impl Service {
 
 fn unavailable(ended: ShardEnded) -> Status {
     Status::unavailable(format!("{ended}: try another node"))
-}
-
-/// The node of that name or number.
-pub fn find_node(picture: &Picture, name_or_id: &str) -> Result<NodeId, Status> {
-    let node = picture.state.find_node(name_or_id);
-    node.map(|node| node.id).ok_or_else(|| node_unknown(name_or_id))
 }
 
 fn list_replicas(
@@ -137,7 +127,7 @@ impl Admin for Service {
             node.admin().find_volume_surely(&asked).await
         };
         let found = self.ask(find).await?;
-        found.map_err(volumes::status)?;
+        found.map_err(errors::status)?;
         let picture = self.picture().await?;
         let volume = picture.state.find_volume(&name).ok_or_else(|| volume_unknown(&name))?;
         Ok(Response::new(api::GetVolumeResponse {
@@ -341,7 +331,7 @@ impl Admin for Service {
             }
             Ok(node.admin().level().await)
         };
-        let now = self.ask(asked).await.and_then(|now| now.map_err(volumes::status));
+        let now = self.ask(asked).await.and_then(|now| now.map_err(errors::status));
         let now = match change {
             Some(change) => change.came_to(now)?,
             None => now?,

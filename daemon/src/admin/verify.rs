@@ -6,7 +6,7 @@ use ballast_node::cluster::Volume;
 use ballast_node::repair::{Difference, Side};
 use tonic::Status;
 
-use super::volumes;
+use super::errors;
 use crate::shard::LinuxNode;
 
 /// Reads and compares a piece, on the volume's shard.
@@ -19,7 +19,7 @@ pub async fn piece(
     request: api::VerifyVolumeRequest,
 ) -> Result<api::VerifyVolumeResponse, Status> {
     let from = request.from_bytes / BLOCK_SIZE_U64;
-    let found = node.admin().verify_volume(&request.volume, from).await.map_err(volumes::status)?;
+    let found = node.admin().verify_volume(&request.volume, from).await.map_err(errors::status)?;
     let damaged = found.damaged.into_iter();
     let damaged = damaged.map(|(node, count)| api::DamagedReplica { node: node.0, count });
     let unmended = found.unmended.into_iter().map(|(node, block)| api::UnmendedBlock {

@@ -5,10 +5,10 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_node::admin::{AdminError, READY_MAX};
-use ballast_node::cluster::{ClusterState, RefusalCode, Volume};
-use ballast_node::groups::LeaseError;
-use tonic::{Code, Status};
+use ballast_node::cluster::{ClusterState, Volume};
+use tonic::Status;
 
+use super::errors::{node_unknown, status};
 use super::picture::Picture;
 use super::promise;
 use crate::shard::LinuxNode;
@@ -162,46 +162,6 @@ pub fn list(
         volumes: volumes.into_iter().map(|volume| picture.volume(volume)).collect(),
         next_page_token: last.map(|(name, id)| format!("{name}/{id}")).unwrap_or_default(),
     })
-}
-
-/// No node of that name or number.
-pub fn node_unknown(node: &str) -> Status {
-    Status::not_found(format!("there is no node {node:?}: see `ballastctl node list`"))
-}
-
-/// No volume of that name or id.
-pub fn volume_unknown(volume: &str) -> Status {
-    Status::not_found(format!("there is no volume {volume:?}: see `ballastctl volume list`"))
-}
-
-/// The status of a refusal.
-pub fn status(error: AdminError) -> Status {
-    let code = match &error {
-        AdminError::Refused(refusal) => match refusal.code() {
-            RefusalCode::InvalidArgument => Code::InvalidArgument,
-            RefusalCode::NotFound => Code::NotFound,
-            RefusalCode::AlreadyExists => Code::AlreadyExists,
-            RefusalCode::FailedPrecondition => Code::FailedPrecondition,
-            RefusalCode::ResourceExhausted => Code::ResourceExhausted,
-            RefusalCode::Aborted => Code::Aborted,
-        },
-        AdminError::VolumeUnknown(volume) => return volume_unknown(volume),
-        AdminError::NodeUnknown(node) => return node_unknown(&node.to_string()),
-        AdminError::NotTaken(LeaseError::VolumeUnknown(volume)) => {
-            return volume_unknown(&volume.to_string());
-        }
-        AdminError::StateFull { .. } => Code::ResourceExhausted,
-        AdminError::NoQuorum(_)
-        | AdminError::NotReady(_)
-        | AdminError::NotHeard(_)
-        | AdminError::NotRead(..)
-        | AdminError::NotTaken(LeaseError::NoQuorum(_)) => Code::Unavailable,
-        AdminError::LevelHeld { .. }
-        | AdminError::CantMove { .. }
-        | AdminError::LeaseGone { .. }
-        | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,
-    };
-    Status::new(code, error.to_string())
 }
 
 #[cfg(test)]

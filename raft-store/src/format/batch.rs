@@ -11,7 +11,7 @@ use thiserror::Error;
 
 use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
 use super::{NO_SEGMENT, SegmentNumber};
-use crate::stream::{RecordHead, RecordKind, StreamId};
+use crate::format::record::{RecordHead, RecordKind, StreamId};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BBAT");
 const CRC_AT: usize = 92;

@@ -4,18 +4,62 @@ use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, TRANSFER_BYTES_MAX};
-use ballast_block::{AlignedBuf, BLOCK_SIZE, Level, PoolId};
+use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use bytes::Bytes;
+use thiserror::Error;
 
-use super::PoolGeometry;
-use super::SegmentNumber;
 use super::geometry::{SUPERBLOCK_OFFSETS, VOTE_SLOTS_OFFSET};
 use super::superblock::{
     CheckpointBody, DecodeSuperblockError, Features, Lineage, StreamStart, Superblock,
 };
-use crate::pool::{FormatOptions, FormatPoolError};
+use super::{PoolGeometry, SegmentNumber};
+
+/// How to make a pool.
+#[derive(Clone, Debug)]
+pub struct FormatOptions {
+    /// The cluster that the pool belongs to.
+    pub cluster: ClusterId,
+    /// The node that the pool belongs to.
+    pub node: NodeId,
+    /// `Some(bytes)`: create a regular file of that size, which must not exist.
+    /// `None`: use an existing file or device as it is.
+    pub create: Option<u64>,
+    /// Format although the first MiB holds something that is not a Ballast pool. A Ballast pool is
+    /// never formatted again, whatever this says.
+    pub overwrite_foreign: bool,
+}
+
+/// Formatting a pool was refused or failed.
+#[derive(Debug, Error)]
+pub enum FormatPoolError {
+    /// The disk answered with an error.
+    #[error("can't format pool: {0}")]
+    Io(#[from] std::io::Error),
+    /// There is, or was, a pool.
+    #[error(
+        "{path} holds a Ballast pool: it is never formatted again; `ballastd wipe` frees its disk"
+    )]
+    HoldsPool {
+        /// The file or device.
+        path: String,
+    },
+    /// There is something else.
+    #[error("{path} is not empty; `ballastd format --overwrite-foreign` destroys what it holds")]
+    HoldsForeignData {
+        /// The file or device.
+        path: String,
+    },
+    /// Too small.
+    #[error("{size} bytes are too few for a pool; the least is {least}")]
+    TooSmall {
+        /// Its size in bytes.
+        size: u64,
+        /// Least size in bytes.
+        least: u64,
+    },
+}
 
 /// Makes a pool; answers its id. Durable when it returns.
 ///

@@ -8,6 +8,7 @@ pub mod batch;
 pub mod create;
 pub(crate) mod fields;
 pub mod geometry;
+pub mod record;
 pub mod segment_header;
 pub mod superblock;
 pub mod vote_slot;

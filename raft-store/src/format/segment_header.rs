@@ -6,7 +6,7 @@ use thiserror::Error;
 
 use super::fields::{Reader, Writer, check_block, seal_block};
 use super::{NO_SEGMENT, SegmentNumber, pool_tag};
-use crate::stream::StreamId;
+use crate::format::record::StreamId;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BSEG");
 const CRC_AT: usize = 92;

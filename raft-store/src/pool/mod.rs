@@ -5,7 +5,11 @@
 //! [`crate::log::Log`] is step 5, [`crate::replica::Replica`] step 7.
 
 pub mod budget;
+mod checkpoint;
+pub(crate) mod cleaner;
+mod discard;
 mod entries;
+mod keeper;
 pub(crate) mod map_io;
 pub(crate) mod open;
 pub(crate) mod shared;
@@ -21,14 +25,15 @@ use prost::Message;
 use tokio::sync::watch;
 
 pub use types::{
-    CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError, FormatOptions,
-    FormatPoolError, OpenPoolError, PoolExpectation, PoolFailure, PoolStats, RecoveryReport,
-    ReplicaDescriptor, Room, Space,
+    CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError, OpenPoolError,
+    PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Room, Space,
 };
 
 use budget::Budget;
 
+pub use crate::format::create::{FormatOptions, FormatPoolError};
 pub use crate::format::superblock::Lineage;
+pub use crate::stream::PoolExpectation;
 
 use crate::format::vote_slot::SlotNumber;
 use crate::replica::core::ReplicaInner;
@@ -99,8 +104,8 @@ impl<E: Env> Pool<E> {
         expect: PoolExpectation,
     ) -> Result<(Self, RecoveryReport), OpenPoolError> {
         let (shared, report) = open::open(env.clone(), path, expect).await?;
-        let keeper = OwnedTask(env.spawn(crate::keeper::keep(shared.clone())));
-        let discarding = OwnedTask(env.spawn(crate::discard::discard(shared.clone())));
+        let keeper = OwnedTask(env.spawn(crate::pool::keeper::keep(shared.clone())));
+        let discarding = OwnedTask(env.spawn(crate::pool::discard::discard(shared.clone())));
         let _keepers = [keeper, discarding];
         Ok((Self { inner: Rc::new(PoolInner { shared, _keepers }) }, report))
     }

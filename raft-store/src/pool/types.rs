@@ -1,36 +1,10 @@
 //! What a pool takes, answers and complains about.
 
-use ballast_block::{ClusterId, FamilyId, NodeId, PoolId, ReplicaId, VolumeId};
+use ballast_block::{FamilyId, ReplicaId, VolumeId};
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::stream::{CommitCheckpointError, OpenStoreError, PoolFailed};
-
-/// How to make a pool.
-#[derive(Clone, Debug)]
-pub struct FormatOptions {
-    /// The cluster that the pool belongs to.
-    pub cluster: ClusterId,
-    /// The node that the pool belongs to.
-    pub node: NodeId,
-    /// `Some(bytes)`: create a regular file of that size, which must not exist.
-    /// `None`: use an existing file or device as it is.
-    pub create: Option<u64>,
-    /// Format although the first MiB holds something that is not a Ballast pool. A Ballast pool is
-    /// never formatted again, whatever this says.
-    pub overwrite_foreign: bool,
-}
-
-/// What the opener expects to find: anything else is refused (hazard F5).
-#[derive(Clone, Debug)]
-pub struct PoolExpectation {
-    /// The cluster.
-    pub cluster: ClusterId,
-    /// The node.
-    pub node: NodeId,
-    /// The pool, where it is known.
-    pub pool: Option<PoolId>,
-}
 
 /// What opening found and did.
 #[derive(Clone, Debug, Default)]
@@ -115,36 +89,6 @@ pub enum PoolFailure {
     /// The replica was dropped.
     #[error("{0} was dropped")]
     ReplicaDropped(ReplicaId),
-}
-
-/// Formatting a pool was refused or failed.
-#[derive(Debug, Error)]
-pub enum FormatPoolError {
-    /// The disk answered with an error.
-    #[error("can't format pool: {0}")]
-    Io(#[from] std::io::Error),
-    /// There is, or was, a pool.
-    #[error(
-        "{path} holds a Ballast pool: it is never formatted again; `ballastd wipe` frees its disk"
-    )]
-    HoldsPool {
-        /// The file or device.
-        path: String,
-    },
-    /// There is something else.
-    #[error("{path} is not empty; `ballastd format --overwrite-foreign` destroys what it holds")]
-    HoldsForeignData {
-        /// The file or device.
-        path: String,
-    },
-    /// Too small.
-    #[error("{size} bytes are too few for a pool; the least is {least}")]
-    TooSmall {
-        /// Its size in bytes.
-        size: u64,
-        /// Least size in bytes.
-        least: u64,
-    },
 }
 
 /// Opening a pool was refused or failed.

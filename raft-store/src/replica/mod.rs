@@ -11,6 +11,7 @@ mod doubt;
 mod forced;
 mod install;
 pub(crate) mod lost;
+mod read;
 pub(crate) mod record;
 mod repair;
 pub(crate) mod resync;

@@ -16,8 +16,8 @@ use ballast_env::Env;
 use crate::map::{DiffRun, ROOT_BRANCH};
 use crate::place::Place;
 use crate::pool::shared::{Shared, count};
-use crate::read::bad_blocks;
 use crate::replica::core::ReplicaInner;
+use crate::replica::read::bad_blocks;
 use crate::replica::{DamagedBlock, ReadError, Replica};
 use crate::types::LogId;
 

@@ -7,11 +7,11 @@
 
 use ballast_env::Env;
 
-use crate::cleaner::{Window, map_failed, owner_of};
 use crate::format::SegmentNumber;
 use crate::format::batch::BatchRecord;
 use crate::place::Place;
 use crate::pool::CheckpointError;
+use crate::pool::cleaner::{Window, map_failed, owner_of};
 use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::lost::LostBlocks;

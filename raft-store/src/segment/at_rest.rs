@@ -2,7 +2,7 @@
 
 use super::table::{Segment, SegmentState, SegmentTable, Victim};
 use crate::format::SegmentNumber;
-use crate::stream::StreamId;
+use crate::format::record::StreamId;
 
 /// Whether nobody needs the payload of a segment to stay where it is.
 fn may_be_cleaned(segment: &Segment, replayed_from: u64) -> bool {

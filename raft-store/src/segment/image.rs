@@ -4,8 +4,8 @@ use thiserror::Error;
 
 use super::table::{FrozenTable, Segment, SegmentState, SegmentTable};
 use crate::format::SegmentNumber;
+use crate::format::record::StreamId;
 use crate::format::segment_header::SegmentUse;
-use crate::stream::StreamId;
 
 const VERSION: u32 = 1;
 
@@ -129,7 +129,7 @@ impl Input<'_> {
 mod tests {
     use super::*;
     use crate::format::PoolGeometry;
-    use crate::stream::SpaceClass;
+    use crate::segment::SpaceClass;
 
     const GEOMETRY: PoolGeometry = PoolGeometry { segment_blocks: 512, segments: 40 };
 

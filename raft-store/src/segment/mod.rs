@@ -9,3 +9,5 @@ mod table;
 pub use image::DecodeTableError;
 pub use reserves::Reserves;
 pub use table::{FrozenTable, SegmentCounts, SegmentPin, SegmentState, SegmentTable, Victim};
+
+pub use reserves::SpaceClass;

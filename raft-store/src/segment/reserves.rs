@@ -6,7 +6,21 @@ use ballast_block::limits::{
     RESERVE_CONTROL_SEGMENTS, RESERVE_TRIM_SEGMENTS,
 };
 
-use crate::stream::SpaceClass;
+/// Which reserve of free segments an append may dip into. Each class may use what is free beyond
+/// the reserves of the classes above it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum SpaceClass {
+    /// Votes, epochs, truncations, drops: the last to run dry.
+    Control,
+    /// Map pages and bodies of a checkpoint, which frees space.
+    Checkpoint,
+    /// What the cleaner moves, which frees space.
+    Cleaner,
+    /// Trim and delete, which let space be freed.
+    Trim,
+    /// Everything that only uses space.
+    Normal,
+}
 
 /// The reserves of one pool, in segments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -8,10 +8,11 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 
 use super::reserves::Reserves;
+use crate::format::record::StreamId;
 use crate::format::segment_header::SegmentUse;
 use crate::format::{PoolGeometry, SegmentNumber};
 use crate::place::Place;
-use crate::stream::{SpaceClass, StreamId};
+use crate::segment::SpaceClass;
 
 /// What a segment is doing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

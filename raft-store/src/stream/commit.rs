@@ -13,18 +13,19 @@ use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::oneshot;
 
-use super::record::{PoolFailed, SpaceClass, StreamId, StreamPosition};
+use super::record::{PoolFailed, StreamPosition};
 use super::set::{Shared, StreamSet, closed};
 use super::superblocks::fresh_mark;
 use crate::format::SegmentNumber;
 use crate::format::create::encoded;
 use crate::format::geometry::SUPERBLOCK_OFFSETS;
+use crate::format::record::StreamId;
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::{
     CHECKPOINT_SEGMENTS_MAX, CheckpointBody, INCOMPAT_LEVEL, Lineage, StreamStart, Superblock,
 };
 use crate::place::Place;
-use crate::segment::{FrozenTable, SegmentState};
+use crate::segment::{FrozenTable, SegmentState, SpaceClass};
 
 /// The store as it was at one moment, between two batches.
 #[derive(Clone, Debug)]

@@ -19,9 +19,12 @@ pub use commit::{CommitCheckpointError, Committed, FrozenSegments};
 pub use open::{Inspected, OpenStoreError, Opened, PoolInfo, identify, inspect, open};
 pub use queue::{DurableCallback, StreamStats};
 pub use record::{
-    AppendError, Appended, PayloadState, PoolFailed, RecordHead, RecordKind, Replayed, SpaceClass,
-    StoredPayload, StreamId, StreamPosition,
+    AppendError, Appended, PayloadState, PoolFailed, Replayed, StoredPayload, StreamPosition,
 };
 pub use scan::ScanError;
 pub use set::{ReadError, StreamSet};
 pub use verdict::{Finding, Suspicion, suspects};
+
+pub use crate::format::record::{RecordHead, RecordKind, StreamId};
+pub use crate::segment::SpaceClass;
+pub use superblocks::PoolExpectation;

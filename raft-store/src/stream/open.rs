@@ -16,16 +16,16 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::queue::QueueStart;
-use super::record::{PayloadState, Replayed, StoredPayload, StreamId, StreamPosition};
+use super::record::{PayloadState, Replayed, StoredPayload, StreamPosition};
 use super::scan::{Scan, ScanError, ScannedBatch, Scanner};
 use super::set::StreamSet;
 use super::superblocks::{
-    check_expected, check_usable, newest, raise_boot_counter, read_superblocks,
+    PoolExpectation, check_expected, check_usable, newest, raise_boot_counter, read_superblocks,
 };
 use super::verdict::Finding;
+use crate::format::record::StreamId;
 use crate::format::superblock::{DecodeSuperblockError, Features, Superblock};
 use crate::format::{PoolGeometry, SegmentNumber};
-use crate::pool::PoolExpectation;
 use crate::segment::{DecodeTableError, SegmentState, SegmentTable};
 
 /// What an open pool is.

@@ -14,16 +14,15 @@ use ballast_block::limits::{
 use ballast_block::{AlignedBuf, BLOCK_SIZE, PoolId, ReplicaId};
 use bytes::Bytes;
 
-use super::record::{
-    AppendError, Appended, PoolFailed, RecordHead, SpaceClass, StreamId, StreamPosition,
-};
+use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
 use crate::format::batch::{BatchFields, BatchWriter, note_op};
 use crate::format::fields::digest_of;
+use crate::format::record::{RecordHead, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{SegmentNumber, pool_tag};
 use crate::place::Place;
-use crate::segment::{SegmentState, SegmentTable};
+use crate::segment::{SegmentState, SegmentTable, SpaceClass};
 
 /// Called once, when its batch is durable or the pool has failed.
 pub type DurableCallback = Box<dyn FnOnce(Result<(), PoolFailed>)>;

@@ -19,11 +19,11 @@ use bytes::Bytes;
 use thiserror::Error;
 
 use super::block_reader::BlockReader;
-use super::record::{RecordKind, StreamId};
 use super::verdict::Finding;
 use crate::entry::is_write;
 use crate::format::batch::{Batch, BatchRecord, DecodeBatchError, claims, may_be_header};
 use crate::format::fields::{crc_of_block, digest_of};
+use crate::format::record::{RecordKind, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};

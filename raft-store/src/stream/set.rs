@@ -22,14 +22,13 @@ use tokio::sync::{Notify, oneshot, watch};
 
 use super::open::PoolInfo;
 use super::queue::{DiskWrite, DurableCallback, Queue, QueueStart, StreamStats};
-use super::record::{
-    AppendError, Appended, PoolFailed, RecordHead, SpaceClass, StreamId, StreamPosition,
-};
+use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
 use super::votes::VoteWriter;
 use crate::format::SegmentNumber;
+use crate::format::record::{RecordHead, StreamId};
 use crate::format::superblock::Superblock;
 use crate::place::Place;
-use crate::segment::{SegmentPin, SegmentTable};
+use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 
 /// A block could not be read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -3,7 +3,7 @@
 //! Owns which of them counts, and what is refused by them alone. Never makes one anew.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
+use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
 use ballast_env::disk::File;
 
 use super::open::OpenStoreError;
@@ -14,7 +14,17 @@ use crate::format::superblock::{
     DecodeSuperblockError, Features, INCOMPAT_KNOWN, INCOMPAT_LINEAGE, Lineage, RO_COMPAT_KNOWN,
     Superblock,
 };
-use crate::pool::PoolExpectation;
+
+/// What the opener expects to find: anything else is refused (hazard F5).
+#[derive(Clone, Debug)]
+pub struct PoolExpectation {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The node.
+    pub node: NodeId,
+    /// The pool, where it is known.
+    pub pool: Option<PoolId>,
+}
 
 pub(super) type Copies = [Option<Superblock>; 2];
 

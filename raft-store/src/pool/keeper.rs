@@ -17,10 +17,10 @@ use ballast_block::limits::{
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 
-use crate::cleaner::{Cleaned, map_failed};
 use crate::format::SegmentNumber;
 use crate::place::Place;
 use crate::pool::budget::Pressure;
+use crate::pool::cleaner::{Cleaned, map_failed};
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::core::ReplicaInner;

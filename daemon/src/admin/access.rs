@@ -1,0 +1,61 @@
+//! How the gRPC and HTTP listeners reach the shards.
+
+use std::sync::Arc;
+
+use ballast_block::NodeId;
+use ballast_node::config::Founder;
+use tokio::sync::watch;
+
+use crate::shard::{LinuxNode, Shard};
+
+/// How the listeners reach the node.
+#[derive(Clone)]
+pub struct Access {
+    /// The shards of the node, by their numbers.
+    pub shards: Arc<[Shard]>,
+    /// The node's id.
+    pub node: NodeId,
+    /// All nodes of its configuration.
+    pub configured: Arc<[Founder]>,
+    /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
+    pub overcommit_percent: Option<u64>,
+    /// Whether the node was asked to stop.
+    pub stopping: watch::Receiver<bool>,
+}
+
+impl Access {
+    /// Whether the node has started and is not stopping.
+    pub fn is_serving(&self) -> bool {
+        self.first().is_serving() && !*self.stopping.borrow()
+    }
+
+    /// Shard 0, which has a part in the cluster group.
+    pub fn first(&self) -> &Shard {
+        self.shards.first().expect("a node has a shard")
+    }
+
+    /// Whether the node takes part in the cluster, which is what its shard 0 does; or why not.
+    /// Further shards come and go without it.
+    ///
+    /// # Errors
+    /// Why not.
+    pub async fn ready(&self, needs_majority: bool) -> Result<(), String> {
+        if !self.is_serving() {
+            return Err("the node is starting or stopping".into());
+        }
+        let look = async move |node: LinuxNode| {
+            let problem = match node.admin().refused() {
+                Some(reason) => return Err(format!("this node is refused: {reason}")),
+                None if !node.admin().is_ready() => {
+                    "the cluster has not accepted this node's start yet"
+                }
+                None if needs_majority && !node.admin().reaches_majority() => {
+                    "this node reaches no majority of the cluster"
+                }
+                None => return Ok(()),
+            };
+            Err(format!("{problem}; check that most nodes run and see each other"))
+        };
+        self.first().ask(look).await.map_err(|ended| ended.to_string())?
+    }
+}
