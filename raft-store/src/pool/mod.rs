@@ -8,10 +8,12 @@ pub mod budget;
 mod checkpoint;
 pub(crate) mod cleaner;
 mod discard;
-mod entries;
 mod keeper;
+mod load;
 pub(crate) mod map_io;
 pub(crate) mod open;
+mod recovering;
+mod replay;
 pub(crate) mod shared;
 mod types;
 

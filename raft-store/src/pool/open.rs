@@ -1,38 +1,30 @@
-//! Opening: from the last checkpoint and the records since to replicas that work.
+//! Opens a pool: from the last checkpoint and the records since to replicas that work.
 //!
-//! Owns what each record means for the log and which replicas are suspect. Nothing is applied
-//! here: the log is replayed into the index, and the consensus library applies it again.
+//! [`recover`] has the steps in order: load the checkpoint ([`super::load`]), replay the records
+//! ([`super::replay`]), compare the votes with their second copies, finish installs, and record which
+//! replicas are suspect ([`super::recovering`]). Nothing is applied here: openraft applies the
+//! replayed log again.
 
-use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::{ReplicaId, Sequence};
+use ballast_block::ReplicaId;
 use ballast_env::Env;
 use bytes::Bytes;
 use prost::Message;
 
 use crate::format::vote_slot::{SlotNumber, SlotState};
-use crate::map::ExtentMap;
-use crate::place::Place;
-use crate::pool::entries::load_log;
+use crate::pool::load::load;
 use crate::pool::map_io::blocks_of;
+use crate::pool::recovering::{Recoveries, Recovering, refused};
+use crate::pool::replay::replay_one;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
-use crate::replica::core::{Applied, ReplicaInner};
-use crate::replica::lost::load_map;
-use crate::replica::record::{
-    DescriptorV1, InstallV1, LogPointV1, MovedEntryV1, VoteV1, later_vote,
-};
-use crate::replica::resync::ResyncState;
-use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, SuspectV1};
-use crate::replica::{Health, InstallState, Restored, ResyncError};
-use crate::stream::{
-    Finding, Opened, PayloadState, RecordKind, Replayed, SpaceClass, StreamId, StreamPosition,
-    Suspicion, suspects,
-};
-use crate::types::{LogId, StoredMembership, Vote};
+use crate::replica::record::{VoteV1, later_vote};
+use crate::replica::{Health, ResyncError};
+use crate::stream::{Finding, Opened, Replayed, StreamId, Suspicion, suspects};
+use crate::types::Vote;
 
 /// Opens a pool and brings its replicas to where their logs end.
 pub(super) async fn open<E: Env>(
@@ -41,9 +33,9 @@ pub(super) async fn open<E: Env>(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared<E>>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
-    let (shared, Recovered { replay, findings, bytes_read }) = bring_up(opened, false).await?;
-    let replicas = shared.all();
-    let is_suspect = |one: &&Rc<ReplicaInner<E>>| *one.health.borrow() != Health::Good;
+    let (shared, Recovered { replicas, replay, findings, bytes_read }) =
+        bring_up(opened, false).await?;
+    let suspects = || replicas.values().filter(|one| one.is_suspect());
     for finding in &findings {
         let counters = &shared.counters;
         match finding {
@@ -56,19 +48,19 @@ pub(super) async fn open<E: Env>(
             | Finding::TornTail { .. } => {}
         }
     }
-    let damaged_entries = replicas.iter().map(|one| one.damaged_for_certain()).sum();
+    let damaged_entries = replicas.values().map(|one| one.replica.damaged_for_certain()).sum();
     count(&shared.counters.damaged_blocks, damaged_entries);
     let report = RecoveryReport {
         replicas: replicas.len(),
         replayed_records: replay.len() as u64,
         replayed_bytes: bytes_read,
         torn_tail: findings.iter().any(Finding::is_torn),
-        suspects: replicas.iter().filter(is_suspect).map(|one| one.descriptor.replica).collect(),
+        suspects: suspects().map(|one| one.replica.descriptor.replica).collect(),
         damaged_entries,
     };
     // An only copy nobody can bring up: its log stays as it is until somebody decides on it.
-    let is_undecided = replicas.iter().any(|one| is_suspect(&one) && one.is_alone());
-    shared.finds_again.set(replicas.iter().any(|one| is_suspect(&one) && !one.is_alone()));
+    let is_undecided = suspects().any(|one| one.is_alone());
+    shared.finds_again.set(suspects().any(|one| !one.is_alone()));
     shared.has_replayed.set(!replay.is_empty() && !is_undecided);
     for finding in &findings {
         tracing::warn!(?finding, pool = %shared.streams.info().pool, "recovery");
@@ -88,7 +80,8 @@ pub(crate) async fn salvage<E: Env>(
 }
 
 /// What recovery went by.
-struct Recovered {
+struct Recovered<E: Env> {
+    replicas: Recoveries<E>,
     replay: Vec<Replayed>,
     findings: Vec<Finding>,
     bytes_read: u64,
@@ -97,15 +90,12 @@ struct Recovered {
 async fn bring_up<E: Env>(
     opened: Opened<E>,
     salvages: bool,
-) -> Result<(Rc<Shared<E>>, Recovered), OpenPoolError> {
+) -> Result<(Rc<Shared<E>>, Recovered<E>), OpenPoolError> {
     let Opened { streams, checkpoint_body, replay, findings, bytes_read } = opened;
     let shared = Rc::new(Shared::new(streams, salvages));
     let outcome = recover(&shared, checkpoint_body, &replay, &findings).await;
-    if let Err(error) = outcome {
-        shared.stop();
-        return Err(error);
-    }
-    Ok((shared, Recovered { replay, findings, bytes_read }))
+    let replicas = outcome.inspect_err(|_| shared.stop())?;
+    Ok((shared, Recovered { replicas, replay, findings, bytes_read }))
 }
 
 async fn recover<E: Env>(
@@ -113,24 +103,21 @@ async fn recover<E: Env>(
     body: Option<Bytes>,
     replay: &[Replayed],
     findings: &[Finding],
-) -> Result<(), OpenPoolError> {
-    if let Some(body) = body {
-        load(shared, body).await?;
-    }
+) -> Result<Recoveries<E>, OpenPoolError> {
+    let mut all = match body {
+        Some(body) => load(shared, body).await?,
+        None => Recoveries::new(),
+    };
     let known: BTreeMap<ReplicaId, u64> =
         shared.all().iter().map(|one| (one.descriptor.replica, one.op.get())).collect();
     for record in replay {
-        if let Err(error) = replay_one(shared, record).await {
+        if let Err(error) = replay_one(shared, &mut all, record).await {
             let replica = shared.replicas.borrow().get(&record.replica).cloned();
             let Some(replica) = replica else { return Err(error) };
             replica.tolerate(error)?;
         }
     }
-    let mut marked: BTreeMap<ReplicaId, Option<SuspectV1>> = BTreeMap::new();
-    for replica in shared.all() {
-        marked.insert(replica.descriptor.replica, replica.marked.get());
-        replica.take_marked();
-    }
+    all.values().for_each(Recovering::take_marked);
     read_votes(shared, &suspects(findings, replay, &known)).await;
     for replica in shared.all() {
         let installed = replica.resync.borrow().as_ref().map(|resync| resync.installed.get());
@@ -150,15 +137,14 @@ async fn recover<E: Env>(
         }
     }
     // All in one go: what is written first must say of all of them what is in doubt.
-    for replica in shared.all() {
-        let before = marked.remove(&replica.descriptor.replica).flatten();
-        replica.know_end(findings, before);
-        replica.settle();
-        replica.mark_end(before)?;
-        replica.mark_doubt().map_err(|error| refused(&replica, &error.to_string()))?;
+    for one in all.values() {
+        one.know_end(findings);
+        one.settle();
+        one.mark_end()?;
+        one.replica.mark_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
     }
     count_pages(shared);
-    Ok(())
+    Ok(all)
 }
 
 /// Marks the pages of all maps as what lives in the meta stream's segments: what a checkpoint's table
@@ -175,152 +161,6 @@ fn count_pages<E: Env>(shared: &Shared<E>) {
             segments.mark_live(place, blocks);
         }
     }
-}
-
-fn refused<E: Env>(replica: &ReplicaInner<E>, problem: &str) -> OpenPoolError {
-    OpenPoolError::Refused(format!("{}: {problem}", replica.descriptor.replica))
-}
-
-/// Takes over what the checkpoint has.
-async fn load<E: Env>(shared: &Rc<Shared<E>>, body: Bytes) -> Result<(), OpenPoolError> {
-    let unreadable = |problem: String| OpenPoolError::Refused(format!("checkpoint: {problem}"));
-    let body = PoolV1::decode(body).map_err(|error| unreadable(error.to_string()))?;
-    shared.dropped.borrow_mut().extend(body.dropped.iter().map(|&id| ReplicaId(id)));
-    for saved in body.replicas {
-        let replica = load_replica(shared, saved).await.map_err(unreadable)?;
-        shared.replicas.borrow_mut().insert(replica.descriptor.replica, Rc::new(replica));
-    }
-    Ok(())
-}
-
-async fn load_replica<E: Env>(
-    shared: &Rc<Shared<E>>,
-    saved: ReplicaV1,
-) -> Result<ReplicaInner<E>, String> {
-    let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
-    let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
-    let (map, lost, gaps) = load_map(shared, descriptor.replica, &saved).await;
-    let replica = ReplicaInner::with_map(shared.clone(), descriptor, slot, map);
-    *replica.gaps.borrow_mut() = gaps;
-    replica.recall_lost(lost, &saved);
-    replica.mixed_upto.set(Sequence(saved.mixed_upto));
-    replica.op.set(saved.op);
-    replica.resyncs.set(saved.resyncs);
-    replica.marked.set(saved.suspect);
-    replica.doubtful_since.set(saved.doubtful.map(Into::into));
-    let membership = saved.membership.unwrap_or_default().decode_membership();
-    let membership = membership.map_err(|error| error.to_string())?;
-    replica.checkpointed.set(saved.applied.map(Into::into));
-    *replica.checkpointed_membership.borrow_mut() = membership.clone();
-    *replica.applied.borrow_mut() = Applied {
-        id: saved.applied.map(Into::into),
-        membership,
-        sequence: Sequence(saved.sequence),
-    };
-    replica.restored.borrow_mut().state = saved.state;
-    if let Some(ResyncV1 { id, since, installed, map, from_empty, moved }) = saved.resync {
-        let io = shared.map_io.clone();
-        let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
-        if let Err(error) = &map {
-            tracing::error!(replica = %replica.descriptor.replica, %error, "changes of a resync are lost");
-            count(&shared.counters.damaged_pages, 1);
-        }
-        let state = ResyncState {
-            id,
-            since: Sequence(since),
-            from_empty,
-            // Said only while changes come; what of them is here, the map has.
-            in_place: Cell::new(None),
-            trims: RefCell::default(),
-            losses: 0,
-            damaged: Cell::new(map.is_err()),
-            map: Rc::new(map.unwrap_or_else(|_| ExtentMap::new(io, &shared.pages))),
-            installed: installed.into(),
-            moved: moved.into(),
-        };
-        *replica.resync.borrow_mut() = Some(Rc::new(state));
-    }
-    {
-        let mut log = replica.log.borrow_mut();
-        log.vote = saved.vote.map(Into::into);
-        log.purged = saved.purged.map(Into::into);
-        log.committed = saved.committed.map(Into::into);
-    }
-    let last = load_log(shared, &replica, saved.entries).await?;
-    // All that was lost later lies behind it.
-    let known = saved.suspect.and_then(|suspect| suspect.end).map(LogId::from);
-    replica.reached.set(last.max(known).map(|id| (StreamPosition::default(), id)));
-    Ok(replica)
-}
-
-/// Does again what a record did.
-async fn replay_one<E: Env>(
-    shared: &Rc<Shared<E>>,
-    record: &Replayed,
-) -> Result<(), OpenPoolError> {
-    if record.kind == RecordKind::CreateReplica {
-        let descriptor = DescriptorV1::decode(record.body.clone()).ok();
-        let Some((descriptor, slot)) =
-            descriptor.and_then(|descriptor: DescriptorV1| descriptor.split())
-        else {
-            return Err(OpenPoolError::Refused(format!("{}: no descriptor", record.replica)));
-        };
-        let replica = ReplicaInner::empty(shared.clone(), descriptor, slot);
-        replica.op.set(record.op);
-        shared.replicas.borrow_mut().insert(record.replica, Rc::new(replica));
-        return Ok(());
-    }
-    let Some(replica) = shared.replicas.borrow().get(&record.replica).cloned() else {
-        // Its creation was lost (row R3): it never had anything that another record proves.
-        tracing::error!(replica = %record.replica, "record of a replica that is not known");
-        return Ok(());
-    };
-    // Alone, nobody ever took anything out of its log.
-    if record.op != replica.op.get() + 1 && !replica.is_alone() {
-        replica.parted.set(true);
-    }
-    if record.op != replica.op.get() + 1 {
-        replica.reached.set(None);
-    }
-    replica.op.set(record.op);
-    let problem = |problem: String| refused(&replica, &problem);
-    match record.kind {
-        RecordKind::Entry => replica.replay_entry(record).await.map_err(problem)?,
-        RecordKind::Vote => {
-            let vote: Vote = decode::<VoteV1>(record).map_err(problem)?.into();
-            replica.log.borrow_mut().vote = Some(vote);
-        }
-        kind @ (RecordKind::Truncate | RecordKind::Purge | RecordKind::Committed) => {
-            let point: LogPointV1 = decode(record).map_err(problem)?;
-            replica.replay_suspicion(record.at, &point);
-            replica.replay_point(kind, point.id.map(LogId::from));
-            if let Some(id) = point.doubtful {
-                replica.note_doubt(id.into());
-            }
-        }
-        RecordKind::DropReplica => shared.forget(&replica),
-        RecordKind::MovedEntry => {
-            let id = decode::<MovedEntryV1>(record).map_err(problem)?.id;
-            match (id, record.payload, record.payload_state) {
-                (Some(id), Some(payload), PayloadState::Good) => {
-                    replica.move_entry(id.into(), payload.place);
-                }
-                // The entry stays where it was, damaged.
-                (_, Some(payload), _) => {
-                    shared.streams.segments().mark_dead(payload.place, payload.blocks);
-                }
-                _ => {}
-            }
-        }
-        RecordKind::Install => replica.replay_install(record).await.map_err(problem)?,
-        RecordKind::CreateReplica | RecordKind::Moved | RecordKind::Page => {}
-    }
-    Ok(())
-}
-
-fn decode<M: Message + Default>(record: &Replayed) -> Result<M, String> {
-    M::decode(record.body.clone())
-        .map_err(|error| format!("{:?} record {}: {error}", record.kind, record.op))
 }
 
 /// Compares the votes with their second places, and makes suspects.
@@ -364,161 +204,5 @@ async fn read_votes<E: Env>(shared: &Rc<Shared<E>>, suspects: &BTreeMap<ReplicaI
         if let Err(error) = shared.streams.write_vote_slot(slot, replica, op, body).await {
             tracing::error!(%replica, %error, "second place of a vote not written anew");
         }
-    }
-}
-
-impl<E: Env> ReplicaInner<E> {
-    /// The slot of a packed entry; reads its payload where it can't be decoded without.
-    /// A record that says something of the log up to `id`.
-    fn replay_point(&self, kind: RecordKind, id: Option<LogId>) {
-        match kind {
-            RecordKind::Truncate => {
-                if id.is_none_or(|id| self.log.borrow().holds(id)) {
-                    self.parted.set(false);
-                }
-                self.truncate_index(id);
-            }
-            RecordKind::Purge => {
-                let applied = self.applied.borrow().id;
-                if let Some(upto) = id
-                    && (!self.parted.get() || Some(upto) <= applied)
-                {
-                    self.purge_index(upto);
-                }
-            }
-            _ => {
-                let mut log = self.log.borrow_mut();
-                // Of an entry that is not here it says nothing, not even of those before it: they
-                // may be another leader's, which were replaced.
-                if id.is_some_and(|id| log.holds(id)) {
-                    log.committed = log.committed.max(id);
-                }
-            }
-        }
-    }
-
-    async fn replay_entry(&self, record: &Replayed) -> Result<(), String> {
-        let (place, blocks) =
-            record.payload.map_or((Place(0), 0), |payload| (payload.place, payload.blocks));
-        let damaged =
-            matches!(record.payload_state, PayloadState::Damaged | PayloadState::Doubtful);
-        let packed = Packed { header: record.body.clone(), place, blocks, damaged };
-        if damaged && packed.needs_payload() {
-            // A control entry that can't be read is as good as lost: the log ends before it.
-            self.suspect();
-            self.reached.set(None);
-            return Ok(());
-        }
-        let slot = self.unpacked(packed).await.map_err(|error| error.to_string())?;
-        self.note_read(&slot.entry);
-        let id = slot.entry.log_id;
-        self.reached.set(Some((record.at, id)));
-        let next = self.log.borrow().last().map_or(0, |last| last.index + 1);
-        let known = !self.parted.get() || self.log.borrow().is_followed_by(id);
-        if !known || id.index > next {
-            self.suspect();
-            self.retain(&slot);
-            self.release(&[slot], true);
-            return Ok(());
-        }
-        self.parted.set(false);
-        if id.index != next {
-            // Between records of which none is lost this can't be: openraft's log has no holes, and
-            // starts at 0.
-            self.suspect();
-            let keep = {
-                let log = self.log.borrow();
-                let before = id.index.checked_sub(1).and_then(|index| log.get(index));
-                before.map(|slot| slot.entry.log_id).or(log.purged)
-            };
-            self.truncate_index(keep);
-        }
-        self.retain(&slot);
-        self.log.borrow_mut().push(slot);
-        if record.payload_state == PayloadState::Doubtful {
-            self.note_doubt(id);
-        }
-        Ok(())
-    }
-
-    async fn replay_install(&self, record: &Replayed) -> Result<(), String> {
-        if record.payload_state == PayloadState::Damaged {
-            // Which state it switched to is lost, and so is what came after: this replica is, not
-            // the pool.
-            tracing::error!(replica = %self.descriptor.replica, "install record is damaged");
-            if let Some(payload) = record.payload {
-                self.shared.streams.segments().mark_dead(payload.place, payload.blocks);
-            }
-            count(&self.shared.counters.damaged_blocks, 1);
-            self.lose_all();
-            self.suspect();
-            self.reached.set(None);
-            return Ok(());
-        }
-        let unreadable = |what: &str| format!("install record {}: {what}", record.op);
-        let encoded = match record.payload {
-            None => record.body.clone(),
-            Some(payload) => {
-                self.shared.streams.segments().mark_dead(payload.place, payload.blocks);
-                let length = record.body.as_ref().try_into().map(u64::from_le_bytes);
-                let length = length.map_err(|_| unreadable("no length"))?;
-                let whole = self.whole_payload(payload.place, payload.blocks).await?;
-                let length = usize::try_from(length).map_err(|_| unreadable("length"))?;
-                if length > whole.len() {
-                    return Err(unreadable("length"));
-                }
-                whole.slice(..length)
-            }
-        };
-        let install = InstallV1::decode(encoded).map_err(|error| unreadable(&error.to_string()))?;
-        let resync = self.resync.borrow().clone();
-        let resync = resync.filter(|resync| resync.id == install.resync);
-        let Some(resync) = resync else {
-            // They were lost before it: as with a record that can't be read.
-            tracing::error!(replica = %self.descriptor.replica, "changes that were installed are lost");
-            self.lose_all();
-            self.suspect();
-            self.reached.set(None);
-            return Ok(());
-        };
-        let membership = install.membership.unwrap_or_default().decode_membership();
-        let state = InstallState {
-            applied: install.applied.ok_or_else(|| unreadable("no log id"))?.into(),
-            membership: membership.map_err(|error| unreadable(&error.to_string()))?,
-            state: install.state,
-            sequence: Sequence(install.sequence),
-        };
-        self.switch(&state, &resync);
-        Ok(())
-    }
-
-    /// Says where the log ends now, if records were lost, and that the replica is suspect for it: to
-    /// the next opening, what this one left out must not look as if it were between what is here and
-    /// what comes, nor this log as if it were all that was acknowledged. Where only its last records were
-    /// lost, the next ones bear their numbers, and nothing else would tell. What was known `before` is not said again.
-    fn mark_end(&self, before: Option<SuspectV1>) -> Result<(), OpenPoolError> {
-        let suspect = SuspectV1::of(&self.health.borrow()).filter(|_| !self.is_alone());
-        if !self.parted.replace(false) && (suspect.is_none() || suspect == before) {
-            return Ok(());
-        }
-        let end = LogPointV1::of(self.log.borrow().last());
-        let body = LogPointV1 { suspect, ..end }.encode_to_vec();
-        let marked = self.append(SpaceClass::Control, RecordKind::Truncate, &body, None, &[]);
-        marked.map(|_| ()).map_err(|error| refused(self, &format!("end of the log: {error}")))
-    }
-
-    /// The last step: what is in the log is durable, and what was restored is known.
-    fn settle(&self) {
-        let applied = self.applied.borrow();
-        let mut log = self.log.borrow_mut();
-        self.durable.set(log.last());
-        // A hint may be ahead of what a suspect still has, or speak of what took its place.
-        let committed = log.committed.filter(|id| Some(*id) <= applied.id || log.holds(*id));
-        log.committed = committed.or(applied.id);
-        self.committed_unsaved.set(false);
-        let state = self.restored.borrow().state.clone();
-        let membership: StoredMembership = applied.membership.clone();
-        *self.restored.borrow_mut() =
-            Restored { applied: applied.id, membership, state, sequence: applied.sequence };
     }
 }

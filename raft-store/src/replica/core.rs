@@ -15,12 +15,9 @@ use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::replica::lost::LostBlocks;
 use crate::replica::resync::ResyncState;
-use crate::replica::saved::SuspectV1;
 use crate::replica::sweep::Leaked;
 use crate::replica::{DamagedBlock, Health, Restored};
-use crate::stream::{
-    AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId, StreamPosition,
-};
+use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, StoredMembership};
 
 /// The extent map of a replica.
@@ -57,25 +54,14 @@ pub(crate) struct ReplicaInner<E: Env> {
     /// Nothing was applied since: the state is the restored one, whatever the source says.
     pub state_is_restored: Cell<bool>,
     pub health: RefCell<Health>,
-    /// While the pool is opened: records were lost, and those behind them are not known to go on
-    /// where the log ends. What was between may have taken entries out of it and put others in.
-    pub parted: Cell<bool>,
     /// Damaged payload from this entry on may never have been whole; see `doubt`.
     pub doubtful_since: Cell<Option<LogId>>,
     /// Up to here a peer has said since the pool was opened that its entries stand.
     pub stands_until: Cell<Option<LogId>>,
-    /// While records are replayed: a suspicion of an earlier opening.
-    pub marked: Cell<Option<SuspectV1>>,
     /// Damaged blocks that keep their segments from being cleaned.
     pub unmoved: RefCell<Vec<DamagedBlock>>,
     /// Blocks of entries that were applied with damaged payload, until they are known to be whole or overwritten.
     pub torn: RefCell<Vec<DamagedBlock>>,
-    /// While records are replayed: the last entry read and its batch, unless something was lost since.
-    pub reached: Cell<Option<(StreamPosition, LogId)>>,
-    /// While records are replayed: the highest entry read since the checkpoint, kept or not,
-    pub highest: Cell<Option<LogId>>,
-    /// and whether a membership was read that has other voters.
-    pub has_others: Cell<bool>,
     pub dropped: Cell<bool>,
     /// What the map lacks, where the pool is only read out.
     pub gaps: RefCell<Gaps>,
@@ -138,15 +124,10 @@ impl<E: Env> ReplicaInner<E> {
             restored: RefCell::default(),
             state_is_restored: Cell::new(true),
             health: RefCell::new(Health::Good),
-            parted: Cell::new(false),
             doubtful_since: Cell::new(None),
             stands_until: Cell::new(None),
-            marked: Cell::new(None),
             unmoved: RefCell::default(),
             torn: RefCell::default(),
-            reached: Cell::new(None),
-            highest: Cell::new(None),
-            has_others: Cell::new(false),
             dropped: Cell::new(false),
             gaps: RefCell::default(),
             lost: Cell::new(None),

@@ -13,10 +13,8 @@ use super::record::LogPointV1;
 use super::saved::SuspectV1;
 use super::{ClearSuspectError, Health, Replica};
 use crate::pool::PoolFailure;
-use crate::stream::{
-    AppendError, Appended, Finding, RecordKind, SpaceClass, StreamId, StreamPosition,
-};
-use crate::types::{Entry, EntryPayload, LogId, log_id, term_of};
+use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
+use crate::types::{LogId, log_id, term_of};
 
 impl Health {
     /// Whether a replica of that health may vote for a candidate whose log ends at `last`. The
@@ -192,98 +190,5 @@ impl<E: Env> ReplicaInner<E> {
         let suspect = SuspectV1::of(&health);
         let body = LogPointV1 { suspect, ..LogPointV1::of(log.committed) }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[])
-    }
-
-    /// May have lost something that it acknowledged. Where its log ended opening finds out
-    /// ([`Self::know_end`]).
-    pub(crate) fn suspect(&self) {
-        let mut health = self.health.borrow_mut();
-        if *health == Health::Good {
-            let log = self.log.borrow();
-            let term = log.vote.map_or(0, |vote| vote.leader_id.term);
-            *health = Health::Suspect { vote_lost: false, term, end: log.last() };
-        }
-    }
-
-    /// Whether it is its family's only voter, and was so since the checkpoint: also by what was read of the log
-    /// and is not kept.
-    pub(crate) fn is_alone(&self) -> bool {
-        let applied = self.applied.borrow();
-        !self.has_others.get()
-            && applied.membership.membership().voter_ids().eq([self.descriptor.replica.0])
-    }
-
-    /// While records are replayed: an entry was read, whether it is kept or not.
-    pub(crate) fn note_read(&self, entry: &Entry) {
-        self.highest.set(self.highest.get().max(Some(entry.log_id)));
-        if let EntryPayload::Membership(members) = &entry.payload {
-            let others = members.voter_ids().any(|id| id != self.descriptor.replica.0);
-            self.has_others.set(self.has_others.get() || others);
-        }
-    }
-
-    /// What an earlier opening could not read may be readable to this one (a path that was flapping):
-    /// but that one has cut the log, and what the log says is not what was acknowledged.
-    pub(crate) fn replay_suspicion(&self, at: StreamPosition, point: &LogPointV1) {
-        if let Some(suspect) = point.suspect {
-            self.marked.set(Some(suspect));
-            // Where it knew its end, that stands for all that it had before.
-            if let Some(end) = suspect.end.map(LogId::from) {
-                let read = self.reached.get().map(|(_, id)| id);
-                self.reached.set(Some((at, read.map_or(end, |read| read.max(end)))));
-            }
-        }
-        if point.cleared {
-            self.marked.set(None);
-        }
-    }
-
-    /// A suspicion of an earlier opening that was never cleared, beside what this one has found.
-    pub(crate) fn take_marked(&self) {
-        if let Health::Suspect { term, .. } = &mut *self.health.borrow_mut() {
-            // It was found while its vote was not read to the end yet.
-            let vote = self.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
-            let read = self.highest.get().map_or(0, |id| term_of(&id));
-            *term = vote.max(read).max(*term);
-        }
-        let Some(SuspectV1 { vote_lost, term, .. }) = self.marked.take() else { return };
-        let mut health = self.health.borrow_mut();
-        match &mut *health {
-            // What it acknowledged since, to leaders of newer terms, is all here.
-            Health::Good => *health = Health::Suspect { vote_lost, term, end: None },
-            Health::Suspect { vote_lost: lost, term: known, .. } => {
-                *lost |= vote_lost;
-                *known = term.max(*known);
-            }
-        }
-    }
-
-    /// After the replay: where the log ended that a suspect had. That is the last entry that could be
-    /// read, if what was lost is all before it; and no earlier than what an earlier opening knew.
-    pub(crate) fn know_end(&self, findings: &[Finding], marked: Option<SuspectV1>) {
-        let replica = self.descriptor.replica;
-        let is_lost_behind = |at: StreamPosition| {
-            findings.iter().any(|finding| match finding {
-                Finding::BatchesLost { first, count, last_ops } => {
-                    let may_be_its = last_ops
-                        .as_ref()
-                        .is_none_or(|ops| ops.iter().any(|(other, _)| *other == replica));
-                    may_be_its && first + count > at.0
-                }
-                _ => false,
-            })
-        };
-        // A part of what was read may have been sent again since, behind what was lost.
-        let read = self.reached.get().filter(|(at, _)| !is_lost_behind(*at));
-        let read = read.map(|(_, id)| self.highest.get().map_or(id, |highest| highest.max(id)));
-        let known = match marked {
-            None => read,
-            // A later leader has put an entry of its own there: before it stands all that counts.
-            Some(before) if read.is_some_and(|read| term_of(&read) > before.term) => read,
-            Some(before) => before.end.map(LogId::from).zip(read).map(|(a, b)| a.max(b)),
-        };
-        if let Health::Suspect { end, .. } = &mut *self.health.borrow_mut() {
-            *end = known;
-        }
     }
 }

@@ -1,0 +1,184 @@
+//! The first step of opening a pool: its replicas as the last checkpoint has them.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
+use ballast_env::Env;
+use bytes::Bytes;
+use prost::Message;
+
+use crate::entry::DecodeEntryError;
+use crate::log::index::Slot;
+use crate::map::ExtentMap;
+use crate::place::Place;
+use crate::pool::OpenPoolError;
+use crate::pool::recovering::{Recoveries, Recovering};
+use crate::pool::shared::{Shared, count};
+use crate::replica::core::{Applied, ReplicaInner};
+use crate::replica::lost::load_map;
+use crate::replica::record::DescriptorV1;
+use crate::replica::resync::ResyncState;
+use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
+use crate::stream::StreamPosition;
+use crate::types::LogId;
+
+/// Why an entry is not there that a checkpoint or a record has.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Unread {
+    /// It was damaged since.
+    #[error("its payload can't be read: {0}")]
+    Payload(String),
+    /// It can't be understood.
+    #[error(transparent)]
+    Entry(DecodeEntryError),
+}
+
+/// Takes over what the checkpoint has.
+pub(super) async fn load<E: Env>(
+    shared: &Rc<Shared<E>>,
+    body: Bytes,
+) -> Result<Recoveries<E>, OpenPoolError> {
+    let unreadable = |problem: String| OpenPoolError::Refused(format!("checkpoint: {problem}"));
+    let body = PoolV1::decode(body).map_err(|error| unreadable(error.to_string()))?;
+    shared.dropped.borrow_mut().extend(body.dropped.iter().map(|&id| ReplicaId(id)));
+    let mut all = Recoveries::new();
+    for saved in body.replicas {
+        let one = load_replica(shared, saved).await.map_err(unreadable)?;
+        let id = one.replica.descriptor.replica;
+        shared.replicas.borrow_mut().insert(id, one.replica.clone());
+        all.insert(id, one);
+    }
+    Ok(all)
+}
+
+async fn load_replica<E: Env>(
+    shared: &Rc<Shared<E>>,
+    saved: ReplicaV1,
+) -> Result<Recovering<E>, String> {
+    let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
+    let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
+    let (map, lost, gaps) = load_map(shared, descriptor.replica, &saved).await;
+    let replica = Rc::new(ReplicaInner::with_map(shared.clone(), descriptor, slot, map));
+    let mut one = Recovering::new(replica.clone());
+    *replica.gaps.borrow_mut() = gaps;
+    replica.recall_lost(lost, &saved);
+    replica.mixed_upto.set(Sequence(saved.mixed_upto));
+    replica.op.set(saved.op);
+    replica.resyncs.set(saved.resyncs);
+    one.marked = saved.suspect;
+    replica.doubtful_since.set(saved.doubtful.map(Into::into));
+    let membership = saved.membership.unwrap_or_default().decode_membership();
+    let membership = membership.map_err(|error| error.to_string())?;
+    replica.checkpointed.set(saved.applied.map(Into::into));
+    *replica.checkpointed_membership.borrow_mut() = membership.clone();
+    *replica.applied.borrow_mut() = Applied {
+        id: saved.applied.map(Into::into),
+        membership,
+        sequence: Sequence(saved.sequence),
+    };
+    replica.restored.borrow_mut().state = saved.state;
+    if let Some(ResyncV1 { id, since, installed, map, from_empty, moved }) = saved.resync {
+        let io = shared.map_io.clone();
+        let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
+        if let Err(error) = &map {
+            tracing::error!(replica = %replica.descriptor.replica, %error, "changes of a resync are lost");
+            count(&shared.counters.damaged_pages, 1);
+        }
+        let state = ResyncState {
+            id,
+            since: Sequence(since),
+            from_empty,
+            // Said only while changes come; what of them is here, the map has.
+            in_place: Cell::new(None),
+            trims: RefCell::default(),
+            losses: 0,
+            damaged: Cell::new(map.is_err()),
+            map: Rc::new(map.unwrap_or_else(|_| ExtentMap::new(io, &shared.pages))),
+            installed: installed.into(),
+            moved: moved.into(),
+        };
+        *replica.resync.borrow_mut() = Some(Rc::new(state));
+    }
+    {
+        let mut log = replica.log.borrow_mut();
+        log.vote = saved.vote.map(Into::into);
+        log.purged = saved.purged.map(Into::into);
+        log.committed = saved.committed.map(Into::into);
+    }
+    let last = load_log(shared, &mut one, saved.entries).await?;
+    // All that was lost later lies behind it.
+    let known = saved.suspect.and_then(|suspect| suspect.end).map(LogId::from);
+    one.reached = last.max(known).map(|id| (StreamPosition::default(), id));
+    Ok(one)
+}
+
+/// Brings the entries back that a checkpoint has. Answers the last of them, whether it can be read or not.
+async fn load_log<E: Env>(
+    shared: &Rc<Shared<E>>,
+    one: &mut Recovering<E>,
+    entries: Bytes,
+) -> Result<Option<LogId>, String> {
+    let replica = one.replica.clone();
+    let own = replica.descriptor.replica;
+    let mut last = replica.log.borrow().last();
+    let mut saved = unpack(entries).map_err(|error| error.to_string())?.into_iter();
+    for packed in saved.by_ref() {
+        let id = packed.id().map_err(|error| error.to_string())?;
+        last = Some(id);
+        match replica.unpacked(packed).await {
+            Ok(slot) => {
+                one.note_read(&slot.entry);
+                replica.retain(&slot);
+                replica.log.borrow_mut().push(slot);
+            }
+            // What it did is in the checkpoint's state.
+            Err(Unread::Payload(problem)) if Some(id) <= replica.applied.borrow().id => {
+                tracing::warn!(replica = %own, %id, problem, "a damaged entry, and the log before it, is given up");
+                replica.purge_index(id);
+            }
+            // As good as lost: the log ends before it.
+            Err(Unread::Payload(problem)) if !shared.salvages => {
+                tracing::error!(replica = %own, %id, problem, "the log ends before a damaged entry");
+                one.suspect();
+                break;
+            }
+            Err(problem) => {
+                replica.tolerate(problem.to_string())?;
+                return Ok(last);
+            }
+        }
+    }
+    for packed in saved {
+        last = packed.id().ok();
+        if let Ok(slot) = replica.unpacked(packed).await {
+            one.note_read(&slot.entry);
+            replica.retain(&slot);
+            replica.release(&[slot], true);
+        }
+    }
+    Ok(last)
+}
+
+impl<E: Env> ReplicaInner<E> {
+    /// The entry, with its payload where it says nothing without.
+    pub(super) async fn unpacked(&self, packed: Packed) -> Result<Slot, Unread> {
+        let payload = match packed.needs_payload() {
+            true => {
+                let read = self.whole_payload(packed.place, packed.blocks).await;
+                Some(read.map_err(Unread::Payload)?)
+            }
+            false => None,
+        };
+        packed.into_slot(payload).map_err(|error| match error {
+            DecodeEntryError::PayloadMismatch => Unread::Payload(error.to_string()),
+            error => Unread::Entry(error),
+        })
+    }
+
+    pub(super) async fn whole_payload(&self, place: Place, blocks: u32) -> Result<Bytes, String> {
+        let buffer = self.shared.streams.buffers().get(blocks as usize * BLOCK_SIZE);
+        let read = self.shared.streams.read_blocks(place, blocks, buffer).await;
+        Ok(read.map_err(|error| error.to_string())?.freeze())
+    }
+}

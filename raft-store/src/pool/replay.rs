@@ -1,0 +1,278 @@
+//! The second step of opening a pool: the records since the checkpoint, replayed into the log indexes.
+//!
+//! A replica numbers its records, so a missing number shows that records were lost: a *log gap*. An
+//! entry is judged by [`judge`], where `next` is the index behind the log's last entry:
+//!
+//! | row | log gap | the entry | what happens |
+//! |---|---|---|---|
+//! | E1 | any | is beyond `next` | left out; the replica is suspect |
+//! | E2 | yes | does not follow an entry of its own leader | left out; suspect |
+//! | E3 | any | is at `next` | appended; the gap is closed |
+//! | E4 | any | is below `next`: a truncation was lost | replaces the tail; gap closed; suspect |
+//!
+//! A truncation to an entry that the log holds closes the gap, too, and so does an install. While
+//! there is a gap, a purge counts only up to what is applied. A commit hint counts only if the log
+//! holds exactly the entry that it names.
+
+use std::rc::Rc;
+
+use ballast_block::Sequence;
+use ballast_env::Env;
+use prost::Message;
+
+use crate::log::index::LogIndex;
+use crate::place::Place;
+use crate::pool::OpenPoolError;
+use crate::pool::recovering::{Recoveries, Recovering, refused};
+use crate::pool::shared::{Shared, count};
+use crate::replica::InstallState;
+use crate::replica::core::ReplicaInner;
+use crate::replica::record::{DescriptorV1, InstallV1, LogPointV1, MovedEntryV1, VoteV1};
+use crate::replica::saved::Packed;
+use crate::stream::{PayloadState, RecordKind, Replayed};
+use crate::types::{LogId, Vote};
+
+/// What replay does with an entry.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Verdict {
+    /// Rows E1 and E2.
+    LeaveOut,
+    /// Row E3.
+    Append,
+    /// Row E4: the log is first truncated after this entry.
+    ReplaceAfter(Option<LogId>),
+}
+
+fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
+    let next = log.last().map_or(0, |last| last.index + 1);
+    if id.index > next || log_gap && !log.is_followed_by(id) {
+        return Verdict::LeaveOut;
+    }
+    if id.index == next {
+        return Verdict::Append;
+    }
+    let before = id.index.checked_sub(1).and_then(|index| log.get(index));
+    Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged))
+}
+
+/// Does again what a record did.
+pub(super) async fn replay_one<E: Env>(
+    shared: &Rc<Shared<E>>,
+    all: &mut Recoveries<E>,
+    record: &Replayed,
+) -> Result<(), OpenPoolError> {
+    if record.kind == RecordKind::CreateReplica {
+        let descriptor = DescriptorV1::decode(record.body.clone()).ok();
+        let Some((descriptor, slot)) =
+            descriptor.and_then(|descriptor: DescriptorV1| descriptor.split())
+        else {
+            return Err(OpenPoolError::Refused(format!("{}: no descriptor", record.replica)));
+        };
+        let replica = Rc::new(ReplicaInner::empty(shared.clone(), descriptor, slot));
+        replica.op.set(record.op);
+        shared.replicas.borrow_mut().insert(record.replica, replica.clone());
+        all.insert(record.replica, Recovering::new(replica));
+        return Ok(());
+    }
+    let Some(one) = all.get_mut(&record.replica) else {
+        // Its creation was lost (row R3): it never had anything that another record proves.
+        tracing::error!(replica = %record.replica, "record of a replica that is not known");
+        return Ok(());
+    };
+    let replica = one.replica.clone();
+    if record.op != replica.op.get() + 1 {
+        // The log of a sole voter is never truncated, so lost records can't have changed it.
+        one.log_gap |= !one.is_alone();
+        one.reached = None;
+    }
+    replica.op.set(record.op);
+    let problem = |problem: String| refused(&replica, &problem);
+    match record.kind {
+        RecordKind::Entry => one.replay_entry(record).await.map_err(problem)?,
+        RecordKind::Vote => {
+            let vote: Vote = decode::<VoteV1>(record).map_err(problem)?.into();
+            replica.log.borrow_mut().vote = Some(vote);
+        }
+        kind @ (RecordKind::Truncate | RecordKind::Purge | RecordKind::Committed) => {
+            let point: LogPointV1 = decode(record).map_err(problem)?;
+            one.replay_suspicion(record.at, &point);
+            one.replay_point(kind, point.id.map(LogId::from));
+            if let Some(id) = point.doubtful {
+                replica.note_doubt(id.into());
+            }
+        }
+        RecordKind::DropReplica => {
+            shared.forget(&replica);
+            all.remove(&record.replica);
+        }
+        RecordKind::MovedEntry => {
+            let id = decode::<MovedEntryV1>(record).map_err(problem)?.id;
+            match (id, record.payload, record.payload_state) {
+                (Some(id), Some(payload), PayloadState::Good) => {
+                    replica.move_entry(id.into(), payload.place);
+                }
+                // The entry stays where it was, damaged.
+                (_, Some(payload), _) => {
+                    shared.streams.segments().mark_dead(payload.place, payload.blocks);
+                }
+                _ => {}
+            }
+        }
+        RecordKind::Install => one.replay_install(record).await.map_err(problem)?,
+        RecordKind::CreateReplica | RecordKind::Moved | RecordKind::Page => {}
+    }
+    Ok(())
+}
+
+fn decode<M: Message + Default>(record: &Replayed) -> Result<M, String> {
+    M::decode(record.body.clone())
+        .map_err(|error| format!("{:?} record {}: {error}", record.kind, record.op))
+}
+
+impl<E: Env> Recovering<E> {
+    /// A record that says something of the log up to `id`.
+    fn replay_point(&mut self, kind: RecordKind, id: Option<LogId>) {
+        match kind {
+            RecordKind::Truncate => {
+                if id.is_none_or(|id| self.replica.log.borrow().holds(id)) {
+                    self.log_gap = false;
+                }
+                self.replica.truncate_index(id);
+            }
+            RecordKind::Purge => {
+                let applied = self.replica.applied.borrow().id;
+                if let Some(upto) = id
+                    && (!self.log_gap || Some(upto) <= applied)
+                {
+                    self.replica.purge_index(upto);
+                }
+            }
+            _ => {
+                let mut log = self.replica.log.borrow_mut();
+                // Of an entry that is not here it says nothing, not even of those before it: they
+                // may be another leader's, which were replaced.
+                if id.is_some_and(|id| log.holds(id)) {
+                    log.committed = log.committed.max(id);
+                }
+            }
+        }
+    }
+
+    async fn replay_entry(&mut self, record: &Replayed) -> Result<(), String> {
+        let (place, blocks) =
+            record.payload.map_or((Place(0), 0), |payload| (payload.place, payload.blocks));
+        let damaged =
+            matches!(record.payload_state, PayloadState::Damaged | PayloadState::Doubtful);
+        let packed = Packed { header: record.body.clone(), place, blocks, damaged };
+        if damaged && packed.needs_payload() {
+            // A control entry that can't be read is as good as lost: the log ends before it.
+            self.suspect();
+            self.reached = None;
+            return Ok(());
+        }
+        let slot = self.replica.unpacked(packed).await.map_err(|error| error.to_string())?;
+        self.note_read(&slot.entry);
+        let id = slot.entry.log_id;
+        self.reached = Some((record.at, id));
+        let verdict = judge(&self.replica.log.borrow(), self.log_gap, id);
+        match verdict {
+            Verdict::LeaveOut => {
+                self.suspect();
+                self.replica.retain(&slot);
+                self.replica.release(&[slot], true);
+                return Ok(());
+            }
+            Verdict::Append => {}
+            Verdict::ReplaceAfter(keep) => {
+                self.suspect();
+                self.replica.truncate_index(keep);
+            }
+        }
+        self.log_gap = false;
+        self.replica.retain(&slot);
+        self.replica.log.borrow_mut().push(slot);
+        if record.payload_state == PayloadState::Doubtful {
+            self.replica.note_doubt(id);
+        }
+        Ok(())
+    }
+
+    async fn replay_install(&mut self, record: &Replayed) -> Result<(), String> {
+        if record.payload_state == PayloadState::Damaged {
+            // Which state it switched to is lost, and so is what came after: this replica is, not
+            // the pool.
+            tracing::error!(replica = %self.replica.descriptor.replica, "install record is damaged");
+            if let Some(payload) = record.payload {
+                self.replica.shared.streams.segments().mark_dead(payload.place, payload.blocks);
+            }
+            count(&self.replica.shared.counters.damaged_blocks, 1);
+            self.replica.lose_all();
+            self.suspect();
+            self.reached = None;
+            return Ok(());
+        }
+        let unreadable = |what: &str| format!("install record {}: {what}", record.op);
+        let encoded = match record.payload {
+            None => record.body.clone(),
+            Some(payload) => {
+                self.replica.shared.streams.segments().mark_dead(payload.place, payload.blocks);
+                let length = record.body.as_ref().try_into().map(u64::from_le_bytes);
+                let length = length.map_err(|_| unreadable("no length"))?;
+                let whole = self.replica.whole_payload(payload.place, payload.blocks).await?;
+                let length = usize::try_from(length).map_err(|_| unreadable("length"))?;
+                if length > whole.len() {
+                    return Err(unreadable("length"));
+                }
+                whole.slice(..length)
+            }
+        };
+        let install = InstallV1::decode(encoded).map_err(|error| unreadable(&error.to_string()))?;
+        let resync = self.replica.resync.borrow().clone();
+        let resync = resync.filter(|resync| resync.id == install.resync);
+        let Some(resync) = resync else {
+            // They were lost before it: as with a record that can't be read.
+            tracing::error!(replica = %self.replica.descriptor.replica, "changes that were installed are lost");
+            self.replica.lose_all();
+            self.suspect();
+            self.reached = None;
+            return Ok(());
+        };
+        let membership = install.membership.unwrap_or_default().decode_membership();
+        let state = InstallState {
+            applied: install.applied.ok_or_else(|| unreadable("no log id"))?.into(),
+            membership: membership.map_err(|error| unreadable(&error.to_string()))?,
+            state: install.state,
+            sequence: Sequence(install.sequence),
+        };
+        self.replica.switch(&state, &resync);
+        self.log_gap = false;
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::log::index::Slot;
+    use crate::types::{Entry, EntryPayload, log_id};
+
+    #[test]
+    fn each_row_of_the_table_gives_its_verdict() {
+        let mut log = LogIndex::default();
+        for log_id in [log_id(1, 0), log_id(2, 1), log_id(2, 2)] {
+            let entry = Entry { log_id, payload: EntryPayload::Blank };
+            log.push(Slot { entry, place: Place(0), blocks: 0, damaged: false, born: 0 });
+        }
+        for (row, log_gap, id, verdict) in [
+            ("E1", false, log_id(2, 4), Verdict::LeaveOut),
+            ("E2", true, log_id(3, 3), Verdict::LeaveOut),
+            ("E2", true, log_id(3, 2), Verdict::LeaveOut),
+            ("E3", false, log_id(3, 3), Verdict::Append),
+            ("E3", true, log_id(2, 3), Verdict::Append),
+            ("E4", true, log_id(2, 2), Verdict::ReplaceAfter(Some(log_id(2, 1)))),
+            ("E4", true, log_id(3, 0), Verdict::ReplaceAfter(None)),
+        ] {
+            assert_eq!(judge(&log, log_gap, id), verdict, "row {row}, {id}");
+        }
+    }
+}
