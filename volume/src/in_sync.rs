@@ -10,7 +10,7 @@ use std::time::Duration;
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
-use ballast_raft_store::replica::Health;
+use ballast_raft_store::replica::Condition;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::acks::LEVEL_WITHIN;
@@ -32,8 +32,7 @@ const RECHECK: Duration = Duration::from_millis(10);
 impl<E: Env> Group<E> {
     /// Whether this replica holds all that it ever acknowledged and can read it.
     pub fn is_whole(&self) -> bool {
-        let replica = self.replica();
-        replica.health() == Health::Good && !replica.is_mixed() && replica.lost().is_none()
+        self.replica().condition() == Condition::Whole
     }
 
     /// Whether this replica leads and a majority follows it: without one its hosts wait, whatever the consensus

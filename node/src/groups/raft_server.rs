@@ -6,7 +6,6 @@
 use std::rc::Rc;
 
 use ballast_env::Env;
-use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::TypeConfig;
 use ballast_volume::group::Group;
 use bytes::Bytes;
@@ -48,8 +47,7 @@ impl<E: Env> Groups<E> {
                 let is_next = request.to_node_id() == &group.replica().id().0;
                 // The library would have it campaign, whatever forbids its elections: what it may have
                 // lost, and a vote of it, would be missing (hazard F6).
-                let replica = group.replica();
-                if is_next && (replica.health() != Health::Good || replica.lost().is_some()) {
+                if is_next && !group.replica().condition().may_take_lead() {
                     return Err(refused("this replica has lost something: it does not lead"));
                 }
                 let taken = group.raft().handle_transfer_leader(request).await.map_err(refused)?;

@@ -38,6 +38,7 @@ impl<E: Env> ReplicaInner<E> {
             flushed.io_completed(Ok(()));
             return Ok(());
         };
+        self.check();
         self.append_committed_hint();
         self.shared.note_append();
         let streams = self.shared.streams.clone();
@@ -141,6 +142,7 @@ impl<E: Env> ReplicaInner<E> {
         let still_there = log.get(last.index).is_some_and(|slot| slot.entry.log_id == last);
         if still_there || log.purged >= Some(last) {
             self.durable.set(self.durable.get().max(Some(last)));
+            self.check();
         }
     }
 
@@ -181,6 +183,7 @@ impl<E: Env> ReplicaInner<E> {
         let body = LogPointV1::of(last).encode_to_vec();
         self.append_or_wait(SpaceClass::Control, RecordKind::Truncate, &body, None, &[]).await?;
         self.truncate_index(last);
+        self.check();
         Ok(())
     }
 
@@ -206,6 +209,7 @@ impl<E: Env> ReplicaInner<E> {
         let body = LogPointV1::of(Some(upto)).encode_to_vec();
         self.append_or_wait(SpaceClass::Control, RecordKind::Purge, &body, None, &[]).await?;
         self.purge_index(upto);
+        self.check();
         Ok(())
     }
 

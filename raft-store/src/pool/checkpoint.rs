@@ -82,6 +82,7 @@ impl<E: Env> Shared<E> {
         for (replica, applied, membership) in covered {
             replica.checkpointed.set(applied);
             *replica.checkpointed_membership.borrow_mut() = membership;
+            replica.check();
         }
         self.finds_again.set(false);
         self.has_replayed.set(false);
@@ -146,10 +147,10 @@ impl<E: Env> ReplicaInner<E> {
                 },
             }),
             resyncs: self.resyncs.get(),
-            map_lost: self.lost.get().is_some(),
-            lost_from: self.lost.get().map_or(0, |lost| lost.start),
-            lost_end: self.lost.get().map_or(0, |lost| lost.end),
-            mixed_upto: self.mixed_upto.get().0,
+            map_lost: self.lost().is_some(),
+            lost_from: self.lost().map_or(0, |lost| lost.start),
+            lost_end: self.lost().map_or(0, |lost| lost.end),
+            mixed_upto: self.resynced_upto().map_or(0, |upto| upto.0),
             doubtful: self.doubtful_since.get().map(Into::into),
             leaked_from: self.leaked.get().map_or(0, |leaked| leaked.blocks.start),
             leaked_end: self.leaked.get().map_or(0, |leaked| leaked.blocks.end),

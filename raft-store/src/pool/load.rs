@@ -63,7 +63,7 @@ async fn load_replica<E: Env>(
     let mut one = Recovering::new(replica.clone());
     *replica.gaps.borrow_mut() = gaps;
     replica.recall_lost(lost, &saved);
-    replica.mixed_upto.set(Sequence(saved.mixed_upto));
+
     replica.op.set(saved.op);
     replica.resyncs.set(saved.resyncs);
     one.marked = saved.suspect;

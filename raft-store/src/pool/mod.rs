@@ -303,9 +303,8 @@ impl<E: Env> Pool<E> {
         let counts = shared.streams.segments().counts();
         let written = shared.streams.stats(StreamId::Hot);
         let replicas = shared.all();
-        let is_whole = |one: &ReplicaInner<E>| {
-            *one.health.borrow() == Health::Good && one.lost.get().is_none()
-        };
+        let is_whole =
+            |one: &ReplicaInner<E>| *one.health.borrow() == Health::Good && one.lost().is_none();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
         let retained = replicas.iter().map(|one| one.log.borrow().bytes()).sum();
         let counters = &shared.counters;

@@ -140,6 +140,7 @@ async fn recover<E: Env>(
     for one in all.values() {
         one.know_end(findings);
         one.settle();
+        one.replica.check();
         one.mark_end()?;
         one.replica.mark_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
     }

@@ -92,6 +92,8 @@ impl<E: Env> ReplicaInner<E> {
             assert!(sequence >= applied.sequence, "sequence goes back to {sequence}");
             applied.sequence = sequence;
         }
+        drop(applied);
+        self.check();
     }
 
     /// As [`Self::map_room`] for an entry that changes the map; the others wait for nothing. All maps

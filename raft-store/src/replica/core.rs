@@ -13,7 +13,7 @@ use crate::map::{ExtentMap, Gaps};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
-use crate::replica::lost::LostBlocks;
+use crate::replica::condition::MapState;
 use crate::replica::resync::ResyncState;
 use crate::replica::sweep::Leaked;
 use crate::replica::{DamagedBlock, Health, Restored};
@@ -53,7 +53,10 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub restored: RefCell<Restored>,
     /// Nothing was applied since: the state is the restored one, whatever the source says.
     pub state_is_restored: Cell<bool>,
+    /// These three make up the replica's [`super::Condition`].
     pub health: RefCell<Health>,
+    pub(super) map_state: Cell<MapState>,
+    pub dropped: Cell<bool>,
     /// Damaged payload from this entry on may never have been whole; see `doubt`.
     pub doubtful_since: Cell<Option<LogId>>,
     /// Up to here a peer has said since the pool was opened that its entries stand.
@@ -62,20 +65,14 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub unmoved: RefCell<Vec<DamagedBlock>>,
     /// Blocks of entries that were applied with damaged payload, until they are known to be whole or overwritten.
     pub torn: RefCell<Vec<DamagedBlock>>,
-    pub dropped: Cell<bool>,
     /// What the map lacks, where the pool is only read out.
     pub gaps: RefCell<Gaps>,
-    /// Blocks that the map here does not know any more.
-    pub lost: Cell<Option<LostBlocks>>,
     /// What was lost since the payload was looked for that only it knew of.
     pub leaked: Cell<Option<Leaked>>,
     /// Repairs under way: of payload that no map has yet.
     pub repairs: Cell<usize>,
     /// How often it lost some.
     pub losses: Cell<u64>,
-    /// Blocks of the map are as late as this, and others as early as what is applied: a difference
-    /// that takes the place of what it replaces (docs/decisions/0004-difference-in-place.md).
-    pub mixed_upto: Cell<Sequence>,
     /// Where the log was applied to when a difference found no room; see [`Self::progress`].
     pub cramped_at: Cell<Option<u64>>,
     /// The last entry that the last durable checkpoint has applied.
@@ -130,11 +127,10 @@ impl<E: Env> ReplicaInner<E> {
             torn: RefCell::default(),
             dropped: Cell::new(false),
             gaps: RefCell::default(),
-            lost: Cell::new(None),
+            map_state: Cell::new(MapState::Whole),
             leaked: Cell::new(None),
             repairs: Cell::new(0),
             losses: Cell::new(0),
-            mixed_upto: Cell::new(Sequence(0)),
             cramped_at: Cell::new(None),
             checkpointed: Cell::new(None),
             checkpointed_membership: RefCell::default(),
@@ -148,11 +144,6 @@ impl<E: Env> ReplicaInner<E> {
     /// The map, to be used over an await.
     pub fn map(&self) -> Rc<Map<E>> {
         self.map.borrow().clone()
-    }
-
-    /// Whether the map shows no single moment: some of its blocks are later than what is applied.
-    pub fn is_mixed(&self) -> bool {
-        self.mixed_upto.get() > self.applied.borrow().sequence
     }
 
     /// Index behind the last entry applied.

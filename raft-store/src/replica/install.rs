@@ -14,6 +14,7 @@ use ballast_env::knobs::Knob;
 use crate::entry::INLINE_BYTES_MAX;
 use crate::map::{MapError, PinId, ROOT_BRANCH};
 use crate::pool::PoolFailure;
+use crate::replica::condition::MapState;
 use crate::replica::core::ReplicaInner;
 use crate::replica::resync::ResyncState;
 use crate::replica::{InstallState, Restored, ResyncError};
@@ -85,6 +86,8 @@ impl<E: Env> ReplicaInner<E> {
             sequence: state.sequence,
         };
         self.state_is_restored.set(true);
+        drop((applied, log));
+        self.check();
     }
 
     /// Moves the changes of an installed resync into the map, as there is room for them.
@@ -112,8 +115,7 @@ impl<E: Env> ReplicaInner<E> {
         if resync.from_empty {
             let old = self.map.replace(resync.map.clone());
             *self.resync.borrow_mut() = None;
-            self.lost.set(None);
-            self.mixed_upto.set(Sequence(0));
+            self.set_map_state(MapState::Whole);
             self.note_delta();
             self.shared.abandoned.borrow_mut().push(old);
             self.shared.work.notify_one();

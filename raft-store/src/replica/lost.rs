@@ -15,6 +15,7 @@ use ballast_env::Env;
 
 use crate::map::{ExtentMap, Gaps, MapError, PageSubject};
 use crate::pool::shared::{Shared, count};
+use crate::replica::condition::MapState;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::resync::ResyncState;
 use crate::replica::saved::ReplicaV1;
@@ -103,14 +104,15 @@ impl<E: Env> ReplicaInner<E> {
 
     /// What its map lacks, and what an earlier process had lost sight of.
     pub(crate) fn recall_lost(&self, lost: Option<LostBlocks>, saved: &ReplicaV1) {
-        self.lost.set(lost);
+        let upto = (saved.mixed_upto > 0).then_some(Sequence(saved.mixed_upto));
+        self.set_map_state(MapState::new(lost, upto));
         let leaked = LostBlocks { start: saved.leaked_from, end: saved.leaked_end };
         let leaked = (leaked.end > 0).then_some(leaked);
         leaked.into_iter().chain(lost).for_each(|blocks| self.note_leak(blocks));
     }
 
     fn lose(&self, more: LostBlocks) {
-        self.lost.set(Some(more.and(self.lost.get())));
+        self.set_lost(Some(more.and(self.lost())));
         self.note_leak(more);
         self.losses.set(self.losses.get() + 1);
     }
@@ -129,7 +131,7 @@ impl<E: Env> ReplicaInner<E> {
             };
             unused.borrow_mut().push(resync.map.clone());
         }
-        self.mixed_upto.set(Sequence(0));
+        self.set_map_state(MapState::new(Some(LostBlocks::ALL), None));
         self.lose(LostBlocks::ALL);
         self.note_delta();
         self.shared.abandoned.borrow_mut().push(map);

@@ -6,6 +6,7 @@
 //! peer: damaged blocks are reported, and repaired with bytes that the caller fetched.
 
 mod apply;
+mod condition;
 pub(crate) mod core;
 mod doubt;
 mod forced;
@@ -32,6 +33,7 @@ use ballast_env::Env;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
+pub use condition::Condition;
 pub use lost::LostBlocks;
 pub use resync::Resync;
 pub use salvage::Salvaged;
@@ -75,6 +77,11 @@ impl<E: Env> Replica<E> {
         self.inner.descriptor.clone()
     }
 
+    /// The worst that is wrong with it.
+    pub fn condition(&self) -> Condition {
+        self.inner.condition()
+    }
+
     /// Whether it may vote and have its acks counted.
     pub fn health(&self) -> Health {
         self.inner.health.borrow().clone()
@@ -89,7 +96,7 @@ impl<E: Env> Replica<E> {
     /// Blocks of which the extent map does not know any more what they hold: reads of them fail, until
     /// a resync from [`ResyncBase::Lost`] has brought them back. The log and the vote are whole.
     pub fn lost(&self) -> Option<LostBlocks> {
-        self.inner.lost.get()
+        self.inner.lost()
     }
 
     /// Whether a difference has begun to take the place of what it replaces, and neither its install

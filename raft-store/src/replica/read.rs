@@ -73,7 +73,7 @@ impl<E: Env> ReplicaInner<E> {
     pub(crate) fn knows(&self, start: u64, end: u64) -> Result<(), ReadError> {
         self.shared.check()?;
         let id = self.descriptor.replica;
-        let is_lost = self.lost.get().is_some_and(|lost| lost.touches(start, end));
+        let is_lost = self.lost().is_some_and(|lost| lost.touches(start, end));
         match (self.dropped.get(), is_lost) {
             (true, _) => Err(ReadError::Dropped(id)),
             (_, true) => Err(ReadError::MapLost(id)),
@@ -91,7 +91,7 @@ impl<E: Env> ReplicaInner<E> {
 
     pub(crate) fn map_error(&self, error: &MapError) -> ReadError {
         self.note_map_damage(error);
-        if self.lost.get().is_some() {
+        if self.lost().is_some() {
             return ReadError::MapLost(self.descriptor.replica);
         }
         ReadError::Disk { replica: self.descriptor.replica, problem: error.to_string() }

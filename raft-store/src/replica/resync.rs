@@ -81,9 +81,9 @@ impl<E: Env> Resync<E> {
     pub fn found(&self, block: u64) -> bool {
         let inner = &self.replica.inner;
         let counts = self.is_in_place() && inner.losses.get() == self.state.losses;
-        if let Some(lost) = inner.lost.get().filter(|_| counts) {
+        if let Some(lost) = inner.lost().filter(|_| counts) {
             let start = lost.start.max(block);
-            inner.lost.set((start < lost.end).then_some(LostBlocks { start, ..lost }));
+            inner.set_lost((start < lost.end).then_some(LostBlocks { start, ..lost }));
         }
         counts
     }
@@ -196,8 +196,7 @@ impl<E: Env> Resync<E> {
         if sequence > upto {
             return Err(ResyncError::TooLate { block, sequence, upto });
         }
-        let mixed = &self.replica.inner.mixed_upto;
-        mixed.set(mixed.get().max(upto));
+        self.replica.inner.note_replaced_in_place(upto);
         Ok(())
     }
 

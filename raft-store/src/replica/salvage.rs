@@ -37,7 +37,7 @@ impl<E: Env> Replica<E> {
         let map = self.inner.map();
         let gaps = self.inner.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;
-        let lost = self.inner.lost.get().map_or(0..0, |lost| lost.start..lost.end);
+        let lost = self.inner.lost().map_or(0..0, |lost| lost.start..lost.end);
         let (runs, problem) = map.salvage(&gaps, &lost, ROOT_BRANCH, sure, range).await;
         let mut parts = Vec::with_capacity(runs.len());
         for (certainty, run) in runs {
