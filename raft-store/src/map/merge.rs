@@ -2,6 +2,13 @@
 //!
 //! All in memory and in one go, without an await: a look-up sees the range before or after. Moves
 //! are applied before anything is pruned, so a version that goes takes its pending move with it.
+//!
+//! A merge has five phases:
+//! 1. [`Work::gather`] takes the versions out of the range's pages.
+//! 2. [`Work::apply`] adds the delta's writes and follows its moves.
+//! 3. [`Work::prune`] adds the trims' tombstones and drops the versions that nothing needs.
+//! 4. [`Work::emit`] sorts what is left into pages.
+//! 5. [`State::replace`] puts those into the directory.
 
 use std::collections::BTreeMap;
 
@@ -38,56 +45,86 @@ pub(super) struct Merged {
     pub uncached: usize,
 }
 
+/// Which blocks a merge searches for versions that nothing needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Prune {
+    /// Those that have changed since the last merge.
+    Changed,
+    /// All: a pin or a branch is gone, and history may have died with it.
+    All,
+}
+
+/// Which pages of a range a merge has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gathered {
+    /// The head pages, and history pages only where they are due to be merged.
+    Heads,
+    All,
+}
+
+/// A trim, cut to one range.
+#[derive(Clone, Copy)]
+struct Trim {
+    branch: u32,
+    sequence: u64,
+    /// The first and the last block, counted within the range.
+    start: u8,
+    last: u8,
+}
+
+/// A move names a version that may lie in a history page which was not gathered.
+#[derive(Debug)]
+struct NeedsHistory;
+
 /// What a merge works on.
 struct Work {
     entries: Vec<Entry>,
     /// Slots that have to be written anew, or go.
     changed: Vec<bool>,
-    /// All versions of the range are here.
-    full: bool,
+    gathered: Gathered,
+    /// Whether the range has history pages.
+    has_history: bool,
     freed: Vec<u64>,
 }
 
 impl State {
-    /// Merges what is unmerged in `range`; `tidy` looks for dead history as well.
+    /// Merges what is unmerged in `range`.
     pub fn merge_range(
         &mut self,
         range: u32,
-        tidy: bool,
+        prune: Prune,
         loaded: &Loaded,
     ) -> Result<Merged, Vec<Missing>> {
         let wide: Vec<_> = self.wide.iter().filter(|wide| wide.within(range).is_some()).collect();
-        if !tidy && wide.is_empty() && self.directory.delta(range).is_none() {
+        if prune == Prune::Changed && wide.is_empty() && self.directory.delta(range).is_none() {
             return Ok(Merged::default());
         }
         let nothing = Range::default();
         let entry = self.directory.range(range).unwrap_or(&nothing);
         let delta = self.directory.delta(range);
-        let full = tidy || !self.branches.is_single();
-        let mut work = Work::gather(range, entry.slots(), full, loaded)?;
-        let mut moved = work.apply(delta, !full && entry.has_history());
-        if moved.is_err() {
-            // A move of something in the history: only now are its pages needed.
-            work = Work::gather(range, entry.slots(), true, loaded)?;
-            moved = work.apply(delta, false);
+        let needs_history = prune == Prune::All || !self.branches.is_single();
+        let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
+        let mut work = Work::gather(range, entry, gathered, loaded)?;
+        if let Err(NeedsHistory) = work.apply(delta) {
+            work = Work::gather(range, entry, Gathered::All, loaded)?;
+            work.apply(delta).expect("all history is gathered");
         }
-        moved.expect("with all pages there is no reason left");
-        let mut trims: Vec<(u32, u64, u8, u8)> = wide
-            .iter()
-            .filter_map(|wide| {
-                wide.within(range).map(|at| (wide.branch, wide.sequence, at.0, at.1))
-            })
-            .collect();
+        let wide = wide.iter().filter_map(|wide| {
+            let (start, last) = wide.within(range)?;
+            Some(Trim { branch: wide.branch, sequence: wide.sequence, start, last })
+        });
         let changes = delta.into_iter().flat_map(|delta| delta.changes());
         let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
-        trims.extend(
-            narrow.map(|change| (change.branch, change.sequence, change.start, change.last)),
-        );
-        trims.sort_unstable_by_key(|trim| trim.1);
-        let touched = touched(delta, &trims, tidy);
-        let has_chunks = entry.has_history();
-        work.prune(self, &touched, &trims, work.full || !has_chunks);
-        let newest = trims.iter().map(|trim| trim.1).max().unwrap_or(0);
+        let narrow = narrow.map(|Change { branch, sequence, start, last, .. }| Trim {
+            branch,
+            sequence,
+            start,
+            last,
+        });
+        let mut trims: Vec<Trim> = wide.chain(narrow).collect();
+        trims.sort_unstable_by_key(|trim| trim.sequence);
+        work.prune(self, &touched(delta, &trims, prune), &trims);
+        let newest = trims.last().map_or(0, |trim| trim.sequence);
         let newest = newest.max(delta.map_or(0, |delta| delta.newest)).max(entry.newest);
         let freed = std::mem::take(&mut work.freed);
         let slots = work.emit(range, entry.slots());
@@ -132,11 +169,11 @@ impl State {
 }
 
 /// Which blocks have to be judged.
-fn touched(delta: Option<&Delta>, trims: &[(u32, u64, u8, u8)], tidy: bool) -> [bool; 256] {
-    let mut touched = [tidy; 256];
+fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
+    let mut touched = [prune == Prune::All; 256];
     let changes = delta.into_iter().flat_map(|delta| delta.changes());
     let changes = changes.map(|change| (change.start, change.last));
-    for (start, last) in changes.chain(trims.iter().map(|trim| (trim.2, trim.3))) {
+    for (start, last) in changes.chain(trims.iter().map(|trim| (trim.start, trim.last))) {
         touched[usize::from(start)..=usize::from(last)].fill(true);
     }
     touched
@@ -146,14 +183,15 @@ impl Work {
     /// Heads always; history when it is needed, or when it is time to merge small chunks.
     fn gather(
         range: u32,
-        slots: &[Slot],
-        full: bool,
+        pages: &Range,
+        gathered: Gathered,
         loaded: &Loaded,
     ) -> Result<Self, Vec<Missing>> {
+        let (slots, has_history) = (pages.slots(), pages.has_history());
         let crowded = crowded(slots);
         let (mut entries, mut missing) = (Vec::new(), Vec::new());
         for (source, slot) in slots.iter().enumerate() {
-            if !full && !slot.kind.is_head() && !crowded[source] {
+            if gathered == Gathered::Heads && !slot.kind.is_head() && !crowded[source] {
                 continue;
             }
             match page_of(slot, loaded) {
@@ -167,12 +205,16 @@ impl Work {
             return Err(missing);
         }
         entries.sort_by_key(|entry| entry.version.key());
-        Ok(Self { entries, changed: crowded, full, freed: Vec::new() })
+        Ok(Self { entries, changed: crowded, gathered, has_history, freed: Vec::new() })
     }
 
-    /// Writes, marks and moves, in the order in which they came. `partial`: there is history that
-    /// was not gathered; then a move that finds nothing is an error.
-    fn apply(&mut self, delta: Option<&Delta>, partial: bool) -> Result<(), ()> {
+    /// Whether the range has versions that were not gathered.
+    fn lacks_history(&self) -> bool {
+        self.has_history && self.gathered == Gathered::Heads
+    }
+
+    /// Applies writes, marks and moves in the order in which they came.
+    fn apply(&mut self, delta: Option<&Delta>) -> Result<(), NeedsHistory> {
         let mut added = Vec::new();
         for change in delta.into_iter().flat_map(|delta| delta.changes()) {
             match change.kind {
@@ -183,8 +225,8 @@ impl Work {
                 ChangeKind::Trim => {}
                 ChangeKind::Move => {
                     if !self.relocate(&change, &mut added) {
-                        if partial {
-                            return Err(());
+                        if self.lacks_history() {
+                            return Err(NeedsHistory);
                         }
                         // The version went before the move came: its copy is nobody's.
                         self.freed.push(change.places().1);
@@ -228,16 +270,10 @@ impl Work {
         true
     }
 
-    /// Adds the tombstones of trims and drops what nothing needs, block by block. `whole`: there
-    /// is no history elsewhere, so a tombstone over nothing may go.
-    fn prune(
-        &mut self,
-        state: &State,
-        touched: &[bool; 256],
-        trims: &[(u32, u64, u8, u8)],
-        whole: bool,
-    ) {
-        let floor = if whole { state.floor } else { 0 };
+    /// Adds the tombstones of trims and drops what nothing needs, block by block.
+    fn prune(&mut self, state: &State, touched: &[bool; 256], trims: &[Trim]) {
+        // A tombstone that hides nothing here may still hide a version that was not gathered.
+        let floor = if self.lacks_history() { 0 } else { state.floor };
         let entries = std::mem::take(&mut self.entries);
         self.entries.reserve(entries.len());
         let (mut group, mut kept) = (Vec::new(), Vec::new());
@@ -249,7 +285,7 @@ impl Work {
             }
             group.clear();
             group.extend_from_slice(block);
-            for &(branch, sequence, start, last) in trims {
+            for &Trim { branch, sequence, start, last } in trims {
                 if start <= number && number <= last {
                     bury(state, &mut group, branch, sequence);
                 }
@@ -280,7 +316,7 @@ impl Work {
         };
         let (mut tips, mut others) = self.tips();
         tips.retain(|&branch, tips| {
-            let big = self.full && tips.len() >= HEAD_BLOCKS_MIN;
+            let big = self.gathered == Gathered::All && tips.len() >= HEAD_BLOCKS_MIN;
             let has_head = branch == ROOT_BRANCH.0 || big || head(branch).is_some();
             if !has_head {
                 others.append(tips);

@@ -20,6 +20,7 @@ use ballast_block::{BlockRange, BranchId, Sequence};
 use bytes::Bytes;
 
 use self::lookup::{Best, Loaded, Missing, View, runs_of};
+use self::merge::Prune;
 use self::page::Page;
 use self::state::State;
 use self::version::{RANGE_BLOCKS, TOMBSTONE};
@@ -236,18 +237,18 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         while self.delta_bytes() > target_bytes {
             let fullest = self.state.borrow_mut().fullest();
             let Some(range) = fullest else { break };
-            self.merge_range(range, false).await?;
+            self.merge_range(range, Prune::Changed).await?;
         }
         loop {
             let next = self.state.borrow_mut().next_wide();
             let Some((id, range)) = next else { break };
-            self.merge_range(range, false).await?;
+            self.merge_range(range, Prune::Changed).await?;
             self.state.borrow_mut().wide_reached(id, range);
         }
         loop {
             let next = self.state.borrow_mut().untidy.pop_first();
             let Some(range) = next else { break };
-            if let Err(error) = self.merge_range(range, true).await {
+            if let Err(error) = self.merge_range(range, Prune::All).await {
                 self.state.borrow_mut().untidy.insert(range);
                 return Err(error);
             }
@@ -255,10 +256,10 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    async fn merge_range(&self, range: u32, tidy: bool) -> Result<(), MapError> {
+    async fn merge_range(&self, range: u32, prune: Prune) -> Result<(), MapError> {
         let mut loaded = Loaded::new();
         loop {
-            let merged = self.state.borrow_mut().merge_range(range, tidy, &loaded);
+            let merged = self.state.borrow_mut().merge_range(range, prune, &loaded);
             match merged {
                 Ok(merged) => {
                     self.cache.subtract(merged.uncached);
