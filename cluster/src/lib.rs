@@ -9,6 +9,7 @@
 //! The cluster group holds *intent*; which replicas are members of a family's Raft group is for that
 //! family's own log to say. Nothing here is deleted before every pool concerned has confirmed it.
 
+mod boots;
 mod codec;
 mod command;
 mod command_codec;

@@ -1,13 +1,12 @@
 //! Commands about nodes and pools.
 
-use ballast_block::limits::{CLUSTER_NODES_MAX, NODE_POOLS_MAX};
+use ballast_block::limits::CLUSTER_NODES_MAX;
 use ballast_block::{FamilyId, NodeId, PoolId, ReplicaId, ShardId};
 
-use crate::command::{NodeBooted, PoolStart, RegisterNode};
+use crate::command::RegisterNode;
 use crate::error::Refusal;
-use crate::lineage::{Marks, Past};
 use crate::state::{ClusterState, Outcome, Reply};
-use crate::validate::{check_node_booted, check_register_node};
+use crate::validate::check_register_node;
 use crate::view::{
     Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, VolumePhase,
 };
@@ -39,109 +38,6 @@ impl ClusterState {
         let (member, replacing) = (None, false);
         let node = Node { id, name, peer_address, labels, state, member, replacing };
         self.nodes.insert(id, node);
-        Ok(Outcome::done(true))
-    }
-
-    pub(crate) fn node_booted(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
-        check_node_booted(command)?;
-        let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, .. } = *command;
-        if !self.nodes.contains_key(&node) {
-            return Err(Refusal::UnknownNode { node });
-        }
-        let Some(known) = self.pools.get_mut(&id) else {
-            return self.add_pool(command);
-        };
-        if known.node != node {
-            return Err(Refusal::PoolOnOtherNode { pool: id, owner: known.node, node });
-        }
-        if known.shard != shard {
-            let (known, reported) = (known.shard, shard);
-            return Err(Refusal::PoolShardDiffers { pool: id, known, reported });
-        }
-        if boot_counter == known.boot_counter && incarnation == known.incarnation {
-            if known.state == PoolState::Lost {
-                return Err(Refusal::PoolLost { pool: id });
-            }
-            return Ok(Outcome::done(false));
-        }
-        let marks = Marks::of(command);
-        let past = known.past_of(boot_counter, incarnation, marks);
-        let start = PoolStart { boot_counter: known.boot_counter, incarnation: known.incarnation };
-        if past == Past::RolledBack && known.state != PoolState::Lost && command.told != Some(start)
-        {
-            return Ok(Outcome { reply: Reply::PoolOlder { known: start }, changed: false });
-        }
-        if past == Past::RolledBack {
-            let known_counter = known.boot_counter;
-            let changed = self.lose_pool(id);
-            let reply = Reply::PoolRolledBack {
-                pool: id,
-                known: known_counter,
-                reported: boot_counter,
-                lost: self.lost_replicas_in(id),
-            };
-            return Ok(Outcome { reply, changed });
-        }
-        if known.state == PoolState::Lost {
-            return Err(Refusal::PoolLost { pool: id });
-        }
-        if past == Past::Unknown {
-            let (settled_boot, known) = (marks.settled_boot, known.boot_counter);
-            return Err(Refusal::PoolAhead { pool: id, settled_boot, known });
-        }
-        known.boot_counter = boot_counter;
-        known.incarnation = incarnation;
-        known.mark = marks.offered;
-        known.space = space;
-        known.state = PoolState::Ok;
-        Ok(Outcome::done(true))
-    }
-
-    /// A pool that was never seen: the shard's first, or one that was made to replace a lost one.
-    fn add_pool(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
-        self.check_start_level(command)?;
-        let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, offered, .. } =
-            *command;
-        if self.pools_on(node).count() >= NODE_POOLS_MAX {
-            return Err(Refusal::TooManyPools { node, pool: id });
-        }
-        let others: Vec<Pool> = self.pools_of(node, shard).copied().collect();
-        let serving = others.iter().find(|pool| pool.state != PoolState::Lost);
-        let replaces = if shard == ShardId(0) {
-            // A pool with a member of the cluster group is the shard's only one: a second one with
-            // the same member would have forgotten what the first one promised (hazard F5).
-            let expected = self.nodes.get(&node).is_some_and(|known| {
-                known.replacing && known.member.is_some() && known.member == command.member
-            });
-            if let Some(other) = others.last()
-                && command.member.is_some()
-                && !expected
-            {
-                let known = serving.unwrap_or(other).id;
-                return Err(Refusal::PoolNotExpected { node, pool: id, known });
-            }
-            expected
-        } else {
-            // It must not silently stand in for one that has the shard's replicas.
-            if let Some(serving) = serving {
-                return Err(Refusal::PoolNotExpected { node, pool: id, known: serving.id });
-            }
-            !others.is_empty()
-        };
-        let state = PoolState::Ok;
-        let mark = offered;
-        self.pools
-            .insert(id, Pool { id, node, shard, boot_counter, incarnation, mark, space, state });
-        self.nodes.get_mut(&node).expect("the caller found it").state = NodeState::Active;
-        if replaces {
-            self.replace_replicas(node, shard, id);
-        }
-        // Of a shard that any new pool may be added to the lost ones are kept: one of them that comes
-        // back is known then.
-        if shard == ShardId(0) {
-            let lost = others.iter().filter(|pool| pool.state == PoolState::Lost);
-            lost.for_each(|pool| self.forget_empty(pool.id));
-        }
         Ok(Outcome::done(true))
     }
 
@@ -195,7 +91,7 @@ impl ClusterState {
     /// Replicas with new ids, on the shard's new pool, in the place of those that were lost: of
     /// every family that has a majority of its replicas left. Of the others nobody could say what
     /// they held: they stay lost.
-    fn replace_replicas(&mut self, node: NodeId, shard: ShardId, pool: PoolId) {
+    pub(crate) fn replace_replicas(&mut self, node: NodeId, shard: ShardId, pool: PoolId) {
         if shard == ShardId(0) {
             self.nodes.get_mut(&node).expect("the caller found it").replacing = false;
         }
@@ -249,7 +145,7 @@ impl ClusterState {
 
     /// Forgets a lost pool that no replica refers to any more. One that still comes up is unknown
     /// then, and refused as such.
-    fn forget_empty(&mut self, id: PoolId) {
+    pub(crate) fn forget_empty(&mut self, id: PoolId) {
         if !self.replicas.values().any(|replica| replica.pool == id) {
             self.pools.remove(&id);
         }
@@ -277,7 +173,7 @@ impl ClusterState {
 
     /// Marks a pool and its replicas lost. What was to be removed there counts as removed: nothing
     /// of a lost pool ever serves again. Returns whether anything changed.
-    fn lose_pool(&mut self, id: PoolId) -> bool {
+    pub(crate) fn lose_pool(&mut self, id: PoolId) -> bool {
         let pool = self.pools.get_mut(&id).expect("the caller found it");
         if pool.state == PoolState::Lost {
             return false;
@@ -300,7 +196,7 @@ impl ClusterState {
         true
     }
 
-    fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
+    pub(crate) fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
         let lost = |state| state == ReplicaState::Lost;
         let replicas = self.replicas.values();
         replicas.filter(|it| it.pool == pool && lost(it.state)).map(|it| it.id).collect()

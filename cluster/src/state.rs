@@ -6,7 +6,7 @@ use ballast_block::{ClusterId, FamilyId, Level, NodeId, PoolId, ReplicaId, Shard
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
-use crate::view::{Node, Pool, Replica, Volume, VolumePhase};
+use crate::view::{Node, Pool, Replica, Volume};
 
 /// Families are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_FAMILY: u64 = 1;
@@ -236,15 +236,5 @@ impl ClusterState {
         // Mostly one: cheaper to compare with than to look up each replica's pool.
         let pools: Vec<PoolId> = self.pools_of(node, shard).map(|pool| pool.id).collect();
         self.replicas_on(node).filter(move |replica| pools.contains(&replica.pool))
-    }
-
-    /// The replica that campaigns first in a new family's Raft group, while all nodes are up. `None` when
-    /// there is no such family, or it is formed already, or being deleted.
-    pub fn former(&self, family: FamilyId) -> Option<&Replica> {
-        let volume = self.volume_of_family(family)?;
-        if volume.phase != VolumePhase::Creating {
-            return None;
-        }
-        self.replica(*volume.replicas.first()?)
     }
 }

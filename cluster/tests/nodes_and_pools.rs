@@ -281,3 +281,24 @@ fn only_a_real_change_of_space_is_worth_a_report() {
     let nearly_full = PoolSpace { capacity_bytes: 6400, used_bytes: 6390 };
     assert!(nearly_full.worth_reporting(&PoolSpace { capacity_bytes: 6400, used_bytes: 6400 }));
 }
+
+/// The table is in `cluster/src/boots.rs`.
+#[test]
+fn each_row_of_the_table_of_starts_gives_its_answer() {
+    let start = |boot_counter, settled_boot| {
+        let Command::NodeBooted(it) = booted(1, boot_counter, 70, 1 << 30) else { unreachable!() };
+        Command::NodeBooted(NodeBooted { settled_boot, offered: 9, ..it })
+    };
+    let mut state = cluster_of(3);
+    let before = state.revision();
+    assert_eq!((state.apply(start(5, 0)), state.revision()), (Reply::Done, before + 1), "B6");
+    assert_eq!(state.apply(start(5, 0)), Reply::Done, "B4");
+    assert!(matches!(refused(state.apply(start(7, 6))), Refusal::PoolAhead { .. }), "B5");
+    assert!(matches!(state.apply(start(4, 0)), Reply::PoolOlder { .. }), "B1");
+    assert_eq!(state.revision(), before + 1, "B4, B5 and B1 change nothing");
+    assert!(matches!(alive(&mut state, start(4, 0)), Reply::PoolRolledBack { .. }), "B2");
+    assert!(matches!(state.apply(start(4, 0)), Reply::PoolRolledBack { .. }), "B2 before B3");
+    for report in [start(5, 0), start(6, 0), start(7, 6)] {
+        assert!(matches!(refused(state.apply(report)), Refusal::PoolLost { .. }), "B3");
+    }
+}

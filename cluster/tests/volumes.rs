@@ -22,7 +22,6 @@ fn creation_to_ready() {
     assert_eq!(volume.replicas, [1000, 1001, 1002].map(ReplicaId));
     assert_eq!(volume.phase, VolumePhase::Creating);
     assert_eq!(nodes_of(&state, volume.family), [1, 2, 3]);
-    assert_eq!(state.former(volume.family).map(|it| it.node), Some(NodeId(1)));
     assert_eq!(state.replicas_on(NodeId(2)).map(|it| it.id).collect::<Vec<_>>(), [ReplicaId(1001)]);
 
     for &replica in &volume.replicas {
@@ -30,7 +29,6 @@ fn creation_to_ready() {
     }
     assert_eq!(state.apply(Command::FamilyFormed { family: FamilyId(1) }), Reply::Done);
     assert_eq!(state.find_volume("data").map(|it| it.phase), Some(VolumePhase::Ready));
-    assert_eq!(state.former(volume.family), None);
     let by_id = volume.id.to_string();
     assert_eq!(state.find_volume(&by_id).map(|it| it.name.as_str()), Some("data"));
 }

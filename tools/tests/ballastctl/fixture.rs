@@ -286,7 +286,8 @@ impl World {
             for &replica in &volume.replicas {
                 self.apply(Command::ReplicaReady { replica })?;
             }
-            let former = self.cluster.former(volume.family).expect("it is being created").node;
+            let former =
+                self.cluster.replicas_of(volume.family).next().expect("it is being created").node;
             self.apply(Command::FamilyFormed { family: volume.family })?;
             self.leaders.insert(volume.family, former);
         }

@@ -1,0 +1,130 @@
+//! A pool's report that it has started, and what the cluster makes of it.
+//!
+//! For a pool that is known on that node and shard, the first row that fits decides. [`Past`] compares
+//! the reported start with the one accepted last.
+//!
+//! | row | the start | the pool | answer |
+//! |---|---|---|---|
+//! | B1 | rolled back, and the process was not told so yet | not lost | `PoolOlder`; nothing changes |
+//! | B2 | rolled back | any | `PoolRolledBack`; the pool is lost |
+//! | B3 | any other | lost | refused: `PoolLost` |
+//! | B4 | the accepted one again | | done; nothing changes |
+//! | B5 | builds on a start that is unknown here | | refused: `PoolAhead` |
+//! | B6 | a later one | | accepted |
+//!
+//! B1 comes before B2 because the report of a dead process may arrive late; only a living one can
+//! repeat it with what it was told. B2 comes before B3 so that a retry gets the same answer.
+
+use ballast_block::ShardId;
+use ballast_block::limits::NODE_POOLS_MAX;
+
+use crate::command::{NodeBooted, PoolStart};
+use crate::error::Refusal;
+use crate::lineage::{Marks, Past};
+use crate::state::{ClusterState, Outcome, Reply};
+use crate::validate::check_node_booted;
+use crate::view::{NodeState, Pool, PoolState};
+
+impl ClusterState {
+    pub(crate) fn node_booted(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
+        check_node_booted(command)?;
+        let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, .. } = *command;
+        if !self.nodes.contains_key(&node) {
+            return Err(Refusal::UnknownNode { node });
+        }
+        let Some(known) = self.pools.get_mut(&id) else {
+            return self.add_pool(command);
+        };
+        if known.node != node {
+            return Err(Refusal::PoolOnOtherNode { pool: id, owner: known.node, node });
+        }
+        if known.shard != shard {
+            let (known, reported) = (known.shard, shard);
+            return Err(Refusal::PoolShardDiffers { pool: id, known, reported });
+        }
+        let marks = Marks::of(command);
+        let accepted =
+            PoolStart { boot_counter: known.boot_counter, incarnation: known.incarnation };
+        let is_repeat = accepted == PoolStart { boot_counter, incarnation };
+        let past =
+            if is_repeat { Past::Same } else { known.past_of(boot_counter, incarnation, marks) };
+        let is_lost = known.state == PoolState::Lost;
+        match past {
+            // B1
+            Past::RolledBack if !is_lost && command.told != Some(accepted) => {
+                Ok(Outcome { reply: Reply::PoolOlder { known: accepted }, changed: false })
+            }
+            // B2
+            Past::RolledBack => {
+                let changed = self.lose_pool(id);
+                let (known, lost) = (accepted.boot_counter, self.lost_replicas_in(id));
+                let reply = Reply::PoolRolledBack { pool: id, known, reported: boot_counter, lost };
+                Ok(Outcome { reply, changed })
+            }
+            // B3
+            Past::Same | Past::Unknown if is_lost => Err(Refusal::PoolLost { pool: id }),
+            // B4
+            Past::Same if is_repeat => Ok(Outcome::done(false)),
+            // B5
+            Past::Unknown => {
+                let (settled_boot, known) = (marks.settled_boot, accepted.boot_counter);
+                Err(Refusal::PoolAhead { pool: id, settled_boot, known })
+            }
+            // B6
+            Past::Same => {
+                assert!(boot_counter > accepted.boot_counter, "the starts of {id} only go forward");
+                let (mark, state) = (marks.offered, PoolState::Ok);
+                *known = Pool { boot_counter, incarnation, mark, space, state, ..*known };
+                Ok(Outcome::done(true))
+            }
+        }
+    }
+
+    /// A pool that was never seen: the shard's first, or one that was made to replace a lost one.
+    fn add_pool(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
+        self.check_start_level(command)?;
+        let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, offered, .. } =
+            *command;
+        if self.pools_on(node).count() >= NODE_POOLS_MAX {
+            return Err(Refusal::TooManyPools { node, pool: id });
+        }
+        let others: Vec<Pool> = self.pools_of(node, shard).copied().collect();
+        let serving = others.iter().find(|pool| pool.state != PoolState::Lost);
+        let replaces = if shard == ShardId(0) {
+            // A pool with a member of the cluster group is the shard's only one: a second one with
+            // the same member would have forgotten what the first one promised (hazard F5).
+            let expected = self.nodes.get(&node).is_some_and(|known| {
+                known.replacing && known.member.is_some() && known.member == command.member
+            });
+            if let Some(other) = others.last()
+                && command.member.is_some()
+                && !expected
+            {
+                let known = serving.unwrap_or(other).id;
+                return Err(Refusal::PoolNotExpected { node, pool: id, known });
+            }
+            expected
+        } else {
+            // It must not silently stand in for one that has the shard's replicas.
+            if let Some(serving) = serving {
+                return Err(Refusal::PoolNotExpected { node, pool: id, known: serving.id });
+            }
+            !others.is_empty()
+        };
+        let state = PoolState::Ok;
+        let mark = offered;
+        self.pools
+            .insert(id, Pool { id, node, shard, boot_counter, incarnation, mark, space, state });
+        self.nodes.get_mut(&node).expect("the caller found it").state = NodeState::Active;
+        if replaces {
+            self.replace_replicas(node, shard, id);
+        }
+        // Of a shard that any new pool may be added to the lost ones are kept: one of them that comes
+        // back is known then.
+        if shard == ShardId(0) {
+            let lost = others.iter().filter(|pool| pool.state == PoolState::Lost);
+            lost.for_each(|pool| self.forget_empty(pool.id));
+        }
+        Ok(Outcome::done(true))
+    }
+}
