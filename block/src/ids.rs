@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::num::NonZeroU64;
 use std::sync::OnceLock;
 
 use uuid::Uuid;
@@ -113,10 +114,6 @@ number_id!(
     BranchId(u32), "branch-"
 );
 number_id!(
-    /// A lease holder's fencing number; only grows.
-    Epoch(u64), "epoch-"
-);
-number_id!(
     /// One initiator's association with a volume.
     AttachmentId(u64), "attachment-"
 );
@@ -128,4 +125,33 @@ number_id!(
 impl FamilyId {
     /// The Raft group of nodes, pools, volumes, leases and policies.
     pub const CLUSTER: FamilyId = FamilyId(0);
+}
+
+/// Names a lease, and is its fencing token: every later lease of the cluster has a higher one.
+///
+/// Disk and wire write 0 for "no lease". In memory that is `None`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Epoch(NonZeroU64);
+
+impl Epoch {
+    /// The epoch with that number; `None` for 0.
+    pub fn new(number: u64) -> Option<Self> {
+        NonZeroU64::new(number).map(Self)
+    }
+
+    /// Its number.
+    pub fn get(self) -> u64 {
+        self.0.get()
+    }
+
+    /// The reverse of [`Self::new`].
+    pub fn encode(epoch: Option<Self>) -> u64 {
+        epoch.map_or(0, Self::get)
+    }
+}
+
+impl fmt::Display for Epoch {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "epoch-{}", self.0)
+    }
 }

@@ -127,7 +127,11 @@ impl ClusterState {
         // An older program takes an epoch for one that counts the leases of its volume.
         if self.level.has(Feature::RaisedLevel) {
             self.level.reader_version()
-        } else if self.volumes.values().any(|volume| volume.last_epoch.0 > volume.lease_revision) {
+        } else if self
+            .volumes
+            .values()
+            .any(|volume| Epoch::encode(volume.last_epoch) > volume.lease_revision)
+        {
             6
         } else if self.volumes.values().any(|volume| volume.lease_revision != 0) {
             4
@@ -221,7 +225,7 @@ impl ClusterState {
 
     fn check_volume(&self, volume: &Volume) -> Result<(), StateProblem> {
         let mut nodes = Vec::with_capacity(volume.replicas.len());
-        if !are_sound(volume) || volume.last_epoch.0 > self.revision {
+        if !are_sound(volume) || Epoch::encode(volume.last_epoch) > self.revision {
             return Err(StateProblem::LeaseMismatch);
         }
         if !volume.replicas.is_sorted_by(|a, b| a < b) {
@@ -349,7 +353,7 @@ impl From<&Volume> for VolumeRecord {
                 volume.founded_bytes
             },
             leases: volume.leases.iter().map(LeaseRecord::from).collect(),
-            last_epoch: volume.last_epoch.0,
+            last_epoch: Epoch::encode(volume.last_epoch),
             lease_revision: volume.lease_revision,
         };
         record.set_phase(volume.phase.into());
@@ -377,7 +381,7 @@ impl TryFrom<VolumeRecord> for Volume {
             created_at_ms: record.created_at_ms,
             phase,
             leases: record.leases.into_iter().map(Lease::try_from).collect::<Result<_, _>>()?,
-            last_epoch: Epoch(record.last_epoch),
+            last_epoch: Epoch::new(record.last_epoch),
             lease_revision: record.lease_revision,
         })
     }
@@ -389,7 +393,7 @@ impl From<&Lease> for LeaseRecord {
             host: lease.host.clone(),
             mode: 0,
             read_only: lease.read_only,
-            epoch: lease.epoch.0,
+            epoch: lease.epoch.get(),
             acquired_at_ms: lease.acquired_at_ms,
             reason: lease.reason.clone(),
         };
@@ -407,7 +411,7 @@ impl TryFrom<LeaseRecord> for Lease {
             host: record.host,
             mode,
             read_only: record.read_only,
-            epoch: Epoch(record.epoch),
+            epoch: Epoch::new(record.epoch).ok_or(StateProblem::LeaseMismatch)?,
             acquired_at_ms: record.acquired_at_ms,
             reason: record.reason,
         })

@@ -85,7 +85,7 @@ pub enum Command {
         /// Whose.
         host: String,
         /// Which one; 0 = whichever the host has.
-        epoch: Epoch,
+        epoch: Option<Epoch>,
         /// The [`crate::Volume::lease_revision`] that the asker goes by: where it has moved on, nothing
         /// is done, else it moves on, also when there is nothing to end. So of what was asked before,
         /// nothing is granted after. None = end it whatever happened meanwhile.

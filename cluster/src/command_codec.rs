@@ -48,7 +48,7 @@ impl From<&Command> for CommandKind {
             }
             Command::AcquireLease(it) => CommandKind::AcquireLease(it.into()),
             Command::ReleaseLease { volume, host, epoch, seen_revision } => {
-                let (volume, epoch) = (volume.as_bytes().to_vec(), epoch.0);
+                let (volume, epoch) = (volume.as_bytes().to_vec(), Epoch::encode(epoch));
                 let released = wire::ReleaseLease { volume, host, epoch, seen_revision };
                 CommandKind::ReleaseLease(released)
             }
@@ -108,7 +108,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::ReleaseLease(it) => Command::ReleaseLease {
                 volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
                 host: it.host,
-                epoch: Epoch(it.epoch),
+                epoch: Epoch::new(it.epoch),
                 seen_revision: it.seen_revision,
             },
             CommandKind::RaiseLevel(it) => Command::RaiseLevel {

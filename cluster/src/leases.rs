@@ -73,13 +73,14 @@ impl ClusterState {
         volume.leases.retain(|lease| lease.mode.goes_with(mode));
         // Each grant raises the revision of the whole state: no other grant of the cluster, ever, had
         // or will have its number, and none of an earlier program a higher one.
-        let unique = Epoch(revision);
-        let epoch = if command.unique_epoch { unique } else { Epoch(volume.last_epoch.0 + 1) };
+        let number =
+            if command.unique_epoch { revision } else { Epoch::encode(volume.last_epoch) + 1 };
+        let epoch = Epoch::new(number).expect("one was added");
         let reason = if force { reason } else { String::new() };
         let lease = Lease { host, mode, read_only, epoch, acquired_at_ms: at_ms, reason };
         let place = volume.leases.partition_point(|other| other.host < lease.host);
         volume.leases.insert(place, lease);
-        volume.last_epoch = epoch;
+        volume.last_epoch = Some(epoch);
         volume.lease_revision += 1;
         Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
     }
@@ -88,12 +89,12 @@ impl ClusterState {
         &mut self,
         id: VolumeId,
         host: &str,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
         seen_revision: Option<u64>,
     ) -> Result<Outcome, Refusal> {
         let volume = self.volumes.get_mut(&id).ok_or(Refusal::UnknownVolume { volume: id })?;
         check_seen(volume, seen_revision)?;
-        let meant = |lease: &Lease| epoch == Epoch(0) || epoch == lease.epoch;
+        let meant = |lease: &Lease| epoch.is_none_or(|epoch| epoch == lease.epoch);
         let place = volume.leases.iter().position(|it| it.host == host && meant(it));
         if place.is_none() && seen_revision.is_none() {
             return Ok(as_it_is(volume));
@@ -129,7 +130,7 @@ pub(crate) fn are_sound(volume: &Volume) -> bool {
     let by_host = leases.is_sorted_by(|a, b| a.host < b.host);
     let beside = leases.windows(2).all(|pair| pair[0].mode.goes_with(pair[1].mode));
     let each = leases.iter().all(|lease| {
-        (1..=volume.last_epoch.0).contains(&lease.epoch.0)
+        Some(lease.epoch) <= volume.last_epoch
             && check_host(&lease.host).is_ok()
             && (lease.read_only || lease.mode != LeaseMode::Readers)
     });

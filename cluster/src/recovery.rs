@@ -43,7 +43,8 @@ impl ClusterState {
     /// heard of. The lost end of the log may have ended them.
     pub fn leases_in_doubt(&self, volume: &Volume, lease_revision: u64) -> Vec<Lease> {
         let is_recovered = volume.lease_revision > lease_revision + SKIPPED / 2;
-        let is_older = |lease: &&Lease| is_recovered && lease.epoch.0 + SKIPPED <= self.revision;
+        let is_older =
+            |lease: &&Lease| is_recovered && lease.epoch.get() + SKIPPED <= self.revision;
         volume.leases.iter().filter(is_older).cloned().collect()
     }
 

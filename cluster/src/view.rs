@@ -123,8 +123,8 @@ pub struct Volume {
     pub phase: VolumePhase,
     /// Who may use it, by host.
     pub leases: Vec<Lease>,
-    /// The epoch of its last lease; 0 = it never had one. Only grows.
-    pub last_epoch: Epoch,
+    /// The epoch of its last lease, if it ever had one. Only grows.
+    pub last_epoch: Option<Epoch>,
     /// Raised with every change of `leases`, so that of two copies the newer one is known, and by a
     /// release that names it.
     pub lease_revision: u64,

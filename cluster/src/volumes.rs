@@ -1,6 +1,6 @@
 //! Commands about volumes and their replicas.
 
-use ballast_block::{Epoch, FamilyId, ReplicaId, VolumeId};
+use ballast_block::{FamilyId, ReplicaId, VolumeId};
 
 use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
@@ -42,7 +42,7 @@ impl ClusterState {
             created_at_ms: command.created_at_ms,
             phase: VolumePhase::Creating,
             leases: Vec::new(),
-            last_epoch: Epoch(0),
+            last_epoch: None,
             lease_revision: 0,
         };
         self.names.insert(volume.name.clone(), volume.id);

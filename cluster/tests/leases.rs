@@ -30,7 +30,7 @@ fn take(state: &mut ClusterState, lease: AcquireLease) -> Reply {
 }
 
 fn hosts(volume: &Volume) -> Vec<(&str, u64)> {
-    volume.leases.iter().map(|lease| (lease.host.as_str(), lease.epoch.0)).collect()
+    volume.leases.iter().map(|lease| (lease.host.as_str(), lease.epoch.get())).collect()
 }
 
 #[test]
@@ -42,12 +42,12 @@ fn acquire_repeat_release() {
         host: "n1".to_owned(),
         mode: SingleNodeWriter,
         read_only: false,
-        epoch: Epoch(first),
+        epoch: Epoch::new(first).unwrap(),
         acquired_at_ms: CREATED_AT_MS,
         reason: String::new(),
     };
     assert_eq!(volume.leases, [lease]);
-    assert_eq!((volume.last_epoch, volume.lease_revision), (Epoch(first), 1));
+    assert_eq!((volume.last_epoch, volume.lease_revision), (Epoch::new(first), 1));
 
     let later = AcquireLease { at_ms: CREATED_AT_MS + 9, ..acquire(1, "n1", SingleNodeWriter) };
     assert_eq!(created(take(&mut state, later)), volume, "the same lease");
@@ -59,10 +59,10 @@ fn acquire_repeat_release() {
 
     let volume = created(state.apply(release(1, "n1", first)));
     let ended = (volume.leases.len(), volume.last_epoch, volume.lease_revision);
-    assert_eq!(ended, (0, Epoch(first), 2));
+    assert_eq!(ended, (0, Epoch::new(first), 2));
     let volume = created(take(&mut state, acquire(1, "n1", SingleNodeWriter)));
     assert_eq!(hosts(&volume), [("n1", state.revision())]);
-    assert!(volume.last_epoch > Epoch(first), "an epoch is not used twice");
+    assert!(volume.last_epoch > Epoch::new(first), "an epoch is not used twice");
     let late = created(state.apply(release(1, "n1", first)));
     assert_eq!(late, volume, "a late release of the earlier lease");
     assert_eq!(created(state.apply(release(1, "n1", 0))).leases, []);
@@ -195,7 +195,7 @@ fn no_epoch_of_a_deleted_volume_is_one_of_its_successor() {
             let granted = created(take(&mut state, acquire(id, host, SingleNodeWriter)));
             assert!(given.insert(granted.last_epoch), "again: {:?}", granted.last_epoch);
             assert_eq!(given.last(), Some(&granted.last_epoch), "they only grow");
-            let epoch = granted.last_epoch.0;
+            let epoch = Epoch::encode(granted.last_epoch);
             let released = release(id, host, epoch);
             assert_eq!(created(state.apply(released)).leases, []);
         }
@@ -211,12 +211,12 @@ fn entries_of_earlier_programs_count_the_leases_of_their_volume() {
     let mut state = leasable();
     let of_earlier = |host| of_volume(acquire(1, host, Writers));
     for (host, epoch) in [("n1", 1), ("n2", 2)] {
-        assert_eq!(created(take(&mut state, of_earlier(host))).last_epoch, Epoch(epoch));
+        assert_eq!(created(take(&mut state, of_earlier(host))).last_epoch, Epoch::new(epoch));
     }
     let unique = created(take(&mut state, acquire(1, "n3", Writers))).last_epoch;
-    assert_eq!(unique, Epoch(state.revision()));
+    assert_eq!(unique, Epoch::new(state.revision()));
     let next = created(take(&mut state, of_earlier("n4"))).last_epoch;
-    assert_eq!(next, Epoch(unique.0 + 1));
+    assert_eq!(next, Epoch::new(Epoch::encode(unique) + 1));
     assert_eq!(state.check(), Ok(()));
     let last = created(take(&mut state, acquire(1, "n5", Writers))).last_epoch;
     assert!(last > next);
@@ -234,7 +234,10 @@ fn what_comes_late_is_refused() {
     };
     let first = created(state.apply(seen(0, ask("n1"))));
     assert_eq!(created(state.apply(seen(0, ask("n1")))), first, "its own, however late");
-    assert_eq!(created(state.apply(seen(1, release(1, "n1", first.last_epoch.0)))).leases, []);
+    assert_eq!(
+        created(state.apply(seen(1, release(1, "n1", Epoch::encode(first.last_epoch))))).leases,
+        []
+    );
     let before = state.clone();
     for late in [seen(0, ask("n1")), seen(1, ask("n1")), seen(0, release(1, "n1", 0))] {
         let reply = state.apply(late);
@@ -368,11 +371,11 @@ proptest! {
             let volume = state.volume(volume_id(1)).expect("never confirmed as gone").clone();
             let held: BTreeMap<u8, _> = volume.leases.iter().map(|it| {
                 let host: u8 = it.host[1..].parse().expect("a number");
-                (host, (it.mode, it.read_only, it.epoch.0))
+                (host, (it.mode, it.read_only, it.epoch.get()))
             }).collect();
             prop_assert_eq!(&held, &model.held);
             let last = model.given.last().copied().unwrap_or(0);
-            prop_assert_eq!(volume.last_epoch, Epoch(last));
+            prop_assert_eq!(volume.last_epoch, Epoch::new(last));
 
             let changed = u64::from(volume.leases != before.leases);
             prop_assert_eq!(volume.lease_revision, before.lease_revision + changed);

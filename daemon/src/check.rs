@@ -176,7 +176,7 @@ async fn identify(env: &LinuxEnv, address: &Address) -> io::Result<Option<Identi
         boot: 0,
         incarnation: 0,
         marks: Marks { settled: 0, settled_boot: 0, offered: 0 },
-        member: ReplicaId(0),
+        member: None,
         known: Level::NEWEST,
         level: Level::FIRST,
     };

@@ -108,7 +108,7 @@ fn parse_words(words: &str) -> Option<Words> {
     let mut value = |name: &str| words.next_if(|word| word.starts_with(name))?.strip_prefix(name);
     let (lease, session, lane) = (value("lease="), value("session="), value("lane="));
     let lease = match lease {
-        Some(digits) => Some(Epoch(parse_number(digits).filter(|epoch| *epoch != 0)?)),
+        Some(digits) => Some(Epoch::new(parse_number(digits)?)?),
         None => None,
     };
     let lane = match (session, lane) {
@@ -269,7 +269,7 @@ mod tests {
     fn leased(name: &[u8]) -> (Access, Option<u64>) {
         let name = ExportName::parse(name).unwrap();
         assert_eq!(name.volume.as_deref(), Some("db-0"));
-        (name.access, name.lease.map(|epoch| epoch.0))
+        (name.access, name.lease.map(|epoch| epoch.get()))
     }
 
     #[test]
@@ -288,7 +288,7 @@ mod tests {
     fn lanes() {
         let lane = |name: &str| {
             let name = ExportName::parse(name.as_bytes()).expect("a name");
-            name.lane.map(|lane| (name.lease.map(|epoch| epoch.0), lane.session, lane.lane))
+            name.lane.map(|lane| (name.lease.map(|epoch| epoch.get()), lane.session, lane.lane))
         };
         let session = 0x0123_4567_89ab_cdef;
         let name = "db@lease=7,session=0123456789abcdef,lane=15";

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{FamilyId, Level, ReplicaId, ShardId};
+use ballast_block::{FamilyId, Level, ShardId};
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Replica;
@@ -88,7 +88,7 @@ fn identity_of<E: Env>(
         boot: pool.boot_counter(),
         incarnation: env.random_u64() | 1,
         marks: marks_of(pool),
-        member: member_on(config, pool, shard)?.map_or(ReplicaId(0), |member| member.id()),
+        member: member_on(config, pool, shard)?.map(|member| member.id()),
         known: Level::NEWEST,
         level: Level::FIRST,
     })

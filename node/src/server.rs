@@ -12,7 +12,10 @@ use prost::Message;
 use tokio::sync::mpsc;
 
 use crate::cluster_group::ClusterCallV1;
-use crate::groups::{AttachmentV1, SleepV1, follow, hear_of_log};
+use crate::groups::{
+    AttachReplyV1, AttachmentV1, ContentReplyV1, InstallReplyV1, MovedV1, SleepV1, follow,
+    hear_of_log,
+};
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::identity::{Identity, Refusal};
@@ -123,16 +126,24 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
         }
         Tag::Block => groups.answer_block(&frame, decode(body)?).await,
         Tag::Entry => groups.answer_entry(&frame, decode(body)?).await,
-        Tag::Attach => message(&groups.attach_here(id, decode(body)?).await),
-        Tag::Detach => message(&groups.detach_here(id, decode(body)?).await),
+        Tag::Attach => {
+            message(&AttachReplyV1::of_attach(groups.attach_here(id, decode(body)?).await))
+        }
+        Tag::Detach => {
+            message(&AttachReplyV1::of_detach(groups.detach_here(id, decode(body)?).await))
+        }
         Tag::AttachmentAlive => {
             let ask: AttachmentV1 = decode(body)?;
             message(&FlagV1 { flag: groups.holds_attachment(ask.attachment) })
         }
-        Tag::InstallLeases => message(&groups.install_here(id, decode(body)?).await),
-        Tag::Content => message(&groups.content_here(id, decode(body)?).await),
-        Tag::MoveLeader => message(&groups.answer_move_leader(id, decode(body)?).await?),
-        Tag::TakeLead => message(&groups.take_lead_here(id).await),
+        Tag::InstallLeases => {
+            message(&InstallReplyV1::of(groups.install_here(id, decode(body)?).await))
+        }
+        Tag::Content => message(&ContentReplyV1::of(groups.content_here(id, decode(body)?).await)),
+        Tag::MoveLeader => {
+            message(&MovedV1::of(groups.answer_move_leader(id, decode(body)?).await))
+        }
+        Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
         Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
         Tag::Forgotten | Tag::LogEnd => message(&hear_of_log(&group()?, tag, decode(body)?).await?),
         Tag::Sleep => {

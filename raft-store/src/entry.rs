@@ -49,8 +49,8 @@ pub struct Origin {
     pub answered_below: u64,
     /// The node that holds the lease.
     pub holder: NodeId,
-    /// The holder's epoch.
-    pub epoch: Epoch,
+    /// The lease that the attachment was made under.
+    pub epoch: Option<Epoch>,
     /// The branch that is written.
     pub branch: BranchId,
     /// The key that the payload is encrypted with; 0 = plain.
@@ -197,7 +197,7 @@ fn encode_origin(origin: &Origin, out: &mut Vec<u8>) {
     out.put_u64_le(origin.generation.0);
     out.put_u64_le(origin.request);
     out.put_u64_le(origin.answered_below);
-    out.put_u64_le(origin.epoch.0);
+    out.put_u64_le(Epoch::encode(origin.epoch));
     out.put_u32_le(origin.holder.0);
     out.put_u32_le(origin.branch.0);
     out.put_u32_le(origin.key);
@@ -318,7 +318,7 @@ fn decode_origin(input: &mut &[u8]) -> Result<Origin, DecodeEntryError> {
         generation: Generation(u64_of(input)?),
         request: u64_of(input)?,
         answered_below: u64_of(input)?,
-        epoch: Epoch(u64_of(input)?),
+        epoch: Epoch::new(u64_of(input)?),
         holder: NodeId(u32_of(input)?),
         branch: BranchId(u32_of(input)?),
         key: u32_of(input)?,
@@ -457,7 +457,7 @@ mod tests {
             request: 3,
             answered_below: 4,
             holder: NodeId(5),
-            epoch: Epoch(6),
+            epoch: Epoch::new(6),
             branch: BranchId(7),
             key: 8,
         };

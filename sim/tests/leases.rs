@@ -253,7 +253,7 @@ fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
         let (name, host) = (volume_name(scene.volume()), format!("host-{}", holder.id().0));
         let volume = name.clone();
         let released = scene.ask(N2, |node| async move {
-            let released = node.admin().release_lease(&volume, &host, Epoch(0), None).await;
+            let released = node.admin().release_lease(&volume, &host, None, None).await;
             (released, node.admin().delete_volume(&volume).await)
         });
         assert_eq!(released.await, (Ok(true), Ok(true)));
@@ -313,7 +313,7 @@ async fn acquire(
 async fn release(scene: &Scene, through: NodeId, seen: Option<u64>) -> bool {
     let name = volume_name(scene.volume());
     let asked = scene.ask(through, |node| async move {
-        node.admin().release_lease(&name, "h1", Epoch(0), seen).await
+        node.admin().release_lease(&name, "h1", None, seen).await
     });
     asked.await.is_ok()
 }

@@ -4,11 +4,13 @@ use ballast_block::{AttachmentId, Epoch, Generation, NodeId};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::content::Content;
+
 /// A control command as it stands in the log.
 #[derive(Clone, PartialEq, Message)]
 pub struct FamilyCommandV1 {
     /// What is asked; an unknown command halts the replica, it is never skipped.
-    #[prost(oneof = "FamilyCommand", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "FamilyCommand", tags = "1, 2, 3, 4, 7")]
     pub command: Option<FamilyCommand>,
 }
 
@@ -27,17 +29,9 @@ pub enum FamilyCommand {
     /// Takes over a revision of the volume's leases.
     #[prost(message, tag = "4")]
     SetLeases(SetLeasesV1),
-    /// Says what the volume holds. Of earlier programs: now [`FamilyCommand::SayContent`] does.
-    #[prost(message, tag = "5")]
-    SetContent(SetContentV1),
-    /// Says it under a lease. Of earlier programs, too.
-    #[prost(message, tag = "6")]
-    SetContentUnder(SetContentUnderV1),
-    /// Says it, under a lease or as an administrator (epoch 0), and who says that it is being formatted
-    /// is remembered. A command of its own: a replica of an older build, which remembers nobody, must
-    /// halt rather than take what others refuse.
+    /// Records what the volume holds. Tags 5 and 6 are reserved.
     #[prost(message, tag = "7")]
-    SayContent(SetContentUnderV1),
+    SetContent(SetContentUnderV1),
 }
 
 /// Makes an attachment a writer: under a lease in place of the one that its holder had before, and of
@@ -119,52 +113,56 @@ pub struct SetContentUnderV1 {
     /// What it holds.
     #[prost(message, optional, tag = "1")]
     pub content: Option<SetContentV1>,
-    /// The lease: one that is in force and lets its holder write, or nothing is changed. 0, for
-    /// [`FamilyCommand::SayContent`] only: an administrator says it.
+    /// The lease: one that is in force and lets its holder write, or nothing is changed. 0 stands
+    /// for an administrator.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
 }
 
-/// Why an attachment, or what a volume is said to hold, was refused.
-pub mod refusal {
-    /// Another attachment came between: look again.
-    pub const RACED: u32 = 1;
-    /// The family knows no lease of that epoch that lets its holder write.
-    pub const NOT_LEASED: u32 = 2;
+/// Why apply refused a control command. It changed nothing then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
+pub enum Refusal {
+    /// Another attachment was made since the proposer looked.
+    Raced = 1,
+    /// No lease of that epoch is in force that lets its holder write.
+    NotLeased = 2,
     /// The volume is leased, and the attachment names no lease.
-    pub const LEASED: u32 = 3;
+    Leased = 3,
+    /// The size is below the volume's.
+    Shrinks = 4,
+    /// The volume holds something that the new content would destroy or contradict.
+    ContentConflict = 5,
 }
 
-/// What apply answered to a control command.
+/// What apply answered to a control command. It passes through openraft as bytes, and never leaves
+/// the process.
 #[derive(Clone, PartialEq, Message)]
-pub struct FamilyReplyV1 {
-    /// Whether it was refused.
-    #[prost(bool, tag = "1")]
-    pub refused: bool,
-    /// The writer's attachment after it; 0 = none.
+pub struct ControlReply {
+    #[prost(enumeration = "Refusal", optional, tag = "1")]
+    pub(crate) refused: Option<i32>,
+    /// The generation of the attachment that the command made, else the newest one.
     #[prost(uint64, tag = "2")]
-    pub attachment: u64,
-    /// The writer's generation after it.
-    #[prost(uint64, tag = "3")]
     pub generation: u64,
-    /// The node of the writer.
-    #[prost(uint32, tag = "4")]
-    pub node: u32,
-    /// The volume's size in bytes after it.
-    #[prost(uint64, tag = "5")]
+    /// The volume's size in bytes after the command.
+    #[prost(uint64, tag = "3")]
     pub size: u64,
-    /// Why it was refused: one of [`refusal`]; 0 for everything else.
-    #[prost(uint32, tag = "6")]
-    pub why: u32,
-    /// What the volume holds after it: its kind.
-    #[prost(uint32, tag = "7")]
-    pub content: u32,
-    /// The type of its file system, if it is one.
-    #[prost(string, tag = "8")]
-    pub fs_type: String,
-    /// Whether anything was ever written to it.
-    #[prost(bool, tag = "9")]
+    #[prost(message, required, tag = "4")]
+    pub(crate) content: SetContentV1,
+    /// Whether anything was ever written to the volume.
+    #[prost(bool, tag = "5")]
     pub ever_written: bool,
+}
+
+impl ControlReply {
+    /// Why the command was refused, if it was.
+    pub fn refusal(&self) -> Option<Refusal> {
+        self.refused.map(|code| Refusal::try_from(code).expect("this process wrote it"))
+    }
+
+    /// What the volume holds after the command.
+    pub fn content(&self) -> Content {
+        Content::from_kind(self.content.kind, &self.content.fs_type).expect("this process wrote it")
+    }
 }
 
 impl FamilyCommand {
@@ -183,6 +181,6 @@ pub struct Writer {
     pub generation: Generation,
     /// The node that serves it.
     pub node: NodeId,
-    /// The lease that it was made under; 0 = none.
-    pub epoch: Epoch,
+    /// The lease that it was made under.
+    pub epoch: Option<Epoch>,
 }

@@ -42,18 +42,32 @@ pub(crate) struct ContentV1 {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct ContentRecord {
     content: Content,
-    /// While it is being formatted: the lease of who said so, 0 = an administrator without one. None: an
-    /// earlier program said so, and nobody knows who.
-    formatter: Option<Epoch>,
+    /// Who is formatting it; `None` unless the content is [`Content::Formatting`].
+    formatter: Option<Author>,
 }
 
-/// Who says what a volume holds.
+/// Who sets a volume's content, or writes to it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Speaker {
-    /// Under a lease in force that writes; 0 = an administrator.
-    Known(Epoch),
-    /// The same, by a program that binds formatting to nobody.
-    Earlier(Epoch),
+pub enum Author {
+    /// Somebody without a lease. Two of them can't be told apart.
+    Administrator,
+    /// The holder of this lease.
+    Holder(Epoch),
+}
+
+impl Author {
+    /// Who acts under that lease, or under none.
+    pub fn under(lease: Option<Epoch>) -> Self {
+        lease.map_or(Self::Administrator, Self::Holder)
+    }
+
+    /// The reverse of [`Self::under`].
+    pub fn lease(self) -> Option<Epoch> {
+        match self {
+            Self::Administrator => None,
+            Self::Holder(epoch) => Some(epoch),
+        }
+    }
 }
 
 /// The kinds, as they stand in the log and on the wire. Frozen.
@@ -100,7 +114,7 @@ impl ContentRecord {
 
     /// Becomes what is asked, where that can't destroy anything. Answers whether it is so now.
     /// `written`: whether anything was ever written to the volume.
-    pub(crate) fn say(&mut self, asked: Content, by: Speaker, written: bool) -> bool {
+    pub(crate) fn set(&mut self, asked: Content, by: Author, written: bool) -> bool {
         let allowed = match (&self.content, &asked) {
             (Content::Blank, Content::Formatting(_)) => !written,
             (Content::Formatting(_), Content::Formatting(_)) => self.may_begin_again(by, written),
@@ -111,37 +125,27 @@ impl ContentRecord {
             (now, asked) => now == asked,
         };
         if allowed {
-            self.formatter = match (&asked, by) {
-                (Content::Formatting(_), Speaker::Known(epoch)) => Some(epoch),
-                _ => None,
-            };
+            self.formatter = matches!(asked, Content::Formatting(_)).then_some(by);
             self.content = asked;
         }
         allowed
     }
 
-    /// What was written since is the work of whoever began, if that one had a lease: a write under
-    /// another would have ended it. Of those without a lease nobody knows which one wrote.
-    fn may_begin_again(&self, by: Speaker, written: bool) -> bool {
-        match (self.formatter, by) {
-            (None, Speaker::Earlier(_)) => true,
-            (Some(began), Speaker::Known(by) | Speaker::Earlier(by)) if began != Epoch(0) => {
-                by != Epoch(0) || !written
-            }
-            _ => !written,
-        }
+    /// If a lease holder began, all that was written since is its unfinished formatting: a write
+    /// under another lease would have ended that. Without leases, anybody may have written.
+    fn may_begin_again(&self, by: Author, written: bool) -> bool {
+        !written || matches!((self.formatter, by), (Some(Author::Holder(_)), Author::Holder(_)))
     }
 
-    /// Who began says that it is done, or an administrator.
-    fn may_end(&self, by: Speaker) -> bool {
-        let (Speaker::Known(by) | Speaker::Earlier(by)) = by;
-        by == Epoch(0) || self.formatter.is_none_or(|began| began == by)
+    /// Only the holder that began formatting, or an administrator, may declare it finished.
+    fn may_end(&self, by: Author) -> bool {
+        by == Author::Administrator || self.formatter == Some(by)
     }
 
-    /// A write, zeroing or trim under that lease (0 = none) is applied. That of another than who formats
-    /// is data: what it is nobody has said, so it is never formatted again.
-    pub(crate) fn note_write(&mut self, epoch: Epoch) {
-        if self.formatter.is_some_and(|formatter| formatter != epoch) {
+    /// Notes an applied write or trim. One by anybody but the formatter is data of an unknown kind,
+    /// so the volume is never formatted again.
+    pub(crate) fn note_write(&mut self, by: Author) {
+        if self.formatter.is_some_and(|formatter| formatter != by) {
             *self = Self { content: Content::Raw, formatter: None };
         }
     }
@@ -155,13 +159,13 @@ impl ContentRecord {
         ContentV1 {
             kind: self.content.kind(),
             fs_type: self.content.fs_type().to_owned(),
-            formatter: self.formatter.map(|epoch| epoch.0),
+            formatter: self.formatter.map(|by| Epoch::encode(by.lease())),
         }
     }
 
     pub(crate) fn from_state(state: &ContentV1) -> Option<Self> {
         let content = Content::from_kind(state.kind, &state.fs_type)?;
-        Some(Self { content, formatter: state.formatter.map(Epoch) })
+        Some(Self { content, formatter: state.formatter.map(Epoch::new).map(Author::under) })
     }
 }
 
@@ -176,10 +180,10 @@ impl SetContentV1 {
 mod tests {
     use super::*;
 
-    const ADMIN: Speaker = Speaker::Known(Epoch(0));
+    const ADMIN: Author = Author::Administrator;
 
-    fn host(epoch: u64) -> Speaker {
-        Speaker::Known(Epoch(epoch))
+    fn host(epoch: u64) -> Author {
+        Author::under(Epoch::new(epoch))
     }
 
     fn fs(name: &str) -> Content {
@@ -190,15 +194,15 @@ mod tests {
         Content::Formatting(name.to_owned())
     }
 
-    fn formatted_by(by: Speaker) -> ContentRecord {
+    fn formatted_by(by: Author) -> ContentRecord {
         let mut record = ContentRecord::default();
-        assert!(record.say(formatting("ext4"), by, false));
+        assert!(record.set(formatting("ext4"), by, false));
         record
     }
 
-    fn says(record: &ContentRecord, asked: Content, by: Speaker, written: bool) -> bool {
+    fn may_set(record: &ContentRecord, asked: Content, by: Author, written: bool) -> bool {
         let mut after = record.clone();
-        let done = after.say(asked.clone(), by, written);
+        let done = after.set(asked.clone(), by, written);
         assert_eq!(after.content, if done { asked } else { record.content.clone() });
         assert!(done || after == *record);
         done
@@ -206,70 +210,58 @@ mod tests {
 
     #[test]
     fn what_holds_data_is_never_formatted() {
-        for by in [ADMIN, host(7), Speaker::Earlier(Epoch(0)), Speaker::Earlier(Epoch(7))] {
+        for by in [ADMIN, host(7)] {
             let blank = ContentRecord::default();
-            assert!(says(&blank, formatting("ext4"), by, false));
-            assert!(!says(&blank, formatting("ext4"), by, true));
-            assert!(!says(&blank, fs("ext4"), by, false), "nobody has made it");
-            assert!(says(&blank, Content::Raw, by, true));
+            assert!(may_set(&blank, formatting("ext4"), by, false));
+            assert!(!may_set(&blank, formatting("ext4"), by, true));
+            assert!(!may_set(&blank, fs("ext4"), by, false), "nobody has made it");
+            assert!(may_set(&blank, Content::Raw, by, true));
             let begun = formatted_by(by);
-            assert!(says(&begun, formatting("xfs"), by, false), "nobody has used it");
-            assert!(says(&begun, fs("ext4"), by, true));
-            assert!(!says(&begun, fs("xfs"), by, true));
-            assert!(says(&begun, Content::Raw, by, true));
+            assert!(may_set(&begun, formatting("xfs"), by, false), "nobody has used it");
+            assert!(may_set(&begun, fs("ext4"), by, true));
+            assert!(!may_set(&begun, fs("xfs"), by, true));
+            assert!(may_set(&begun, Content::Raw, by, true));
             for content in [fs("ext4"), Content::Raw] {
                 let holds = ContentRecord { content: content.clone(), formatter: None };
-                assert!(says(&holds, content, by, true), "a retry");
-                assert!(!says(&holds, formatting("ext4"), by, true));
-                assert!(!says(&holds, Content::Blank, by, true));
+                assert!(may_set(&holds, content, by, true), "a retry");
+                assert!(!may_set(&holds, formatting("ext4"), by, true));
+                assert!(!may_set(&holds, Content::Blank, by, true));
             }
             let made = ContentRecord { content: fs("ext4"), formatter: None };
-            assert!(!says(&made, Content::Raw, by, true));
+            assert!(!may_set(&made, Content::Raw, by, true));
         }
     }
 
     #[test]
     fn formatting_is_bound_to_who_began() {
         let begun = formatted_by(host(7));
-        assert!(says(&begun, formatting("ext4"), host(7), true), "it died on the way");
-        assert!(says(&begun, formatting("ext4"), host(9), true), "and lost its lease");
-        assert!(!says(&begun, formatting("ext4"), ADMIN, true), "who wrote that, and what?");
-        assert!(!says(&begun, fs("ext4"), host(9), true), "it made none");
-        assert!(says(&begun, fs("ext4"), ADMIN, true));
+        assert!(may_set(&begun, formatting("ext4"), host(7), true), "it died on the way");
+        assert!(may_set(&begun, formatting("ext4"), host(9), true), "and lost its lease");
+        assert!(!may_set(&begun, formatting("ext4"), ADMIN, true), "who wrote that, and what?");
+        assert!(!may_set(&begun, fs("ext4"), host(9), true), "it made none");
+        assert!(may_set(&begun, fs("ext4"), ADMIN, true));
 
         let mut own = begun.clone();
-        own.note_write(Epoch(7));
+        own.note_write(host(7));
         assert_eq!(own, begun);
         for other in [0, 9] {
             let mut foreign = begun.clone();
-            foreign.note_write(Epoch(other));
+            foreign.note_write(host(other));
             assert_eq!(foreign.content, Content::Raw);
             for by in [ADMIN, host(7), host(9), host(11)] {
-                assert!(!says(&foreign, formatting("ext4"), by, true), "it holds data");
-                assert!(!says(&foreign, fs("ext4"), by, true));
+                assert!(!may_set(&foreign, formatting("ext4"), by, true), "it holds data");
+                assert!(!may_set(&foreign, fs("ext4"), by, true));
             }
         }
 
         let mut without = formatted_by(ADMIN);
-        without.note_write(Epoch(0));
-        assert!(says(&without, fs("ext4"), ADMIN, true));
+        without.note_write(host(0));
+        assert!(may_set(&without, fs("ext4"), ADMIN, true));
         for by in [ADMIN, host(7)] {
-            assert!(!says(&without, formatting("ext4"), by, true), "anybody may have written");
+            assert!(!may_set(&without, formatting("ext4"), by, true), "anybody may have written");
         }
-        without.note_write(Epoch(7));
+        without.note_write(host(7));
         assert_eq!(without.content, Content::Raw);
-    }
-
-    /// What earlier programs have in the log is decided as they do.
-    #[test]
-    fn formatting_of_an_earlier_program_is_bound_to_nobody() {
-        let mut begun = formatted_by(Speaker::Earlier(Epoch(7)));
-        begun.note_write(Epoch(9));
-        assert_eq!(begun.content, formatting("ext4"));
-        assert!(says(&begun, formatting("xfs"), Speaker::Earlier(Epoch(0)), true));
-        assert!(says(&begun, fs("ext4"), Speaker::Earlier(Epoch(9)), true));
-        assert!(!says(&begun, formatting("ext4"), host(9), true), "who wrote that?");
-        assert!(says(&begun, fs("ext4"), host(9), true));
     }
 
     #[test]

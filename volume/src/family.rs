@@ -21,7 +21,7 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::acks::NotesAcks;
-use crate::command::{FamilyCommand, FamilyReplyV1};
+use crate::command::{ControlReply, FamilyCommand};
 use crate::gather::{self, Gather};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
@@ -240,11 +240,11 @@ impl<E: Env> Family<E> {
     ///
     /// # Errors
     /// [`ExecuteError`].
-    pub async fn control(&self, command: FamilyCommand) -> Result<FamilyReplyV1, ExecuteError> {
+    pub async fn control(&self, command: FamilyCommand) -> Result<ControlReply, ExecuteError> {
         let command = Command::control(command.to_log());
         match self.inner.group.propose(command, None).await? {
             (_, ApplyReply::Control(bytes)) => {
-                Ok(FamilyReplyV1::decode(bytes).expect("our own machine's encoding"))
+                Ok(ControlReply::decode(bytes).expect("our own machine's encoding"))
             }
             (id, reply) => unreachable!("control entry {id} was answered {reply}"),
         }

@@ -52,6 +52,16 @@ impl LeaseTable {
         self.grants.iter().find(|grant| grant.epoch == epoch).copied()
     }
 
+    /// Whether `epoch` names a lease that is not in force.
+    pub fn has_ended(&self, epoch: Option<Epoch>) -> bool {
+        epoch.is_some_and(|epoch| self.grant(epoch).is_none())
+    }
+
+    /// Whether `epoch` names a lease beside which others may write.
+    pub(crate) fn is_shared(&self, epoch: Option<Epoch>) -> bool {
+        epoch.and_then(|epoch| self.grant(epoch)).is_some_and(|grant| grant.shared)
+    }
+
     /// Takes a newer revision over; an older one arrives late and changes nothing.
     pub(crate) fn set(&mut self, new: &SetLeasesV1) -> bool {
         if new.revision <= self.revision {
@@ -61,17 +71,17 @@ impl LeaseTable {
         true
     }
 
-    /// Whether an attachment that was made under `epoch` may still write; 0 = without a lease.
-    pub(crate) fn lets_write(&self, epoch: Epoch) -> bool {
+    /// Whether an attachment that was made under `epoch` may still write.
+    pub(crate) fn lets_write(&self, epoch: Option<Epoch>) -> bool {
         match epoch {
-            Epoch(0) => !self.is_leased(),
-            epoch => self.grant(epoch).is_some_and(|grant| grant.writes),
+            None => !self.is_leased(),
+            Some(epoch) => self.grant(epoch).is_some_and(|grant| grant.writes),
         }
     }
 
     pub(crate) fn to_state(&self) -> LeaseTableV1 {
         let wire = |grant: &Grant| GrantV1 {
-            epoch: grant.epoch.0,
+            epoch: grant.epoch.get(),
             writes: grant.writes,
             shared: grant.shared,
         };
@@ -83,12 +93,10 @@ impl LeaseTable {
     }
 
     fn from_wire(revision: u64, grants: &[GrantV1]) -> Self {
-        let grant = |wire: &GrantV1| Grant {
-            epoch: Epoch(wire.epoch),
-            writes: wire.writes,
-            shared: wire.shared,
+        let grant = |wire: &GrantV1| {
+            Some(Grant { epoch: Epoch::new(wire.epoch)?, writes: wire.writes, shared: wire.shared })
         };
-        let mut grants: Vec<Grant> = grants.iter().map(grant).collect();
+        let mut grants: Vec<Grant> = grants.iter().filter_map(grant).collect();
         grants.sort_unstable_by_key(|grant| grant.epoch);
         Self { revision, grants }
     }

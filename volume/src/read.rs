@@ -4,7 +4,7 @@ use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
-use ballast_block::{BlockRange, ByteRange, Epoch, IoError};
+use ballast_block::{BlockRange, ByteRange, IoError};
 use ballast_env::Env;
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{ReadContent, ReadError, ReadPart as StoredPart};
@@ -76,15 +76,14 @@ impl<E: Env> Family<E> {
     fn is_sole_local_writer(&self, origin: &Origin) -> bool {
         let state = self.state();
         state.writer().is_some_and(|writer| writer.attachment == origin.attachment)
-            && state.leases().grant(origin.epoch).is_none_or(|grant| !grant.shared)
+            && !state.leases().is_shared(origin.epoch)
             && self.inner.group.leader_node() == Some(origin.holder)
     }
 
     /// Reads leave no trace in the log, so their lease is looked at where they are answered. Behind the
     /// gate: before it, the leases applied here may be older than the one that is asked under.
     fn check_lease(&self, origin: &Origin) -> Result<(), ExecuteError> {
-        let epoch = origin.epoch;
-        if epoch != Epoch(0) && self.state().leases().grant(epoch).is_none() {
+        if self.state().leases().has_ended(origin.epoch) {
             return Err(IoError::Fenced.into());
         }
         Ok(())

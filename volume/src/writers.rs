@@ -21,8 +21,8 @@ pub(crate) struct Writers(BTreeMap<AttachmentId, WriterState>);
 struct WriterState {
     generation: Generation,
     node: NodeId,
-    /// The lease that it was made under; 0 = none.
-    epoch: Epoch,
+    /// The lease that it was made under.
+    epoch: Option<Epoch>,
     /// Requests below were answered to the host: a retry of one can't be.
     answered_below: u64,
     /// Requests at or above `answered_below` that were applied: few, unless an early one hangs; see
@@ -90,7 +90,7 @@ impl Writers {
     /// Whether a request may be applied. Once [`Writers::note`] has it, it is a duplicate.
     pub(crate) fn check(&self, origin: &Origin, leases: &LeaseTable) -> Result<(), Rejection> {
         let Some(writer) = self.0.get(&origin.attachment) else {
-            let lease_ended = origin.epoch != Epoch(0) && leases.grant(origin.epoch).is_none();
+            let lease_ended = leases.has_ended(origin.epoch);
             let stale =
                 if lease_ended { Rejection::StaleEpoch } else { Rejection::StaleGeneration };
             return Err(stale);
@@ -135,7 +135,7 @@ impl Writers {
             answered_below: writer.answered_below,
             applied: writer.applied.iter().copied().collect(),
             generation: writer.generation.0,
-            epoch: writer.epoch.0,
+            epoch: Epoch::encode(writer.epoch),
         };
         self.0.iter().map(state).collect()
     }
@@ -145,20 +145,13 @@ impl Writers {
             let state = WriterState {
                 generation: Generation(writer.generation),
                 node: NodeId(writer.node),
-                epoch: Epoch(writer.epoch),
+                epoch: Epoch::new(writer.epoch),
                 answered_below: writer.answered_below,
                 applied: writer.applied.into_iter().collect(),
             };
             (AttachmentId(writer.attachment), state)
         };
         Self(writers.into_iter().map(state).collect())
-    }
-}
-
-impl WriterV1 {
-    /// State of version 1 had one writer, whose generation was the family's.
-    pub(crate) fn of_generation(self, generation: u64) -> Self {
-        Self { generation, ..self }
     }
 }
 
@@ -182,7 +175,7 @@ mod tests {
     fn one_request_without_an_answer_lets_only_so_many_others_by() {
         let mut writers = Writers::default();
         for number in [1, 2] {
-            let (attachment, epoch) = (AttachmentId(number), Epoch(number));
+            let (attachment, epoch) = (AttachmentId(number), Epoch::new(number));
             let (generation, node) = (Generation(1), NodeId(1));
             writers.admit(Writer { attachment, generation, node, epoch }, true);
         }

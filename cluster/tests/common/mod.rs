@@ -141,7 +141,7 @@ pub fn forced(lease: AcquireLease, reason: &str) -> AcquireLease {
 /// `epoch` 0 = whichever it has.
 pub fn release(id: u8, host: &str, epoch: u64) -> Command {
     let (volume, host) = (volume_id(id), host.to_owned());
-    Command::ReleaseLease { volume, host, epoch: Epoch(epoch), seen_revision: None }
+    Command::ReleaseLease { volume, host, epoch: Epoch::new(epoch), seen_revision: None }
 }
 
 /// `nodes` nodes, each with one empty pool of 1 GiB.

@@ -42,7 +42,7 @@ pub async fn release(
 ) -> Result<api::ReleaseLeaseResponse, Status> {
     let api::ReleaseLeaseRequest { host, epoch, seen_lease_revision, .. } = request;
     let released =
-        node.admin().release_lease_of(&volume, &host, Epoch(epoch), seen_lease_revision).await;
+        node.admin().release_lease_of(&volume, &host, Epoch::new(epoch), seen_lease_revision).await;
     Ok(api::ReleaseLeaseResponse { released: released.map_err(status)? })
 }
 
@@ -76,7 +76,7 @@ pub async fn set_content(
     request: api::SetVolumeContentRequest,
 ) -> Result<api::SetVolumeContentResponse, Status> {
     let asked = content(&request)?;
-    let epoch = Epoch(request.epoch);
+    let epoch = Epoch::new(request.epoch);
     let reply = node.admin().set_volume_content(&volume, asked, epoch).await.map_err(status)?;
     let ContentReply { refused, content, ever_written } = reply;
     let fs_type = content.fs_type().to_owned();

@@ -414,7 +414,7 @@ pub fn api_lease(volume: &Volume, lease: &Lease) -> api::Lease {
         host: lease.host.clone(),
         mode: mode.into(),
         read_only: lease.read_only,
-        epoch: lease.epoch.0,
+        epoch: lease.epoch.get(),
         acquired_at_ms: lease.acquired_at_ms,
         reason: lease.reason.clone(),
     }

@@ -277,7 +277,7 @@ pub(super) mod tests {
         assert_eq!(preferred(&["n1", "1"]), Ok(vec![NodeId(1)]));
         for wrong in ["node-7", "7", "0", "", "N1"] {
             let (code, message) = preferred(&["n1", wrong]).unwrap_err();
-            assert_eq!(code, Code::NotFound);
+            assert_eq!(code, tonic::Code::NotFound);
             let named = message.contains(&format!("{wrong:?}")) && message.contains("node list");
             assert!(named, "{message}");
         }

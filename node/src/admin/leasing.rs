@@ -10,7 +10,7 @@ use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::{AcquireLease, Command, Lease, LeaseMode, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
-use ballast_volume::content::Content;
+use ballast_volume::content::{Author, Content};
 
 use super::Admin;
 use super::error::AdminError;
@@ -81,7 +81,7 @@ impl<E: Env> Admin<E> {
         let lease = lease.ok_or_else(|| AdminError::NotHeard(volume.name.clone()))?;
         // Taking it over takes time. A lease that was forced away meanwhile was granted, and is gone:
         // the volume's group says so, whatever this node has heard.
-        let in_force = self.take_over_under(&volume, lease.epoch).await?;
+        let in_force = self.take_over_under(&volume, Some(lease.epoch)).await?;
         let known = self.cluster_state().volume(volume.id).cloned();
         if in_force && known.is_some_and(|it| it.lease_of_epoch(lease.epoch).is_some()) {
             Ok((volume, lease))
@@ -98,13 +98,13 @@ impl<E: Env> Admin<E> {
         &self,
         name_or_id: &str,
         host: &str,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
         seen_revision: Option<u64>,
     ) -> Result<bool, AdminError> {
         self.release_lease_of(&self.find_volume(name_or_id)?, host, epoch, seen_revision).await
     }
 
-    /// Ends a host's lease, or only the one with that epoch; 0 = whichever it has. With a revision of
+    /// Ends a host's lease, or only the one with that epoch; `None`: whichever it has. With a revision of
     /// the volume's leases only if that is the one now; what was asked at it before is then refused
     /// when it comes. Answers whether there was one in `before`: the volume as it was known before.
     ///
@@ -114,7 +114,7 @@ impl<E: Env> Admin<E> {
         &self,
         before: &Volume,
         host: &str,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
         seen_revision: Option<u64>,
     ) -> Result<bool, AdminError> {
         let held = before.lease(host).map(|lease| lease.epoch);
@@ -134,30 +134,34 @@ impl<E: Env> Admin<E> {
         Ok(held.is_some_and(|held| volume.lease_of_epoch(held).is_none()))
     }
 
-    /// Says what a volume holds, under a lease (0 = as an administrator), or asks only: [`Content`].
+    /// Says what a volume holds, under a lease (`None`: as an administrator), or asks only: [`Content`].
     ///
     /// # Errors
-    /// [`AdminError`]; [`LeaseError::NotLeased`](leases::LeaseError::NotLeased) in it for a lease that
+    /// [`AdminError`]; [`LeaseError::NotLeased`](crate::groups::LeaseError::NotLeased) in it for a lease that
     /// is not in force when the volume's log comes to it.
     pub async fn set_volume_content(
         &self,
         volume: &Volume,
         content: Option<Content>,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
     ) -> Result<ContentReply, AdminError> {
         self.hear_of(volume).await?;
-        Ok(self.groups.set_content(volume.id, content, epoch).await?)
+        Ok(self.groups.set_content(volume.id, content, Author::under(epoch)).await?)
     }
 
     /// Has the volume's group take over what the cluster group decided.
     pub(crate) async fn take_over(&self, volume: &Volume) -> Result<(), AdminError> {
-        self.take_over_under(volume, Epoch(0)).await.map(drop)
+        self.take_over_under(volume, None).await.map(drop)
     }
 
     /// The same; answers whether that lease is in force there.
-    async fn take_over_under(&self, volume: &Volume, epoch: Epoch) -> Result<bool, AdminError> {
+    async fn take_over_under(
+        &self,
+        volume: &Volume,
+        epoch: Option<Epoch>,
+    ) -> Result<bool, AdminError> {
         self.hear_of(volume).await?;
-        Ok(self.groups.install_leases(volume.id, epoch).await?)
+        Ok(!self.groups.install_leases(volume.id, epoch).await?.lease_ended)
     }
 
     /// Waits until this shard knows the volume, its size and its leases as they were decided: another

@@ -10,10 +10,8 @@ use ballast_env::Env;
 
 use super::Admin;
 use super::error::AdminError;
-use crate::groups::{HELD, MoveLeaderV1, MovedV1};
-use crate::peers::calls::{Tag, decode};
-use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
+use crate::groups::{MoveLeaderV1, Moved};
+use crate::peers::redirect::Redirect;
 use crate::repair::Verified;
 
 /// Longest wait for a new volume to become usable.
@@ -198,10 +196,9 @@ impl<E: Env> Admin<E> {
                     return Ok(());
                 }
                 if leads
-                    && let Some(moved) = self.ask_to_move(leader, &volume, node).await
-                    && moved.code == HELD
+                    && let Ok(Moved::Refused(why)) = self.ask_to_move(leader, &volume, node).await
                 {
-                    reason = moved.reason;
+                    reason = why;
                 }
             }
             env.sleep(POLL * 5).await;
@@ -209,15 +206,18 @@ impl<E: Env> Admin<E> {
         Err(AdminError::CantMove { volume: volume.name, node, reason })
     }
 
-    async fn ask_to_move(&self, leader: NodeId, volume: &Volume, node: NodeId) -> Option<MovedV1> {
+    async fn ask_to_move(
+        &self,
+        leader: NodeId,
+        volume: &Volume,
+        node: NodeId,
+    ) -> Result<Moved, Redirect> {
         if leader == self.config.node {
-            return Some(self.groups.move_leader_here(volume.family, node).await);
+            return self.groups.move_leader_here(volume.family, node).await;
         }
-        let ask = MoveLeaderV1 { node: node.0, suspect: 0 };
-        let plain = Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask));
-        let frame = Frame { family: volume.family, ..plain };
-        let reply = self.links.call(leader, Lane::Control, frame, CALL_MAX).await.ok()?;
-        decode(reply.body).ok()
+        self.groups
+            .ask_to_move(volume.family, leader, MoveLeaderV1::new(node, None), CALL_MAX)
+            .await
     }
 
     /// Reads and compares a piece of a volume on all its nodes, from block `from` on. Call it on the

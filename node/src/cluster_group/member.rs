@@ -22,6 +22,7 @@ use crate::peers::calls::{Tag, decode};
 use crate::peers::connection::PeerError;
 use crate::peers::links::{Lane, Links};
 use crate::peers::raft_net::RaftNet;
+use crate::peers::redirect::{DONE, Redirect};
 use crate::peers::transfers::Transfers;
 use crate::peers::wire::{Frame, Kind};
 
@@ -143,8 +144,10 @@ impl<E: Env> ClusterMember<E> {
                 });
                 silent = None;
                 match self.propose_at(target, bytes.clone()).await {
-                    Ok(reply) if reply.code == 0 => return reply,
-                    Ok(reply) => hint = (reply.hint != 0).then_some(NodeId(reply.hint)),
+                    Ok(reply) => match Redirect::check(reply.code, reply.hint) {
+                        Ok(()) => return reply,
+                        Err(redirect) => hint = redirect.hint(),
+                    },
                     Err(error) => {
                         tracing::debug!(%target, %error, "cluster command not taken");
                         silent = Some(target);
@@ -189,15 +192,13 @@ impl<E: Env> ClusterMember<E> {
     pub async fn propose_here(&self, bytes: Bytes) -> ClusterCallV1 {
         match self.group.propose(LogCommand::control(bytes), None).await {
             Ok((id, ApplyReply::Control(bytes))) => {
-                ClusterCallV1 { code: 0, hint: 0, bytes, index: id.index }
+                ClusterCallV1 { code: DONE, hint: 0, bytes, index: id.index }
             }
             Ok((id, reply)) => unreachable!("control entry {id} was answered {reply}"),
-            Err(ProposeError::NotLeader { hint }) => ClusterCallV1 {
-                code: 1,
-                hint: hint.map_or(0, |node| node.0),
-                ..ClusterCallV1::default()
-            },
-            Err(ProposeError::Stopped) => ClusterCallV1 { code: 2, ..ClusterCallV1::default() },
+            Err(error) => {
+                let (code, hint) = Redirect::from(error).encode();
+                ClusterCallV1 { code, hint, ..ClusterCallV1::default() }
+            }
         }
     }
 }

@@ -7,18 +7,17 @@
 
 use std::time::Duration;
 
-use ballast_block::{AttachmentId, Epoch, FamilyId, NodeId};
+use ballast_block::{AttachmentId, Epoch, FamilyId, Generation, NodeId};
 use ballast_env::Env;
-use ballast_volume::command::{self, FamilyCommand, Writer, refusal};
-use ballast_volume::family::{ExecuteError, Family};
+use ballast_volume::command::{self, FamilyCommand, Refusal, Writer};
+use ballast_volume::family::Family;
 
+use super::attach_messages::{AttachOutcome, AttachV1, AttachmentV1};
 use super::leadership::hand_over;
-use super::messages::{
-    AttachReplyV1, AttachV1, AttachmentV1, DONE, HELD, LEASED, NOT_LEADER, NOT_LEASED, STOPPED,
-};
 use super::{Groups, leases};
 use crate::peers::calls::{FlagV1, Tag, decode};
 use crate::peers::links::Lane;
+use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
 
 /// How long the leader waits for the node of another attachment to speak for it. Its silence is
@@ -50,89 +49,71 @@ impl<E: Env> Groups<E> {
     ///
     /// Under a lease the holder's word counts: the attachment that it had before is torn. Without one
     /// the node of another attachment is asked whether that is alive.
-    pub(crate) async fn attach_here(&self, family: FamilyId, ask: AttachV1) -> AttachReplyV1 {
-        let family = match family_here(self, family) {
-            Ok(family) => family,
-            Err(reply) => return reply,
-        };
-        match admit(self, &family, ask).await {
-            Ok(reply) => {
-                if reply.code == DONE && ask.follow {
-                    follow(self, &family, NodeId(ask.node)).await;
-                }
-                reply
-            }
-            Err(error) => failed(&error),
+    pub(crate) async fn attach_here(
+        &self,
+        family: FamilyId,
+        ask: AttachV1,
+    ) -> Result<AttachOutcome, Redirect> {
+        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let outcome = admit(self, &member, ask).await?;
+        if ask.follow && matches!(outcome, AttachOutcome::Attached { .. }) {
+            follow(self, &member, NodeId(ask.node)).await;
         }
+        Ok(outcome)
     }
 
     /// Ends an attachment, if this node leads.
-    pub(crate) async fn detach_here(&self, family: FamilyId, ask: AttachmentV1) -> AttachReplyV1 {
-        let family = match family_here(self, family) {
-            Ok(family) => family,
-            Err(reply) => return reply,
-        };
-        let (attachment, generation) = (ask.attachment, ask.generation);
-        let command = command::DetachV1 { attachment, generation };
-        match family.control(FamilyCommand::Detach(command)).await {
-            Ok(_) => AttachReplyV1::default(),
-            Err(error) => failed(&error),
-        }
+    pub(crate) async fn detach_here(
+        &self,
+        family: FamilyId,
+        ask: AttachmentV1,
+    ) -> Result<(), Redirect> {
+        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let AttachmentV1 { attachment, generation } = ask;
+        member.control(FamilyCommand::Detach(command::DetachV1 { attachment, generation })).await?;
+        Ok(())
     }
-}
-
-fn failed(error: &ExecuteError) -> AttachReplyV1 {
-    match error {
-        ExecuteError::NotLeader { hint } => AttachReplyV1 {
-            code: NOT_LEADER,
-            node: hint.map_or(0, |node| node.0),
-            ..AttachReplyV1::default()
-        },
-        _ => AttachReplyV1 { code: STOPPED, ..AttachReplyV1::default() },
-    }
-}
-
-fn family_here<E: Env>(groups: &Groups<E>, family: FamilyId) -> Result<Family<E>, AttachReplyV1> {
-    let family = groups.family(family);
-    family.ok_or(AttachReplyV1 { code: STOPPED, ..AttachReplyV1::default() })
 }
 
 async fn admit<E: Env>(
     groups: &Groups<E>,
-    family: &Family<E>,
+    member: &Family<E>,
     ask: AttachV1,
-) -> Result<AttachReplyV1, ExecuteError> {
-    let refused = |code, node| Ok(AttachReplyV1 { code, node, ..AttachReplyV1::default() });
+) -> Result<AttachOutcome, Redirect> {
     let AttachV1 { attachment, node, epoch, .. } = ask;
-    // An attachment that is made while this one waits may be its successor, of a host that has given
-    // up on this one. So it is not replaced here: the serving node asks again if its host still waits.
-    let ask_again = Err(ExecuteError::NotLeader { hint: Some(groups.config.node) });
-    let seen_generation = family.state().generation().0;
-    family.group().pass().await?;
-    if epoch != 0 && !leases::is_in_force(groups, family, Epoch(epoch)).await? {
-        return refused(NOT_LEASED, 0);
+    let attached =
+        |generation, size| AttachOutcome::Attached { node: NodeId(node), generation, size };
+    let lease = Epoch::new(epoch);
+    let seen_generation = member.state().generation().0;
+    member.group().pass().await?;
+    if let Some(lease) = lease
+        && !leases::is_in_force(groups, member, lease).await?
+    {
+        return Ok(AttachOutcome::NotLeased);
     }
-    let (writer, generation, size) = {
-        let state = family.state();
-        (state.writer(), state.generation().0, state.size())
-    };
     if ask.reads_only {
-        return Ok(AttachReplyV1 { code: DONE, node, generation, size });
+        return Ok(attached(member.state().generation(), member.state().size()));
     }
+    let writer = member.state().writer();
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
-        && epoch == 0
+        && lease.is_none()
         && speaks_for(groups, writer).await
     {
-        return refused(HELD, writer.node.0);
+        return Ok(AttachOutcome::Held(writer.node));
     }
     let command = command::AttachV1 { attachment, node, seen_generation, epoch };
-    let reply = family.control(FamilyCommand::Attach(command)).await?;
-    match reply.why {
-        0 => Ok(AttachReplyV1 { code: DONE, node, generation: reply.generation, size: reply.size }),
-        refusal::NOT_LEASED => refused(NOT_LEASED, 0),
-        refusal::LEASED => refused(LEASED, 0),
-        _ => ask_again,
+    let reply = member.control(FamilyCommand::Attach(command)).await?;
+    match reply.refusal() {
+        None => Ok(attached(Generation(reply.generation), reply.size)),
+        Some(Refusal::NotLeased) => Ok(AttachOutcome::NotLeased),
+        Some(Refusal::Leased) => Ok(AttachOutcome::Leased),
+        // The attachment that came between may belong to the same host, which has given up on this
+        // one. So it is not replaced here: the serving node asks again if its host still waits.
+        Some(Refusal::Raced) => Err(Redirect::NotLeader(Some(groups.config.node))),
+        Some(other @ (Refusal::Shrinks | Refusal::ContentConflict)) => {
+            unreachable!("an attachment was refused with {other:?}")
+        }
     }
 }
 

@@ -8,11 +8,10 @@ use ballast_volume::group::Group;
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 
-use super::messages::{DONE, HELD, NOT_LEADER, STOPPED};
 use super::{Groups, forgotten};
 use crate::peers::calls::{Tag, decode};
-use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
+use crate::peers::redirect::{DONE, Redirect};
 use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a leader that is asked to hand over.
@@ -23,10 +22,16 @@ const MOVE_MAX: Duration = Duration::from_millis(1500);
 pub struct MoveLeaderV1 {
     /// The node to lead.
     #[prost(uint32, tag = "1")]
-    pub node: u32,
+    node: u32,
     /// The replica that asks because it is suspect, and takes entries of newer leaders only; 0 = none.
     #[prost(uint64, tag = "2")]
-    pub suspect: u64,
+    suspect: u64,
+}
+
+impl MoveLeaderV1 {
+    pub(crate) fn new(to: NodeId, suspect: Option<ReplicaId>) -> Self {
+        Self { node: to.0, suspect: suspect.map_or(0, |replica| replica.0) }
+    }
 }
 
 /// The answer to a change of leader.
@@ -34,13 +39,41 @@ pub struct MoveLeaderV1 {
 pub struct MovedV1 {
     /// 0 called for, 1 not the leader, 2 stopped here, 3 refused.
     #[prost(uint32, tag = "1")]
-    pub code: u32,
+    code: u32,
     /// The node to ask next.
     #[prost(uint32, tag = "2")]
-    pub node: u32,
+    node: u32,
     /// Why it was refused.
     #[prost(string, tag = "3")]
-    pub reason: String,
+    reason: String,
+}
+
+const REFUSED: u32 = 3;
+
+/// What a leader made of a request to hand over.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Moved {
+    /// It has begun the transfer to that node, or is that node.
+    To(NodeId),
+    /// It keeps the lead, for this reason.
+    Refused(String),
+}
+
+impl MovedV1 {
+    pub(crate) fn of(outcome: Result<Moved, Redirect>) -> Self {
+        match outcome.map_err(Redirect::encode) {
+            Ok(Moved::To(node)) => Self { code: DONE, node: node.0, reason: String::new() },
+            Ok(Moved::Refused(reason)) => Self { code: REFUSED, node: 0, reason },
+            Err((code, node)) => Self { code, node, reason: String::new() },
+        }
+    }
+
+    pub(crate) fn outcome(self) -> Result<Moved, Redirect> {
+        match self.code {
+            REFUSED => Ok(Moved::Refused(self.reason)),
+            code => Redirect::check(code, self.node).map(|()| Moved::To(NodeId(self.node))),
+        }
+    }
 }
 
 impl<E: Env> Groups<E> {
@@ -63,38 +96,41 @@ impl<E: Env> Groups<E> {
 
     /// Takes the lead of a family from a leader that another node can't reach and this one can. Best
     /// effort, as every move of a leader: who asked looks where it went.
-    pub(crate) async fn take_lead_here(&self, family: FamilyId) -> MovedV1 {
-        let stopped = MovedV1 { code: STOPPED, ..MovedV1::default() };
-        let Some(member) = self.family(family) else { return stopped };
+    pub(crate) async fn take_lead_here(&self, family: FamilyId) -> Result<Moved, Redirect> {
+        let member = self.family(family).ok_or(Redirect::Unavailable)?;
         let own = self.config.node;
-        let Some(leader) = member.group().leader_node().filter(|&leader| leader != own) else {
-            return MovedV1 { code: NOT_LEADER, ..MovedV1::default() };
-        };
-        let ask = MoveLeaderV1 { node: own.0, suspect: 0 };
-        let plain = Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask));
-        let reply =
-            self.links.call(leader, Lane::Control, Frame { family, ..plain }, MOVE_MAX).await;
-        reply.and_then(|reply| decode(reply.body)).unwrap_or(stopped)
+        let leader = member.group().leader_node().filter(|&leader| leader != own);
+        let leader = leader.ok_or(Redirect::NotLeader(None))?;
+        self.ask_to_move(family, leader, MoveLeaderV1::new(own, None), MOVE_MAX).await
+    }
+
+    /// Asks `leader`, which is another node, to hand over.
+    pub(crate) async fn ask_to_move(
+        &self,
+        family: FamilyId,
+        leader: NodeId,
+        ask: MoveLeaderV1,
+        limit: Duration,
+    ) -> Result<Moved, Redirect> {
+        let frame = Frame { family, ..Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask)) };
+        decode::<MovedV1>(self.links.call(leader, Lane::Control, frame, limit).await?.body)?
+            .outcome()
     }
 
     /// Hands the lead of a group to `node`, if this node leads it now.
-    pub(crate) async fn move_leader_here(&self, family: FamilyId, node: NodeId) -> MovedV1 {
-        let moved = |code, node: Option<NodeId>, reason: String| MovedV1 {
-            code,
-            node: node.map_or(0, |node| node.0),
-            reason,
-        };
-        let Some(group) = self.group(family) else { return moved(STOPPED, None, String::new()) };
+    pub(crate) async fn move_leader_here(
+        &self,
+        family: FamilyId,
+        node: NodeId,
+    ) -> Result<Moved, Redirect> {
+        let group = self.group(family).ok_or(Redirect::Unavailable)?;
         if group.leading_term().is_none() {
-            return moved(NOT_LEADER, group.leader_node(), String::new());
+            return Err(Redirect::NotLeader(group.leader_node()));
         }
         if node == self.config.node {
-            return moved(DONE, Some(node), String::new());
+            return Ok(Moved::To(node));
         }
-        match hand_over(&group, node).await {
-            Ok(()) => moved(DONE, Some(node), String::new()),
-            Err(reason) => moved(HELD, None, reason),
-        }
+        Ok(hand_over(&group, node).await.map_or_else(Moved::Refused, |()| Moved::To(node)))
     }
 
     /// Answers a peer that asks for another leader. A suspect asks so because it needs a newer term.
@@ -102,24 +138,24 @@ impl<E: Env> Groups<E> {
         &self,
         family: FamilyId,
         ask: MoveLeaderV1,
-    ) -> Result<MovedV1, PeerError> {
-        let led =
-            self.group(family).filter(|group| ask.suspect != 0 && group.leading_term().is_some());
-        if let Some(group) = &led
-            && !forgotten::tell_end(self, group, ReplicaId(ask.suspect)).await
-        {
-            let reason = "no majority answers that could elect another leader".to_string();
-            return Ok(MovedV1 { code: HELD, node: 0, reason });
+    ) -> Result<Moved, Redirect> {
+        let (to, suspect) =
+            (NodeId(ask.node), (ask.suspect != 0).then_some(ReplicaId(ask.suspect)));
+        let led = self.group(family).filter(|group| group.leading_term().is_some());
+        let Some((group, suspect)) = led.zip(suspect) else {
+            return self.move_leader_here(family, to).await;
+        };
+        if !forgotten::tell_end(self, &group, suspect).await {
+            let reason = "no majority answers that could elect another leader";
+            return Ok(Moved::Refused(reason.to_owned()));
         }
-        let moved = self.move_leader_here(family, NodeId(ask.node)).await;
-        if let Some(group) = led
-            && moved.code == HELD
-        {
+        let moved = self.move_leader_here(family, to).await?;
+        if let Moved::Refused(_) = moved {
             // The suspect can't know who is in sync.
             if let Some(node) = self.pass_lead_on(&group).await {
-                return Ok(MovedV1 { code: DONE, node: node.0, reason: String::new() });
+                return Ok(Moved::To(node));
             }
-            group.let_go(ReplicaId(ask.suspect)).await;
+            group.let_go(suspect).await;
         }
         Ok(moved)
     }

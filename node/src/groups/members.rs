@@ -19,7 +19,7 @@ use ballast_volume::group::Group;
 use openraft::ChangeMembers;
 use openraft::async_runtime::WatchReceiver;
 
-use super::{Groups, leases};
+use super::Groups;
 
 const ROUND: Duration = Duration::from_secs(1);
 
@@ -66,7 +66,7 @@ async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<FamilyId, u3
             if rounds.is_multiple_of(ASK_ROUNDS)
                 && let Some(leader) = group.leader_node()
             {
-                leases::ask_to_hear(groups, leader, id).await;
+                groups.probe_leader(leader, id).await;
             }
         }
     }

@@ -3,7 +3,10 @@
 //! Owns the running members, the attachments that this node vouches for, and whether the cluster has
 //! accepted the pool. Knows no host protocol, and repairs nothing.
 
+mod ask_leader;
 mod attach;
+mod attach_messages;
+mod content;
 mod doubt;
 mod families;
 mod fetch;
@@ -12,7 +15,6 @@ mod forming;
 mod leadership;
 mod leases;
 mod members;
-mod messages;
 mod quiesce;
 mod raft_server;
 mod reconcile;
@@ -44,14 +46,14 @@ use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 use crate::space::Space;
 
+pub use self::ask_leader::LeaseError;
+pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+pub use self::content::ContentReply;
+pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::Told;
 pub(crate) use self::forgotten::hear_of_log;
-pub(crate) use self::leadership::{MoveLeaderV1, MovedV1};
-pub(crate) use self::leases::COPY_LAG_MAX;
-pub use self::leases::{ContentReply, LeaseError};
-pub(crate) use self::messages::{
-    AttachReplyV1, AttachV1, AttachmentV1, DONE, HELD, LEASED, NOT_LEADER, NOT_LEASED,
-};
+pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
+pub(crate) use self::leases::{COPY_LAG_MAX, InstallReplyV1};
 pub(crate) use self::quiesce::SleepV1;
 pub(crate) use self::raft_server::follow;
 pub use self::report_messages::{NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::NodeId;
+use ballast_block::{Epoch, NodeId};
 use ballast_cluster::PoolSpace;
 use ballast_env::Env;
 use ballast_raft_store::pool::Space;
@@ -74,7 +74,7 @@ impl<E: Env> Groups<E> {
             report.size = state.size();
             let waits = self.space.table().waits(family.group().replica().family(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
-            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: it.epoch.0 };
+            let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: Epoch::encode(it.epoch) };
             report.writers = state.writers().map(writer).collect();
             replicas.push(report);
         }

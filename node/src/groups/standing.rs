@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{PoolId, ReplicaId};
+use ballast_block::PoolId;
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Pool, PoolSpace, PoolState, Refusal, RegisterNode, Reply,
 };
@@ -110,7 +110,7 @@ pub(crate) fn booted<E: Env>(groups: &Groups<E>) -> Command {
         settled: identity.marks.settled,
         settled_boot: identity.marks.settled_boot,
         offered: identity.marks.offered,
-        member: Some(identity.member).filter(|&member| member != ReplicaId(0)),
+        member: identity.member,
         shard: identity.shard,
         told: groups.told.get(),
         level: groups.pool.level(),

@@ -29,12 +29,11 @@ use super::Hosts;
 use super::meters::{self, VolumeMeter};
 use super::operate::{self, OperateReplyV1};
 use crate::counter;
-use crate::groups::{
-    AttachReplyV1, AttachV1, AttachmentV1, DONE, HELD, LEASED, MovedV1, NOT_LEADER, NOT_LEASED,
-};
+use crate::groups::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1, MovedV1};
 use crate::peers::calls::{Tag, decode};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
+use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
 
 /// Longest that an operation is retried before its host is told that the outcome is unknown. Hosts
@@ -75,8 +74,8 @@ pub struct VolumeClient<E: Env> {
 
     attachment: AttachmentId,
     generation: Generation,
-    /// The lease that it was made under; 0 = none.
-    epoch: Epoch,
+    /// The lease that it was made under.
+    epoch: Option<Epoch>,
     size: u64,
     read_only: bool,
     next_request: Cell<u64>,
@@ -106,7 +105,7 @@ impl<E: Env> Drop for Request<'_, E> {
 
 impl<E: Env> VolumeClient<E> {
     /// Opens the volume `name`; for writing, makes it a writer. `epoch`: the lease that it is opened
-    /// under; 0 = none. Asks until a leader answers: who calls sets the end, and may drop this at any
+    /// under. Asks until a leader answers: who calls sets the end, and may drop this at any
     /// time. An attachment that was made all the same stands for nobody, and the next one takes over.
     ///
     /// # Errors
@@ -115,7 +114,7 @@ impl<E: Env> VolumeClient<E> {
         hosts: Rc<Hosts<E>>,
         name: &str,
         read_only: bool,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
     ) -> Result<Self, AttachError> {
         let (family, size) = {
             let state = hosts.cluster.state();
@@ -146,7 +145,7 @@ impl<E: Env> VolumeClient<E> {
         if !read_only {
             client.hosts.groups.hold_attachment(attachment, family);
         }
-        if !read_only || epoch != Epoch(0) {
+        if !read_only || epoch.is_some() {
             client.attach().await?;
         }
         Ok(client)
@@ -174,44 +173,53 @@ impl<E: Env> VolumeClient<E> {
             attachment: self.attachment.0,
             node: self.hosts.config.node.0,
             follow: self.hosts.config.leader_follows_writer && !self.read_only,
-            epoch: self.epoch.0,
+            epoch: Epoch::encode(self.epoch),
             reads_only: self.read_only,
         };
         let mut pause = RETRY_PAUSE_MIN;
         loop {
             let target = self.target();
-            let reply = self.attach_at(target, ask).await;
-            match reply {
-                Ok(reply) if reply.code == DONE => {
+            match self.attach_at(target, ask).await {
+                Ok(AttachOutcome::Attached { generation, size, .. }) => {
                     self.leader.set(Some(target));
-                    self.generation = Generation(reply.generation);
-                    self.size = reply.size;
+                    (self.generation, self.size) = (generation, size);
                     return Ok(());
                 }
-                Ok(reply) if reply.code == HELD => {
-                    return Err(AttachError::Held(NodeId(reply.node)));
+                Ok(AttachOutcome::Held(node)) => return Err(AttachError::Held(node)),
+                Ok(AttachOutcome::NotLeased) => {
+                    return Err(self.epoch.map_or(AttachError::Leased, AttachError::NotLeased));
                 }
-                Ok(reply) if reply.code == NOT_LEASED => {
-                    return Err(AttachError::NotLeased(self.epoch));
+                Ok(AttachOutcome::Leased) => return Err(AttachError::Leased),
+                Err(redirect) => {
+                    self.leader.set(redirect.hint());
+                    if let Some(leader) = redirect.hint() {
+                        self.go_around(target, leader).await;
+                    }
                 }
-                Ok(reply) if reply.code == LEASED => return Err(AttachError::Leased),
-                Ok(reply) if reply.code == NOT_LEADER && reply.node != 0 => {
-                    self.leader.set(Some(NodeId(reply.node)));
-                    self.go_around(target, NodeId(reply.node)).await;
-                }
-                _ => self.leader.set(None),
             }
             self.hosts.env.sleep(pause).await;
             pause = (pause * 2).min(RETRY_PAUSE_MAX);
         }
     }
 
-    async fn attach_at(&self, target: NodeId, ask: AttachV1) -> Result<AttachReplyV1, PeerError> {
+    async fn attach_at(&self, target: NodeId, ask: AttachV1) -> Result<AttachOutcome, Redirect> {
         if target == self.hosts.config.node {
-            return Ok(self.hosts.groups.attach_here(self.family, ask).await);
+            return self.hosts.groups.attach_here(self.family, ask).await;
         }
-        let frame = self.frame(Tag::Attach.message(&ask));
-        decode(self.hosts.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
+        self.call(target, Tag::Attach.message(&ask)).await?.attached()
+    }
+
+    async fn detach_at(&self, target: NodeId, ask: AttachmentV1) -> Result<(), Redirect> {
+        if target == self.hosts.config.node {
+            return self.hosts.groups.detach_here(self.family, ask).await;
+        }
+        self.call(target, Tag::Detach.message(&ask)).await?.detached()
+    }
+
+    async fn call(&self, target: NodeId, body: Bytes) -> Result<AttachReplyV1, PeerError> {
+        decode(
+            self.hosts.links.call(target, Lane::Control, self.frame(body), ATTEMPT_MAX).await?.body,
+        )
     }
 
     /// Stands up for the attachment no longer: another one may take over and fence what is still
@@ -233,18 +241,8 @@ impl<E: Env> VolumeClient<E> {
         let ask = AttachmentV1 { attachment: self.attachment.0, generation: self.generation.0 };
         for _ in 0..3 {
             let target = self.target();
-            let reply = if target == self.hosts.config.node {
-                Ok(self.hosts.groups.detach_here(self.family, ask).await)
-            } else {
-                let frame = self.frame(Tag::Detach.message(&ask));
-                let reply = self.hosts.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await;
-                reply.and_then(|reply| decode::<AttachReplyV1>(reply.body))
-            };
-            match reply {
-                Ok(reply) if reply.code == DONE => return,
-                Ok(reply) if reply.node != 0 => self.leader.set(Some(NodeId(reply.node))),
-                _ => self.leader.set(None),
-            }
+            let Err(redirect) = self.detach_at(target, ask).await else { return };
+            self.leader.set(redirect.hint());
             self.hosts.env.sleep(RETRY_PAUSE_MAX).await;
         }
     }

@@ -5,8 +5,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::NodeId;
 use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
-use ballast_block::{Epoch, NodeId};
 use ballast_cluster::{ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -114,8 +114,8 @@ impl<E: Env> Exports<'_, E> {
             let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
             return Err(OpenExportError::NotServedHere { why: error.to_string() });
         }
-        let epoch = open.name.lease.unwrap_or(Epoch(0));
-        if epoch == Epoch(0) && self.hosts.config.leases == LeasePolicy::Required {
+        let epoch = open.name.lease;
+        if epoch.is_none() && self.hosts.config.leases == LeasePolicy::Required {
             return Err(OpenExportError::LeaseNeeded);
         }
         let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);

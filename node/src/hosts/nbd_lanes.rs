@@ -18,8 +18,8 @@ use tokio::sync::{OnceCell, watch};
 use super::Hosts;
 use super::client::{AttachError, VolumeClient};
 
-/// Names a session: its volume, the lease that it is under (0 = none), the client's number.
-pub(crate) type SessionKey = (FamilyId, Epoch, u64);
+/// Names a session: its volume, the lease that it is under, the client's number.
+pub(crate) type SessionKey = (FamilyId, Option<Epoch>, u64);
 
 /// The sessions that can be joined.
 pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<LaneSession<E>>>>;
@@ -48,7 +48,7 @@ pub(crate) struct Place<E: Env> {
 /// the client has begun anew.
 pub(crate) fn join<E: Env>(
     hosts: &Rc<Hosts<E>>,
-    (family, epoch): (FamilyId, Epoch),
+    (family, epoch): (FamilyId, Option<Epoch>),
     SessionLane { session, lane }: SessionLane,
 ) -> Place<E> {
     let key = (family, epoch, session);

@@ -124,7 +124,7 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
         request: origin.request,
         answered_below: origin.answered_below,
         holder: origin.holder.0,
-        epoch: origin.epoch.0,
+        epoch: Epoch::encode(origin.epoch),
         crcs: checksums,
     };
     (message, payload)
@@ -169,7 +169,7 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
         request: message.request,
         answered_below: message.answered_below,
         holder: NodeId(message.holder),
-        epoch: Epoch(message.epoch),
+        epoch: Epoch::new(message.epoch),
         ..Origin::default()
     };
     Ok((origin, operation))
@@ -294,7 +294,7 @@ mod tests {
             request: 3,
             answered_below: 2,
             holder: NodeId(4),
-            epoch: Epoch(5),
+            epoch: Epoch::new(5),
             ..Origin::default()
         };
         let operations = [

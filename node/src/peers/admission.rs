@@ -13,7 +13,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Past, Pool, PoolState};
 use ballast_env::Env;
 
@@ -192,8 +192,8 @@ fn known_pool<E: Env>(
     let Some(other) = of_shard().last() else { return Ok(None) };
     let expected = match peer.member {
         // A pool without a member of the cluster group has promised nothing to anybody yet.
-        ReplicaId(0) => of_shard().all(|pool| pool.state == PoolState::Lost),
-        member => state
+        None => of_shard().all(|pool| pool.state == PoolState::Lost),
+        Some(member) => state
             .node(peer.node)
             .is_some_and(|node| node.replacing && node.cluster_member() == member),
     };

@@ -24,8 +24,8 @@ pub struct Identity {
     pub incarnation: u64,
     /// What the pool says of its past, as it was opened.
     pub marks: Marks,
-    /// The pool's member of the cluster group; 0: it has none, as on all shards but the first.
-    pub member: ReplicaId,
+    /// The pool's member of the cluster group. Only shard 0's has one.
+    pub member: Option<ReplicaId>,
     /// The highest feature level that its program knows.
     pub known: Level,
     /// The cluster's feature level, as known there when it said this.
@@ -105,7 +105,7 @@ impl Identity {
             settled: self.marks.settled,
             settled_boot: self.marks.settled_boot,
             offered: self.marks.offered,
-            member: self.member.0,
+            member: self.member.map_or(0, |member| member.0),
             shard: self.shard.0,
             known: self.known.number(),
             level: self.level.number(),
@@ -132,7 +132,7 @@ impl Identity {
                 settled_boot: hello.settled_boot,
                 offered: hello.offered,
             },
-            member: ReplicaId(hello.member),
+            member: (hello.member != 0).then_some(ReplicaId(hello.member)),
             known: Level::from_number(hello.known),
             level: Level::from_number(hello.level),
         };

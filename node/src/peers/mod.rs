@@ -13,5 +13,6 @@ pub(crate) mod inbound;
 pub mod links;
 pub mod raft_codec;
 pub(crate) mod raft_net;
+pub(crate) mod redirect;
 pub(crate) mod transfers;
 pub mod wire;

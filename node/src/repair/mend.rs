@@ -20,10 +20,7 @@ use bytes::Bytes;
 
 use super::refill::Refills;
 use super::{Repair, resync};
-use crate::groups::{DONE, MoveLeaderV1, MovedV1, Told};
-use crate::peers::calls::{Tag, decode};
-use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
+use crate::groups::{MoveLeaderV1, Moved, Told};
 
 const ROUND: Duration = Duration::from_secs(2);
 const FETCH_MAX: Duration = Duration::from_secs(5);
@@ -245,15 +242,8 @@ async fn ask_to_hand_over<E: Env>(
     to: NodeId,
     heir: NodeId,
 ) -> bool {
-    let ask = MoveLeaderV1 { node: heir.0, suspect: group.replica().id().0 };
-    let plain = Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask));
-    let frame = Frame { family: group.replica().family(), ..plain };
-    let reply = repair.links.call(to, Lane::Control, frame, FETCH_MAX).await;
-    match reply.and_then(|reply| decode::<MovedV1>(reply.body)) {
-        Ok(moved) => moved.code == DONE,
-        Err(error) => {
-            tracing::debug!(%to, %error, "not asked to hand over");
-            false
-        }
-    }
+    let ask = MoveLeaderV1::new(heir, Some(group.replica().id()));
+    let moved = repair.groups.ask_to_move(group.replica().family(), to, ask, FETCH_MAX).await;
+    tracing::debug!(%to, ?moved, "asked to hand over");
+    matches!(moved, Ok(Moved::To(_)))
 }

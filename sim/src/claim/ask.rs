@@ -88,8 +88,10 @@ impl Claim {
         let released = self.ask_about(&asking, volume, |node, volume| async move {
             for lease in &volume.leases {
                 // What remains leased can't be deleted.
-                let _ =
-                    node.admin().release_lease_of(&volume, &lease.host, lease.epoch, None).await;
+                let _ = node
+                    .admin()
+                    .release_lease_of(&volume, &lease.host, Some(lease.epoch), None)
+                    .await;
             }
         });
         released.await;
@@ -124,7 +126,7 @@ impl Claim {
     pub(super) async fn release(&self, asking: &Asking<'_>, life: &Life, host: &str, epoch: Epoch) {
         let host = host.to_owned();
         let released = self.ask_about(asking, life.id, |node, volume| async move {
-            let _ = node.admin().release_lease_of(&volume, &host, epoch, None).await;
+            let _ = node.admin().release_lease_of(&volume, &host, Some(epoch), None).await;
         });
         released.await;
     }
@@ -135,7 +137,7 @@ impl Claim {
         asking: &Asking<'_>,
         life: &Life,
         content: Content,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
     ) -> Option<Result<ContentReply, AdminError>> {
         let said = self.ask_about(asking, life.id, |node, volume| async move {
             node.admin().set_volume_content(&volume, Some(content), epoch).await

@@ -49,7 +49,7 @@ pub(super) struct Session<'a> {
     env: &'a SimEnv,
     life: Rc<Life>,
     /// Its lease; 0: without one.
-    epoch: Epoch,
+    epoch: Option<Epoch>,
     /// How long it waits for an answer before it gives the connection up.
     patience: Duration,
     link: RefCell<Option<Link>>,
@@ -63,7 +63,7 @@ impl<'a> Session<'a> {
         rng: &'a Rng,
         env: &'a SimEnv,
         life: Rc<Life>,
-        epoch: Epoch,
+        epoch: Option<Epoch>,
     ) -> Self {
         let patience = Duration::from_millis(*rng.pick(&[100, 3_000, 15_000]));
         let tries = Cell::new(*rng.pick(&[2, 8, 30]));
@@ -152,9 +152,11 @@ impl<'a> Session<'a> {
             let patience_ms = *self.rng.pick(&[30, 1_000, 6_000]);
             let asking = Asking { env: self.env, rng: self.rng, patience_ms };
             let said = self.claim.say(&asking, &self.life, content.clone(), self.epoch).await;
-            self.claim
-                .world
-                .note(format!("{} {}: {content:?}: {said:?}", self.life.number, self.epoch));
+            self.claim.world.note(format!(
+                "{} epoch-{}: {content:?}: {said:?}",
+                self.life.number,
+                Epoch::encode(self.epoch)
+            ));
             match said {
                 Some(Ok(answer)) => {
                     if matches!(content, Content::Formatting(_)) && !answer.refused {
@@ -175,9 +177,11 @@ impl<'a> Session<'a> {
 
     async fn write(&self, link: &Link, range: BlockRange, zeroes: bool, formats: bool) -> Outcome {
         let (oracle, volume) = (&self.life.oracle, self.life.number);
-        let author = Author { attachment: link.1, epoch: self.epoch.0, formats };
+        let author = Author { attachment: link.1, epoch: Epoch::encode(self.epoch), formats };
         let id = oracle.write_begins_by(author, volume, range, zeroes);
-        self.claim.world.note(format!("{volume} {} {id:?} begins {range}", self.epoch));
+        self.claim
+            .world
+            .note(format!("{volume} epoch-{} {id:?} begins {range}", Epoch::encode(self.epoch)));
         let (offset, length) = (range.start * BLOCK_SIZE_U64, range.bytes() as u32);
         let command = if zeroes {
             Command::Trim { offset, length }
@@ -191,7 +195,9 @@ impl<'a> Session<'a> {
             Err(error) if error.is_refusal() => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };
-        self.claim.world.note(format!("{volume} {} {id:?} ends {outcome:?}", self.epoch));
+        self.claim
+            .world
+            .note(format!("{volume} epoch-{} {id:?} ends {outcome:?}", Epoch::encode(self.epoch)));
         self.claim.judge(oracle.write_ends(id, outcome));
         outcome
     }
@@ -231,7 +237,7 @@ impl<'a> Session<'a> {
             self.tries.set(self.tries.get() - 1);
             let link = self.connect().await;
             if link.is_some() {
-                if self.epoch == Epoch(0) {
+                if self.epoch.is_none() {
                     self.tries.set(0);
                 }
                 self.link.replace(link.clone());
@@ -246,8 +252,9 @@ impl<'a> Session<'a> {
         let nodes = self.claim.ballast.any_node(self.rng);
         let target = self.claim.ballast.nbd_address(nodes);
         let (name, structured) = (self.claim.name(), self.rng.chance(500_000));
-        let leased = self.epoch != Epoch(0);
-        let export = if leased { format!("{name}@lease={}", self.epoch.0) } else { name };
+        let leased = self.epoch.is_some();
+        let export =
+            if leased { format!("{name}@lease={}", Epoch::encode(self.epoch)) } else { name };
         if !leased && !self.claim.is_open(&self.life) {
             return None;
         }

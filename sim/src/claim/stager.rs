@@ -46,33 +46,42 @@ impl Stager {
     }
 
     async fn stage(&self, env: &SimEnv, life: Rc<Life>) {
-        let mut epoch = Epoch(0);
+        let mut epoch = None;
         if self.rng.chance(850_000) {
             let Some(taken) = self.take_lease(env, &life).await else { return };
-            epoch = taken;
+            epoch = Some(taken);
         }
         let what = self.choose(&life, epoch);
-        if what == Use::FileSystem && epoch != Epoch(0) {
+        if what == Use::FileSystem
+            && let Some(epoch) = epoch
+        {
             self.formats.set(Some((life.number, epoch)));
         }
-        self.claim.world.note(format!("{} begins {what:?} of {}, {epoch}", self.name, life.number));
+        self.claim.world.note(format!(
+            "{} begins {what:?} of {}, epoch-{}",
+            self.name,
+            life.number,
+            Epoch::encode(epoch)
+        ));
         let session = Session::new(&self.claim, &self.rng, env, life.clone(), epoch);
         session.run(what).await;
         self.claim.world.note(format!("{} ends", self.name));
         drop(session);
-        if epoch != Epoch(0) && self.rng.chance(400_000) {
+        if let Some(epoch) = epoch
+            && self.rng.chance(400_000)
+        {
             let asking = Asking { env, rng: &self.rng, patience_ms: 1_000 };
             self.claim.release(&asking, &life, &self.name, epoch).await;
         }
     }
 
-    fn choose(&self, life: &Life, epoch: Epoch) -> Use {
+    fn choose(&self, life: &Life, epoch: Option<Epoch>) -> Use {
         let what = match self.rng.below(7) {
             0 => Use::Raw,
             1 | 2 => Use::Silent,
             _ => Use::FileSystem,
         };
-        let formats = self.formats.get() == Some((life.number, epoch));
+        let formats = epoch.is_some_and(|epoch| self.formats.get() == Some((life.number, epoch)));
         // What it writes under the lease under which it may format counts as making the file system: it
         // says so before it does anything else with it.
         if formats && what == Use::Silent { Use::Raw } else { what }
@@ -92,7 +101,7 @@ impl Stager {
         if self.granted.replace(now) != now {
             life.oracle.attached(life.number, began);
         }
-        life.oracle.epoch_in_force(life.number, epoch.0);
+        life.oracle.epoch_in_force(life.number, epoch.get());
         Some(epoch)
     }
 }

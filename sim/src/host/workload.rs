@@ -525,7 +525,7 @@ impl Host {
             env.world().note(format!("{} lease {taken:?}", self.export));
             self.epoch.set(taken);
         }
-        self.epoch.get().map(|epoch| format!("{}@lease={}", self.export, epoch.0))
+        self.epoch.get().map(|epoch| format!("{}@lease={}", self.export, epoch.get()))
     }
 
     /// A server that refuses the export may do so because another host has the lease now.

@@ -88,7 +88,7 @@ impl ScriptHost {
         let epoch = self.lease.take().expect("it has one").epoch;
         let (host, name) = (format!("host-{}", self.id().0), volume_name(self.volume as usize));
         let release = move |node: Node<SimEnv>| async move {
-            node.admin().release_lease(&name, &host, epoch, None).await
+            node.admin().release_lease(&name, &host, Some(epoch), None).await
         };
         assert_eq!(scene.ask(through, release).await, Ok(true));
     }
@@ -97,7 +97,7 @@ impl ScriptHost {
         let name = volume_name(self.volume as usize);
         match self.lease.get() {
             None => name,
-            Some(lease) => format!("{name}@lease={}", lease.epoch.0),
+            Some(lease) => format!("{name}@lease={}", lease.epoch.get()),
         }
     }
 
@@ -129,7 +129,7 @@ impl ScriptHost {
 
     /// Whether a node lets it in as a writer under that lease, whosever it is; asked once.
     pub async fn can_attach_under(&self, through: NodeId, epoch: Epoch) -> bool {
-        let export = format!("{}@lease={}", volume_name(self.volume as usize), epoch.0);
+        let export = format!("{}@lease={}", volume_name(self.volume as usize), epoch.get());
         self.try_connect(through, &export).await.is_some()
     }
 

@@ -231,7 +231,7 @@ impl World {
     /// A host that may write does so through node 2; a volume with this name is used without a lease.
     fn writers(&self, volume: &ballast_cluster::Volume) -> Vec<v1::Writer> {
         let may_write = volume.leases.iter().filter(|lease| !lease.read_only);
-        let leased = may_write.map(|lease| v1::Writer { node: 2, epoch: lease.epoch.0 });
+        let leased = may_write.map(|lease| v1::Writer { node: 2, epoch: lease.epoch.get() });
         let unleased = (volume.name == "open").then_some(v1::Writer { node: 1, epoch: 0 });
         leased.chain(unleased).collect()
     }
@@ -377,7 +377,7 @@ impl Admin for Fixture {
         // After two looks of three at this one, somebody else comes first.
         if volume.name == "busy" && volume.lease_revision % 3 != 2 {
             let (host, seen_revision) = ("other".to_owned(), Some(volume.lease_revision));
-            let (volume, epoch) = (volume.id, Epoch(0));
+            let (volume, epoch) = (volume.id, None);
             world.apply(Command::ReleaseLease { volume, host, epoch, seen_revision })?;
         }
         if self.makes_ready {
@@ -467,7 +467,7 @@ impl Admin for Fixture {
             request.into_inner();
         assert!(seen_revision.is_some(), "it could be carried out late");
         let before = world.find(&volume)?;
-        let (volume, epoch) = (before.id, Epoch(epoch));
+        let (volume, epoch) = (before.id, Epoch::new(epoch));
         let command = Command::ReleaseLease { volume, host, epoch, seen_revision };
         let Reply::Volume(after) = world.apply(command)? else { panic!("not a volume") };
         let released = after.leases.len() < before.leases.len();

@@ -11,7 +11,7 @@ pub fn lease(volume: &ballast_cluster::Volume, it: &ballast_cluster::Lease) -> v
         host: it.host.clone(),
         mode: 0,
         read_only: it.read_only,
-        epoch: it.epoch.0,
+        epoch: it.epoch.get(),
         acquired_at_ms: it.acquired_at_ms,
         reason: it.reason.clone(),
     };

@@ -1,0 +1,91 @@
+//! Gets an administrator's request to the leader of a volume, wherever that is.
+
+use std::time::Duration;
+
+use ballast_block::{Epoch, FamilyId, NodeId, VolumeId};
+use ballast_cluster::Volume;
+use ballast_env::Env;
+use bytes::Bytes;
+use prost::Message;
+use thiserror::Error;
+
+use super::Groups;
+use crate::peers::calls::decode;
+use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
+use crate::peers::redirect::Redirect;
+use crate::peers::wire::{Frame, Kind};
+
+/// Longest that an administrator waits for a family to take its leases or content over: an election
+/// and some.
+const INSTALL_MAX: Duration = Duration::from_secs(10);
+
+/// Longest wait for one answer of one node.
+const ATTEMPT_MAX: Duration = Duration::from_secs(2);
+
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// Why a family did not take over what it was told.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum LeaseError {
+    /// There is no such volume.
+    #[error("there is no volume {0}: see the list of volumes")]
+    VolumeUnknown(VolumeId),
+    /// No leader answered in time. What the cluster group has decided stands: asked again, it goes on.
+    #[error("volume {0:?} has no quorum of replicas: check its nodes, then ask again")]
+    NoQuorum(String),
+    /// What was said of a volume's content was said by who may not write to it.
+    #[error(
+        "lease {} of volume {volume:?} is not in force, or only reads: what it says of the content \
+         is not taken", .epoch.get()
+    )]
+    NotLeased {
+        /// The volume's name.
+        volume: String,
+        /// The lease.
+        epoch: Epoch,
+    },
+}
+
+/// Tries `ask` on one node after another until the volume's leader has answered.
+pub(super) async fn at_leader<E: Env, T>(
+    groups: &Groups<E>,
+    volume: &Volume,
+    ask: impl AsyncFn(NodeId) -> Result<T, Redirect>,
+) -> Result<T, LeaseError> {
+    let end = groups.env.now().after(INSTALL_MAX);
+    let mut hint = None;
+    for turn in 0.. {
+        if let Some(target) = hint.take().or_else(|| likely_leader(groups, volume.family, turn)) {
+            match ask(target).await {
+                Ok(reply) => return Ok(reply),
+                Err(redirect) => hint = redirect.hint(),
+            }
+        }
+        if groups.env.now() >= end || *groups.stopping.borrow() {
+            break;
+        }
+        groups.env.sleep(RETRY_PAUSE).await;
+    }
+    Err(LeaseError::NoQuorum(volume.name.clone()))
+}
+
+/// One attempt on another node.
+pub(super) async fn call<E: Env, M: Message + Default>(
+    groups: &Groups<E>,
+    target: NodeId,
+    family: FamilyId,
+    body: Bytes,
+) -> Result<M, PeerError> {
+    let frame = Frame { family, ..Frame::plain(Kind::Call, 0, body) };
+    decode(groups.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
+}
+
+/// Who this node believes to lead, then each node that has a replica in turn.
+fn likely_leader<E: Env>(groups: &Groups<E>, family: FamilyId, turn: usize) -> Option<NodeId> {
+    let own = groups.families.borrow().get(&family).and_then(|family| family.group().leader_node());
+    let state = groups.cluster.state();
+    let nodes: Vec<NodeId> = state.replicas_of(family).map(|replica| replica.node).collect();
+    let in_turn = nodes.get(turn % nodes.len().max(1)).copied();
+    own.filter(|_| turn.is_multiple_of(2)).or(in_turn)
+}

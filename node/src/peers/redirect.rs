@@ -1,0 +1,100 @@
+//! The answer of a node that was asked as a group's leader and can't act as one.
+//!
+//! Every reply to such a call begins with a code and a node. Codes 0 to 2 mean the same in all of
+//! them; a call's own refusals follow from 3 on.
+
+use ballast_block::NodeId;
+use ballast_volume::family::ExecuteError;
+use ballast_volume::group::ProposeError;
+use ballast_volume::read_gate::GateShut;
+
+use super::connection::PeerError;
+
+/// The code of a call that succeeded.
+pub(crate) const DONE: u32 = 0;
+const NOT_LEADER: u32 = 1;
+const UNAVAILABLE: u32 = 2;
+
+/// The caller must ask elsewhere, or again. What it asked for may have happened all the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Redirect {
+    /// The member there does not lead; it may know who does.
+    NotLeader(Option<NodeId>),
+    /// No member runs there, or the node gave no answer that this one understands.
+    Unavailable,
+}
+
+impl Redirect {
+    /// As the code and the node of a reply.
+    pub(crate) fn encode(self) -> (u32, u32) {
+        match self {
+            Self::NotLeader(hint) => (NOT_LEADER, hint.map_or(0, |node| node.0)),
+            Self::Unavailable => (UNAVAILABLE, 0),
+        }
+    }
+
+    /// Passes a reply that reports success. An unknown code never does.
+    pub(crate) fn check(code: u32, node: u32) -> Result<(), Self> {
+        match code {
+            DONE => Ok(()),
+            NOT_LEADER => Err(Self::NotLeader((node != 0).then_some(NodeId(node)))),
+            _ => Err(Self::Unavailable),
+        }
+    }
+
+    /// The node that is said to lead.
+    pub(crate) fn hint(self) -> Option<NodeId> {
+        match self {
+            Self::NotLeader(hint) => hint,
+            Self::Unavailable => None,
+        }
+    }
+}
+
+impl From<ExecuteError> for Redirect {
+    fn from(error: ExecuteError) -> Self {
+        match error {
+            ExecuteError::NotLeader { hint } => Self::NotLeader(hint),
+            ExecuteError::Stopped | ExecuteError::NoRoomYet | ExecuteError::Failed(_) => {
+                Self::Unavailable
+            }
+        }
+    }
+}
+
+impl From<ProposeError> for Redirect {
+    fn from(error: ProposeError) -> Self {
+        ExecuteError::from(error).into()
+    }
+}
+
+impl From<GateShut> for Redirect {
+    fn from(shut: GateShut) -> Self {
+        Self::NotLeader(shut.hint)
+    }
+}
+
+impl From<PeerError> for Redirect {
+    fn from(_: PeerError) -> Self {
+        Self::Unavailable
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn codes_are_frozen_and_an_unknown_one_is_no_success() {
+        for (redirect, wire) in [
+            (Redirect::NotLeader(Some(NodeId(3))), (1, 3)),
+            (Redirect::NotLeader(None), (1, 0)),
+            (Redirect::Unavailable, (2, 0)),
+        ] {
+            assert_eq!(redirect.encode(), wire);
+            assert_eq!(Redirect::check(wire.0, wire.1), Err(redirect));
+        }
+        assert_eq!(Redirect::check(0, 0), Ok(()));
+        assert_eq!(Redirect::check(99, 0), Err(Redirect::Unavailable));
+    }
+}

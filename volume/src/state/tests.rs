@@ -1,0 +1,294 @@
+//! What apply decides on each command, and the state's stored form.
+
+use ballast_block::AlignedBuf;
+
+use super::*;
+use crate::command::GrantV1;
+
+fn attach(state: &mut FamilyState, attachment: u64, seen_generation: u64) -> ControlReply {
+    attach_under(state, attachment, seen_generation, 0)
+}
+
+fn attach_under(
+    state: &mut FamilyState,
+    attachment: u64,
+    seen_generation: u64,
+    epoch: u64,
+) -> ControlReply {
+    let attach = AttachV1 { attachment, node: 1, seen_generation, epoch };
+    control(state, FamilyCommand::Attach(attach))
+}
+
+fn lease(state: &mut FamilyState, revision: u64, grants: &[(u64, bool, bool)]) {
+    let grant = |&(epoch, writes, shared): &_| GrantV1 { epoch, writes, shared };
+    let grants = grants.iter().map(grant).collect();
+    let reply = control(state, FamilyCommand::SetLeases(SetLeasesV1 { revision, grants }));
+    assert!(reply.refusal().is_none());
+}
+
+fn origin((attachment, generation, epoch): (u64, u64, u64), request: u64) -> Origin {
+    let (attachment, generation) = (AttachmentId(attachment), Generation(generation));
+    Origin { attachment, generation, epoch: Epoch::new(epoch), request, ..Origin::default() }
+}
+
+fn write_under(state: &mut FamilyState, who: (u64, u64, u64), request: u64) -> Decision {
+    let origin = origin(who, request);
+    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+}
+
+fn is_written(decision: Decision) -> bool {
+    matches!(decision, Decision::Write { .. })
+}
+
+fn control(state: &mut FamilyState, command: FamilyCommand) -> ControlReply {
+    match state.decide(&Command::control(command.to_log())) {
+        Decision::Nothing(ApplyReply::Control(bytes)) => ControlReply::decode(bytes).unwrap(),
+        other => panic!("{other:?}"),
+    }
+}
+
+fn write(state: &mut FamilyState, attachment: u64, generation: u64, request: u64) -> Decision {
+    let answered_below = request.saturating_sub(4);
+    let origin = Origin { answered_below, ..origin((attachment, generation, 0), request) };
+    state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
+}
+
+fn rejected(rejection: Rejection) -> Decision {
+    Decision::Nothing(ApplyReply::Rejected(rejection))
+}
+
+fn fresh() -> FamilyState {
+    FamilyState::new(&FoundingV1 { name: "v".into(), size: 1 << 20 })
+}
+
+#[test]
+fn only_the_newest_generation_writes() {
+    let mut state = fresh();
+    assert_eq!(write(&mut state, 7, 1, 1), rejected(Rejection::StaleGeneration));
+    assert_eq!(attach(&mut state, 7, 0).generation, 1);
+    assert!(matches!(write(&mut state, 7, 1, 1), Decision::Write { .. }));
+    assert!(attach(&mut state, 8, 0).refusal().is_some(), "a race lost");
+    assert_eq!(attach(&mut state, 8, 1).generation, 2);
+    assert_eq!(write(&mut state, 7, 1, 2), rejected(Rejection::StaleGeneration));
+    assert!(matches!(write(&mut state, 8, 2, 1), Decision::Write { .. }));
+    assert!(attach(&mut state, 8, 1).refusal().is_none(), "a retry is answered alike");
+    let detach = DetachV1 { attachment: 7, generation: 1 };
+    control(&mut state, FamilyCommand::Detach(detach));
+    assert_eq!(state.writer().map(|it| it.attachment.0), Some(8));
+    let detach = DetachV1 { attachment: 8, generation: 2 };
+    control(&mut state, FamilyCommand::Detach(detach));
+    assert_eq!(state.writer().map(|it| it.attachment.0), None);
+    assert_eq!(write(&mut state, 8, 2, 2), rejected(Rejection::StaleGeneration));
+}
+
+#[test]
+fn what_will_be_rejected_is_known_once_its_attachment_was_here() {
+    let mut state = fresh();
+    let said = |state: &FamilyState, who| state.foregone(&origin(who, 1));
+    assert_eq!(said(&state, (7, 1, 0)), None, "a new leader may not have applied it yet");
+    attach(&mut state, 7, 0);
+    assert_eq!(said(&state, (7, 1, 0)), None);
+    assert!(is_written(write(&mut state, 7, 1, 1)));
+    assert_eq!(said(&state, (7, 1, 0)), Some(Rejection::Duplicate));
+    attach(&mut state, 8, 1);
+    assert_eq!(said(&state, (7, 1, 0)), Some(Rejection::StaleGeneration));
+    assert_eq!(said(&state, (8, 2, 0)), None);
+}
+
+#[test]
+fn a_retry_is_applied_once_also_after_a_restore() {
+    let mut state = fresh();
+    attach(&mut state, 7, 0);
+    for request in [1, 3, 2, 9] {
+        assert!(matches!(write(&mut state, 7, 1, request), Decision::Write { .. }));
+    }
+    let mut again = fresh();
+    again.restore(&state.encode()).unwrap();
+    assert_eq!(again.encode(), state.encode());
+    for request in [1, 3, 9, 4] {
+        assert_eq!(write(&mut again, 7, 1, request), rejected(Rejection::Duplicate));
+    }
+    assert!(matches!(write(&mut again, 7, 1, 6), Decision::Write { .. }));
+}
+
+#[test]
+fn size_only_grows_and_bounds_writes() {
+    let mut state = fresh();
+    attach(&mut state, 7, 0);
+    assert!(
+        control(&mut state, FamilyCommand::Resize(ResizeV1 { size: 4096 })).refusal().is_some()
+    );
+    let body = Body::Trim { start: 255, count: 2 };
+    let command = Command { origin: origin((7, 1, 0), 1), body };
+    assert_eq!(state.decide(&command), rejected(Rejection::OutsideVolume));
+    control(&mut state, FamilyCommand::Resize(ResizeV1 { size: 2 << 20 }));
+    assert!(matches!(state.decide(&command), Decision::Trim { .. }));
+}
+
+#[test]
+fn a_new_lease_fences_what_the_old_holder_still_sends() {
+    let mut state = fresh();
+    lease(&mut state, 1, &[(1, true, false)]);
+    assert_eq!(attach(&mut state, 6, 0).refusal(), Some(Refusal::Leased));
+    assert_eq!(attach_under(&mut state, 6, 0, 2).refusal(), Some(Refusal::NotLeased));
+    assert_eq!(attach_under(&mut state, 7, 0, 1).generation, 1);
+    assert!(is_written(write_under(&mut state, (7, 1, 1), 1)));
+    assert_eq!(write_under(&mut state, (7, 1, 0), 2), rejected(Rejection::StaleEpoch));
+
+    lease(&mut state, 2, &[(2, true, false)]);
+    assert_eq!(write_under(&mut state, (7, 1, 1), 2), rejected(Rejection::StaleEpoch));
+    assert_eq!(attach_under(&mut state, 8, 1, 2).generation, 2);
+    lease(&mut state, 1, &[(1, true, false)]);
+    assert_eq!(attach_under(&mut state, 9, 2, 1).refusal(), Some(Refusal::NotLeased), "came late");
+    assert!(is_written(write_under(&mut state, (8, 2, 2), 1)));
+
+    lease(&mut state, 3, &[]);
+    assert_eq!(write_under(&mut state, (8, 2, 2), 2), rejected(Rejection::StaleEpoch));
+    assert_eq!(attach(&mut state, 10, 2).generation, 3, "nobody leases it any more");
+    lease(&mut state, 4, &[(3, false, true)]);
+    assert_eq!(write(&mut state, 10, 3, 1), rejected(Rejection::StaleGeneration));
+    assert_eq!(
+        attach_under(&mut state, 11, 3, 3).refusal(),
+        Some(Refusal::NotLeased),
+        "it only reads"
+    );
+}
+
+#[test]
+fn holders_of_shared_leases_write_side_by_side() {
+    let mut state = fresh();
+    lease(&mut state, 1, &[(1, true, true), (2, true, true)]);
+    assert_eq!(attach_under(&mut state, 7, 0, 1).generation, 1);
+    assert_eq!(attach_under(&mut state, 8, 1, 2).generation, 2);
+    for request in [1, 2] {
+        assert!(is_written(write_under(&mut state, (7, 1, 1), request)));
+        assert!(is_written(write_under(&mut state, (8, 2, 2), request)));
+    }
+    assert_eq!(attach_under(&mut state, 9, 2, 1).generation, 3, "the first host comes again");
+    assert_eq!(write_under(&mut state, (7, 1, 1), 3), rejected(Rejection::StaleGeneration));
+    assert!(is_written(write_under(&mut state, (8, 2, 2), 3)));
+
+    let mut again = fresh();
+    again.restore(&state.encode()).unwrap();
+    assert_eq!(again.encode(), state.encode());
+    assert_eq!(write_under(&mut again, (8, 2, 2), 3), rejected(Rejection::Duplicate));
+    lease(&mut again, 2, &[(1, true, true)]);
+    assert_eq!(write_under(&mut again, (8, 2, 2), 4), rejected(Rejection::StaleEpoch));
+    assert!(is_written(write_under(&mut again, (9, 3, 1), 1)));
+}
+
+#[test]
+fn the_record_decides_on_formatting() {
+    let mut state = fresh();
+    let ask = |state: &mut FamilyState, kind, fs_type: &str| {
+        let content = Some(SetContentV1 { kind, fs_type: fs_type.to_owned() });
+        control(state, FamilyCommand::SetContent(SetContentUnderV1 { content, epoch: 0 }))
+    };
+    assert!(ask(&mut state, 2, "xfs").refusal().is_none());
+    assert!(ask(&mut state, 2, "ext4").refusal().is_none(), "nobody has used it");
+    attach(&mut state, 7, 0);
+    assert!(is_written(write(&mut state, 7, 1, 1)));
+    let reply = ask(&mut state, 3, "ext4");
+    assert_eq!(
+        (reply.refusal().is_some(), reply.content.kind, &reply.content.fs_type[..]),
+        (false, 3, "ext4")
+    );
+    let reply = ask(&mut state, 2, "ext4");
+    assert_eq!(
+        (reply.refusal().is_some(), reply.content.kind, reply.ever_written),
+        (true, 3, true)
+    );
+    let mut again = fresh();
+    again.restore(&state.encode()).unwrap();
+    assert_eq!(again.content(), (&Content::Filesystem("ext4".into()), true));
+
+    let mut raw = fresh();
+    attach(&mut raw, 7, 0);
+    assert!(is_written(write(&mut raw, 7, 1, 1)));
+    assert!(ask(&mut raw, 2, "ext4").refusal().is_some(), "somebody wrote to it");
+}
+
+#[test]
+fn what_a_former_holder_says_of_the_content_is_refused() {
+    let mut state = fresh();
+    let set = |state: &mut FamilyState, epoch, kind| {
+        let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
+        let said = SetContentUnderV1 { content, epoch };
+        let reply = control(state, FamilyCommand::SetContent(said));
+
+        (reply.refusal(), reply.content.kind)
+    };
+    assert_eq!(set(&mut state, 1, 2), (Some(Refusal::NotLeased), 1), "nobody leases it");
+
+    lease(&mut state, 1, &[(1, true, false)]);
+    assert_eq!(set(&mut state, 1, 2), (None, 2));
+    // Another host takes the lease, and formats anew; then the first one is done.
+    lease(&mut state, 2, &[(2, true, false)]);
+    assert_eq!(set(&mut state, 2, 2), (None, 2));
+    assert_eq!(set(&mut state, 1, 3), (Some(Refusal::NotLeased), 2));
+    assert_eq!(set(&mut state, 2, 3), (None, 3));
+    assert_eq!(set(&mut state, 2, 2), (Some(Refusal::ContentConflict), 3), "it holds data");
+    lease(&mut state, 3, &[(3, false, true)]);
+    assert_eq!(set(&mut state, 3, 3), (Some(Refusal::NotLeased), 3), "it only reads");
+}
+
+/// never-format-data: what another host wrote meanwhile is not formatted.
+#[test]
+fn a_write_under_another_lease_ends_formatting() {
+    let set = |state: &mut FamilyState, epoch, kind| {
+        let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
+        let reply = control(state, FamilyCommand::SetContent(SetContentUnderV1 { content, epoch }));
+        (reply.refusal(), reply.content.kind)
+    };
+    let begun = || {
+        let mut state = fresh();
+        lease(&mut state, 1, &[(1, true, false)]);
+        assert_eq!(set(&mut state, 2, 2), (Some(Refusal::NotLeased), 1));
+        assert_eq!(set(&mut state, 1, 2), (None, 2));
+        assert_eq!(attach_under(&mut state, 7, 0, 1).generation, 1);
+        assert!(is_written(write_under(&mut state, (7, 1, 1), 1)));
+        lease(&mut state, 2, &[(2, true, false)]);
+        let mut again = fresh();
+        again.restore(&state.encode()).unwrap();
+        assert_eq!(again.encode(), state.encode());
+        again
+    };
+    let mut died = begun();
+    assert_eq!(write_under(&mut died, (7, 1, 1), 2), rejected(Rejection::StaleEpoch));
+    assert_eq!(set(&mut died, 2, 2), (None, 2), "who began it is out");
+    assert_eq!(set(&mut died, 2, 3), (None, 3));
+
+    let mut used = begun();
+    assert_eq!(attach_under(&mut used, 8, 1, 2).generation, 2);
+    assert!(is_written(write_under(&mut used, (8, 2, 2), 1)));
+    lease(&mut used, 3, &[(3, true, false)]);
+    assert_eq!(
+        set(&mut used, 3, 2),
+        (Some(Refusal::ContentConflict), 4),
+        "it holds what host 2 wrote"
+    );
+    assert_eq!(set(&mut used, 0, 2), (Some(Refusal::ContentConflict), 4));
+}
+
+/// Held by files that were written once: a difference is a new version.
+#[test]
+fn states_of_each_version_stay_as_they_are() {
+    let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
+    let mut state = fresh();
+    lease(&mut state, 1, &[(5, true, true), (6, false, true)]);
+    attach_under(&mut state, 7, 0, 5);
+    assert_eq!(include_str!("../golden/state-v2.txt").trim(), hex(&state.encode()));
+    let content = Some(SetContentV1 { kind: 2, fs_type: "ext4".into() });
+    let said = SetContentUnderV1 { content, epoch: 5 };
+    control(&mut state, FamilyCommand::SetContent(said));
+    assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
+    assert_eq!(include_str!("../golden/state-v3.txt").trim(), hex(&state.encode()));
+}
+
+#[test]
+fn a_state_of_an_unknown_version_is_refused() {
+    for version in [1, STATE_VERSION + 1] {
+        let state = StateV1 { version, ..StateV1::decode(fresh().encode()).unwrap() };
+        assert!(fresh().restore(&state.encode_to_vec()).is_err());
+    }
+}
