@@ -49,7 +49,7 @@ pub struct Acks {
     /// When members were told that they have forgotten something.
     told: Rc<RefCell<BTreeMap<u64, Instant>>>,
     wanted_gone: Rc<Cell<u64>>,
-    unsendable: Rc<Cell<u64>>,
+    unsendable: Rc<Cell<Option<u64>>>,
     heard: Rc<Notify>,
 }
 
@@ -143,12 +143,12 @@ impl Acks {
 
     /// The entry at this index can't be read here, and won't be: no stream should wait for it or for
     /// one before it. 0: all can be read.
-    pub fn set_unsendable(&self, index: u64) {
+    pub fn set_unsendable(&self, index: Option<u64>) {
         self.unsendable.set(index);
     }
 
     /// The entry that can't be sent, or 0.
-    pub fn unsendable(&self) -> u64 {
+    pub fn unsendable(&self) -> Option<u64> {
         self.unsendable.get()
     }
 

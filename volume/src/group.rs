@@ -483,7 +483,7 @@ impl<E: Env> Group<E> {
             others.max_by_key(|(_, matched)| **matched).map(|(&id, _)| ReplicaId(id))
         };
         let heir = heir.ok_or(ProposeError::NotLeader { hint: None })?;
-        self.set_unsendable(index);
+        self.set_unsendable(Some(index));
         self.transfer(heir).await
     }
 
@@ -507,8 +507,8 @@ impl<E: Env> Group<E> {
     }
 
     /// Notes that the entry at `index` can't be sent from here, so that no stream waits for it; with
-    /// 0, that all can.
-    pub fn set_unsendable(&self, index: u64) {
+    /// `None`, that all can.
+    pub fn set_unsendable(&self, index: Option<u64>) {
         self.inner.acks.set_unsendable(index);
     }
 

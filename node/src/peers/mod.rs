@@ -4,6 +4,8 @@
 //! heartbeat or vote waits behind a megabyte of payload (hazard 26).
 
 pub(crate) mod admission;
+mod append_sender;
+mod append_stream;
 pub mod calls;
 pub mod connection;
 mod dial;

@@ -82,7 +82,7 @@ async fn mend_entries<E: Env>(
     let (mut applied, mut ahead) = (None, None);
     let damaged = replica.damaged_entries();
     if damaged.is_empty() || group.leading_term().is_none() {
-        group.set_unsendable(0);
+        group.set_unsendable(None);
     }
     for id in damaged.into_iter().take(ENTRIES_PER_ROUND) {
         let payload = match fetch(repair, group, id).await {
@@ -130,7 +130,7 @@ async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
         return;
     }
     if group.leading_term().is_some() {
-        group.set_unsendable(id.index);
+        group.set_unsendable(Some(id.index));
     }
     if group.purge_log(id).await {
         tracing::warn!(replica = %replica.id(), %id,

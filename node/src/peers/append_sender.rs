@@ -1,0 +1,214 @@
+//! The sending half of a stream of AppendEntries: one frame per request.
+//!
+//! Step 5 of a write, between openraft and the connection. After a small frame the next one waits for
+//! the answer, and so carries more entries. Large frames are pipelined.
+
+use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::types::{LogId, TypeConfig};
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use futures_util::{Stream, StreamExt};
+use openraft::raft::AppendEntriesRequest;
+
+use super::connection::{Connection, PeerError};
+use super::links::Lane;
+use super::raft_codec as codec;
+use super::raft_net::{Asked, RaftClient};
+use super::wire::{Frame, Kind};
+
+/// Longest that news of a commit waits for entries to travel with. Only followers learn of it, who
+/// apply a little later: a frame of its own would cost each of them, and this node, as much as an
+/// entry.
+const COMMIT_HOLD: Duration = Duration::from_millis(5);
+
+/// A frame with fewer bytes of entries has to be answered before the next ones are sent: what is
+/// proposed meanwhile travels together and shares a disk write and an answer (a fifth of a 4 KiB
+/// write's CPU at a depth of 32). Larger ones follow each other without a pause, so that the network
+/// and the disk work at the same time.
+const PIPELINE_FRAME_BYTES: usize = 256 << 10;
+
+/// A frame that waits for its answer.
+pub(super) struct Sent {
+    pub asked: Asked,
+    /// Of entries.
+    pub bytes: usize,
+    /// The index of the first entry, if there is one.
+    pub first: Option<u64>,
+    /// See [`RaftClient::skip_damaged`].
+    pub skips: bool,
+}
+
+/// What the two halves of a stream share.
+pub(super) struct Progress {
+    /// The frames without an answer, oldest first.
+    pub unanswered: RefCell<VecDeque<Sent>>,
+    pub ended: Cell<bool>,
+    /// When the oldest unanswered frame became the oldest.
+    pub since: Cell<Instant>,
+    pub error: RefCell<Option<PeerError>>,
+    pub changed: tokio::sync::Notify,
+    /// Told of each answer.
+    pub received: tokio::sync::Notify,
+}
+
+impl Progress {
+    pub fn new(now: Instant) -> Self {
+        let (unanswered, ended, error, changed, received) = Default::default();
+        Self { unanswered, ended, since: Cell::new(now), error, changed, received }
+    }
+
+    /// Whether the next frame may go.
+    fn may_send(&self) -> bool {
+        let is_small = |sent: &Sent| (1..PIPELINE_FRAME_BYTES).contains(&sent.bytes);
+        !self.unanswered.borrow().iter().any(is_small)
+    }
+
+    fn push(&self, sent: Sent) {
+        let mut unanswered = self.unanswered.borrow_mut();
+        if unanswered.is_empty() {
+            self.since.set(sent.asked.sent);
+        }
+        unanswered.push_back(sent);
+    }
+}
+
+/// The task that sends a stream's frames.
+pub(super) struct Sender<E: Env> {
+    pub client: RaftClient<E>,
+    pub connection: Connection,
+    pub id: u64,
+    pub progress: Rc<Progress>,
+}
+
+impl<E: Env> Sender<E> {
+    pub async fn run<S>(self, mut input: S)
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    {
+        let mut requests = Requests { input: &mut input, held: None, last: None, timer: None };
+        let outcome = self.send_all(&mut requests).await;
+        self.progress.error.replace(outcome.err());
+        let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
+        self.progress.ended.set(true);
+        self.progress.changed.notify_one();
+    }
+
+    async fn send_all<S>(&self, requests: &mut Requests<'_, S>) -> Result<(), PeerError>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
+    {
+        let Self { client, progress, .. } = self;
+        loop {
+            while !progress.may_send() {
+                progress.received.notified().await;
+            }
+            let Some(mut request) = requests.next(&client.env).await else { return Ok(()) };
+            if waits_for(&request, client.acks.unsendable()) {
+                return Err(PeerError::BehindRetention);
+            }
+            // A heartbeat must succeed also where the member lacks the entry.
+            let skips = client.lane == Lane::Data && client.skip_damaged(&mut request);
+            self.send(&request, skips).await?;
+            if skips {
+                // The next stream begins behind what the member then has.
+                return Ok(());
+            }
+        }
+    }
+
+    async fn send(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+        skips: bool,
+    ) -> Result<(), PeerError> {
+        let (body, payload) = codec::encode_append(request);
+        let first = request.entries.first().map(|entry| entry.log_id.index);
+        let bytes = first.map_or(0, |_| body.len() + payload.iter().map(Bytes::len).sum::<usize>());
+        let asked = self.client.asked(request.vote.leader_id.term);
+        if let Some(commit) = request.leader_commit {
+            self.client.acks.note_commit(asked.sent, commit.index);
+        }
+        self.progress.push(Sent { asked, bytes, first, skips });
+        // A full queue is no reason to start over: a follower that catches up is as slow as its disk.
+        let frame = Frame { payload, ..self.client.frame(Kind::Append, self.id, body) };
+        self.connection.send_in_turn(frame).await?;
+        self.progress.changed.notify_one();
+        Ok(())
+    }
+}
+
+/// Whether this request is empty because entries up to `unsendable` can't be read: a stream that
+/// waits for them would hold them for ever.
+fn waits_for(request: &AppendEntriesRequest<TypeConfig>, unsendable: Option<u64>) -> bool {
+    let below = request.prev_log_id.is_some_and(|prev| Some(prev.index) < unsendable);
+    below && request.entries.is_empty()
+}
+
+/// The requests of a stream, without those that only tell a commit which the next one tells, too.
+///
+/// openraft matches answers to requests by log id alone, so one that is never sent lacks no answer.
+struct Requests<'a, S> {
+    input: &'a mut S,
+    held: Option<AppendEntriesRequest<TypeConfig>>,
+    /// The last entry sent: what repeats it is no probe for the follower's log.
+    last: Option<LogId>,
+    /// Started with the first that is held, and again only after its end: to start a timer costs a
+    /// system call, so not each one held has its own.
+    timer: Option<LocalBoxFuture<'static, ()>>,
+}
+
+impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S> {
+    async fn next<E: Env>(&mut self, clock: &E) -> Option<AppendEntriesRequest<TypeConfig>> {
+        loop {
+            let request = if self.held.is_some() {
+                let timer = self.timer.get_or_insert_with(|| Box::pin(clock.sleep(COMMIT_HOLD)));
+                tokio::select! {
+                    biased;
+                    request = self.input.next() => request,
+                    () = timer => {
+                        self.timer = None;
+                        return self.held.take();
+                    }
+                }
+            } else {
+                self.input.next().await
+            };
+            // What comes later in a stream tells at least as much: it takes the place of what waits.
+            let Some(request) = request else { return self.held.take() };
+            self.held = None;
+            match request.entries.last() {
+                Some(entry) => self.last = Some(entry.log_id),
+                None if self.last.is_some() && self.last == request.prev_log_id => {
+                    self.held = Some(request);
+                    continue;
+                }
+                None => {}
+            }
+            return Some(request);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_unanswered_small_frame_holds_the_next_one_back() {
+        let progress = Progress::new(Instant(0));
+        for (at, bytes, may_send) in
+            [(5, 0, true), (6, PIPELINE_FRAME_BYTES, true), (7, 4096, false)]
+        {
+            let asked = Asked { term: 1, sent: Instant(at), acknowledged: None };
+            progress.push(Sent { asked, bytes, first: None, skips: false });
+            assert_eq!(progress.may_send(), may_send, "{bytes} bytes");
+            assert_eq!(progress.since.get(), Instant(5), "the wait counts from the oldest frame");
+        }
+    }
+}
