@@ -28,6 +28,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{AttachmentId, FamilyId, NodeId, ReplicaId, ShardId};
 use ballast_cluster::PoolStart;
@@ -79,11 +80,9 @@ pub(crate) struct Groups<E: Env> {
     /// Attachments that a client of this node holds now.
     attachments: RefCell<BTreeMap<AttachmentId, FamilyId>>,
     /// Whether the cluster has accepted this start of the pool.
-    announced: Cell<bool>,
+    standing: RefCell<Standing>,
     /// A later start of the pool that the cluster knows, as it told this process.
     told: Cell<Option<PoolStart>>,
-    /// Why the cluster does not take this pool, for ever, if so.
-    refused: RefCell<Option<String>>,
     /// Why the cluster group refused this start when it was asked last; it is asked again.
     not_accepted: RefCell<Option<String>>,
 }
@@ -112,9 +111,9 @@ impl<E: Env> Groups<E> {
             told_of: RefCell::default(),
             changing: RefCell::default(),
             attachments: RefCell::default(),
-            announced: Cell::new(false),
+            standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),
-            refused: RefCell::default(),
+
             not_accepted: RefCell::default(),
         })
     }
@@ -146,12 +145,15 @@ impl<E: Env> Groups<E> {
 
     /// Whether the cluster has accepted this start of the pool.
     pub(crate) fn is_accepted(&self) -> bool {
-        self.announced.get()
+        *self.standing.borrow() == Standing::Accepted
     }
 
     /// Why the cluster has refused this pool for good, if it has.
     pub(crate) fn refusal(&self) -> Option<String> {
-        self.refused.borrow().clone()
+        match &*self.standing.borrow() {
+            Standing::Refused(reason) => Some(reason.clone()),
+            Standing::Unannounced | Standing::Accepted => None,
+        }
     }
 
     /// Stops all members. Their replicas stay on the pool.

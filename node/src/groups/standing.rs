@@ -20,6 +20,16 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
+/// What the cluster makes of this start of the pool. It only moves down this list.
+#[derive(PartialEq, Eq)]
+pub(super) enum Standing {
+    /// Volumes with several replicas serve already, but no replica is created or removed.
+    Unannounced,
+    Accepted,
+    /// For good, and for this reason.
+    Refused(String),
+}
+
 /// Tells the cluster that this node is there, with this start of its pool.
 pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
     let Some(own) = groups.config.own() else { return };
@@ -55,7 +65,11 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
         tracing::error!(%error, "the cluster's word on this start can't be kept");
         return;
     }
-    groups.announced.set(true);
+    if groups.refusal().is_some() {
+        // A peer refused the pool while this waited for the disk.
+        return;
+    }
+    groups.standing.replace(Standing::Accepted);
     groups.not_accepted.take();
     tracing::info!(node = %own.node, "node is part of the cluster");
 }
@@ -170,8 +184,7 @@ impl<E: Env> Groups<E> {
         }
         tracing::error!(node = %self.config.node, pool = %self.links.identity().pool, reason,
             "REFUSED: this pool takes no part in the cluster; it votes for nothing and serves nothing");
-        *self.refused.borrow_mut() = Some(reason.to_owned());
-        self.announced.set(false);
+        self.standing.replace(Standing::Refused(reason.to_owned()));
         self.stopping.send_replace(true);
         let groups = self.clone();
         self.env.spawn(async move {

@@ -7,6 +7,7 @@ mod meters;
 mod nbd_exports;
 mod nbd_lanes;
 mod nbd_sizes;
+mod nbd_socket;
 mod nbd_target;
 mod operate;
 

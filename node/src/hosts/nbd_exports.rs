@@ -29,10 +29,26 @@ pub(crate) struct Exports<'a, E: Env> {
 /// An export that a client has opened.
 pub(crate) struct Opened<E: Env> {
     pub(crate) info: ExportInfo,
-    /// `None` when the client only asked for a description.
-    pub(crate) client: Option<Rc<VolumeClient<E>>>,
-    /// `Some` when the client writes through several connections.
-    pub(crate) place: Option<Place<E>>,
+    pub(crate) attached: Attached<E>,
+}
+
+/// How a connection is attached to its volume.
+pub(crate) enum Attached<E: Env> {
+    /// Not at all: the client is in its handshake, or has only asked for a description.
+    No,
+    /// By an attachment of its own.
+    Alone(Rc<VolumeClient<E>>),
+    /// By the attachment that all connections of its client share.
+    Shared(Rc<VolumeClient<E>>, Place<E>),
+}
+
+impl<E: Env> Attached<E> {
+    pub(crate) fn client(&self) -> Option<&Rc<VolumeClient<E>>> {
+        match self {
+            Self::No => None,
+            Self::Alone(client) | Self::Shared(client, _) => Some(client),
+        }
+    }
 }
 
 impl<E: Env> Exports<'_, E> {
@@ -107,7 +123,7 @@ impl<E: Env> Exports<'_, E> {
         if open.purpose == Purpose::Describe {
             // Nothing is attached: the size is what the cluster knows.
             let info = export_info(&volume, volume.size_bytes, open);
-            return Ok(Opened { info, client: None, place: None });
+            return Ok(Opened { info, attached: Attached::No });
         }
         if volume.shard != self.hosts.shard {
             let error = self.hosts.doors.door(volume.shard).err();
@@ -134,7 +150,11 @@ impl<E: Env> Exports<'_, E> {
         let state = self.hosts.cluster.state();
         let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
         self.hosts.nbd_sizes.tell(volume.family, info.size, known);
-        Ok(Opened { info, client: Some(client), place })
+        let attached = match place {
+            Some(place) => Attached::Shared(client, place),
+            None => Attached::Alone(client),
+        };
+        Ok(Opened { info, attached })
     }
 }
 

@@ -7,7 +7,7 @@
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll};
@@ -23,12 +23,11 @@ use ballast_nbd::{
 use bytes::Buf;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::io::ReadBuf;
 
 use super::Hosts;
-use super::client::VolumeClient;
-use super::nbd_exports::{Exports, Opened};
-use super::nbd_lanes::Place;
+use super::nbd_exports::{Attached, Exports, Opened};
+use super::nbd_socket::{close, flush, hang_up, poll_send};
 use crate::shards::Arrival;
 
 /// Pause after an accept that failed, for want of file descriptors maybe.
@@ -39,9 +38,6 @@ pub(crate) const CLOSING_MAX: Duration = Duration::from_secs(1);
 
 /// Shortest time from a request to the end of its session for want of room.
 const HELD_MIN: Duration = Duration::from_secs(10);
-
-/// Bytes thrown away at once while a client closes its side.
-const UNREAD_BYTES: usize = 16 << 10;
 
 impl<E: Env> Hosts<E> {
     /// Waits until every client's connection is closed, but not for one that does not close its side.
@@ -108,13 +104,12 @@ struct Connection<E: Env> {
     stream: E::Stream,
     from: String,
     session: Session,
-    client: Option<Rc<VolumeClient<E>>>,
-    /// Its place among the connections of its client, if that has several to write by.
-    place: Option<Place<E>>,
-    /// Completes when the session of that place has ended.
+    attached: Attached<E>,
+    /// Completes when another connection has ended the session that this one shares.
     others_ended: LocalBoxFuture<'static, ()>,
     running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
-    attached: Rc<Cell<bool>>,
+    /// Disarms the time limit of the handshake.
+    handshake_done: Rc<Cell<bool>>,
     /// Whether the client asks again what a session leaves without an answer.
     holds: bool,
     /// Of the cluster's state when the volume's size was looked at last.
@@ -147,27 +142,32 @@ enum Served {
     Elsewhere(ShardId, OpenExport),
 }
 
+/// Why a connection is closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// The client disconnected in good order, with nothing in flight.
+    GoodBye,
+    /// This side ends it: the node stops, or the session was fenced. Pending replies are still sent.
+    Closing,
+    /// The socket failed, or the client broke the protocol. Nothing more is sent.
+    Lost,
+}
+
 impl<E: Env> Connection<E> {
     fn new(hosts: Rc<Hosts<E>>, stream: E::Stream, from: String, mut session: Session) -> Self {
         session.share(hosts.request_memory.clone());
-        let running = FuturesUnordered::new();
-        let (client, place, attached) = (None, None, Rc::default());
-        let others_ended = std::future::pending().boxed_local();
-        let _counted = Counted::new(hosts.clone());
-        let revision_seen = 0;
         Self {
+            _counted: Counted::new(hosts.clone()),
             hosts,
             stream,
             from,
             session,
-            client,
-            place,
-            others_ended,
-            running,
-            attached,
+            attached: Attached::No,
+            others_ended: std::future::pending().boxed_local(),
+            running: FuturesUnordered::new(),
+            handshake_done: Rc::default(),
             holds: false,
-            revision_seen,
-            _counted,
+            revision_seen: 0,
         }
     }
 
@@ -175,10 +175,10 @@ impl<E: Env> Connection<E> {
     async fn run(mut self, asked: Option<OpenExport>) {
         let mut stopping = self.hosts.stopping.subscribe();
         let limit = self.hosts.env.sleep(Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX));
-        let attached = self.attached.clone();
+        let done = self.handshake_done.clone();
         let handshake = async move {
             limit.await;
-            if attached.get() {
+            if done.get() {
                 std::future::pending::<()>().await;
             }
         };
@@ -188,9 +188,9 @@ impl<E: Env> Connection<E> {
             _ = stopping.wait_for(|&stop| stop) => Ok(Served::Ended),
             () = handshake => Err(io::ErrorKind::TimedOut.into()),
         };
-        let sound = served.is_ok();
+        let is_lost = served.is_err();
         match served {
-            Ok(Served::Ended) if self.client.is_none() => {}
+            Ok(Served::Ended) if self.attached.client().is_none() => {}
             Ok(Served::Ended) => tracing::info!(from = self.from, "NBD client detached"),
             Ok(Served::Elsewhere(shard, open)) => return self.hand_over(shard, open),
             Err(error) => tracing::info!(from = self.from, %error, "NBD client gone"),
@@ -199,15 +199,26 @@ impl<E: Env> Connection<E> {
         if *stopping.borrow() {
             self.session.begin_shutdown();
         }
-        let good_bye = sound && !self.session.is_over() && self.session.commands_in_flight() == 0;
-        match (&self.place, &self.client) {
-            (Some(_), _) if good_bye => {}
-            // Before the connection is closed: what the client does then comes too late.
-            (Some(place), _) => place.end(),
-            (None, Some(client)) => client.let_go(),
-            (None, None) => {}
+        let ending = if is_lost {
+            Ending::Lost
+        } else if self.session.is_over() || self.session.commands_in_flight() > 0 {
+            Ending::Closing
+        } else {
+            Ending::GoodBye
+        };
+        self.finish(ending).await;
+    }
+
+    /// Closes the connection, lets its commands finish, and ends its attachment.
+    async fn finish(self, ending: Ending) {
+        let Self { hosts, stream, mut session, attached, mut running, _counted, .. } = self;
+        // This comes before the close, to which the client reacts by sending its requests again.
+        match (&attached, ending) {
+            (Attached::No, _) | (Attached::Shared(..), Ending::GoodBye) => {}
+            (Attached::Shared(_, place), Ending::Closing | Ending::Lost) => place.end(),
+            (Attached::Alone(client), _) => client.let_go(),
         }
-        let Self { hosts, stream, mut session, client, place, mut running, _counted, .. } = self;
+        let mut stopping = hosts.stopping.subscribe();
         // What is in flight runs to its end: dropped half-way, a write would leave its lock while
         // its entry is on its way.
         let in_flight = async {
@@ -218,7 +229,7 @@ impl<E: Env> Connection<E> {
             }
         };
         let closed = async {
-            if sound {
+            if ending != Ending::Lost {
                 tokio::select! {
                     biased;
                     // A client that is gone by now has nothing left to hear.
@@ -229,9 +240,10 @@ impl<E: Env> Connection<E> {
         };
         join(in_flight, closed).await;
         drop((session, _counted));
-        let left_behind = match place {
-            Some(place) => place.depart(good_bye),
-            None => client,
+        let left_behind = match attached {
+            Attached::No => None,
+            Attached::Alone(client) => Some(client),
+            Attached::Shared(_, place) => place.depart(ending == Ending::GoodBye),
         };
         if let Some(client) = left_behind {
             client.detach().await;
@@ -266,7 +278,7 @@ impl<E: Env> Connection<E> {
     /// A volume may grow while a client uses it; looked at when the cluster's state has changed, or
     /// another client here was told so before it has.
     fn note_growth(&mut self) {
-        let Some(client) = &self.client else { return };
+        let Some(client) = self.attached.client() else { return };
         let revision = self.hosts.cluster.state().revision();
         if self.revision_seen != revision || client.size_told() > 0 {
             self.revision_seen = revision;
@@ -308,7 +320,7 @@ impl<E: Env> Connection<E> {
             progress = true;
         }
         while self.session.replies().has_remaining() {
-            match self.poll_send(context) {
+            match poll_send(&mut self.stream, &mut self.session, context) {
                 Poll::Ready(Ok(())) => progress = true,
                 Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
                 Poll::Pending => break,
@@ -335,10 +347,6 @@ impl<E: Env> Connection<E> {
         Poll::Pending
     }
 
-    fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        poll_send(&mut self.stream, &mut self.session, context)
-    }
-
     fn handle(&mut self, event: Event) {
         match event {
             Event::ListExports => {
@@ -351,10 +359,13 @@ impl<E: Env> Connection<E> {
             }
             Event::Command { id, command } => {
                 let handle = self.session.handle_of(id);
-                if self.place.as_ref().is_some_and(|place| !place.may_run(handle)) {
+                if let Attached::Shared(_, place) = &self.attached
+                    && !place.may_run(handle)
+                {
                     return self.session.end();
                 }
-                let client = self.client.clone().expect("commands follow an attachment");
+                let client =
+                    self.attached.client().cloned().expect("commands follow an attachment");
                 let holds = self.holds.then(|| self.hosts.env.clone());
                 self.running.push(Box::pin(async move {
                     let result = match holds {
@@ -381,70 +392,17 @@ impl<E: Env> Connection<E> {
             error = hang_up(&mut self.stream, &mut self.session), if fences => return Err(error),
             opened = exports.open_in_time(&open, handed_over) => opened,
         };
-        let info = opened.map(|Opened { info, client, place }| {
-            if let Some(place) = &place {
+        let info = opened.map(|Opened { info, attached }| {
+            if let Attached::Shared(_, place) = &attached {
                 self.others_ended = place.ended().boxed_local();
             }
-            self.attached.set(client.is_some());
-            (self.client, self.place, self.holds) = (client, place, open.name.holds);
+            self.handshake_done.set(attached.client().is_some());
+            (self.attached, self.holds) = (attached, open.name.holds);
             info
         });
         self.session.export_opened(info);
         Ok(())
     }
-}
-
-/// Returns when a client that waits in its handshake has gone. What it sends ahead is kept.
-async fn hang_up<S: AsyncRead + Unpin>(stream: &mut S, session: &mut Session) -> io::Error {
-    while let Some(space) = session.read_ahead() {
-        match stream.read(space).await {
-            Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
-            Ok(count) => session.received(count),
-            Err(error) => return error,
-        }
-    }
-    std::future::pending().await
-}
-
-fn poll_send<S: AsyncWrite + Unpin>(
-    stream: &mut S,
-    session: &mut Session,
-    context: &mut Context<'_>,
-) -> Poll<io::Result<()>> {
-    const SLICES_MAX: usize = 64;
-    let replies = session.replies();
-    let mut slices = [IoSlice::new(&[]); SLICES_MAX];
-    let used = replies.chunks_vectored(&mut slices);
-    let sent = Pin::new(stream).poll_write_vectored(context, &slices[..used]);
-    match sent {
-        Poll::Ready(Ok(0)) => Poll::Ready(Err(io::ErrorKind::WriteZero.into())),
-        Poll::Ready(Ok(count)) => {
-            replies.advance(count);
-            Poll::Ready(Ok(()))
-        }
-        Poll::Ready(Err(error)) => Poll::Ready(Err(error)),
-        Poll::Pending => Poll::Pending,
-    }
-}
-
-async fn flush<S: AsyncWrite + Unpin>(stream: &mut S, session: &mut Session) -> io::Result<()> {
-    while session.replies().has_remaining() {
-        poll_fn(|context| poll_send(stream, session, context)).await?;
-    }
-    Ok(())
-}
-
-/// Sends what is answered, says that no more follows, and waits for the client to close. A socket that
-/// is closed while it holds bytes that nobody read takes back what is still on its way to the client.
-async fn close<S>(mut stream: S, session: &mut Session) -> io::Result<()>
-where
-    S: AsyncRead + AsyncWrite + Unpin,
-{
-    flush(&mut stream, session).await?;
-    stream.shutdown().await?;
-    let mut unread = vec![0; UNREAD_BYTES];
-    while stream.read(&mut unread).await? > 0 {}
-    Ok(())
 }
 
 /// What a client hears that asks again: of a full pool, or a lost majority, nothing but the session's end. Its
