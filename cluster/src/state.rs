@@ -6,6 +6,7 @@ use ballast_block::{ClusterId, FamilyId, Level, NodeId, PoolId, ReplicaId, Shard
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
+use crate::leases::are_sound;
 use crate::view::{Node, Pool, Replica, Volume};
 
 /// Families are numbered from 1: 0 is the cluster group.
@@ -106,6 +107,7 @@ impl ClusterState {
     /// twice in a row is to apply it once; the second answer is a refusal where the command names a
     /// revision of leases that the first time left behind.
     pub fn apply(&mut self, command: Command) -> Reply {
+        let before = self.counters();
         let outcome = match command {
             Command::RegisterNode(it) => self.register_node(it),
             Command::NodeBooted(it) => self.node_booted(&it),
@@ -129,9 +131,29 @@ impl ClusterState {
         match outcome {
             Ok(Outcome { reply, changed }) => {
                 self.revision += u64::from(changed);
+                self.assert_sound(before, &reply);
                 reply
             }
-            Err(refusal) => Reply::Refused(refusal),
+            Err(refusal) => {
+                assert_eq!(self.counters(), before, "a refusal uses up no number: {refusal}");
+                Reply::Refused(refusal)
+            }
+        }
+    }
+
+    /// The numbers that must never go back, because what was given out under them may still exist.
+    fn counters(&self) -> [u64; 5] {
+        [self.generation, self.revision, self.level.0.into(), self.next_family, self.next_replica]
+    }
+
+    /// Holds after every command. Its cost does not grow with the cluster; decoding checks the rest.
+    fn assert_sound(&self, before: [u64; 5], reply: &Reply) {
+        let after = self.counters();
+        assert!(before.iter().zip(&after).all(|(old, new)| old <= new), "{before:?} to {after:?}");
+        assert_eq!(self.families.len(), self.volumes.len(), "each volume has one group");
+        assert!(self.names.len() <= self.volumes.len(), "a name has outlived its volume");
+        if let Reply::Volume(volume) = reply {
+            assert!(are_sound(volume), "leases contradict each other: {volume:?}");
         }
     }
 

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
 use ballast_env::clock::timeout;
 use ballast_env::linux::{LinuxEnv, LinuxShard, lock_memory, mark_io_flusher};
 use ballast_env::network::{Address, Network};

@@ -209,6 +209,7 @@ impl Gather {
         let held = {
             let mut state = self.state.borrow_mut();
             if arrival != Arrival::Goes {
+                assert_eq!(state.rounds.held, state.held.len(), "every held write is counted");
                 state.rounds.begin();
             }
             std::mem::take(&mut state.held)

@@ -38,6 +38,7 @@ impl Intake {
     /// Gives room back after a write, or keeps it back when that took too long.
     pub(crate) fn give_back(&self, mut taken: SemaphorePermit<'_>, took: Duration) {
         let (blocks, withheld) = (taken.num_permits(), self.withheld.get());
+        assert!(self.room.available_permits() + blocks + withheld <= MOST, "permits were made up");
         let limit = Duration::from_millis(INTAKE_MS_MAX);
         if took > limit {
             let less = blocks.min(MOST - LEAST - withheld);

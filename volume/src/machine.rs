@@ -114,6 +114,8 @@ impl<E: Env> StateMachine<E> {
     }
 
     fn apply_command(&self, id: LogId, command: &Command) -> io::Result<ApplyReply> {
+        let (own, stored) = (self.machine.borrow().sequence(), self.replica.applied_sequence());
+        assert_eq!(own, stored, "state and map have applied the same writes before {id}");
         let decision = self.machine.borrow_mut().decide(command);
         match (decision, &command.body) {
             (Decision::Write { branch, sequence }, Body::Write { .. }) => {

@@ -127,7 +127,7 @@ impl FamilyState {
         self.sequence != Sequence(0)
     }
 
-    fn check(&mut self, origin: &Origin, end_block: u64) -> Result<(), Rejection> {
+    fn admit_write(&mut self, origin: &Origin, end_block: u64) -> Result<(), Rejection> {
         self.writers.check(origin, &self.leases)?;
         if end_block > self.size.div_ceil(BLOCK_SIZE_U64) {
             return Err(Rejection::OutsideVolume);
@@ -219,6 +219,14 @@ impl FamilyState {
         self.content.set(content, by, written).then_some(()).ok_or(Refusal::ContentConflict)
     }
 
+    /// Holds after every control command.
+    fn assert_sound(&self) {
+        for writer in self.writers.all() {
+            assert!(writer.generation <= self.generation, "{writer:?} is from the future");
+            assert!(self.leases.lets_write(writer.epoch), "{writer:?} has outlived its lease");
+        }
+    }
+
     fn next_sequence(&mut self) -> Sequence {
         self.sequence = Sequence(self.sequence.0 + 1);
         self.sequence
@@ -232,12 +240,13 @@ impl Machine for FamilyState {
                 let Some(reply) = self.control(bytes) else {
                     return Decision::Halt("unknown family command: upgrade this node".into());
                 };
+                self.assert_sound();
                 return Decision::Nothing(ApplyReply::Control(reply.encode_to_vec().into()));
             }
             Body::Write { range, .. } => range.end(),
             Body::Trim { start, count } => start + count,
         };
-        if let Err(rejection) = self.check(&command.origin, end_block) {
+        if let Err(rejection) = self.admit_write(&command.origin, end_block) {
             return Decision::Nothing(ApplyReply::Rejected(rejection));
         }
         self.content.note_write(Author::under(command.origin.epoch));

@@ -65,6 +65,7 @@ impl Writers {
     /// Takes a writer in, in place of the one under the same lease, and of all others unless the
     /// lease is shared.
     pub(crate) fn admit(&mut self, new: Writer, shared: bool) {
+        assert!(self.all().all(|old| old.generation < new.generation), "generations only grow");
         self.0.retain(|_, writer| shared && writer.epoch != new.epoch);
         let state = WriterState {
             generation: new.generation,
@@ -125,7 +126,8 @@ impl Writers {
             writer.answered_below = origin.answered_below;
             writer.applied = writer.applied.split_off(&origin.answered_below);
         }
-        writer.applied.insert(origin.request);
+        let is_new = writer.applied.insert(origin.request);
+        assert!(is_new, "request {} of {} is applied twice", origin.request, origin.attachment);
     }
 
     pub(crate) fn to_state(&self) -> Vec<WriterV1> {

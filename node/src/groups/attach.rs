@@ -27,7 +27,8 @@ const ALIVE_MAX: Duration = Duration::from_millis(1500);
 impl<E: Env> Groups<E> {
     /// From now on a client of this node holds that attachment.
     pub(crate) fn hold_attachment(&self, attachment: AttachmentId, family: FamilyId) {
-        self.attachments.borrow_mut().insert(attachment, family);
+        let before = self.attachments.borrow_mut().insert(attachment, family);
+        assert!(before.is_none(), "{attachment} is held twice");
     }
 
     /// No client of this node holds that attachment any more: another one may take over.

@@ -97,7 +97,8 @@ impl<E: Env> Groups<E> {
         match started.await {
             Ok(member) => {
                 tracing::info!(%family, volume = member.founding().name, "family started");
-                self.families.borrow_mut().insert(family, member);
+                let before = self.families.borrow_mut().insert(family, member);
+                assert!(before.is_none(), "{family} has two members on one shard");
             }
             Err(error) => tracing::error!(%family, %error, "family can't be started"),
         }

@@ -466,6 +466,11 @@ impl<E: Env> VolumeClient<E> {
         operation: &Operation,
     ) -> Result<OperationReply, ExecuteError> {
         let answered_below = self.outstanding.borrow().first().copied().unwrap_or(number);
+        // Apply would take such a write for a duplicate, and acknowledge it without writing.
+        assert!(
+            is_read(operation) || answered_below <= number,
+            "write {number} counts as answered"
+        );
         let origin = Origin {
             attachment: self.attachment,
             generation: self.generation,

@@ -71,7 +71,8 @@ pub(crate) fn join<E: Env>(
             made
         }
     };
-    session.joined.borrow_mut().insert(lane);
+    let is_new = session.joined.borrow_mut().insert(lane);
+    assert!(is_new && !*session.ended.borrow(), "a connection joins a living session, once");
     session.present.set(session.present.get() + 1);
     Place { hosts: hosts.clone(), session, lane, left: false }
 }

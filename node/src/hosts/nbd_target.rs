@@ -23,7 +23,7 @@ use ballast_nbd::{
 use bytes::Buf;
 use futures_util::future::{FutureExt, LocalBoxFuture, join};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use tokio::io::ReadBuf;
+use tokio::io::{AsyncRead, ReadBuf};
 
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};

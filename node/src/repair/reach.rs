@@ -44,6 +44,7 @@ impl Reach {
 
     /// What the gap lacked is there up to the block `next`; none: to the end of the volume.
     pub(crate) fn filled(&mut self, gap: Gap, next: Option<u64>, to: Sequence) {
+        assert!(gap.since < to, "a resync only goes forward: {gap:?} to {to}");
         self.0.insert(gap.from, to);
         if let Some(next) = next.filter(|next| gap.end.is_none_or(|end| *next < end)) {
             self.0.insert(next, gap.since);

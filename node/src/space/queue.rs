@@ -51,7 +51,8 @@ pub(crate) struct Waiter {
 impl Waiter {
     pub(crate) fn tell(&self, answer: Option<Room>) {
         if answer.is_some() {
-            self.answer.set(answer);
+            let before = self.answer.replace(answer);
+            assert!(before.is_none(), "a write is granted space once");
             self.answered.notify_one();
         }
     }
@@ -86,6 +87,7 @@ impl RoomQueue {
         let waiter = Rc::new(waiter);
         self.places.insert(place, waiter.clone());
         self.by_key.insert(who.key(), place);
+        assert_eq!(self.places.len(), self.by_key.len(), "each waiting write has one place");
         waiter
     }
 

@@ -277,6 +277,10 @@ fn take_on(
     who: Who,
     now: Instant,
 ) {
+    // Before anything is taken: a node is listed twice while it has a replica and its successor.
+    for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
+        assert!(who.ask.bytes <= one.left(), "{who:?} exceeds the credit of {}", one.left());
+    }
     let mut is_scarce = false;
     for node in nodes {
         if let Some(one) = heard.get_mut(node).filter(|one| one.counts(now)) {

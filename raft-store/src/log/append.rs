@@ -149,6 +149,8 @@ impl<E: Env> ReplicaInner<E> {
     /// Persists the vote in both of its places.
     pub async fn save_vote(&self, vote: &Vote) -> Result<(), PoolFailure> {
         self.alive()?;
+        let before = self.log.borrow().vote.map(|before| before.leader_id.term);
+        assert!(before <= Some(vote.leader_id.term), "the term goes back from {before:?}: {vote}");
         let body = VoteV1::from(vote).encode_to_vec();
         let kind = RecordKind::Vote;
         let appended = self.append_or_wait(SpaceClass::Control, kind, &body, None, &[]).await?;

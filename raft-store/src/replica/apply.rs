@@ -22,6 +22,8 @@ impl<E: Env> ReplicaInner<E> {
         let Body::Write { range, crcs, .. } = &command.body else {
             panic!("{}: apply of {id} as a write, which it is not", self.descriptor.replica)
         };
+        let is_live = self.shared.streams.segments().is_live(*place);
+        assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
         self.map.borrow().write(branch, sequence, *range, *place, crcs);
         if *damaged {
             self.note_torn(branch, sequence, range.start, crcs);

@@ -485,6 +485,8 @@ impl SegmentTable {
     /// The table as it is now.
     fn freeze(&self) -> FrozenTable {
         let inner = self.inner.borrow();
+        let live: u64 = inner.segments.iter().map(|it| u64::from(it.live_blocks)).sum();
+        assert_eq!(live, inner.live_blocks, "the pool's live blocks are those of its segments");
         let segments = inner.segments.iter();
         let segments = segments
             .map(|segment| segment.state.used_for().is_some().then(|| segment.clone()))
