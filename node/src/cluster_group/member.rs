@@ -19,7 +19,7 @@ use thiserror::Error;
 use super::machine::ClusterMachine;
 use crate::context::{ShardContext, checkpoint_of};
 use crate::peers::calls::{Tag, decode};
-use crate::peers::connection::PeerError;
+use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::{Lane, Links};
 use crate::peers::raft_net::RaftNet;
 use crate::peers::redirect::{DONE, Redirect};
@@ -30,8 +30,6 @@ use crate::peers::wire::{Frame, Kind};
 pub const PROPOSE_MAX: Duration = Duration::from_secs(10);
 
 const ATTEMPT_MAX: Duration = Duration::from_secs(3);
-
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// The founding bytes of the cluster group's replicas.
 #[derive(Clone, PartialEq, Message)]
@@ -132,28 +130,19 @@ impl<E: Env> ClusterMember<E> {
         }
         let bytes: Bytes = command.encode().into();
         let attempts = async {
-            let mut hint = None;
-            let mut turn = 0;
-            // Who leads here may be old news: who does not answer is not asked twice in a row.
-            let mut silent = None;
+            let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
+            let candidates =
+                || Candidates { believed: self.group.leader_node(), members: self.nodes.clone() };
             loop {
-                let leader = || self.group.leader_node().filter(|&leader| Some(leader) != silent);
-                let target = hint.take().or_else(leader).unwrap_or_else(|| {
-                    turn += 1;
-                    self.nodes[turn % self.nodes.len()]
-                });
-                silent = None;
+                let target = search.next(candidates).expect("this node is a member");
                 match self.propose_at(target, bytes.clone()).await {
-                    Ok(reply) => match Redirect::check(reply.code, reply.hint) {
-                        Ok(()) => return reply,
-                        Err(redirect) => hint = redirect.hint(),
-                    },
-                    Err(error) => {
-                        tracing::debug!(%target, %error, "cluster command not taken");
-                        silent = Some(target);
+                    Ok(reply) => return reply,
+                    Err(redirect) => {
+                        tracing::debug!(%target, ?redirect, "cluster command not taken");
+                        search.failed(target, redirect);
                     }
                 }
-                self.env.sleep(RETRY_PAUSE).await;
+                self.env.sleep(backoff.pause()).await;
             }
         };
         let reply = tokio::select! {
@@ -179,13 +168,15 @@ impl<E: Env> ClusterMember<E> {
         }
     }
 
-    async fn propose_at(&self, target: NodeId, bytes: Bytes) -> Result<ClusterCallV1, PeerError> {
-        if target == self.links.identity().node {
-            return Ok(self.propose_here(bytes).await);
-        }
-        let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
-        let frame = Frame::plain(Kind::Call, 0, Tag::Propose.message(&call));
-        decode(self.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
+    async fn propose_at(&self, target: NodeId, bytes: Bytes) -> Result<ClusterCallV1, Redirect> {
+        let reply = if target == self.links.identity().node {
+            self.propose_here(bytes).await
+        } else {
+            let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
+            let frame = Frame::plain(Kind::Call, 0, Tag::Propose.message(&call));
+            decode(self.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)?
+        };
+        Redirect::check(reply.code, reply.hint).map(|()| reply)
     }
 
     /// Proposes here, if this member leads.

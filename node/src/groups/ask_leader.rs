@@ -12,6 +12,7 @@ use thiserror::Error;
 use super::Groups;
 use crate::peers::calls::decode;
 use crate::peers::connection::PeerError;
+use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
@@ -22,8 +23,6 @@ const INSTALL_MAX: Duration = Duration::from_secs(10);
 
 /// Longest wait for one answer of one node.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
-
-const RETRY_PAUSE: Duration = Duration::from_millis(50);
 
 /// Why a family did not take over what it was told.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -54,18 +53,18 @@ pub(super) async fn at_leader<E: Env, T>(
     ask: impl AsyncFn(NodeId) -> Result<T, Redirect>,
 ) -> Result<T, LeaseError> {
     let end = groups.env.now().after(INSTALL_MAX);
-    let mut hint = None;
-    for turn in 0.. {
-        if let Some(target) = hint.take().or_else(|| likely_leader(groups, volume.family, turn)) {
+    let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
+    loop {
+        if let Some(target) = search.next(|| groups.leader_candidates(volume.family)) {
             match ask(target).await {
                 Ok(reply) => return Ok(reply),
-                Err(redirect) => hint = redirect.hint(),
+                Err(redirect) => _ = search.failed(target, redirect),
             }
         }
         if groups.env.now() >= end || *groups.stopping.borrow() {
             break;
         }
-        groups.env.sleep(RETRY_PAUSE).await;
+        groups.env.sleep(backoff.pause()).await;
     }
     Err(LeaseError::NoQuorum(volume.name.clone()))
 }
@@ -81,11 +80,12 @@ pub(super) async fn call<E: Env, M: Message + Default>(
     decode(groups.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
 }
 
-/// Who this node believes to lead, then each node that has a replica in turn.
-fn likely_leader<E: Env>(groups: &Groups<E>, family: FamilyId, turn: usize) -> Option<NodeId> {
-    let own = groups.families.borrow().get(&family).and_then(|family| family.group().leader_node());
-    let state = groups.cluster.state();
-    let nodes: Vec<NodeId> = state.replicas_of(family).map(|replica| replica.node).collect();
-    let in_turn = nodes.get(turn % nodes.len().max(1)).copied();
-    own.filter(|_| turn.is_multiple_of(2)).or(in_turn)
+impl<E: Env> Groups<E> {
+    /// Where a volume's leader may be.
+    pub(crate) fn leader_candidates(&self, family: FamilyId) -> Candidates {
+        let believed = self.group(family).and_then(|group| group.leader_node());
+        let members =
+            self.cluster.state().replicas_of(family).map(|replica| replica.node).collect();
+        Candidates { believed, members }
+    }
 }

@@ -1,37 +1,33 @@
-//! A volume as the node that serves it to a host sees it: any node serves any volume.
+//! A host's attachment to a volume, on the node that serves the host. Any node serves any volume.
 //!
-//! Cuts commands into operations, sends each to the leader, here or elsewhere, and goes on through
-//! failovers. A retry of ours carries the same request number, and apply recognises it: it is not
-//! a second write (guarantee **linearizable**).
+//! [`commands`] cuts each command into operations. This file takes each to the leader, here or on
+//! another node, and retries through failovers. A retry carries the same request number, so apply
+//! recognises it and does not write twice (guarantee **linearizable**).
+
+mod commands;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::command::{ReadPart, StatusExtent};
-use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::STATUS_BYTES_MAX;
-use ballast_block::{
-    AttachmentId, ByteRange, Epoch, FamilyId, Generation, IoCommand, IoError, IoReply, Level,
-    NodeId,
-};
+use ballast_block::{AttachmentId, Epoch, FamilyId, Generation, IoError, NodeId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
 use ballast_volume::family::{ExecuteError, OperationReply};
-use ballast_volume::split::{self, Operation};
+use ballast_volume::split::Operation;
 use bytes::Bytes;
-use futures_util::future::join_all;
 use thiserror::Error;
 
 use super::Hosts;
-use super::meters::{self, VolumeMeter};
+use super::meters::VolumeMeter;
 use super::operate::{self, OperateReplyV1};
 use crate::counter;
 use crate::groups::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1, MovedV1};
 use crate::peers::calls::{Tag, decode};
 use crate::peers::connection::PeerError;
+use crate::peers::leader_search::{Backoff, LeaderSearch, PAUSE_MAX};
 use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
@@ -47,8 +43,6 @@ const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 /// lead over: longer than a lost connection takes to come back.
 const LEADER_UNREACHABLE_MAX: Duration = Duration::from_secs(1);
 const TAKE_LEAD_MAX: Duration = Duration::from_secs(2);
-const RETRY_PAUSE_MIN: Duration = Duration::from_millis(5);
-const RETRY_PAUSE_MAX: Duration = Duration::from_millis(100);
 
 /// A volume could not be opened for a host.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -80,11 +74,10 @@ pub struct VolumeClient<E: Env> {
     read_only: bool,
     next_request: Cell<u64>,
     outstanding: RefCell<BTreeSet<u64>>,
-    leader: Cell<Option<NodeId>>,
+    search: LeaderSearch,
     /// A leader that the link is down to, and since when, or since when a replica was asked last to
     /// take over from it.
     unreachable: Cell<Option<(NodeId, Instant)>>,
-    turn: Cell<usize>,
     /// Operations that leaders on other nodes have answered, and how many of those the replica here is
     /// known to have applied.
     answered_elsewhere: Cell<u64>,
@@ -135,9 +128,8 @@ impl<E: Env> VolumeClient<E> {
             read_only,
             next_request: Cell::new(1),
             outstanding: RefCell::default(),
-            leader: Cell::new(None),
+            search: LeaderSearch::default(),
             unreachable: Cell::new(None),
-            turn: Cell::new(0),
             answered_elsewhere: Cell::new(0),
             applied_here: Cell::new(0),
             meter,
@@ -176,12 +168,12 @@ impl<E: Env> VolumeClient<E> {
             epoch: Epoch::encode(self.epoch),
             reads_only: self.read_only,
         };
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new();
         loop {
             let target = self.target();
             match self.attach_at(target, ask).await {
                 Ok(AttachOutcome::Attached { generation, size, .. }) => {
-                    self.leader.set(Some(target));
+                    self.search.found(target);
                     (self.generation, self.size) = (generation, size);
                     return Ok(());
                 }
@@ -190,15 +182,9 @@ impl<E: Env> VolumeClient<E> {
                     return Err(self.epoch.map_or(AttachError::Leased, AttachError::NotLeased));
                 }
                 Ok(AttachOutcome::Leased) => return Err(AttachError::Leased),
-                Err(redirect) => {
-                    self.leader.set(redirect.hint());
-                    if let Some(leader) = redirect.hint() {
-                        self.go_around(target, leader).await;
-                    }
-                }
+                Err(redirect) => self.redirected(target, redirect).await,
             }
-            self.hosts.env.sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            self.hosts.env.sleep(backoff.pause()).await;
         }
     }
 
@@ -242,111 +228,9 @@ impl<E: Env> VolumeClient<E> {
         for _ in 0..3 {
             let target = self.target();
             let Err(redirect) = self.detach_at(target, ask).await else { return };
-            self.leader.set(redirect.hint());
-            self.hosts.env.sleep(RETRY_PAUSE_MAX).await;
+            self.search.failed(target, redirect);
+            self.hosts.env.sleep(PAUSE_MAX).await;
         }
-    }
-
-    /// Runs a host's command to its end.
-    ///
-    /// # Errors
-    /// [`IoError`].
-    pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
-        let kind = meters::kind_of(&command);
-        let env = &self.hosts.env;
-        let start = env.now();
-        let result = self.carry_out(command).await;
-        self.hosts.meters.note(&self.meter, kind, result.is_ok(), env.now().since(start));
-        result
-    }
-
-    async fn carry_out(&self, command: IoCommand) -> Result<IoReply, IoError> {
-        let writes = !matches!(
-            command,
-            IoCommand::Read { .. } | IoCommand::Flush | IoCommand::BlockStatus { .. }
-        );
-        if writes && self.read_only {
-            return Err(IoError::ReadOnly);
-        }
-        match command {
-            // Every completed write is durable on a majority: nothing is left to flush.
-            IoCommand::Flush => Ok(IoReply::Done),
-            IoCommand::Read { range } => self.read(range).await,
-            IoCommand::BlockStatus { range } => self.status(range).await,
-            IoCommand::Write { range, data } => self.write(range, data.freeze()).await,
-            IoCommand::Trim { range } | IoCommand::WriteZeroes { range, .. } => {
-                self.all(split::trim(range)).await
-            }
-        }
-    }
-
-    /// What all nodes understand, whichever leads.
-    fn level(&self) -> Level {
-        self.hosts.cluster.state().level()
-    }
-
-    async fn read(&self, range: ByteRange) -> Result<IoReply, IoError> {
-        if split::is_one_piece(range, self.level()) {
-            let reply = self.one(Operation::Read(range)).await?;
-            let OperationReply::Data(parts, _) = reply else {
-                unreachable!("a read is answered with data");
-            };
-            return Ok(IoReply::Data(parts));
-        }
-        let operations =
-            split::pieces(range, self.level()).map(|piece| self.one(Operation::Read(piece)));
-        let mut parts: Vec<ReadPart> = Vec::new();
-        for reply in join_all(operations).await {
-            let OperationReply::Data(mut more, _) = reply? else {
-                unreachable!("a read is answered with data");
-            };
-            parts.append(&mut more);
-        }
-        Ok(IoReply::Data(parts))
-    }
-
-    async fn write(&self, range: ByteRange, data: Bytes) -> Result<IoReply, IoError> {
-        if split::is_one_piece(range, self.level()) {
-            self.one(Operation::write(range.offset, data)).await?;
-            return Ok(IoReply::Done);
-        }
-        let operations = split::pieces(range, self.level()).map(|piece| {
-            let at = usize::try_from(piece.offset - range.offset).expect("a request fits memory");
-            let length = usize::try_from(piece.length).expect("a request fits memory");
-            Operation::write(piece.offset, data.slice(at..at + length))
-        });
-        self.all(operations.collect()).await
-    }
-
-    async fn all(&self, operations: Vec<Operation>) -> Result<IoReply, IoError> {
-        // All are awaited, also after an error: dropping one half-way would release its range lock
-        // while its entry may still be on its way.
-        let all = join_all(operations.into_iter().map(|operation| self.one(operation))).await;
-        all.into_iter().collect::<Result<Vec<_>, _>>()?;
-        Ok(IoReply::Done)
-    }
-
-    async fn status(&self, range: ByteRange) -> Result<IoReply, IoError> {
-        // Who asks for more gets the beginning, and asks for the rest.
-        let range = ByteRange { length: range.length.min(STATUS_BYTES_MAX), ..range };
-        let blocks = range.covering_blocks();
-        let reply = self.one(Operation::Status(blocks)).await?;
-        let OperationReply::Status(runs) = reply else {
-            unreachable!("a status is answered with runs");
-        };
-        let mut at = blocks.start * BLOCK_SIZE_U64;
-        let mut extents: Vec<StatusExtent> = Vec::with_capacity(runs.len());
-        for (allocated, count) in runs {
-            let end = at + u64::from(count) * BLOCK_SIZE_U64;
-            let length = end.min(range.end()).saturating_sub(at.max(range.offset));
-            at = end;
-            match extents.last_mut() {
-                Some(last) if last.allocated == allocated => last.length += length,
-                _ if length > 0 => extents.push(StatusExtent { length, allocated }),
-                _ => {}
-            }
-        }
-        Ok(IoReply::Status(extents))
     }
 
     /// Reads leave nothing behind that their answer would clear up: they hold up no number.
@@ -360,16 +244,16 @@ impl<E: Env> VolumeClient<E> {
     }
 
     /// Runs one operation at the leader, whoever that is.
-    async fn one(&self, operation: Operation) -> Result<OperationReply, IoError> {
+    async fn run_at_leader(&self, operation: Operation) -> Result<OperationReply, IoError> {
         let request = self.request(&operation);
         let start = self.hosts.env.now();
-        let mut pause = RETRY_PAUSE_MIN;
+        let mut backoff = Backoff::new();
         let mut perhaps_proposed = false;
         loop {
             let target = self.target();
             match self.attempt(target, request.number, &operation).await {
                 Ok(reply) => {
-                    self.leader.set(Some(target));
+                    self.search.found(target);
                     return Ok(reply);
                 }
                 // ENOSPC says "not written"; an attempt before this one may still be (hazard F10).
@@ -379,27 +263,21 @@ impl<E: Env> VolumeClient<E> {
                 Err(ExecuteError::NoRoomYet) if self.has_let_go() => {
                     return Err(IoError::ShuttingDown);
                 }
-                Err(ExecuteError::NoRoomYet) => pause = RETRY_PAUSE_MIN,
-                Err(ExecuteError::NotLeader { hint: Some(hint) }) if hint != target => {
+                Err(ExecuteError::NoRoomYet) => backoff = Backoff::new(),
+                Err(error @ (ExecuteError::NotLeader { .. } | ExecuteError::Stopped)) => {
                     perhaps_proposed = true;
-                    self.leader.set(Some(hint));
-                    self.go_around(target, hint).await;
-                }
-                Err(_) => {
-                    perhaps_proposed = true;
-                    self.leader.set(None);
+                    self.redirected(target, error.into()).await;
                 }
             }
-            self.check_on(start)?;
-            self.hosts.env.sleep(pause).await;
-            pause = (pause * 2).min(RETRY_PAUSE_MAX);
+            self.may_retry(start)?;
+            self.hosts.env.sleep(backoff.pause()).await;
         }
     }
 
     /// The replica on `via` says that `leader` leads. If only this node can't reach it, it keeps its
     /// majority and would lead for ever, while the host here waits: the lead must move to a replica
     /// that both reach (hazard F12).
-    async fn go_around(&self, via: NodeId, leader: NodeId) {
+    async fn move_unreachable_leader(&self, via: NodeId, leader: NodeId) {
         let own = self.hosts.config.node;
         if leader == own || via == own {
             return;
@@ -426,7 +304,7 @@ impl<E: Env> VolumeClient<E> {
     }
 
     /// Whether it makes sense to go on trying.
-    fn check_on(&self, start: Instant) -> Result<(), IoError> {
+    fn may_retry(&self, start: Instant) -> Result<(), IoError> {
         if *self.hosts.stopping.borrow() {
             return Err(IoError::ShuttingDown);
         }
@@ -439,24 +317,16 @@ impl<E: Env> VolumeClient<E> {
         Ok(())
     }
 
-    /// Where the leader is likely to be.
+    /// Where the leader is likely to be. For a deleted volume that is here, where the attempt fails.
     fn target(&self) -> NodeId {
-        if let Some(leader) = self.leader.get() {
-            return leader;
+        let next = self.search.next(|| self.hosts.groups.leader_candidates(self.family));
+        next.unwrap_or(self.hosts.config.node)
+    }
+
+    async fn redirected(&self, asked: NodeId, redirect: Redirect) {
+        if let Some(leader) = self.search.failed(asked, redirect) {
+            self.move_unreachable_leader(asked, leader).await;
         }
-        let own = self.hosts.groups.family(self.family);
-        if let Some(leader) = own.and_then(|family| family.group().leader_node())
-            && self.turn.get().is_multiple_of(2)
-        {
-            self.turn.set(self.turn.get() + 1);
-            return leader;
-        }
-        let turn = self.turn.get() + 1;
-        self.turn.set(turn);
-        let state = self.hosts.cluster.state();
-        let nodes: Vec<NodeId> =
-            state.replicas_of(self.family).map(|replica| replica.node).collect();
-        nodes.get(turn / 2 % nodes.len().max(1)).copied().unwrap_or(self.hosts.config.node)
     }
 
     async fn attempt(

@@ -12,6 +12,7 @@ mod dial;
 pub(crate) mod forgotten;
 pub mod identity;
 pub(crate) mod inbound;
+pub(crate) mod leader_search;
 pub mod links;
 pub mod raft_codec;
 pub(crate) mod raft_net;

@@ -1,0 +1,121 @@
+//! Cuts a host's command into operations that each fit one log entry, and joins their replies.
+//!
+//! Comes after the NBD session; each operation goes on in [`VolumeClient::run_at_leader`].
+
+use ballast_block::command::{ReadPart, StatusExtent};
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::STATUS_BYTES_MAX;
+use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
+use ballast_env::Env;
+use ballast_volume::family::OperationReply;
+use ballast_volume::split::{self, Operation};
+use bytes::Bytes;
+use futures_util::future::join_all;
+
+use super::VolumeClient;
+use crate::hosts::meters;
+
+impl<E: Env> VolumeClient<E> {
+    /// Runs a host's command to its end.
+    ///
+    /// # Errors
+    /// [`IoError`].
+    pub async fn run(&self, command: IoCommand) -> Result<IoReply, IoError> {
+        let kind = meters::kind_of(&command);
+        let env = &self.hosts.env;
+        let start = env.now();
+        let result = self.carry_out(command).await;
+        self.hosts.meters.note(&self.meter, kind, result.is_ok(), env.now().since(start));
+        result
+    }
+
+    async fn carry_out(&self, command: IoCommand) -> Result<IoReply, IoError> {
+        let writes = !matches!(
+            command,
+            IoCommand::Read { .. } | IoCommand::Flush | IoCommand::BlockStatus { .. }
+        );
+        if writes && self.read_only {
+            return Err(IoError::ReadOnly);
+        }
+        match command {
+            // Every completed write is durable on a majority: nothing is left to flush.
+            IoCommand::Flush => Ok(IoReply::Done),
+            IoCommand::Read { range } => self.read(range).await,
+            IoCommand::BlockStatus { range } => self.status(range).await,
+            IoCommand::Write { range, data } => self.write(range, data.freeze()).await,
+            IoCommand::Trim { range } | IoCommand::WriteZeroes { range, .. } => {
+                self.run_all(split::trim(range)).await
+            }
+        }
+    }
+
+    /// What all nodes understand, whichever leads.
+    fn level(&self) -> Level {
+        self.hosts.cluster.state().level()
+    }
+
+    async fn read(&self, range: ByteRange) -> Result<IoReply, IoError> {
+        if split::is_one_piece(range, self.level()) {
+            let reply = self.run_at_leader(Operation::Read(range)).await?;
+            let OperationReply::Data(parts, _) = reply else {
+                unreachable!("a read is answered with data");
+            };
+            return Ok(IoReply::Data(parts));
+        }
+        let operations = split::pieces(range, self.level())
+            .map(|piece| self.run_at_leader(Operation::Read(piece)));
+        let mut parts: Vec<ReadPart> = Vec::new();
+        for reply in join_all(operations).await {
+            let OperationReply::Data(mut more, _) = reply? else {
+                unreachable!("a read is answered with data");
+            };
+            parts.append(&mut more);
+        }
+        Ok(IoReply::Data(parts))
+    }
+
+    async fn write(&self, range: ByteRange, data: Bytes) -> Result<IoReply, IoError> {
+        if split::is_one_piece(range, self.level()) {
+            self.run_at_leader(Operation::write(range.offset, data)).await?;
+            return Ok(IoReply::Done);
+        }
+        let operations = split::pieces(range, self.level()).map(|piece| {
+            let at = usize::try_from(piece.offset - range.offset).expect("a request fits memory");
+            let length = usize::try_from(piece.length).expect("a request fits memory");
+            Operation::write(piece.offset, data.slice(at..at + length))
+        });
+        self.run_all(operations.collect()).await
+    }
+
+    async fn run_all(&self, operations: Vec<Operation>) -> Result<IoReply, IoError> {
+        // All are awaited, also after an error: dropping one half-way would release its range lock
+        // while its entry may still be on its way.
+        let all =
+            join_all(operations.into_iter().map(|operation| self.run_at_leader(operation))).await;
+        all.into_iter().collect::<Result<Vec<_>, _>>()?;
+        Ok(IoReply::Done)
+    }
+
+    async fn status(&self, range: ByteRange) -> Result<IoReply, IoError> {
+        // Who asks for more gets the beginning, and asks for the rest.
+        let range = ByteRange { length: range.length.min(STATUS_BYTES_MAX), ..range };
+        let blocks = range.covering_blocks();
+        let reply = self.run_at_leader(Operation::Status(blocks)).await?;
+        let OperationReply::Status(runs) = reply else {
+            unreachable!("a status is answered with runs");
+        };
+        let mut at = blocks.start * BLOCK_SIZE_U64;
+        let mut extents: Vec<StatusExtent> = Vec::with_capacity(runs.len());
+        for (allocated, count) in runs {
+            let end = at + u64::from(count) * BLOCK_SIZE_U64;
+            let length = end.min(range.end()).saturating_sub(at.max(range.offset));
+            at = end;
+            match extents.last_mut() {
+                Some(last) if last.allocated == allocated => last.length += length,
+                _ if length > 0 => extents.push(StatusExtent { length, allocated }),
+                _ => {}
+            }
+        }
+        Ok(IoReply::Status(extents))
+    }
+}
