@@ -31,6 +31,7 @@ use thiserror::Error;
 use tokio::sync::{oneshot, watch};
 
 use crate::acks::{Acks, NotesAcks};
+use crate::elections::{ElectionHold, guard_elections};
 use crate::machine::{DecodeStateError, Machine, StateMachine};
 use crate::read_gate::{self, ReadGate, Reads};
 use crate::snapshot::{Checkpoint, GroupSnapshot};
@@ -63,9 +64,6 @@ impl Default for RaftSettings {
         }
     }
 }
-
-/// Elections that others may try to win before a replica campaigns that can't read all of the volume.
-const LEADERLESS_ELECTIONS: u32 = 6;
 
 /// Longest time that a resync by difference may take before openraft calls it failed, in ms.
 const RESYNC_MS_MAX: u64 = 6 * 3600 * 1000;
@@ -191,11 +189,11 @@ pub(crate) struct Inner<E: Env> {
     applied: Rc<watch::Sender<Option<LogId>>>,
     started: Instant,
     /// Until then this process neither votes nor campaigns (hazard F4a).
-    quiet_until: Instant,
-    /// Whether it may campaign now.
-    campaigns: Cell<bool>,
+    pub(crate) quiet_until: Instant,
+    /// How many [`ElectionHold`]s there are on it.
+    pub(crate) election_holds: Cell<u32>,
     /// When a replica whose map has lost something last heard a leader.
-    heard: Cell<Instant>,
+    pub(crate) heard: Cell<Instant>,
     /// When the group was last asked for something.
     pub(crate) used: Cell<Instant>,
     /// Whether ticks and heartbeats are off here (see `quiesce`).
@@ -251,7 +249,7 @@ impl<E: Env> Group<E> {
             applied,
             started: start,
             quiet_until,
-            campaigns: Cell::new(false),
+            election_holds: Cell::new(0),
             heard: Cell::new(start),
             used: Cell::new(start),
             asleep: Cell::new(false),
@@ -342,8 +340,7 @@ impl<E: Env> Group<E> {
             return Ok(false);
         }
         // It takes nothing more of this leader, and would campaign for want of one.
-        self.inner.campaigns.set(false);
-        self.inner.raft.runtime_config().elect(false);
+        let _hold = ElectionHold::new(&self.inner);
         replica.suspect_of_forgetting(term, acknowledged).await?;
         Ok(true)
     }
@@ -493,7 +490,7 @@ impl<E: Env> Group<E> {
     /// The library steps down for nothing but a higher vote: it is given one for the suspect, which is no
     /// candidate, and never campaigns in that term.
     pub async fn let_go(&self, suspect: ReplicaId) {
-        if self.pass().await.is_ok() {
+        if self.wake_and_pass_gate().await.is_ok() {
             return;
         }
         let Some(term) = self.leading_term() else { return };
@@ -535,43 +532,10 @@ impl<E: Env> Group<E> {
     }
 }
 
-impl<E: Env> Inner<E> {
-    /// Whether this replica should campaign. One that can't read all of the volume leads only where
-    /// nobody else does: its log may be the longest, and then it brings the others up.
-    fn is_needed(&self, now: Instant) -> bool {
-        let patience = self.settings.election_max * LEADERLESS_ELECTIONS;
-        self.replica.lost().is_none() || now.since(self.heard.get()) >= patience
-    }
-}
-
 async fn is_fresh<E: Env>(replica: &Replica<E>) -> std::io::Result<bool> {
     use openraft::storage::{RaftLogReader, RaftLogStorage};
     let mut log = replica.log();
     let state = log.get_log_state().await?;
     // The first entry is no leader's: each founding member writes it itself.
     Ok(log.read_vote().await?.is_none() && state.last_log_id <= Some(log_id(0, 0)))
-}
-
-/// Lets the replica campaign when it may: after its first lease, and only while it is good.
-async fn guard_elections<E: Env>(group: std::rc::Weak<Inner<E>>) {
-    loop {
-        let (env, pause) = {
-            let Some(group) = group.upgrade() else { return };
-            let now = group.env.now();
-            let good = group.replica.health() == Health::Good;
-            let may = good && now >= group.quiet_until && group.is_needed(now);
-            if may != group.campaigns.replace(may) {
-                group.raft.runtime_config().elect(may);
-            }
-            let left = group.quiet_until.since(now);
-            let pause = match (left.is_zero(), may) {
-                (false, _) => left,
-                (true, false) => group.settings.election_max,
-                (true, true) => group.settings.election_max * 4,
-            };
-            (group.env.clone(), pause)
-        };
-        // Also when it may: a damaged map makes a good replica a suspect.
-        env.sleep(pause).await;
-    }
 }

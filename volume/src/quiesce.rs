@@ -13,6 +13,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Health;
 use openraft::async_runtime::WatchReceiver;
 
+use crate::elections::ElectionHold;
 use crate::group::Group;
 use crate::read_gate::GateShut;
 
@@ -21,18 +22,18 @@ impl<E: Env> Group<E> {
     ///
     /// # Errors
     /// [`GateShut`].
-    pub async fn pass(&self) -> Result<u64, GateShut> {
+    pub async fn wake_and_pass_gate(&self) -> Result<u64, GateShut> {
         self.inner.used.set(self.inner.env.now());
         self.wake();
         self.gate().pass().await
     }
 
-    /// As [`Self::pass`], for what a host is told of the volume.
+    /// As [`Self::wake_and_pass_gate`], for what a host is told of the volume.
     ///
     /// # Errors
     /// [`GateShut`].
-    pub async fn pass_to_answer(&self) -> Result<(), GateShut> {
-        let term = self.pass().await?;
+    pub async fn confirm_leadership(&self) -> Result<(), GateShut> {
+        let term = self.wake_and_pass_gate().await?;
         self.gate().confirm(term).await
     }
 
@@ -128,15 +129,12 @@ impl<E: Env> Group<E> {
         let (min, max) = (inner.settings.election_min, inner.settings.election_max);
         let spread = u64::try_from(max.saturating_sub(min).as_millis()).unwrap_or(0) + 1;
         let wait = min + Duration::from_millis(inner.env.random_u64() % spread);
-        inner.raft.runtime_config().elect(false);
+        let hold = ElectionHold::new(&inner);
         self.wake();
         let env = inner.env.clone();
         env.spawn(async move {
             inner.env.sleep(wait).await;
-            // A suspect never campaigns (hazard F6).
-            if inner.replica.health() == Health::Good {
-                inner.raft.runtime_config().elect(true);
-            }
+            drop(hold);
         });
     }
 }

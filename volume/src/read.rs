@@ -58,14 +58,14 @@ impl<E: Env> Family<E> {
         if is_inside() {
             return Ok(());
         }
-        self.inner.group.pass_to_answer().await?;
+        self.inner.group.confirm_leadership().await?;
         if is_inside() { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }
 
     /// Returns when what is applied here may be shown to that attachment.
     async fn pass_for(&self, origin: &Origin) -> Result<(), ExecuteError> {
         let group = &self.inner.group;
-        let term = group.pass().await?;
+        let term = group.wake_and_pass_gate().await?;
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
             group.gate().confirm(term).await?;
         }

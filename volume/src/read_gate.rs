@@ -56,20 +56,43 @@ pub struct ReadGate<E: Env> {
     raft: GroupRaft<E>,
     replica: Replica<E>,
     acks: Acks,
-    /// 0.75 of the lease.
-    window: Duration,
+
     lease: Duration,
     reads: Reads,
     /// When the last round to a majority was asked for.
     asked: Cell<Instant>,
     /// The last term in which a transfer was called.
-    shut_in: Cell<u64>,
+    shut_in: Cell<Option<u64>>,
 }
 
-enum State {
+#[derive(Debug, PartialEq, Eq)]
+enum GateState {
     Open(u64),
     Closed,
     NotLeader(Option<NodeId>),
+}
+
+/// What decides the gate of a replica that leads in `term`.
+#[derive(Clone, Copy, Debug)]
+struct Leading {
+    term: u64,
+    shut_in: Option<u64>,
+    /// The term of the last entry applied.
+    applied_term: Option<u64>,
+    /// When the last request was sent that a majority has acknowledged.
+    followed: Option<Instant>,
+}
+
+impl Leading {
+    fn gate(self, now: Instant, lease: Duration) -> GateState {
+        if self.shut_in >= Some(self.term) {
+            return GateState::NotLeader(None);
+        }
+        let fresh = self.followed.is_some_and(|at| now < at.after(lease * 3 / 4));
+        // A term begins with its blank entry, so any applied entry of the term implies that one.
+        let settled = self.applied_term == Some(self.term);
+        if fresh && settled { GateState::Open(self.term) } else { GateState::Closed }
+    }
 }
 
 /// The term in which the replica leads.
@@ -96,35 +119,30 @@ impl<E: Env> ReadGate<E> {
         settings: &RaftSettings,
     ) -> Self {
         let (lease, reads) = (settings.election_max, settings.reads);
-        let (window, asked, shut_in) = (lease * 3 / 4, Cell::default(), Cell::new(0));
-        Self { env, raft, replica, acks, window, lease, reads, asked, shut_in }
+        let (asked, shut_in) = Default::default();
+        Self { env, raft, replica, acks, lease, reads, asked, shut_in }
     }
 
     /// Shuts the gate for the rest of `term`.
     pub fn shut(&self, term: u64) {
-        self.shut_in.set(self.shut_in.get().max(term));
+        self.shut_in.set(self.shut_in.get().max(Some(term)));
     }
 
-    fn state(&self) -> State {
+    fn state(&self) -> GateState {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
         let term = match leading_term(&metrics) {
             Some(term) => term,
-            None => return State::NotLeader(other_leader(&metrics)),
+            None => return GateState::NotLeader(other_leader(&metrics)),
         };
         if self.env.is_planted(PlantedBug::SkippedReadGate) {
-            return State::Open(term);
-        }
-        if self.shut_in.get() >= term {
-            return State::NotLeader(None);
+            return GateState::Open(term);
         }
         let now = self.env.now();
         let configs = metrics.membership_config.membership().get_joint_config();
         let followed = self.acks.quorum(self.replica.id(), term, configs, now);
-        let fresh = followed.is_some_and(|at| now < at.after(self.window));
-        // The log of a term starts with its blank entry: an applied entry of the term implies it.
-        let settled = self.replica.applied().is_some_and(|id| term_of(&id) == term);
-        if fresh && settled { State::Open(term) } else { State::Closed }
+        let applied_term = self.replica.applied().map(|id| term_of(&id));
+        Leading { term, shut_in: self.shut_in.get(), applied_term, followed }.gate(now, self.lease)
     }
 
     /// Whether a majority followed this replica's lead within that time.
@@ -140,7 +158,7 @@ impl<E: Env> ReadGate<E> {
 
     /// Whether the gate is open now.
     pub fn is_open(&self) -> bool {
-        matches!(self.state(), State::Open(_))
+        matches!(self.state(), GateState::Open(_))
     }
 
     /// Returns the term once the gate is open; waits at most a lease for it.
@@ -151,9 +169,9 @@ impl<E: Env> ReadGate<E> {
         let start = self.env.now();
         loop {
             match self.state() {
-                State::Open(term) => return Ok(term),
-                State::NotLeader(hint) => return Err(GateShut { hint }),
-                State::Closed => {}
+                GateState::Open(term) => return Ok(term),
+                GateState::NotLeader(hint) => return Err(GateShut { hint }),
+                GateState::Closed => {}
             }
             if self.env.now().since(start) > self.lease {
                 return Err(GateShut { hint: None });
@@ -208,6 +226,28 @@ impl<E: Env> ReadGate<E> {
             self.asked.set(now);
             // A group that has stopped tells by its metrics.
             let _ = self.raft.trigger().heartbeat().await;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_gate_needs_an_applied_entry_of_the_term_a_recent_majority_and_no_transfer() {
+        let ms = Duration::from_millis;
+        let good =
+            Leading { term: 5, shut_in: None, applied_term: Some(5), followed: Some(Instant(0)) };
+        for (leading, age_ms, state) in [
+            (good, 749, GateState::Open(5)),
+            (good, 750, GateState::Closed),
+            (Leading { followed: None, ..good }, 0, GateState::Closed),
+            (Leading { applied_term: Some(4), ..good }, 0, GateState::Closed),
+            (Leading { shut_in: Some(5), ..good }, 0, GateState::NotLeader(None)),
+            (Leading { shut_in: Some(4), ..good }, 0, GateState::Open(5)),
+        ] {
+            assert_eq!(leading.gate(Instant(0).after(ms(age_ms)), ms(1000)), state, "{leading:?}");
         }
     }
 }

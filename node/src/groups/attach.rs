@@ -86,7 +86,7 @@ async fn admit<E: Env>(
         |generation, size| AttachOutcome::Attached { node: NodeId(node), generation, size };
     let lease = Epoch::new(epoch);
     let seen_generation = member.state().generation().0;
-    member.group().pass().await?;
+    member.group().wake_and_pass_gate().await?;
     if let Some(lease) = lease
         && !leases::is_in_force(groups, member, lease).await?
     {

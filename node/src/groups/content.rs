@@ -140,7 +140,7 @@ impl<E: Env> Groups<E> {
 }
 
 async fn read<E: Env>(member: &Family<E>) -> Result<ContentOutcome, Redirect> {
-    member.group().pass().await?;
+    member.group().wake_and_pass_gate().await?;
     let state = member.state();
     let (content, ever_written) = state.content();
     let reply = ContentReply { refused: false, content: content.clone(), ever_written };

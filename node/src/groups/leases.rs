@@ -123,7 +123,7 @@ impl<E: Env> Groups<E> {
         let lease = Epoch::new(ask.epoch);
         if lease.is_some() {
             // A deposed leader may not know that the lease has ended.
-            member.group().pass().await?;
+            member.group().wake_and_pass_gate().await?;
         }
         let state = member.state();
         if state.leases().revision() < ask.revision || state.size() < ask.size {
@@ -191,7 +191,7 @@ async fn release_revived<E: Env>(
         return Ok(());
     }
     // A new leader may not have applied the end of a lease yet.
-    family.group().pass().await?;
+    family.group().wake_and_pass_gate().await?;
     revived.retain(|lease| family.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
     tracing::warn!(volume = volume.name, host, %epoch, "a recovery revived a lease: it is released");

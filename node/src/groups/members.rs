@@ -88,7 +88,7 @@ async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool 
         members
     };
     // Only who leads for certain knows.
-    if group.pass().await.is_err() {
+    if group.wake_and_pass_gate().await.is_err() {
         return true;
     }
     tracing::warn!(%family, ?members, "tells the cluster which replicas are left");
@@ -205,7 +205,7 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
         return;
     }
     // It may sleep; a change of members is something to be awake for.
-    if group.pass().await.is_err() {
+    if group.wake_and_pass_gate().await.is_err() {
         return;
     }
     let family = group.replica().family();

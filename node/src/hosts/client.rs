@@ -356,7 +356,7 @@ impl<E: Env> VolumeClient<E> {
             let elsewhere = self.answered_elsewhere.get();
             if is_read(operation) && self.applied_here.get() < elsewhere {
                 // After a pause of this machine the replica here may trust a lease older than those answers.
-                family.group().pass_to_answer().await?;
+                family.group().confirm_leadership().await?;
                 self.applied_here.set(elsewhere);
             }
             return family.execute(origin, operation.clone()).await;

@@ -1,0 +1,76 @@
+//! When a member may campaign. Only [`Inner::update_elections`] switches openraft's elections.
+//!
+//! A member campaigns unless one of these holds:
+//! - it is suspect, and its log may lack what it acknowledged (hazard F6);
+//! - its process is younger than a lease that an earlier one may have granted (hazard F4);
+//! - its map has lost blocks, and the others have not yet had time to elect one of them;
+//! - somebody has an [`ElectionHold`] on it.
+
+use std::rc::Rc;
+
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::Health;
+
+use crate::group::Inner;
+
+/// Elections that others may try to win before a replica campaigns that can't read all of the volume.
+const LEADERLESS_ELECTIONS: u32 = 6;
+
+/// Keeps a member from campaigning until it is dropped.
+pub(crate) struct ElectionHold<E: Env>(Rc<Inner<E>>);
+
+impl<E: Env> ElectionHold<E> {
+    pub(crate) fn new(group: &Rc<Inner<E>>) -> Self {
+        group.election_holds.set(group.election_holds.get() + 1);
+        group.update_elections();
+        Self(group.clone())
+    }
+}
+
+impl<E: Env> Drop for ElectionHold<E> {
+    fn drop(&mut self) {
+        self.0.election_holds.set(self.0.election_holds.get() - 1);
+        self.0.update_elections();
+    }
+}
+
+impl<E: Env> Inner<E> {
+    /// Switches elections on or off, by all reasons together. Returns whether they are on.
+    fn update_elections(&self) -> bool {
+        let now = self.env.now();
+        let may_campaign = self.replica.health() == Health::Good
+            && now >= self.quiet_until
+            && self.is_needed(now)
+            && self.election_holds.get() == 0;
+        self.raft.runtime_config().elect(may_campaign);
+        may_campaign
+    }
+
+    /// Whether this replica should campaign. One that can't read all of the volume leads only where
+    /// nobody else does: its log may be the longest, and then it brings the others up.
+    fn is_needed(&self, now: Instant) -> bool {
+        let patience = self.settings.election_max * LEADERLESS_ELECTIONS;
+        self.replica.lost().is_none() || now.since(self.heard.get()) >= patience
+    }
+}
+
+/// Lets the replica campaign when it may: after its first lease, and only while it is good.
+pub(crate) async fn guard_elections<E: Env>(group: std::rc::Weak<Inner<E>>) {
+    loop {
+        let (env, pause) = {
+            let Some(group) = group.upgrade() else { return };
+            let now = group.env.now();
+            let may = group.update_elections();
+            let left = group.quiet_until.since(now);
+            let pause = match (left.is_zero(), may) {
+                (false, _) => left,
+                (true, false) => group.settings.election_max,
+                (true, true) => group.settings.election_max * 4,
+            };
+            (group.env.clone(), pause)
+        };
+        // Also when it may: its map may lose a page at any time.
+        env.sleep(pause).await;
+    }
+}
