@@ -10,6 +10,7 @@ pub mod ids;
 pub mod level;
 pub mod limits;
 pub mod show;
+pub mod size;
 
 pub use buffer::{AlignedBuf, Payload};
 pub use command::{IoCommand, IoError, IoReply};

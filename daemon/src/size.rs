@@ -1,5 +1,7 @@
 //! Sizes as people write them: `4GiB`, `512 MiB`, `1048576`.
 
+use ballast_block::show::UNITS;
+use ballast_block::size::parse_configured_size;
 use serde::{Deserialize, Deserializer};
 use thiserror::Error;
 
@@ -15,44 +17,18 @@ pub struct Size(pub u64);
 )]
 pub struct SizeError(String);
 
-/// Units and the powers of two that they stand for.
-const UNITS: [(&str, u32); 9] = [
-    ("KiB", 10),
-    ("MiB", 20),
-    ("GiB", 30),
-    ("TiB", 40),
-    ("K", 10),
-    ("M", 20),
-    ("G", 30),
-    ("T", 40),
-    ("B", 0),
-];
-
 impl std::str::FromStr for Size {
     type Err = SizeError;
 
     fn from_str(text: &str) -> Result<Self, SizeError> {
-        let wrong = || SizeError(text.to_owned());
-        let trimmed = text.trim();
-        let found = UNITS.iter().find_map(|(unit, power)| {
-            trimmed.strip_suffix(unit).map(|number| (number.trim_end(), *power))
-        });
-        let (number, power) = found.unwrap_or((trimmed, 0));
-        // `parse` would take a sign.
-        if number.is_empty() || !number.bytes().all(|byte| byte.is_ascii_digit()) {
-            return Err(wrong());
-        }
-        let number: u64 = number.parse().map_err(|_| wrong())?;
-        number.checked_mul(1 << power).map(Size).ok_or_else(wrong)
+        parse_configured_size(text).map(Size).map_err(|_| SizeError(text.to_owned()))
     }
 }
 
 impl std::fmt::Display for Size {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        let fits = |power: &u32| self.0 > 0 && self.0.trailing_zeros() >= *power;
-        let unit = UNITS[..4].iter().rev().find(|(_, power)| fits(power));
-        match unit {
-            Some((unit, power)) => write!(f, "{}{unit}", self.0 >> power),
+        match UNITS.iter().find(|(_, scale)| self.0 > 0 && self.0.is_multiple_of(*scale)) {
+            Some((unit, scale)) => write!(f, "{}{unit}", self.0 / scale),
             None => write!(f, "{}", self.0),
         }
     }

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use ballast_block::limits::LEASE_REASON_BYTES_MAX;
+use ballast_block::size::parse_size;
 use clap::{Args, Parser, Subcommand, ValueEnum};
-
-use crate::size::parse_size;
 
 const EXAMPLES: &str = "\
 Examples:

@@ -13,7 +13,6 @@ mod map;
 mod names;
 mod render;
 mod run;
-mod size;
 mod table;
 mod time;
 mod verify;

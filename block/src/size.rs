@@ -1,7 +1,8 @@
 //! Sizes as people write them. Never ambiguous: only units of 1024 are known.
 
-use ballast_block::show::UNITS;
 use thiserror::Error;
+
+use crate::show::UNITS;
 
 /// A size that can't be read, and how to write it.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -28,6 +29,26 @@ pub enum SizeError {
 /// # Errors
 /// [`SizeError`] for anything that can be misread.
 pub fn parse_size(text: &str) -> Result<u64, SizeError> {
+    parse(text, unit_scale)
+}
+
+/// As [`parse_size`], with the short forms of `ballastd`'s configuration: a bare number counts bytes,
+/// and `K`, `M`, `G` and `T` are powers of 1024.
+///
+/// # Errors
+/// [`SizeError`].
+pub fn parse_configured_size(text: &str) -> Result<u64, SizeError> {
+    parse(text, |number, unit| match unit {
+        "" => Ok(1),
+        "K" | "M" | "G" | "T" => unit_scale(number, &format!("{unit}iB")),
+        _ => unit_scale(number, unit),
+    })
+}
+
+fn parse(
+    text: &str,
+    unit_scale: fn(&str, &str) -> Result<u64, SizeError>,
+) -> Result<u64, SizeError> {
     let text = text.trim();
     let unit_at = text.find(|c: char| c.is_ascii_alphabetic()).unwrap_or(text.len());
     let (number, unit) = (text[..unit_at].trim_end(), &text[unit_at..]);
