@@ -1,15 +1,20 @@
 //! Metrics and health over HTTP/1.1: three pages, one request per connection.
 
+use std::convert::Infallible;
 use std::time::Duration;
 
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use ballast_block::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX};
+use hyper::body::Incoming;
+use hyper::header::CONTENT_TYPE;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper::{Method, Request, Response, StatusCode, Uri};
+use hyper_util::rt::TokioIo;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
 use crate::admin::Access;
 use crate::prometheus::Metrics;
-
-use ballast_block::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX};
 
 /// Longest that a client may take for its request, and for taking the answer.
 const CLIENT_MAX: Duration = Duration::from_secs(10);
@@ -20,12 +25,6 @@ const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
-
-struct Page {
-    status: &'static str,
-    kind: &'static str,
-    body: String,
-}
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
@@ -53,58 +52,32 @@ pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
     }
 }
 
-async fn answer(mut stream: TcpStream, access: &Access, metrics: &Metrics) -> std::io::Result<()> {
-    let Some((method, path)) = request(&mut stream).await? else { return Ok(()) };
-    let page = match (method.as_str(), path.as_str()) {
-        ("GET" | "HEAD", path) => page(path, access, metrics).await,
-        _ => text("405 Method Not Allowed", "use GET\n"),
-    };
-    let length = page.body.len();
-    let (status, kind) = (page.status, page.kind);
-    let mut reply = format!(
-        "HTTP/1.1 {status}\r\ncontent-type: {kind}\r\ncontent-length: {length}\r\n\
-         connection: close\r\n\r\n"
-    );
-    if method != "HEAD" {
-        reply.push_str(&page.body);
-    }
-    stream.write_all(reply.as_bytes()).await?;
-    stream.shutdown().await
+async fn answer(stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
+    let service = service_fn(|request: Request<Incoming>| async move {
+        Ok::<_, Infallible>(match *request.method() {
+            Method::GET | Method::HEAD => page(request.uri(), access, metrics).await,
+            _ => text(StatusCode::METHOD_NOT_ALLOWED, "use GET\n"),
+        })
+    });
+    // Idle connections that were kept alive would use up the few that there may be.
+    let mut server = http1::Builder::new();
+    server.keep_alive(false).half_close(true).max_buf_size(HTTP_HEAD_BYTES_MAX);
+    server.serve_connection(TokioIo::new(stream), service).await
 }
 
-/// Method, and path with query; `None` when the head is too long or not HTTP.
-async fn request(stream: &mut TcpStream) -> std::io::Result<Option<(String, String)>> {
-    let mut head = Vec::with_capacity(1024);
-    let ends = |head: &[u8]| head.windows(4).any(|window| window == b"\r\n\r\n");
-    while !ends(&head) {
-        if head.len() >= HTTP_HEAD_BYTES_MAX || stream.read_buf(&mut head).await? == 0 {
-            return Ok(None);
-        }
-    }
-    let text = String::from_utf8_lossy(&head);
-    let mut words = text.lines().next().unwrap_or_default().split(' ');
-    let (Some(method), Some(target), Some(_)) = (words.next(), words.next(), words.next()) else {
-        return Ok(None);
-    };
-    Ok(Some((method.to_owned(), target.to_owned())))
-}
-
-async fn page(target: &str, access: &Access, metrics: &Metrics) -> Page {
-    let (path, query) = target.split_once('?').unwrap_or((target, ""));
-    match path {
-        "/metrics" => {
-            Page { status: "200 OK", kind: PROMETHEUS, body: metrics.render(access).await }
-        }
+async fn page(uri: &Uri, access: &Access, metrics: &Metrics) -> Response<String> {
+    match uri.path() {
+        "/metrics" => response(StatusCode::OK, PROMETHEUS, metrics.render(access).await),
         "/healthz" => match healthy(access).await {
-            Ok(()) => text("200 OK", "ok\n"),
-            Err(problem) => text("503 Service Unavailable", problem),
+            Ok(()) => text(StatusCode::OK, "ok\n"),
+            Err(problem) => text(StatusCode::SERVICE_UNAVAILABLE, problem),
         },
-        "/readyz" => match access.ready(query != "exclude=majority").await {
-            Ok(()) => text("200 OK", "ready\n"),
-            Err(reason) => text("503 Service Unavailable", format!("{reason}\n")),
+        "/readyz" => match access.ready(uri.query() != Some("exclude=majority")).await {
+            Ok(()) => text(StatusCode::OK, "ready\n"),
+            Err(reason) => text(StatusCode::SERVICE_UNAVAILABLE, format!("{reason}\n")),
         },
-        "/" => text("200 OK", "ballastd: /metrics /healthz /readyz\n"),
-        _ => text("404 Not Found", "there are /metrics, /healthz and /readyz\n"),
+        "/" => text(StatusCode::OK, "ballastd: /metrics /healthz /readyz\n"),
+        _ => text(StatusCode::NOT_FOUND, "there are /metrics, /healthz and /readyz\n"),
     }
 }
 
@@ -122,6 +95,11 @@ async fn healthy(access: &Access) -> Result<(), String> {
     }
 }
 
-fn text(status: &'static str, body: impl Into<String>) -> Page {
-    Page { status, kind: TEXT, body: body.into() }
+fn text(status: StatusCode, body: impl Into<String>) -> Response<String> {
+    response(status, TEXT, body.into())
+}
+
+fn response(status: StatusCode, content_type: &'static str, body: String) -> Response<String> {
+    let response = Response::builder().status(status).header(CONTENT_TYPE, content_type);
+    response.body(body).expect("status and header are constants")
 }

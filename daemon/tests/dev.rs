@@ -99,6 +99,24 @@ fn get(url: &str) -> std::io::Result<(u16, String)> {
     Ok((status.unwrap_or(0), body.unwrap_or_default()))
 }
 
+/// Requests that scrapers don't send, by a client that closes its side at once as `nc` does.
+fn speaks_http(host: &str) {
+    for (request, status, end) in [
+        ("GET http://proxied/healthz HTTP/1.1\r\n\r\n", "200", "ok\n"),
+        ("GET /healthz HTTP/1.0\n\n", "200", "ok\n"),
+        ("HEAD /healthz HTTP/1.1\r\n\r\n", "200", "\r\n\r\n"),
+        ("POST /healthz HTTP/1.1\r\n\r\n", "405", "use GET\n"),
+        ("hello\r\n\r\n", "400", "\r\n\r\n"),
+    ] {
+        let mut stream = std::net::TcpStream::connect(host).unwrap();
+        stream.write_all(request.as_bytes()).unwrap();
+        stream.shutdown(std::net::Shutdown::Write).unwrap();
+        let reply = std::io::read_to_string(stream).unwrap();
+        assert_eq!(reply.split(' ').nth(1), Some(status), "{request:?}: {reply}");
+        assert!(reply.ends_with(end), "{request:?}: {reply}");
+    }
+}
+
 fn http(url: &str) -> (u16, String) {
     get(url).unwrap()
 }
@@ -184,6 +202,7 @@ fn one_node_is_a_cluster_with_pages_for_prometheus_and_probes() {
     assert_eq!(http(&format!("{base}/readyz")).0, 200);
     assert_eq!(http(&format!("{base}/healthz")).0, 200);
     assert_eq!(http(&format!("{base}/else")).0, 404);
+    speaks_http(base.strip_prefix("http://").unwrap());
 
     // With --respawn a node that died comes back by itself.
     let before = cluster.pid(1);
