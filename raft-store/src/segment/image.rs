@@ -91,7 +91,7 @@ impl SegmentTable {
             }
             let mut live = Vec::new();
             if live_blocks > 0 {
-                live = (0..words).map(|_| input.u64()).collect::<Result<_, _>>()?;
+                live = input.words(words as usize)?;
             }
             if live.iter().map(|word| word.count_ones()).sum::<u32>() != live_blocks {
                 return Err(damaged);
@@ -114,6 +114,13 @@ impl Input<'_> {
         let found = *rest.ok_or(DecodeTableError::Damaged(self.at))?;
         self.at += N;
         Ok(found)
+    }
+
+    fn words(&mut self, count: usize) -> Result<Vec<u64>, DecodeTableError> {
+        let bytes = self.bytes.get(self.at..self.at + count * 8);
+        let (words, _) = bytes.ok_or(DecodeTableError::Damaged(self.at))?.as_chunks();
+        self.at += count * 8;
+        Ok(words.iter().copied().map(u64::from_le_bytes).collect())
     }
 
     fn u32(&mut self) -> Result<u32, DecodeTableError> {

@@ -3,6 +3,8 @@
 
 mod at_rest;
 mod image;
+#[cfg(test)]
+mod measure;
 mod reserves;
 mod table;
 
