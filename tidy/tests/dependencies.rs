@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use ballast_tidy::root;
+use ballast_tidy::{mask, root, rust_files, words};
 use serde_json::Value;
 
 /// Crate folder, and the folders that it may use directly. `*` stands for all.
@@ -30,8 +30,10 @@ const MAY_USE: [(&str, &[&str]); 17] = [
     ("fuzz", &["*"]),
 ];
 
-/// Crate name to its folder and the folders of the workspace crates that it uses.
-fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
+/// Used by the code that `tonic-prost-build` generates, which is not in the repository.
+const USED_BY_GENERATED_CODE: [&str; 3] = ["prost", "prost-types", "tonic-prost"];
+
+fn packages() -> Vec<Value> {
     let output = Command::new(env!("CARGO"))
         .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
         .current_dir(root())
@@ -39,7 +41,11 @@ fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
         .expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo writes JSON");
-    let packages = metadata["packages"].as_array().expect("packages");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// Crate name to its folder and the folders of the workspace crates that it uses.
+fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
     let folder = |path: &str| {
         let path = path.trim_end_matches("/Cargo.toml");
         path.rsplit('/').next().expect("a path has a last part").to_string()
@@ -48,7 +54,7 @@ fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
         let all = package["dependencies"].as_array().expect("dependencies");
         all.iter().filter_map(|d| d["path"].as_str()).map(folder).collect()
     };
-    packages
+    packages()
         .iter()
         .map(|package| {
             let name = package["name"].as_str().expect("name").to_string();
@@ -84,4 +90,39 @@ fn the_table_points_down_only() {
             assert!(down, "{folder} uses {used}, which stands below it");
         }
     }
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let (files, crates) = (rust_files(), workspace());
+    let (mut unused, mut declared) = (Vec::new(), BTreeSet::new());
+    for package in packages() {
+        let folder = format!("{}/", crates[package["name"].as_str().expect("name")].0);
+        let own = files.iter().filter(|file| file.path.starts_with(&folder));
+        let code: String = own.map(|file| mask(&file.text)).collect();
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let name = dependency["name"].as_str().expect("name");
+            let begins_path = |at: usize| {
+                let behind = &code[at + name.len()..];
+                !code[..at].ends_with("::")
+                    && (behind.starts_with("::") || behind.starts_with(" as "))
+            };
+            let is_generated =
+                code.contains("tonic_prost_build") && USED_BY_GENERATED_CODE.contains(&name);
+            if !is_generated && !words(&code, &name.replace('-', "_")).any(begins_path) {
+                unused.push(format!("{folder}Cargo.toml: {name}"));
+            }
+            declared.insert(name.to_owned());
+        }
+    }
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("it is there");
+    let shared = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
+    let shared =
+        shared.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once(" = "));
+    unused.extend(
+        shared
+            .filter(|(name, _)| !declared.contains(*name))
+            .map(|(name, _)| format!("Cargo.toml: {name}")),
+    );
+    assert!(unused.is_empty(), "unused dependencies:\n  {}", unused.join("\n  "));
 }

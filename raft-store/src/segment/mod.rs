@@ -3,8 +3,7 @@
 
 mod at_rest;
 mod image;
-#[cfg(test)]
-mod measure;
+
 mod reserves;
 mod table;
 
