@@ -20,7 +20,7 @@ pub enum Knob {
     /// Payload of one AppendEntries message, in bytes.
     AppendBytes,
     /// Payload of one page of a difference, in bytes.
-    DifferencePageBytes,
+    ResyncPageBytes,
     /// Largest install record, in bytes.
     InstallRecordBytes,
     /// Time that each range of an installed difference takes to move into the map, in milliseconds.

@@ -114,7 +114,7 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
             let vote = repair.accept_offer(group()?, peer.node, &frame, decode(body)?).await?;
             Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
         }
-        Tag::Difference => {
+        Tag::ResyncPage => {
             let (page, payload) = encode_page(repair.answer_page(&frame, decode(body)?).await?);
             Ok((page.encode_to_vec().into(), payload))
         }

@@ -1,5 +1,5 @@
 //! A difference that takes the place of what it replaces, because there is no room for both
-//! (docs/decisions/0004-difference-in-place.md).
+//! (docs/decisions/0004-resync-in-place.md).
 
 use std::rc::Rc;
 
@@ -92,7 +92,7 @@ async fn check_space(node: &Node, content: &[u8]) {
 }
 
 #[test]
-fn a_difference_in_place_brings_a_replica_up() {
+fn a_resync_in_place_brings_a_replica_up() {
     run(async {
         let offer = Offer::new().await;
         let follower = Offer::follower().await;
@@ -129,7 +129,7 @@ fn a_difference_in_place_brings_a_replica_up() {
 
 /// The log alone completes it, too: a new leader may still have what the old one had purged.
 #[test]
-fn the_log_completes_what_a_difference_began() {
+fn the_log_completes_what_a_resync_began() {
     run(async {
         let offer = Offer::new().await;
         for checkpoints in [false, true] {
@@ -253,7 +253,7 @@ fn record(slot: u64, sequence: u64) -> DiffRecord {
 /// A pool as full as writers may make it: every block of it replaced, and other blocks taken for those
 /// that were trimmed.
 #[test]
-fn a_full_pool_takes_a_difference_in_place() {
+fn a_full_pool_takes_a_resync_in_place() {
     run(async {
         let follower = Node::new().await;
         let slots = follower.pool.space().capacity / u64::from(BLOCKS) / BLOCK_SIZE as u64;

@@ -17,7 +17,7 @@ use futures_util::poll;
 use openraft::storage::RaftLogStorage;
 
 #[test]
-fn a_difference_brings_a_replica_up() {
+fn a_resync_brings_a_replica_up() {
     run(async {
         let (leader, follower) = (Node::new().await, Node::new().await);
         let before = history(0, 40);
@@ -148,7 +148,7 @@ fn a_resync_that_is_dropped_leaves_nothing() {
 /// The log entries that an install throws away hold the payload of what was applied from them: where
 /// the difference brings nothing new, it is still the volume's data.
 #[test]
-fn what_a_difference_leaves_as_it_is_stays_live() {
+fn what_a_resync_leaves_as_it_is_stays_live() {
     run(async {
         let (leader, follower) = (Node::new().await, Node::new().await);
         let before = history(0, 40);
@@ -271,7 +271,7 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
 /// Each of the two maps has exactly half of the replica's unmerged bytes. A keeper that merges each down to half
 /// of the sum never ends, and never yields.
 #[test]
-fn a_map_and_a_difference_with_equal_changes_are_merged() {
+fn a_map_and_a_resync_with_equal_changes_are_merged() {
     run(async {
         let (leader, follower) = (Node::new().await, Node::new().await);
         let count = follower.pool.budget().unmerged_blocks as u32 / 2 + 1;

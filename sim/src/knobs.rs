@@ -16,7 +16,7 @@ const CHOICES: [(Knob, &[u64]); 10] = [
     (Knob::CheckpointLogBytes, &[256 << 10, 1 << 20]),
     (Knob::SealIdleMs, &[2, 20]),
     (Knob::AppendBytes, &[1, 64 << 10]),
-    (Knob::DifferencePageBytes, &[4 << 10, 64 << 10]),
+    (Knob::ResyncPageBytes, &[4 << 10, 64 << 10]),
     (Knob::InstallRecordBytes, &[0]),
     (Knob::InstallPauseMs, &[2, 30]),
     (Knob::RenewalMs, &[1_000, 4_000]),

@@ -276,7 +276,7 @@ fn what_was_fenced_while_it_was_held_is_not_logged() {
 const CHANGED: u64 = 4096;
 
 /// A difference breaks half-way: what has arrived need not travel again.
-async fn a_difference_breaks(scene: Scene) {
+async fn a_resync_breaks(scene: Scene) {
     let writer = writer(&scene, N2).await;
     // What its log brought when it is back would have it begin anew: it knows that all is applied.
     scene.level().await;
@@ -313,11 +313,11 @@ async fn a_difference_breaks(scene: Scene) {
 }
 
 #[test]
-fn a_broken_difference_goes_on_where_it_was() {
+fn a_broken_resync_goes_on_where_it_was() {
     for seed in 0..SEEDS {
         let volume_blocks = CHANGED;
         let sizes = Sizes { retention_bytes: 1 << 20, volume_blocks, ..Sizes::default() };
-        play(seed, sizes, None, a_difference_breaks);
+        play(seed, sizes, None, a_resync_breaks);
     }
 }
 

@@ -77,7 +77,7 @@ fn overwriting_goes_on_while_a_replica_of_a_nearly_full_pool_is_rebuilt() {
     play(0, small_pools(), None, a_new_disk_fills_slowly);
 }
 
-async fn a_difference_in_place_breaks(scene: Scene) {
+async fn a_resync_in_place_breaks(scene: Scene) {
     let writer = writer(&scene, N2).await;
     write_most(&scene, &writer).await;
     scene.level().await;
@@ -97,8 +97,8 @@ async fn a_difference_in_place_breaks(scene: Scene) {
 }
 
 #[test]
-fn a_broken_difference_in_place_goes_on_where_it_was() {
-    play(0, small_pools(), None, a_difference_in_place_breaks);
+fn a_broken_resync_in_place_goes_on_where_it_was() {
+    play(0, small_pools(), None, a_resync_in_place_breaks);
 }
 
 /// A host gives up on a node that is cut off and attaches through another. Then the first one is back.

@@ -22,7 +22,7 @@ pub enum Tag {
     /// Raft: a state is offered; the receiver pulls what differs and installs it.
     Offer = 5,
     /// One page of the difference that an offer named.
-    Difference = 6,
+    ResyncPage = 6,
     /// The bytes of one block, for a repair.
     Block = 7,
     /// An operation of a host on a volume, for the leader.
@@ -75,7 +75,7 @@ impl Tag {
             Transfer,
             Append,
             Offer,
-            Difference,
+            ResyncPage,
             Block,
             Operate,
             Attach,

@@ -9,7 +9,7 @@ use crate::peers::connection::PeerError;
 
 /// Asks for a page of a difference.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct DifferenceV1 {
+pub struct ResyncPageAskV1 {
     /// The offer's name for the view.
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
@@ -26,7 +26,7 @@ pub struct DifferenceV1 {
 
 /// A page of a difference; the blocks travel as the frame's payload, in order.
 #[derive(Clone, PartialEq, Message)]
-pub struct DifferencePageV1 {
+pub struct ResyncPageV1 {
     /// The changes.
     #[prost(message, repeated, tag = "1")]
     pub records: Vec<ChangeV1>,
@@ -56,7 +56,7 @@ pub struct ChangeV1 {
 }
 
 /// A page as message and payload.
-pub fn encode_page(page: DiffPage) -> (DifferencePageV1, Vec<Bytes>) {
+pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
     let mut payload = Vec::new();
     let records = page.records.into_iter().map(|record| {
         let crcs = match record.change {
@@ -69,14 +69,14 @@ pub fn encode_page(page: DiffPage) -> (DifferencePageV1, Vec<Bytes>) {
         let (branch, sequence) = (record.branch.0, record.sequence.0);
         ChangeV1 { branch, start: record.start, count: record.count, sequence, crcs }
     });
-    (DifferencePageV1 { records: records.collect(), next: page.next }, payload)
+    (ResyncPageV1 { records: records.collect(), next: page.next }, payload)
 }
 
 /// The reverse of [`encode_page`].
 ///
 /// # Errors
 /// [`PeerError::Refused`] when records and payload don't fit.
-pub fn decode_page(page: DifferencePageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
+pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, PeerError> {
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut records = Vec::with_capacity(page.records.len());
     for change in page.records {

@@ -12,7 +12,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Pin;
 
 use super::Repair;
-use super::messages::DifferenceV1;
+use super::messages::ResyncPageAskV1;
 use crate::groups::RebuildV1;
 
 /// One difference under way. Sizes are bytes.
@@ -56,7 +56,7 @@ pub(crate) struct Rebuilds(RefCell<BTreeMap<u64, Progress>>);
 /// A page that was given to a peer.
 pub(crate) struct Given {
     pub(crate) to: ReplicaId,
-    pub(crate) ask: DifferenceV1,
+    pub(crate) ask: ResyncPageAskV1,
     pub(crate) bytes: u64,
     /// Where the next one begins; none behind the last.
     pub(crate) next: Option<u64>,
@@ -75,10 +75,10 @@ pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
     let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
     let since = Sequence(ask.since);
     if pass.since != Some(since) {
-        let bound_left = pin.difference_bound(since, ask.from_block..u64::MAX);
+        let bound_left = pin.resync_bound(since, ask.from_block..u64::MAX);
         *pass = Pass { since: Some(since), bound_left, ..Pass::default() };
     }
-    let bound = pin.difference_bound(since, ask.from_block..next.unwrap_or(u64::MAX));
+    let bound = pin.resync_bound(since, ask.from_block..next.unwrap_or(u64::MAX));
     *sent += bytes;
     pass.sent += bytes;
     pass.bound_sent += bound;

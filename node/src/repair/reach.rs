@@ -63,7 +63,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_difference_goes_on_with_what_changed_meanwhile_and_the_rest() {
+    fn a_broken_resync_goes_on_with_what_changed_meanwhile_and_the_rest() {
         let mut reach = Reach::new(Sequence(5), None);
         let all = Gap { from: 0, end: None, since: Sequence(5) };
         assert_eq!(reach.gap(Sequence(9)), Some(all));

@@ -19,7 +19,7 @@ use ballast_volume::group::Group;
 use prost::Message;
 
 use super::Repair;
-use super::messages::DifferenceV1;
+use super::messages::ResyncPageAskV1;
 use super::resync::Source;
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
@@ -50,7 +50,7 @@ pub struct ViewAskV1 {
 /// A view that is lent.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ViewV1 {
-    /// Its name, for the pages to come: [`DifferenceV1::transfer`].
+    /// Its name, for the pages to come: [`ResyncPageAskV1::transfer`].
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
     /// The family's sequence that it shows.
@@ -234,7 +234,7 @@ async fn fill<E: Env>(
     let replica = group.replica();
     while let Some(lost) = replica.lost() {
         let from_block = lost.start;
-        let ask = DifferenceV1 { transfer, since: 0, from_block, holes: false };
+        let ask = ResyncPageAskV1 { transfer, since: 0, from_block, holes: false };
         let mut page = source.pull(ask).await.map_err(Stopped::Peer)?;
         page.records.retain(|record| record.start < lost.end);
         resync.put(page.records).await.map_err(Stopped::Here)?;

@@ -4,7 +4,7 @@
 //! pinned. They are put aside, then one record switches them in. Only what changed travels; what has
 //! arrived when a connection breaks is kept for a while, and the next difference goes on from it.
 //! Where the pool has no room for that, changes replace what is there as they come
-//! (docs/decisions/0004-difference-in-place.md).
+//! (docs/decisions/0004-resync-in-place.md).
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use ballast_volume::snapshot::GroupSnapshot;
 use openraft::storage::Snapshot;
 
 use super::Repair;
-use super::messages::{DifferenceV1, decode_page};
+use super::messages::{ResyncPageAskV1, decode_page};
 use super::progress::{self, Given};
 use super::reach::{Gap, Reach};
 use crate::counter;
@@ -95,7 +95,7 @@ impl<E: Env> Repair<E> {
     pub(crate) async fn answer_page(
         &self,
         call: &Frame,
-        ask: DifferenceV1,
+        ask: ResyncPageAskV1,
     ) -> Result<DiffPage, PeerError> {
         let lent = || self.views.get(ask.transfer, self.env.now());
         let pin = self.transfers.get(ask.transfer).or_else(lent);
@@ -103,7 +103,7 @@ impl<E: Env> Repair<E> {
         let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
         let replica = pin.replica();
         let since = Sequence(ask.since);
-        let page_max = self.env.knob(Knob::DifferencePageBytes, PAGE_BYTES_MAX);
+        let page_max = self.env.knob(Knob::ResyncPageBytes, PAGE_BYTES_MAX);
         let mut rounds = 0;
         loop {
             let page = match ask.holes {
@@ -232,7 +232,7 @@ async fn not_taken<E: Env>(
 /// Why a difference stopped before its end.
 enum Stopped {
     /// The peer has none since then.
-    NoDifference(String),
+    NoDelta(String),
     /// The peer does not answer.
     Peer(PeerError),
     /// The replica does not take it.
@@ -269,12 +269,12 @@ impl<E: Env> Pulling<'_, E> {
                 Err(stopped) => stopped,
             };
             let base = match (stopped, incoming.base) {
-                (Stopped::NoDifference(reason), base) if goes_on => {
+                (Stopped::NoDelta(reason), base) if goes_on => {
                     tracing::warn!(replica = %replica.id(), reason, ?base, "does not go on: begins anew");
                     goes_on = false;
                     first_base(replica, sequence)
                 }
-                (Stopped::NoDifference(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
+                (Stopped::NoDelta(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
                     // What was trimmed so long ago is forgotten there.
                     tracing::warn!(replica = %replica.id(), reason, "no difference: pulls everything");
                     ResyncBase::Empty
@@ -288,7 +288,7 @@ impl<E: Env> Pulling<'_, E> {
                     drop(incoming);
                     return Err(not_taken(repair, replica, error).await);
                 }
-                (Stopped::NoDifference(reason), _) => return Err(PeerError::Refused(reason)),
+                (Stopped::NoDelta(reason), _) => return Err(PeerError::Refused(reason)),
                 (Stopped::Peer(error), _) => {
                     keep(repair, replica, incoming, &error);
                     return Err(error);
@@ -331,12 +331,12 @@ impl<E: Env> Pulling<'_, E> {
 
     async fn page(&self, gap: Gap, is_first: bool, holes: bool) -> Result<DiffPage, Stopped> {
         let Gap { from: from_block, since, .. } = gap;
-        let ask = DifferenceV1 { transfer: self.transfer, since: since.0, from_block, holes };
+        let ask = ResyncPageAskV1 { transfer: self.transfer, since: since.0, from_block, holes };
         match self.source.pull(ask).await {
             Err(PeerError::Refused(reason))
                 if is_first && since > Sequence(0) && !reason.contains(VIEW_DROPPED) =>
             {
-                Err(Stopped::NoDifference(reason))
+                Err(Stopped::NoDelta(reason))
             }
             page => page.map_err(Stopped::Peer),
         }
@@ -359,9 +359,9 @@ impl<'a, E: Env> Source<'a, E> {
         Self { repair, node, family, from, to }
     }
 
-    pub(crate) async fn pull(&self, ask: DifferenceV1) -> Result<DiffPage, PeerError> {
+    pub(crate) async fn pull(&self, ask: ResyncPageAskV1) -> Result<DiffPage, PeerError> {
         let &Self { repair, node, family, from, to } = self;
-        let plain = Frame::plain(Kind::Call, 0, Tag::Difference.message(&ask));
+        let plain = Frame::plain(Kind::Call, 0, Tag::ResyncPage.message(&ask));
         let call = Frame { family, from, to, ..plain };
         let reply = repair.links.call(node, Lane::Data, call, PAGE_MAX).await?;
         decode_page(decode(reply.body)?, &reply.payload)

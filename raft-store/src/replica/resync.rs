@@ -7,7 +7,7 @@
 //! state that no record can hold is switched in by a second checkpoint instead.
 //!
 //! Where the pool has no room for both, each change takes the place of what it replaces as it comes:
-//! docs/decisions/0004-difference-in-place.md says why that is safe. Then the install has nothing to
+//! docs/decisions/0004-resync-in-place.md says why that is safe. Then the install has nothing to
 //! move, and a crash before it leaves a mixed replica, which the log or another difference completes.
 
 use std::cell::{Cell, RefCell};

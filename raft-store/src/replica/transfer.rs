@@ -50,7 +50,7 @@ impl<E: Env> Pin<E> {
     }
 
     /// About the most payload that a difference since `since` can have in `blocks`, in bytes. Reads no page.
-    pub fn difference_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
+    pub fn resync_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
         self.map.mapped_in_changed(since, blocks) * BLOCK_SIZE as u64
     }
 
