@@ -254,7 +254,7 @@ pub const REPLICAS_PER_SEGMENT_MAX: usize = 8;
 
 /// How long a write that fits waits behind larger ones that do not, in milliseconds, while no write gets
 /// room in the pool that it waits for, before it goes first: several rounds of a keeper.
-pub const ROOM_WAIT_MS_MAX: u64 = 3_000;
+pub const SPACE_WAIT_MS_MAX: u64 = 3_000;
 
 /// How long a write waits for a pool that is full, or that frees nothing, in seconds, before it is
 /// refused, unless configured: time to trim or delete something. Also the most that may be configured:
@@ -264,19 +264,19 @@ pub const NO_SPACE_SECONDS_MAX: u64 = 240;
 /// How long one attempt of a write waits for room, in milliseconds, before its client is told that it
 /// was not proposed and is to ask again: less than a client waits for an answer. An attempt that got
 /// none may have been proposed, and could not be refused for want of space any more.
-pub const ROOM_ATTEMPT_MS_MAX: u64 = 3_500;
+pub const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
 
 /// How long the place of a write is kept that is to ask again, in milliseconds: a few times what the
 /// way to its client and back takes.
-pub const ROOM_PLACE_MS: u64 = 1_000;
+pub const SPACE_PLACE_MS: u64 = 1_000;
 
 /// How far writers may run ahead of the pace that the room left allows, in milliseconds: shorter
 /// waits than a timer's grain of a millisecond would slow down much more than they are meant to.
-pub const ROOM_AHEAD_MS: u64 = 20;
+pub const SPACE_AHEAD_MS: u64 = 20;
 
 /// Writers use what is free no faster than all of it in this time, in milliseconds: as it runs out
 /// they slow down to what the keeper frees, instead of stopping. A keeper's round takes a part of it.
-pub const ROOM_SPREAD_MS: u64 = 1_000;
+pub const SPACE_SPREAD_MS: u64 = 1_000;
 
 /// Bytes of one read of the recovery scan: few enough calls, little memory.
 pub const RECOVERY_READ_BYTES: usize = 1 << 20;

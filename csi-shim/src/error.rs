@@ -162,7 +162,7 @@ pub enum Refusal {
     },
     /// A tool failed, or hangs, while the volume's writes find no room.
     #[error("volume {volume:?} lacks room: {pools}. Make room first, it may be why: {seen}")]
-    RoomLacks {
+    SpaceLacks {
         /// The volume.
         volume: String,
         /// The cluster's words.
@@ -300,7 +300,7 @@ impl Refusal {
                 HostError::VolumeDeleted(_) => Code::NotFound,
                 _ => Code::Internal,
             },
-            Refusal::RoomLacks { seen, .. } => seen.code(),
+            Refusal::SpaceLacks { seen, .. } => seen.code(),
             Refusal::Cluster(status) => status.code(),
         }
     }

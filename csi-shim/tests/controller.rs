@@ -170,7 +170,7 @@ async fn placement_local_prefers_the_pods_node_and_only_storage_nodes() {
 
 /// "No room" is all that a scheduler makes of a small answer. What else is wrong CreateVolume says in words.
 #[tokio::test]
-async fn no_room_is_said_of_room_only() {
+async fn no_space_is_said_of_space_only() {
     let (_fake, controller) = controller().await;
     let capacity = async |name: &str, value: &str| {
         let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);

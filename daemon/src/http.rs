@@ -28,9 +28,9 @@ const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
-    let room = std::sync::Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
+    let permits = std::sync::Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
     loop {
-        let permit = room.clone().acquire_owned().await.expect("never closed");
+        let permit = permits.clone().acquire_owned().await.expect("never closed");
         match listener.accept().await {
             Ok((stream, _)) => {
                 let (access, metrics) = (access.clone(), metrics.clone());

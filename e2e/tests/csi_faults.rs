@@ -228,7 +228,7 @@ fn a_raw_volume_has_statistics_by_any_of_its_paths() {
 
 /// The tool's own words would send a person to mend a file system that can't be written.
 #[test]
-fn a_check_that_fails_without_room_names_the_pools() {
+fn a_check_that_fails_without_space_names_the_pools() {
     let more = vec!["--pool-size".into(), "160MiB".into()];
     let csi = Csi::with("csi-no-room", &Options { nodes: 3, volume_mib: 4, more });
     let used = csi.create("big", 256, with_flags("ext4", &[]));

@@ -40,19 +40,19 @@ pub struct CommandId {
 impl InFlight {
     /// Whether a command that holds `cost` bytes may be given out, as far as this connection goes.
     /// What waits to be sent counts.
-    pub(crate) fn has_room(&self, cost: usize, replies: &ReplyQueue) -> bool {
+    pub(crate) fn has_space(&self, cost: usize, replies: &ReplyQueue) -> bool {
         self.count < CONNECTION_INFLIGHT_COMMANDS_MAX
             && self.held(replies) + cost <= CONNECTION_INFLIGHT_BYTES_MAX
     }
 
     /// The same, and other connections leave so much; it is then counted as taken.
-    pub(crate) fn take_room(
+    pub(crate) fn reserve_space(
         &self,
         cost: usize,
         replies: &ReplyQueue,
         share: Option<&mut Share>,
     ) -> bool {
-        if !self.has_room(cost, replies) {
+        if !self.has_space(cost, replies) {
             // It waits for its own replies to be sent. While it seemed to want memory, too, each look would find
             // some, and the task would never let its thread go.
             if let Some(share) = share {
@@ -126,12 +126,12 @@ mod tests {
         let taken = others.iter_mut().map(|other| other.grow(CONNECTION_INFLIGHT_BYTES_MAX));
         assert!(taken.filter(|taken| *taken).count() > 1);
         in_flight.bytes = CONNECTION_INFLIGHT_BYTES_MAX - LARGE;
-        assert!(!in_flight.take_room(LARGE, &replies, Some(&mut share)), "the others have it");
+        assert!(!in_flight.reserve_space(LARGE, &replies, Some(&mut share)), "the others have it");
         in_flight.bytes += 1;
         drop(others);
-        assert!(!in_flight.take_room(LARGE, &replies, Some(&mut share)));
-        assert!(share.poll_room(Waker::noop()).is_pending());
+        assert!(!in_flight.reserve_space(LARGE, &replies, Some(&mut share)));
+        assert!(share.poll_capacity(Waker::noop()).is_pending());
         in_flight.bytes -= 1;
-        assert!(in_flight.take_room(LARGE, &replies, Some(&mut share)));
+        assert!(in_flight.reserve_space(LARGE, &replies, Some(&mut share)));
     }
 }

@@ -61,15 +61,15 @@ impl Input {
 
     /// Where to receive into, so that at most `limit` bytes wait.
     pub(crate) fn space(&mut self, limit: usize) -> &mut [u8] {
-        let room = limit.min(INPUT_BYTES).saturating_sub(self.len());
-        if self.start > 0 && self.end + room > INPUT_BYTES {
+        let available = limit.min(INPUT_BYTES).saturating_sub(self.len());
+        if self.start > 0 && self.end + available > INPUT_BYTES {
             self.memory.copy_within(self.start..self.end, 0);
         } else if self.start < self.end {
-            return &mut self.memory[self.end..self.end + room];
+            return &mut self.memory[self.end..self.end + available];
         }
         self.end -= self.start;
         self.start = 0;
-        &mut self.memory[self.end..self.end + room]
+        &mut self.memory[self.end..self.end + available]
     }
 
     /// `count` bytes were received into [`Input::space`].
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_bytes_stay_where_they_are_while_there_is_room() {
+    fn waiting_bytes_stay_where_they_are_while_there_is_space() {
         let mut input = Input::new();
         input.space(4).copy_from_slice(b"abcd");
         input.received(4);

@@ -169,7 +169,7 @@ impl Share {
 
     /// Whether the last request, which found too little, finds enough now; if not, `waker` is woken
     /// when that may have changed.
-    pub(crate) fn poll_room(&self, waker: &Waker) -> Poll<()> {
+    pub(crate) fn poll_capacity(&self, waker: &Waker) -> Poll<()> {
         if self.wanted == 0 {
             return Poll::Pending;
         }
@@ -245,7 +245,7 @@ mod tests {
         let mut greedy = [(); 7].map(|()| Share::new(memory.clone()));
         let taken = greedy.iter_mut().filter_map(|one| one.grow(OWN + LARGEST).then_some(()));
         assert_eq!(taken.count(), 6);
-        assert!(greedy[6].poll_room(Waker::noop()).is_pending());
+        assert!(greedy[6].poll_capacity(Waker::noop()).is_pending());
         let many = 2 * LARGEST / LITTLE;
         let mut modest: Vec<Share> = (0..many).map(|_| Share::new(memory.clone())).collect();
         assert!(modest.iter_mut().all(|one| one.grow(OWN + 1) && one.grow(OWN + LITTLE)));
@@ -253,7 +253,7 @@ mod tests {
         let woken = Arc::<Count>::default();
         let mut late = Share::new(memory.clone());
         assert!(!late.grow(OWN + 1));
-        assert!(late.poll_room(&Waker::from(woken.clone())).is_pending());
+        assert!(late.poll_capacity(&Waker::from(woken.clone())).is_pending());
         modest[1].settle(OWN);
         assert!(woken.taken() > 0 && late.grow(OWN + 1), "behind one that waits for long");
         // Who holds much by then is charged so, and leaves the rest to others.
@@ -270,19 +270,19 @@ mod tests {
         let (large_woken, small_woken) = (Arc::<Count>::default(), Arc::<Count>::default());
         assert!(holder.grow(OWN + LARGEST));
         assert!(!large.grow(OWN + LARGEST));
-        assert!(large.poll_room(&Waker::from(large_woken.clone())).is_pending());
+        assert!(large.poll_capacity(&Waker::from(large_woken.clone())).is_pending());
         assert!(!small.grow(OWN + 1));
-        assert!(small.poll_room(&Waker::from(small_woken.clone())).is_pending());
+        assert!(small.poll_capacity(&Waker::from(small_woken.clone())).is_pending());
 
         holder.settle(OWN + 4096);
         assert_eq!((large_woken.taken(), small_woken.taken()), (1, 0));
         assert!(!small.grow(OWN + 1), "there is room, but others came first");
         assert!(!large.grow(OWN + LARGEST), "not yet enough");
-        assert!(large.poll_room(&Waker::from(large_woken.clone())).is_pending());
+        assert!(large.poll_capacity(&Waker::from(large_woken.clone())).is_pending());
         assert_eq!(memory.waiting(), 2);
         drop(holder);
         assert_eq!((large_woken.taken(), small_woken.taken()), (1, 0));
-        assert!(large.poll_room(Waker::noop()).is_ready(), "it looks again");
+        assert!(large.poll_capacity(Waker::noop()).is_ready(), "it looks again");
         assert!(large.grow(OWN + LARGEST));
         assert_eq!(small_woken.taken(), 1, "the next one looks, too");
         assert!(!small.grow(OWN + 1));
@@ -299,9 +299,9 @@ mod tests {
         let woken = Arc::<Count>::default();
         assert!(holder.grow(OWN + LARGEST - 4096) && first.grow(OWN + 4096));
         assert!(!first.grow(OWN + 8192));
-        assert!(first.poll_room(Waker::noop()).is_pending());
+        assert!(first.poll_capacity(Waker::noop()).is_pending());
         assert!(!next.grow(OWN + 4096));
-        assert!(next.poll_room(&Waker::from(woken.clone())).is_pending());
+        assert!(next.poll_capacity(&Waker::from(woken.clone())).is_pending());
         first.settle(0);
         assert!(first.grow(OWN), "its own, without the memory of all");
         assert!(woken.taken() > 0);
@@ -315,9 +315,9 @@ mod tests {
         let woken = Arc::<Count>::default();
         assert!(holder.grow(OWN + LARGEST - 4096));
         assert!(!gone.grow(OWN + LARGEST));
-        assert!(gone.poll_room(Waker::noop()).is_pending());
+        assert!(gone.poll_capacity(Waker::noop()).is_pending());
         assert!(!next.grow(OWN + 4096));
-        assert!(next.poll_room(&Waker::from(woken.clone())).is_pending());
+        assert!(next.poll_capacity(&Waker::from(woken.clone())).is_pending());
         drop(gone);
         assert_eq!(woken.taken(), 1);
         assert!(next.grow(OWN + 4096));

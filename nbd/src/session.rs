@@ -125,7 +125,7 @@ impl Session {
     /// Ready when a request waits for memory and there is enough by now: [`Session::next_event`] goes
     /// on with it. Otherwise `waker` is woken when there may be.
     pub fn poll_memory(&self, waker: &Waker) -> Poll<()> {
-        self.share.as_ref().map_or(Poll::Pending, |share| share.poll_room(waker))
+        self.share.as_ref().map_or(Poll::Pending, |share| share.poll_capacity(waker))
     }
 
     /// Nothing more is taken from the client: others need not wait until it had its turn. Call it
@@ -208,9 +208,9 @@ impl Session {
         let drained = !self.replies.has_remaining();
         match &mut self.phase {
             Phase::Handshake(handshake) => {
-                let room = self.replies.remaining() <= NBD_HANDSHAKE_REPLY_BYTES_MAX;
+                let available = self.replies.remaining() <= NBD_HANDSHAKE_REPLY_BYTES_MAX;
                 let first = self.input.space(HANDSHAKE_INPUT_BYTES);
-                if handshake.wants_input() && room && !first.is_empty() {
+                if handshake.wants_input() && available && !first.is_empty() {
                     Want::Read { first, then: &mut [] }
                 } else {
                     Want::Nothing
@@ -409,14 +409,14 @@ impl Transmission {
         loop {
             match &mut self.receiving {
                 Receiving::Header => {
-                    if !self.in_flight.has_room(0, out) {
+                    if !self.in_flight.has_space(0, out) {
                         return Ok(None);
                     }
                     let Some(bytes) = input.take::<REQUEST_BYTES>() else { return Ok(None) };
                     self.header(&bytes)?;
                 }
                 Receiving::Admitting(action) => {
-                    if !self.in_flight.take_room(action.memory_cost(), out, share.as_mut()) {
+                    if !self.in_flight.reserve_space(action.memory_cost(), out, share.as_mut()) {
                         return Ok(None);
                     }
                     let event = self.admit(out);
@@ -510,7 +510,7 @@ impl Transmission {
 
     fn want<'a>(&'a mut self, input: &'a mut Input, replies: &ReplyQueue) -> Want<'a> {
         match &mut self.receiving {
-            Receiving::Header if self.in_flight.has_room(0, replies) => {
+            Receiving::Header if self.in_flight.has_space(0, replies) => {
                 let small = self.last_payload <= READ_AHEAD_PAYLOAD_BYTES;
                 let limit = if small { INPUT_BYTES } else { REQUEST_BYTES };
                 non_empty(input.space(limit), &mut [])

@@ -157,7 +157,7 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
             message(&member.propose_here(call.bytes).await)
         }
 
-        Tag::Room => {
+        Tag::SpaceReport => {
             space.table().note(peer.node, decode(body)?, context.env.now());
             Ok((Bytes::new(), Vec::new()))
         }

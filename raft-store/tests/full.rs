@@ -39,8 +39,8 @@ async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>
 
 /// Whether leaders would send something.
 fn admits(pool: &Pool<MemoryEnv>) -> bool {
-    let room = pool.room();
-    room.credit > 0 && !room.full
+    let available = pool.space_report();
+    available.credit > 0 && !available.full
 }
 
 /// Appends, applies and purges as the layers above do.
@@ -67,7 +67,7 @@ async fn step(machine: &Machine<MemoryEnv>) {
 /// A view keeps what is overwritten: it may fill a pool. Once it is given up there is room again,
 /// although nothing is written any more that would make the keeper merge.
 #[test]
-fn a_view_that_filled_a_pool_gives_its_room_back() {
+fn a_view_that_filled_a_pool_gives_its_space_back() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let slots = pool.space().capacity * 80 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;
@@ -76,21 +76,21 @@ fn a_view_that_filled_a_pool_gives_its_room_back() {
         }
         let pin = machine.replica.pin();
         let mut index = slots;
-        while !pool.room().full {
+        while !pool.space_report().full {
             put(&machine, index, index % slots).await;
             index += 1;
             assert!(index < 3 * slots, "a view holds what it shows");
         }
         drop(pin);
         env.sleep(Duration::from_secs(5)).await;
-        assert!(admits(&pool), "{:?} {:?}", pool.room(), pool.space());
+        assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.space());
     });
 }
 
 /// Nothing is cleaned around damage. Once that is mended it is, although nothing is written any more that
 /// would make the keeper merge.
 #[test]
-fn a_crowded_pool_has_room_again_when_its_damage_is_mended() {
+fn a_crowded_pool_has_space_again_when_its_damage_is_mended() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let slots = pool.space().capacity * 85 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;
@@ -135,7 +135,7 @@ fn a_crowded_pool_has_room_again_when_its_damage_is_mended() {
             at = seen.stretch.next;
         }
         env.sleep(Duration::from_secs(5)).await;
-        assert!(admits(&pool), "{:?} {:?}", pool.room(), pool.space());
+        assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.space());
     });
 }
 
@@ -148,7 +148,7 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
         let put =
             |index| append(&machine.replica, vec![write(index, index * 256, blocks(256, index))]);
         let mut index = 0;
-        while pool.room().credit > 40 << 20 {
+        while pool.space_report().credit > 40 << 20 {
             put(index).await.unwrap();
             step(&machine).await;
             index += 1;
@@ -157,17 +157,17 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
         env.sleep(Duration::from_secs(10)).await;
         // Then all that leaders may send at once.
         let mut appending = Vec::new();
-        while pool.room().credit > 0 {
+        while pool.space_report().credit > 0 {
             let mut next = Box::pin(put(index));
             assert!(poll!(&mut next).is_pending());
             appending.push(next);
             index += 1;
         }
-        assert!(!pool.room().full, "full with room: {:?}", pool.stats());
+        assert!(!pool.space_report().full, "full with room: {:?}", pool.stats());
         join_all(appending).await.into_iter().for_each(Result::unwrap);
         step(&machine).await;
         // Who waits gets on, until what lives fills it.
-        while !pool.room().full {
+        while !pool.space_report().full {
             put_in_time((&env, &pool, &machine), index, index * 256, 256).await;
             index += 1;
         }
@@ -213,13 +213,13 @@ async fn put_in_time(
     count: u32,
 ) {
     let began = env.now();
-    while pool.room().credit == 0 {
+    while pool.space_report().credit == 0 {
         let waited = env.now().since(began);
         assert!(waited.as_secs() < 10, "write {index} finds no room: {:?}", pool.stats());
         env.sleep(Duration::from_millis(10)).await;
         step(machine).await;
     }
-    machine.replica.map_room().await.unwrap();
+    machine.replica.wait_for_map_memory().await.unwrap();
     append(&machine.replica, vec![write(index, start, blocks(count, index))]).await.unwrap();
     step(machine).await;
 }
@@ -238,7 +238,7 @@ fn a_full_pool_takes_overwrites_for_ever() {
                 put_in_time(parts, index, end, count).await;
                 (index, end) = (index + 1, end + u64::from(count));
             };
-            while !pool.room().full {
+            while !pool.space_report().full {
                 add(most).await;
             }
             // What is on its way when the word comes that it is full.
@@ -258,7 +258,7 @@ fn a_full_pool_takes_overwrites_for_ever() {
                 }
                 (index, written) = (index + 1, written + u64::from(count));
             }
-            assert!(pool.room().full, "{:?}", pool.space());
+            assert!(pool.space_report().full, "{:?}", pool.space());
             for (at, newest) in newest.iter().enumerate().filter_map(|(at, it)| Some((at, (*it)?)))
             {
                 let found = read(&machine.replica, at as u64, 1).await.unwrap();
@@ -297,7 +297,7 @@ fn several_families_overwrite_for_ever_and_the_log_stays_bounded() {
             let entry = write(next[family], slot * 16, blocks(count, number));
             next[family] += 1;
             append(&machine.replica, vec![entry]).await.unwrap();
-            machine.replica.map_room().await.unwrap();
+            machine.replica.wait_for_map_memory().await.unwrap();
             apply_all(machine).await;
             if step % 20 == 0 {
                 for machine in &machines {
@@ -308,7 +308,7 @@ fn several_families_overwrite_for_ever_and_the_log_stays_bounded() {
             }
             let stats = pool.stats();
             (retained, used) = (stats.retained_bytes.max(retained), stats.space.used.max(used));
-            assert!(!pool.room().full, "{stats:?}");
+            assert!(!pool.space_report().full, "{stats:?}");
         }
         let stats = pool.stats();
         // What came since it was last asked, and what no checkpoint covered then, is on top.
@@ -329,7 +329,7 @@ fn what_was_proposed_is_never_refused() {
             put(&machine, index, index).await;
             index += 1;
         }
-        assert!(pool.room().full, "{:?}", pool.stats());
+        assert!(pool.space_report().full, "{:?}", pool.stats());
         // The pool is full. What others had been granted meanwhile still comes, and waits.
         for _ in 0..100 {
             let entry = write(index, index * u64::from(BLOCKS), blocks(BLOCKS, index));
@@ -362,7 +362,7 @@ fn what_was_proposed_is_never_refused() {
             // As the node does again and again.
             step(&machine).await;
         }
-        assert!(admits(&pool), "{:?} {:?}", pool.room(), pool.stats());
+        assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.stats());
         for _ in 0..10 {
             put(&machine, index, 0).await;
             index += 1;
@@ -418,7 +418,7 @@ fn a_view_keeps_the_space_of_its_dropped_replica() {
 /// Entries that were read from a log wait for room in the maps; meanwhile their replica is dropped.
 /// Its log and its space are others' then, and so is the room: those who wait for it get it.
 #[test]
-fn what_waits_for_room_is_not_applied_to_a_dropped_replica() {
+fn what_waits_for_space_is_not_applied_to_a_dropped_replica() {
     run(async {
         let (env, pool, other) = fresh().await;
         let trim = |index| {
@@ -438,19 +438,21 @@ fn what_waits_for_room_is_not_applied_to_a_dropped_replica() {
             let mut applying = pin!(machine.apply(entries));
             assert!(poll!(applying.as_mut()).is_pending());
             assert_eq!(replica.applied(), Some(log_id(1, 1)), "two trims leave no room");
-            let mut waiting = pin!(other.replica.map_room());
+            let mut waiting = pin!(other.replica.wait_for_map_memory());
             assert!(poll!(waiting.as_mut()).is_pending());
             // It is gone before anything else runs: no map is merged.
             pool.drop_replica(ReplicaId(id)).await.unwrap();
-            let ended = async { (applying.await, waiting.await, other.replica.map_room().await) };
-            let (applied, waited, room) = tokio::select! {
+            let ended = async {
+                (applying.await, waiting.await, other.replica.wait_for_map_memory().await)
+            };
+            let (applied, waited, available) = tokio::select! {
                 biased;
                 ended = ended => ended,
                 () = env.sleep(Duration::from_secs(60)) => panic!("no room"),
             };
             let refused = applied.unwrap_err().to_string();
             assert!(refused.ends_with("was dropped"), "{refused}");
-            waited.and(room).unwrap();
+            waited.and(available).unwrap();
             assert_eq!(pool.stats().map_delta_bytes, 0);
         }
     });
@@ -459,7 +461,7 @@ fn what_waits_for_room_is_not_applied_to_a_dropped_replica() {
 /// A map that can't be merged has all room there is. An install that changes no map, as those of the
 /// cluster group, waits for none of it.
 #[test]
-fn an_install_without_changes_waits_for_no_room() {
+fn an_install_without_changes_waits_for_no_space() {
     run(async {
         let (env, pool, machine) = fresh().await;
         put(&machine, 0, 0).await;
@@ -502,7 +504,7 @@ fn an_install_without_changes_waits_for_no_room() {
             installed = installed => installed.unwrap(),
             () = env.sleep(Duration::from_secs(60)) => panic!("it waits for room"),
         }
-        machine.replica.map_room().await.unwrap();
+        machine.replica.wait_for_map_memory().await.unwrap();
         assert!(machine.replica.lost().is_some(), "what can't be merged is given up");
     });
 }

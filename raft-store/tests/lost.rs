@@ -62,7 +62,7 @@ impl Node {
     async fn apply(&self) {
         let from = self.machine.replica.applied().map_or(0, |id| id.index + 1);
         for entry in self.machine.replica.log().try_get_log_entries(from..).await.unwrap() {
-            self.machine.replica.room_for(&entry).await.unwrap();
+            self.machine.replica.ready_to_apply(&entry).await.unwrap();
             self.machine.apply_one(entry);
         }
     }
@@ -295,7 +295,7 @@ fn a_sweep_that_could_not_read_a_header_is_not_the_last() {
 }
 
 #[test]
-fn an_apply_that_waits_for_room_is_woken_when_a_sweep_merges() {
+fn an_apply_that_waits_for_space_is_woken_when_a_sweep_merges() {
     run(async {
         let node = Node::open(without_map().await).await;
         let replica = &node.machine.replica;
@@ -313,11 +313,11 @@ fn an_apply_that_waits_for_room_is_woken_when_a_sweep_merges() {
         for entry in trims {
             node.machine.apply_one(entry);
         }
-        let mut room = pin!(unconstrained(replica.map_room()));
-        assert!(room.as_mut().now_or_never().is_none(), "the map is not full");
+        let mut available = pin!(unconstrained(replica.wait_for_map_memory()));
+        assert!(available.as_mut().now_or_never().is_none(), "the map is not full");
         let freed = (0..10_000).find_map(|_| sweep.as_mut().now_or_never());
         assert!(freed.expect("the sweep waits").unwrap() > 0, "the sweep has not merged");
-        replica.map_room().now_or_never().expect("the sweep made no room").unwrap();
-        room.now_or_never().expect("there is room, and the apply was not woken").unwrap();
+        replica.wait_for_map_memory().now_or_never().expect("the sweep made no room").unwrap();
+        available.now_or_never().expect("there is room, and the apply was not woken").unwrap();
     });
 }

@@ -200,7 +200,7 @@ fn a_pool_opens_in_the_middle_of_a_large_install() {
         assert!(unmerged > again.pool.budget().delta_bytes as u64, "{unmerged} wait for nothing");
         tokio::select! {
             biased;
-            room = again.replica().map_room() => room.unwrap(),
+            available = again.replica().wait_for_map_memory() => available.unwrap(),
             () = again.env.sleep(std::time::Duration::from_secs(60)) => panic!("nobody merges"),
         }
     });
@@ -216,10 +216,10 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
         let node = Node::new().await;
         let busy = node.pool.create_replica(store::descriptor(2)).await.unwrap();
         let busy = Machine::new(node.pool.clone(), busy);
-        let room = node.pool.budget().unmerged_blocks;
+        let available = node.pool.budget().unmerged_blocks;
         append(&busy.replica, vec![write(0, 0, blocks(1, 0))]).await.unwrap();
         busy.apply_one(write(0, 0, blocks(1, 0)));
-        let trims: Vec<_> = (1..600).map(|index| trim(index, 0, room)).collect();
+        let trims: Vec<_> = (1..600).map(|index| trim(index, 0, available)).collect();
         append(&busy.replica, trims.clone()).await.unwrap();
         node.take(&history(0, 40)).await;
         let resync = node.replica().resync(ResyncBase::Applied).await.unwrap();

@@ -61,32 +61,32 @@ impl Plan {
         let volume_blocks = system.volumes().iter().map(|volume| volume.blocks).min();
         let volume_blocks = volume_blocks.expect("a system has a volume");
         let mut mix = mix_of(&rng, system, volume_blocks);
-        let (attaches, has_room) = (system.fences(), mix.blocks <= ROOMY_BLOCKS);
+        let (attaches, has_space) = (system.fences(), mix.blocks <= ROOMY_BLOCKS);
         let shape = Rng::named(seed, "shape", 0);
         let leased = attaches && Rng::named(seed, "leases", 0).chance(330_000);
         let writers = if attaches { *shape.pick(&[1, 1, 2]) } else { 1 };
         let readers = if attaches { *shape.pick(&[0, 0, 1]) } else { 0 };
         let leave_after = if writers > 1 { shape.between(5, 100) } else { 0 };
         // Who waits for another to leave by itself waits too long where each write waits for room.
-        let writers = if has_room || leased { writers } else { 1 };
+        let writers = if has_space || leased { writers } else { 1 };
         mix.leave_after = leave_after;
         mix.leased = leased;
         let lanes = Rng::named(seed, "host lanes", 0);
         // Who takes the volume from another without a lease may take it from one that asks again.
         let alone = writers == 1 || mix.leased;
         mix.lanes = if attaches && alone { *lanes.pick(&[0, 0, 2, 4]) } else { 0 };
-        if attaches && !has_room {
+        if attaches && !has_space {
             // A full pool refuses a write only after a while: who asks again sooner is never answered.
             mix.patience_ms = mix.patience_ms.max(15_000);
         }
-        if attaches && has_room && !mix.scattered {
+        if attaches && has_space && !mix.scattered {
             draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), system);
         }
         let own_steps = if mix.request_blocks_min > 1 { WIDEST_STEPS } else { some(300, 2_000) };
         let mut faults = Faults::of(&rng);
         let spread = Rng::named(seed, "spread damage", 0);
         // On a full pool there is no room for what its map has lost.
-        if spread.below(4) == 0 && has_room && system.tells_who_has_all() {
+        if spread.below(4) == 0 && has_space && system.tells_who_has_all() {
             faults.spread(&spread);
         }
         let replicas = system.volumes().iter().map(|volume| volume.replicas).min();

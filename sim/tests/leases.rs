@@ -419,7 +419,7 @@ fn a_volume_grows_under_its_writer() {
 /// A leader that does not hear the cluster group, although its own group hears it, as behind a single
 /// link that is down: it can't take over what was decided, and makes room for one that can.
 #[test]
-fn a_leader_that_does_not_hear_the_cluster_group_makes_room() {
+fn a_leader_that_does_not_hear_the_cluster_group_makes_space() {
     let nodes = [N1, N2, N3];
     let roles = nodes.iter().flat_map(|leader| nodes.map(|other| (*leader, other)));
     for (seed, (leader, cut_off)) in roles.filter(|(leader, other)| leader != other).enumerate() {

@@ -194,7 +194,7 @@ async fn pools_stay_full(scene: Scene) {
 }
 
 #[test]
-fn what_no_pool_has_room_for_is_refused_after_a_while() {
+fn what_no_pool_has_space_for_is_refused_after_a_while() {
     let sizes = Sizes { no_space_patience: NO_SPACE, ..small_pools() };
     play(0, sizes, None, pools_stay_full);
 }
@@ -258,8 +258,8 @@ async fn held_writes_are_fenced(scene: Scene) {
     let before = logged();
     let trimmed = second.trim(BlockRange::new(0, end as u32)).within(5_000).await;
     assert_eq!(trimmed, Some(Outcome::Done));
-    let has_room = || !scene.node(N2).pool().room().full;
-    scene.until_within(3_000, "there is room", has_room).await;
+    let has_space = || !scene.node(N2).pool().space_report().full;
+    scene.until_within(3_000, "there is room", has_space).await;
     scene.world.sleep_ms(5_000).await;
     drop(held);
     let more = logged() - before;

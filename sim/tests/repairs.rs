@@ -36,7 +36,7 @@ fn slow_down_links_to_3(scene: &Scene, bytes_per_ms: u64) {
     }
 }
 
-async fn no_room_for_a_successor(scene: Scene) {
+async fn no_space_for_a_successor(scene: Scene) {
     let writer = writer(&scene, N2).await;
     write_most(&scene, &writer).await;
     scene.world.sleep_ms(5_000).await;
@@ -50,8 +50,8 @@ async fn no_room_for_a_successor(scene: Scene) {
 }
 
 #[test]
-fn h27_a_replica_leaves_its_group_before_it_makes_room_for_its_successor() {
-    play(0, small_pools(), None, no_room_for_a_successor);
+fn h27_a_replica_leaves_its_group_before_it_makes_space_for_its_successor() {
+    play(0, small_pools(), None, no_space_for_a_successor);
 }
 
 /// The view that a new disk is filled from keeps all that is overwritten meanwhile.

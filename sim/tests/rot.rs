@@ -286,7 +286,7 @@ async fn a_map_page_rots_under_load(scene: Scene) {
 }
 
 #[test]
-fn what_a_map_has_lost_comes_back_although_all_room_is_taken() {
+fn what_a_map_has_lost_comes_back_although_all_space_is_taken() {
     let sizes = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
     for seed in 0..SEEDS {
         play(seed, sizes, None, a_map_page_rots_under_load);

@@ -38,12 +38,16 @@ pub trait Surroundings: 'static {
     /// Asks the pools of all these nodes for room for a write of `bytes` (hazard F11), and takes it
     /// where it is granted. A node that is not heard does not count: it lags, and catches up or is
     /// out of the majority. Answers at once.
-    fn take_room(&self, members: &[NodeId], ask: RoomAsk) -> Room;
+    fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation;
 
     /// The same for a write that has to wait: in turn, so that a large one gets room beside small
-    /// ones. [`Room::Wait`] is the answer when it took too long for one attempt: who asks again soon
+    /// ones. [`Reservation::Wait`] is the answer when it took too long for one attempt: who asks again soon
     /// has kept his place.
-    fn wait_for_room(&self, members: Vec<NodeId>, ask: RoomAsk) -> LocalBoxFuture<'static, Room>;
+    fn wait_for_space(
+        &self,
+        members: Vec<NodeId>,
+        ask: SpaceRequest,
+    ) -> LocalBoxFuture<'static, Reservation>;
 
     /// Whether one of these pools has so little left that it must be known what a write adds.
     fn is_scarce(&self, members: &[NodeId]) -> bool;
@@ -61,7 +65,7 @@ pub trait Surroundings: 'static {
 
 /// A write that asks for room. Attachment and request tell a retry, which keeps its place.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RoomAsk {
+pub struct SpaceRequest {
     /// Whose write it is.
     pub attachment: AttachmentId,
     /// Its number.
@@ -76,7 +80,7 @@ pub struct RoomAsk {
 
 /// The pools' answer to a write that asks for room.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Room {
+pub enum Reservation {
     /// It is taken: propose.
     Taken,
     /// Not now: space is being freed, writers are slowed down so that it can, or a pool is full.
@@ -100,7 +104,7 @@ pub enum ExecuteError {
     /// The write waits for room in a pool, or for the answers of earlier ones, and was not proposed: ask
     /// again, with the same request.
     #[error("no room yet: the write was not proposed")]
-    NoRoomYet,
+    NotAdmittedYet,
     /// The operation failed for good.
     #[error(transparent)]
     Failed(#[from] IoError),

@@ -18,27 +18,30 @@ const LEAST: usize = 2 * TRANSFER_BLOCKS_MAX;
 
 /// Room for payload that is proposed and not applied yet.
 pub(crate) struct Intake {
-    room: Semaphore,
+    permits: Semaphore,
     /// Blocks that it may not take now, because writes take too long.
     withheld: Cell<usize>,
 }
 
 impl Default for Intake {
     fn default() -> Self {
-        Self { room: Semaphore::new(MOST), withheld: Cell::default() }
+        Self { permits: Semaphore::new(MOST), withheld: Cell::default() }
     }
 }
 
 impl Intake {
     /// Waits for room for so many blocks.
     pub(crate) async fn take(&self, blocks: u32) -> SemaphorePermit<'_> {
-        self.room.acquire_many(blocks).await.expect("it is never closed")
+        self.permits.acquire_many(blocks).await.expect("it is never closed")
     }
 
     /// Gives room back after a write, or keeps it back when that took too long.
     pub(crate) fn give_back(&self, mut taken: SemaphorePermit<'_>, took: Duration) {
         let (blocks, withheld) = (taken.num_permits(), self.withheld.get());
-        assert!(self.room.available_permits() + blocks + withheld <= MOST, "permits were made up");
+        assert!(
+            self.permits.available_permits() + blocks + withheld <= MOST,
+            "permits were made up"
+        );
         let limit = Duration::from_millis(INTAKE_MS_MAX);
         if took > limit {
             let less = blocks.min(MOST - LEAST - withheld);
@@ -46,7 +49,7 @@ impl Intake {
             self.withheld.set(withheld + less);
         } else if took < limit / 2 {
             let more = blocks.min(withheld);
-            self.room.add_permits(more);
+            self.permits.add_permits(more);
             self.withheld.set(withheld - more);
         }
     }
@@ -63,14 +66,14 @@ mod tests {
         const WRITE: usize = 64;
         let mut under_way = VecDeque::new();
         for now in 0..blocks_per_second * seconds / WRITE {
-            while let Ok(room) = intake.room.try_acquire_many(WRITE as u32) {
-                under_way.push_back((now, room));
+            while let Ok(permits) = intake.permits.try_acquire_many(WRITE as u32) {
+                under_way.push_back((now, permits));
             }
-            let (began, room) = under_way.pop_front().expect("there is always room for one");
+            let (began, permits) = under_way.pop_front().expect("there is always room for one");
             let took = Duration::from_secs_f64(
                 ((now + 1 - began) * WRITE) as f64 / blocks_per_second as f64,
             );
-            intake.give_back(room, took);
+            intake.give_back(permits, took);
         }
         under_way.len() * WRITE
     }

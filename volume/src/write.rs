@@ -17,7 +17,7 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::SemaphorePermit;
 
-use crate::family::{ExecuteError, Family, OperationReply, Room, RoomAsk};
+use crate::family::{ExecuteError, Family, OperationReply, Reservation, SpaceRequest};
 use crate::read::end_block;
 use crate::stages;
 use crate::state::ROOT_BRANCH;
@@ -46,15 +46,15 @@ impl<E: Env> Family<E> {
         let start = self.inner.group.env().now();
         let blocks = range.covering_blocks();
         let adds = self.adds(blocks).await;
-        self.take_room(origin, blocks, adds).await?;
+        self.reserve_space(origin, blocks, adds).await?;
         if range.is_block_aligned() && ballast_block::buffer::is_block_aligned(&data) {
             let _lock = self.inner.locks.shared(blocks).await;
-            let room = self.inner.intake.take(blocks.count).await;
+            let permits = self.inner.intake.take(blocks.count).await;
             let taken = self.inner.group.env().now();
             let origin = Origin { branch: ROOT_BRANCH, ..origin };
             let command = Command::write_of(origin, blocks.start, data, crcs);
             let written = self.propose_write(start, command, blocks, None).await;
-            self.give_back(room, taken);
+            self.give_back(permits, taken);
             return written;
         }
         self.merge(origin, range, Over::Data(data, crcs)).await
@@ -68,7 +68,7 @@ impl<E: Env> Family<E> {
         self.let_go_first(&origin)?;
         self.admit(range).await?;
         // The end of a trim, mostly: on a full pool it must go on.
-        self.take_room(origin, range.covering_blocks(), 0).await?;
+        self.reserve_space(origin, range.covering_blocks(), 0).await?;
         self.merge(origin, range, Over::Zeroes).await
     }
 
@@ -101,7 +101,7 @@ impl<E: Env> Family<E> {
     /// Has a request asked again later while too many are applied ahead of earlier ones.
     fn let_go_first(&self, origin: &Origin) -> Result<(), ExecuteError> {
         match self.state().must_wait(origin) {
-            true => Err(ExecuteError::NoRoomYet),
+            true => Err(ExecuteError::NotAdmittedYet),
             false => Ok(()),
         }
     }
@@ -115,7 +115,7 @@ impl<E: Env> Family<E> {
 
     /// Takes room in the pools of all members; waits for some as long as a write may. `adds`: how many of these
     /// blocks live then that did not before.
-    async fn take_room(
+    async fn reserve_space(
         &self,
         origin: Origin,
         blocks: BlockRange,
@@ -125,17 +125,17 @@ impl<E: Env> Family<E> {
         let bytes = (u64::from(blocks.count) + 1) * BLOCK_SIZE_U64;
         let (attachment, request) = (origin.attachment, origin.request);
         let term = self.inner.group.leading_term().unwrap_or(0);
-        let ask = RoomAsk { attachment, request, bytes, adds: adds * BLOCK_SIZE_U64, term };
+        let ask = SpaceRequest { attachment, request, bytes, adds: adds * BLOCK_SIZE_U64, term };
         let members = self.members();
         let surroundings = &self.inner.surroundings;
-        let mut room = surroundings.take_room(&members, ask);
-        if room == Room::Wait {
-            room = surroundings.wait_for_room(members, ask).await;
+        let mut reservation = surroundings.reserve_space(&members, ask);
+        if reservation == Reservation::Wait {
+            reservation = surroundings.wait_for_space(members, ask).await;
         }
-        match room {
-            Room::Taken => Ok(()),
-            Room::Wait => Err(ExecuteError::NoRoomYet),
-            Room::Full => Err(IoError::NoSpace.into()),
+        match reservation {
+            Reservation::Taken => Ok(()),
+            Reservation::Wait => Err(ExecuteError::NotAdmittedYet),
+            Reservation::Full => Err(IoError::NoSpace.into()),
         }
     }
 
@@ -165,8 +165,8 @@ impl<E: Env> Family<E> {
     }
 
     /// Gives back the room among the proposed and not yet applied payloads that it has since `taken`.
-    fn give_back(&self, room: SemaphorePermit<'_>, taken: Instant) {
-        self.inner.intake.give_back(room, self.inner.group.env().now().since(taken));
+    fn give_back(&self, permits: SemaphorePermit<'_>, taken: Instant) {
+        self.inner.intake.give_back(permits, self.inner.group.env().now().since(taken));
     }
 
     async fn merge(
@@ -178,7 +178,7 @@ impl<E: Env> Family<E> {
         let start = self.inner.group.env().now();
         let blocks = range.covering_blocks();
         let _lock = self.inner.locks.exclusive(blocks).await;
-        let room = self.inner.intake.take(blocks.count).await;
+        let permits = self.inner.intake.take(blocks.count).await;
         let taken = self.inner.group.env().now();
         let mut buffer = self.inner.buffers.get(blocks.count as usize * BLOCK_SIZE);
         // The entry must be made in the term in which its edges were read: in another one, other
@@ -200,7 +200,7 @@ impl<E: Env> Family<E> {
         let origin = Origin { branch: ROOT_BRANCH, ..origin };
         let command = Command::write(origin, blocks.start, buffer.freeze());
         let written = self.propose_write(start, command, blocks, Some(term)).await;
-        self.give_back(room, taken);
+        self.give_back(permits, taken);
         written
     }
 
@@ -230,7 +230,7 @@ impl<E: Env> Family<E> {
         term: Option<u64>,
     ) -> Result<OperationReply, ExecuteError> {
         let group = &self.inner.group;
-        group.replica().map_room().await.map_err(|_gone| ExecuteError::Stopped)?;
+        group.replica().wait_for_map_memory().await.map_err(|_gone| ExecuteError::Stopped)?;
         // A follower may have applied what its leader has not yet, and the leader answers the next read: only who
         // leads says that a write is done.
         if group.leading_term().is_none() {

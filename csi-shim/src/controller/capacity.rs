@@ -44,7 +44,7 @@ impl ControllerService {
             // A volume can be created all the same: it waits for the nodes that are away.
             free = free_by_shard(&pools, &nodes, true);
         }
-        let available = free.values().map(|pools| room(pools, replicas)).sum();
+        let available = free.values().map(|pools| available(pools, replicas)).sum();
         let largest = free.values().map(|pools| largest(pools, replicas)).max().unwrap_or(0);
         Ok(answer(available, largest, least))
     }
@@ -94,7 +94,7 @@ fn largest(free: &[u64], replicas: usize) -> u64 {
 
 /// How many bytes of volumes fit, each on as many different pools as it has replicas: the largest
 /// `t` for which the pools hold `replicas * t` when none gives more than `t`.
-fn room(free: &[u64], replicas: usize) -> u64 {
+fn available(free: &[u64], replicas: usize) -> u64 {
     if replicas == 0 || free.len() < replicas {
         return 0;
     }
@@ -114,13 +114,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn room_is_what_distinct_pools_can_hold() {
-        assert_eq!(room(&[10, 10, 10], 3), 10);
-        assert_eq!(room(&[10, 10, 4], 3), 4);
-        assert_eq!(room(&[10, 10, 10, 10], 3), 13);
-        assert_eq!(room(&[100, 1, 1], 1), 102);
-        assert_eq!(room(&[100, 10, 10, 10], 3), 15);
-        assert_eq!(room(&[10, 10], 3), 0);
+    fn space_is_what_distinct_pools_can_hold() {
+        assert_eq!(available(&[10, 10, 10], 3), 10);
+        assert_eq!(available(&[10, 10, 4], 3), 4);
+        assert_eq!(available(&[10, 10, 10, 10], 3), 13);
+        assert_eq!(available(&[100, 1, 1], 1), 102);
+        assert_eq!(available(&[100, 10, 10, 10], 3), 15);
+        assert_eq!(available(&[10, 10], 3), 0);
         assert_eq!(largest(&[10, 30, 20], 3), 10);
         assert_eq!(largest(&[10, 30, 20], 1), 30);
         assert_eq!(largest(&[10, 30], 3), 0);

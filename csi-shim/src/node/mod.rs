@@ -11,7 +11,7 @@ mod fill;
 mod journal;
 mod publish;
 mod record;
-mod room;
+mod space;
 mod stage;
 mod stats;
 mod unstage;

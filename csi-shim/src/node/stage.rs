@@ -8,7 +8,7 @@ use std::path::Path;
 use tokio::runtime::Handle;
 
 use super::record::{Record, Staging};
-use super::{Worker, content, fill, known_id, path, room};
+use super::{Worker, content, fill, known_id, path, space};
 use crate::attach::State;
 use crate::cluster::Asking;
 use crate::context::PublishContext;
@@ -65,15 +65,15 @@ impl Worker {
     pub(super) fn bring(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
         // Servers refuse what they do not know, and might yet hear of it: that takes long to be sure of.
         Handle::current().block_on(asking.volume(&record.volume_id))?;
-        let with_room = |refusal| room::explain(asking, &record.volume_id, refusal);
-        self.refuse_held(record).map_err(with_room)?;
+        let with_space = |refusal| space::explain(asking, &record.volume_id, refusal);
+        self.refuse_held(record).map_err(with_space)?;
         let device = self.attacher.attach(&record.attachment())?;
         steps::reached(Step::Attached);
         let done = match record.block {
             true => content::ensure_raw(asking, record),
             false => self.mount(asking, record, &device),
         };
-        done.map_err(|refusal| with_room(explain(asking, record, refusal)))
+        done.map_err(|refusal| with_space(explain(asking, record, refusal)))
     }
 
     /// Leaves nothing of a volume whose staging has failed for good: nobody would have it undone, and what is

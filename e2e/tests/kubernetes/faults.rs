@@ -3,7 +3,7 @@
 use ballast_e2e::kubernetes::{NODES, SYSTEM, until_true};
 
 use crate::database::{Database, POD};
-use crate::installation::assert_room_is_told;
+use crate::installation::assert_space_is_told;
 use crate::space::{READY, Space, claim, on, pod};
 use crate::uses::{assert_unbroken, writer};
 
@@ -46,7 +46,7 @@ pub fn power_loss(space: &Space) {
     assert_eq!(space.cluster.ballast(&["status"])["counts"]["nodes_up"], 2);
     // Those that take their place were made without the node.
     space.cluster.kubectl(&["-n", SYSTEM, "delete", "csistoragecapacities", "--all"]);
-    assert_room_is_told(space);
+    assert_space_is_told(space);
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), pod("first", "data")]);
     space.ready("first");
     space.shell("first", "echo hello >/data/hello && sync");

@@ -13,7 +13,7 @@ fn get(cluster: &Cluster, what: &[&str]) -> Value {
 /// After volumes were made, attached, grown and deleted.
 pub fn at_rest(space: &Space) {
     let cluster = space.cluster;
-    assert_room_is_told(space);
+    assert_space_is_told(space);
     cluster.kubectl(&["-n", SYSTEM, "exec", "ds/ballastd", "--", "ballastctl", "status"]);
     let driver = "app.kubernetes.io/name in (ballast-csi-controller, ballast-csi-node)";
     let all = ["--all-containers", "--prefix", "--tail=-1"];
@@ -38,7 +38,7 @@ pub fn at_rest(space: &Space) {
 }
 
 /// The scheduler knows of the pools' room, for each class and node, by objects that go with the controller.
-pub fn assert_room_is_told(space: &Space) {
+pub fn assert_space_is_told(space: &Space) {
     for class in ["ballast", "ballast-retain"] {
         let mut objects: Vec<Value> = Vec::new();
         until_true(&format!("a capacity of {class} for each node"), READY, || {

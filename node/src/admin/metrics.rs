@@ -192,7 +192,7 @@ fn space<E: Env>(admin: &Admin<E>, volume: &str, family: &Family<E>) {
 fn pool<E: Env>(admin: &Admin<E>) {
     let stats = admin.pool.stats();
     let space = stats.space;
-    let room = admin.pool.room();
+    let room = admin.pool.space_report();
     for (name, value) in [
         ("ballast_pool_capacity_bytes", space.capacity),
         ("ballast_pool_size_bytes", space.total),

@@ -26,7 +26,7 @@ const POLL: Duration = Duration::from_millis(20);
 
 /// Refuses a new volume where the state has grown to what members can still hand each other. One that
 /// exists is asked for again.
-fn room_for_volume(state: &ClusterState, name: &str) -> Result<(), AdminError> {
+fn check_state_size(state: &ClusterState, name: &str) -> Result<(), AdminError> {
     let (bytes, limit) = (state.encode().len(), CLUSTER_STATE_BYTES_MAX);
     if bytes < limit || state.volume_by_name(name).is_some() {
         return Ok(());
@@ -61,7 +61,7 @@ impl<E: Env> Admin<E> {
         preferred: Vec<NodeId>,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
-        room_for_volume(&self.cluster_state(), name)?;
+        check_state_size(&self.cluster_state(), name)?;
         let env = &self.env;
         let end = env.now().after(ready_max);
         let command = Command::CreateVolume(CreateVolume {

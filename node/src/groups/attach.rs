@@ -126,7 +126,7 @@ async fn speaks_for<E: Env>(groups: &Groups<E>, writer: Writer) -> bool {
     let frame = Frame::plain(Kind::Call, 0, Tag::AttachmentAlive.message(&ask));
     let answer = groups.links.call(writer.node, Lane::Control, frame, ALIVE_MAX).await;
     let answer = answer.and_then(|reply| decode::<FlagV1>(reply.body));
-    answer.is_ok_and(|word| word.flag)
+    answer.is_ok_and(|message| message.flag)
 }
 
 /// Hands the lead to the node that serves the writer, if it has a replica in sync. Best effort.

@@ -22,7 +22,7 @@ use super::fetch::Told;
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// What is known of an entry in doubt.
-enum Word {
+enum Verdict {
     /// Its payload.
     Payload(Bytes),
     /// What is at its place in the log is committed.
@@ -37,20 +37,20 @@ enum Word {
 pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>) -> bool {
     let own = replica.id();
     while let Some(id) = replica.doubtful_entry() {
-        let settled = match word_on(groups, replica, id).await {
-            Word::Payload(payload) => {
+        let settled = match verdict_on(groups, replica, id).await {
+            Verdict::Payload(payload) => {
                 tracing::info!(replica = %own, %id, "last write is had from a peer");
                 replica.repair_entry(id, payload).await.map_err(|error| error.to_string())
             }
-            Word::Committed => {
+            Verdict::Committed => {
                 replica.end_doubt(id);
                 Ok(())
             }
-            Word::Void => {
+            Verdict::Void => {
                 tracing::info!(replica = %own, %id, "last write was torn: nobody has it");
                 replica.void_from(id).await.map_err(|error| error.to_string())
             }
-            Word::Open => {
+            Verdict::Open => {
                 tracing::warn!(replica = %own, %id,
                     "last write is damaged: waits for the word of the other members");
                 return false;
@@ -64,7 +64,7 @@ pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>)
     true
 }
 
-async fn word_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) -> Word {
+async fn verdict_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) -> Verdict {
     let own = replica.id();
     let (mut voters, mut heard) = (0, 0);
     let mut committed = false;
@@ -75,7 +75,7 @@ async fn word_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) ->
             false => groups.fetch_entry(replica, (node, to), id, ANSWER_MAX).await,
         };
         match told {
-            Ok(Told::Payload(payload)) => return Word::Payload(payload),
+            Ok(Told::Payload(payload)) => return Verdict::Payload(payload),
             Ok(Told::Committed) => committed = true,
             Ok(Told::Nothing) => heard += usize::from(votes),
             Err(error) => tracing::debug!(replica = %own, %node, %error, "no word on {id}"),
@@ -83,8 +83,8 @@ async fn word_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) ->
     }
     let waited = groups.env.now().since(groups.begun) >= Duration::from_secs(DOUBT_SECONDS_MAX);
     match heard == voters || waited && heard * 2 > voters {
-        _ if committed => Word::Committed,
-        true => Word::Void,
-        false => Word::Open,
+        _ if committed => Verdict::Committed,
+        true => Verdict::Void,
+        false => Verdict::Open,
     }
 }

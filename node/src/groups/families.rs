@@ -6,7 +6,7 @@ use ballast_block::{FamilyId, NodeId, Payload, ReplicaId, VolumeId};
 use ballast_env::Env;
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
-use ballast_volume::family::{Family, Room, RoomAsk, Surroundings};
+use ballast_volume::family::{Family, Reservation, SpaceRequest, Surroundings};
 use ballast_volume::state::FoundingV1;
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
@@ -14,7 +14,7 @@ use prost::Message;
 use super::{Groups, doubt};
 use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
-use crate::space::{Space, Who};
+use crate::space::{Space, SpaceClaim};
 
 struct Around<E: Env> {
     /// Weak, because the groups own the family that owns this.
@@ -24,13 +24,17 @@ struct Around<E: Env> {
 }
 
 impl<E: Env> Surroundings for Around<E> {
-    fn take_room(&self, members: &[NodeId], ask: RoomAsk) -> Room {
-        self.space.take(members, Who { family: self.family, ask })
+    fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
+        self.space.take(members, SpaceClaim { family: self.family, ask })
     }
 
-    fn wait_for_room(&self, members: Vec<NodeId>, ask: RoomAsk) -> LocalBoxFuture<'static, Room> {
-        let (space, who) = (self.space.clone(), Who { family: self.family, ask });
-        Box::pin(async move { space.wait(who, members).await })
+    fn wait_for_space(
+        &self,
+        members: Vec<NodeId>,
+        ask: SpaceRequest,
+    ) -> LocalBoxFuture<'static, Reservation> {
+        let (space, claim) = (self.space.clone(), SpaceClaim { family: self.family, ask });
+        Box::pin(async move { space.wait(claim, members).await })
     }
 
     fn is_scarce(&self, members: &[NodeId]) -> bool {

@@ -26,21 +26,21 @@ use crate::peers::wire::{Frame, Kind};
 pub(crate) async fn hear_of_log<E: Env>(
     group: &Group<E>,
     tag: Tag,
-    word: ForgottenV1,
+    message: ForgottenV1,
 ) -> Result<FlagV1, PeerError> {
     match tag {
-        Tag::LogEnd => told_end(group, word).await,
-        _ => told(group, word).await,
+        Tag::LogEnd => told_end(group, message).await,
+        _ => told(group, message).await,
     }
 }
 
 /// What a member does that is told so.
-async fn told<E: Env>(group: &Group<E>, word: ForgottenV1) -> Result<FlagV1, PeerError> {
-    let entry = log_id(word.entry_term, word.entry_index);
-    let found = group.has_forgotten(word.term, entry).await;
+async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+    let entry = log_id(message.entry_term, message.entry_index);
+    let found = group.has_forgotten(message.term, entry).await;
     let flag = found.map_err(|error| PeerError::Refused(error.to_string()))?;
     if flag {
-        tracing::error!(replica = %group.replica().id(), term = word.term, %entry,
+        tracing::error!(replica = %group.replica().id(), term = message.term, %entry,
             "this replica lacks what it acknowledged to its leader, so its disk has lost it: suspect \
             until a newer leader has brought it up");
     }
@@ -70,9 +70,9 @@ pub(crate) async fn tell_end<E: Env>(
     if group.replica().settle_log().await.is_err() {
         return false;
     }
-    let word = ForgottenV1 { term, entry_term: term_of(&last), entry_index: last.index };
+    let message = ForgottenV1 { term, entry_term: term_of(&last), entry_index: last.index };
     let told = members.iter().map(async |(to, connection)| {
-        let plain = Frame::plain(Kind::Call, 0, Tag::LogEnd.message(&word));
+        let plain = Frame::plain(Kind::Call, 0, Tag::LogEnd.message(&message));
         let frame = Frame { family: group.replica().family(), to: *to, ..plain };
         let answer = connection.call(&groups.env, frame, ANSWER_MAX).await;
         let votes = votes(*to, &answer);
@@ -104,9 +104,9 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
 }
 
 /// What a member does that is told so.
-async fn told_end<E: Env>(group: &Group<E>, word: ForgottenV1) -> Result<FlagV1, PeerError> {
-    let last = log_id(word.entry_term, word.entry_index);
-    let votes = group.replica().learn_end(word.term, last).await;
+async fn told_end<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+    let last = log_id(message.entry_term, message.entry_index);
+    let votes = group.replica().learn_end(message.term, last).await;
     let flag = votes.map_err(|error| PeerError::Refused(error.to_string()))?;
     Ok(FlagV1 { flag })
 }

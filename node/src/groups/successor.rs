@@ -124,7 +124,7 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
         let is_settled = members.get_joint_config().len() == 1;
         let is_replaced = voters.contains(&replica.id.0) && !voters.contains(&old.id().0);
         let is_needed = !is_settled || !is_replaced;
-        if is_needed && !gives_room(groups, &successor, &old).await {
+        if is_needed && !gives_space(groups, &successor, &old).await {
             continue;
         }
         tracing::warn!(replica = %old.id(), successor = %replica.id, "a replaced replica is freed");
@@ -136,7 +136,7 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
 
 /// Where the pool has no room for both, the old one leaves the group before its successor is filled, if all
 /// others are in sync. Answers whether it has left. It took no part, so the group needs no member more than before.
-async fn gives_room<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
+async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
     if !successor.is_cramped() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
     }

@@ -260,10 +260,10 @@ impl<E: Env> VolumeClient<E> {
                 Err(ExecuteError::Failed(IoError::NoSpace)) if perhaps_proposed => {}
                 Err(ExecuteError::Failed(error)) => return Err(error),
                 // A full pool may keep it waiting for minutes: not for a host that has gone.
-                Err(ExecuteError::NoRoomYet) if self.has_let_go() => {
+                Err(ExecuteError::NotAdmittedYet) if self.has_let_go() => {
                     return Err(IoError::ShuttingDown);
                 }
-                Err(ExecuteError::NoRoomYet) => backoff = Backoff::new(),
+                Err(ExecuteError::NotAdmittedYet) => backoff = Backoff::new(),
                 Err(error @ (ExecuteError::NotLeader { .. } | ExecuteError::Stopped)) => {
                     perhaps_proposed = true;
                     self.redirected(target, error.into()).await;

@@ -40,7 +40,7 @@ pub enum Tag {
     /// Hand the leadership of a family to another replica.
     MoveLeader = 14,
     /// What leaders elsewhere may count on in this node's pool.
-    Room = 15,
+    SpaceReport = 15,
     /// Sleep with this group, which is idle and in sync.
     Sleep = 16,
     /// The payload of one log entry, for a repair.
@@ -84,7 +84,7 @@ impl Tag {
             Propose,
             NodeReport,
             MoveLeader,
-            Room,
+            SpaceReport,
             Sleep,
             Entry,
             TakeLead,

@@ -38,11 +38,11 @@ pub(crate) async fn tell<E: Env>(
     frame: Frame,
     (term, entry): (u64, LogId),
 ) {
-    let word = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
+    let message = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
     let (family, replica) = (frame.family, frame.to);
     tracing::error!(%family, %replica, %node, term, %entry,
         "a member has forgotten what it acknowledged: it counts for nothing until it is brought up");
-    let frame = Frame { body: Tag::Forgotten.message(&word), ..frame };
+    let frame = Frame { body: Tag::Forgotten.message(&message), ..frame };
     if let Err(error) = links.call(node, Lane::Control, frame, ANSWER_MAX).await {
         tracing::warn!(%family, %replica, %node, %error, "a member was not told what it has forgotten");
     }

@@ -55,7 +55,7 @@ impl From<ExecuteError> for Redirect {
     fn from(error: ExecuteError) -> Self {
         match error {
             ExecuteError::NotLeader { hint } => Self::NotLeader(hint),
-            ExecuteError::Stopped | ExecuteError::NoRoomYet | ExecuteError::Failed(_) => {
+            ExecuteError::Stopped | ExecuteError::NotAdmittedYet | ExecuteError::Failed(_) => {
                 Self::Unavailable
             }
         }

@@ -46,7 +46,7 @@ impl<E: Env> Transfers<E> {
 
     /// Drops views that fill the pool: hosts' writes go before a peer that catches up. The peer keeps what
     /// it has pulled, and is offered a newer view.
-    pub fn make_room(&self) {
+    pub fn evict(&self) {
         self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
     }
 

@@ -93,7 +93,7 @@ impl<E: Env> Views<E> {
     }
 
     /// Takes back views that nobody pulls from, or that fill the pool: they hold what was overwritten since.
-    pub(crate) fn make_room(&self, now: Instant) {
+    pub(crate) fn evict(&self, now: Instant) {
         let kept = Duration::from_secs(VIEW_KEPT_SECONDS);
         self.lent
             .borrow_mut()

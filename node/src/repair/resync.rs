@@ -202,7 +202,7 @@ fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Opti
 /// Lets go of what broken differences left behind and nobody goes on with.
 pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
     let now = repair.env.now();
-    let full = repair.pool.room().full;
+    let full = repair.pool.space_report().full;
     repair.broken.borrow_mut().retain(|replica, kept| {
         let keep = now < kept.kept_until && (kept.resync.is_in_place() || !full);
         if !keep {

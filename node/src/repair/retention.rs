@@ -16,8 +16,8 @@ impl<E: Env> Repair<E> {
         loop {
             let env = &self.env;
             let keep = self.config.retention_bytes;
-            self.transfers.make_room();
-            self.views.make_room(env.now());
+            self.transfers.evict();
+            self.views.evict(env.now());
             let groups = self.groups.all();
             let wanted = self.pool.purge_wanted();
             // Side by side: one that hangs keeps no other from giving up its log.

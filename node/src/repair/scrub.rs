@@ -90,8 +90,8 @@ fn renew(places: &Places, id: ReplicaId, (from, end): (u64, u64), blocks: &[u64]
     let mut places = places.borrow_mut();
     let before: Vec<_> = places.range((id, from)..(id, end)).copied().collect();
     before.iter().for_each(|place| _ = places.remove(place));
-    let room = SCRUB_FINDINGS_MAX.saturating_sub(places.len());
-    places.extend(blocks.iter().take(room).map(|&block| (id, block)));
+    let available = SCRUB_FINDINGS_MAX.saturating_sub(places.len());
+    places.extend(blocks.iter().take(available).map(|&block| (id, block)));
     blocks.iter().copied().filter(|&block| !before.contains(&(id, block))).collect()
 }
 

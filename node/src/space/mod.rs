@@ -10,10 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_block::limits::ROOM_ATTEMPT_MS_MAX;
+use ballast_block::limits::SPACE_ATTEMPT_MS_MAX;
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
-use ballast_volume::family::Room;
+use ballast_volume::family::Reservation;
 
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
@@ -21,10 +21,10 @@ use crate::peers::calls::Tag;
 use crate::peers::links::{Lane, Links};
 use crate::peers::wire::{Frame, Kind};
 
+pub(crate) use self::queue::SpaceClaim;
 use self::queue::Waiter;
-pub(crate) use self::queue::Who;
-use self::table::RoomTable;
-pub(crate) use self::table::RoomV1;
+pub(crate) use self::table::SpaceReportV1;
+use self::table::SpaceTable;
 
 /// How often a node tells its room.
 pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
@@ -45,7 +45,7 @@ pub(crate) struct Space<E: Env> {
     config: Rc<NodeConfig>,
     pool: Pool<E>,
     links: Rc<Links<E>>,
-    table: RoomTable,
+    table: SpaceTable,
 }
 
 impl<E: Env> Space<E> {
@@ -55,43 +55,47 @@ impl<E: Env> Space<E> {
             config: context.config.clone(),
             pool: context.pool.clone(),
             links: links.clone(),
-            table: RoomTable::new(context.config.no_space_patience),
+            table: SpaceTable::new(context.config.no_space_patience),
         })
     }
 
     /// Reserves space for a write on each of `nodes`, without waiting.
-    pub(crate) fn take(&self, nodes: &[NodeId], who: Who) -> Room {
-        note_own_room(self);
-        self.table.take(nodes, who, self.env.now())
+    pub(crate) fn take(&self, nodes: &[NodeId], claim: SpaceClaim) -> Reservation {
+        note_own_space(self);
+        self.table.take(nodes, claim, self.env.now())
     }
 
     /// Whether one of `nodes` is nearly full.
     pub(crate) fn is_scarce(&self, nodes: &[NodeId]) -> bool {
-        note_own_room(self);
+        note_own_space(self);
         self.table.is_scarce(nodes, self.env.now())
     }
 
     /// The reports received, and the writes that wait.
-    pub(crate) fn table(&self) -> &RoomTable {
+    pub(crate) fn table(&self) -> &SpaceTable {
         &self.table
     }
 
-    /// Waits for room in turn: [`Room::Taken`], [`Room::Full`], or [`Room::Wait`] when the time of one
+    /// Waits for room in turn: [`Reservation::Taken`], [`Reservation::Full`], or [`Reservation::Wait`] when the time of one
     /// attempt is over.
-    pub(crate) async fn wait(self: &Rc<Self>, who: Who, nodes: Vec<NodeId>) -> Room {
+    pub(crate) async fn wait(
+        self: &Rc<Self>,
+        claim: SpaceClaim,
+        nodes: Vec<NodeId>,
+    ) -> Reservation {
         let start = self.env.now();
-        let place = self.table.queue.borrow_mut().enter(who, nodes, start);
+        let place = self.table.queue.borrow_mut().enter(claim, nodes, start);
         let kept = PlaceKept { space: self.clone(), place };
         let place = &kept.place;
         loop {
-            note_own_room(self);
+            note_own_space(self);
             self.table.serve_if_due(self.env.now());
-            if let Some(room) = place.answer.get() {
+            if let Some(reservation) = place.answer.get() {
                 self.table.queue.borrow_mut().remove(place);
-                return room;
+                return reservation;
             }
-            if self.env.now().since(start) >= Duration::from_millis(ROOM_ATTEMPT_MS_MAX) {
-                return Room::Wait;
+            if self.env.now().since(start) >= Duration::from_millis(SPACE_ATTEMPT_MS_MAX) {
+                return Reservation::Wait;
             }
             // A full pool has room again when its node says so.
             let pause = if place.held.get() { TELL_INTERVAL } else { ASK_AGAIN };
@@ -115,8 +119,8 @@ impl<E: Env> Space<E> {
                 );
             }
             held = is_held;
-            let word = RoomV1::from(self.pool.room());
-            match (std::mem::replace(&mut was_full, word.full), word.full) {
+            let report = SpaceReportV1::from(self.pool.space_report());
+            match (std::mem::replace(&mut was_full, report.full), report.full) {
                 (false, true) => tracing::warn!(
                     "the pool is full: writes that add blocks are held; \
                     delete volumes, or trim the file systems on them"
@@ -126,21 +130,21 @@ impl<E: Env> Space<E> {
             }
             let own = self.config.node;
             for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
-                let frame = Frame::plain(Kind::Call, 0, Tag::Room.message(&word));
+                let frame = Frame::plain(Kind::Call, 0, Tag::SpaceReport.message(&report));
                 if let Ok(connection) = self.links.connection(founder.node, Lane::Control) {
                     // The answer is of no interest: an unsent word is followed by the next.
                     let _ = connection.send(frame);
                 }
             }
-            let short = word.full || word.credit < CREDIT_SHORT;
+            let short = report.full || report.credit < CREDIT_SHORT;
             env.sleep(if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }).await;
         }
     }
 }
 
 /// Notes what this node itself has room for, which is always of now.
-fn note_own_room<E: Env>(space: &Space<E>) {
-    space.table.note(space.config.node, space.pool.room().into(), space.env.now());
+fn note_own_space<E: Env>(space: &Space<E>) {
+    space.table.note(space.config.node, space.pool.space_report().into(), space.env.now());
 }
 
 /// Keeps a waiter's place for a while when it goes.

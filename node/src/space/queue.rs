@@ -8,24 +8,24 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::ROOM_PLACE_MS;
+use ballast_block::limits::SPACE_PLACE_MS;
 use ballast_block::{AttachmentId, FamilyId, NodeId};
 use ballast_env::clock::Instant;
-use ballast_volume::family::{Room, RoomAsk};
+use ballast_volume::family::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
 
 /// A write that waits.
 #[derive(Clone, Copy, Debug)]
-pub struct Who {
+pub struct SpaceClaim {
     /// Its volume's family.
     pub family: FamilyId,
     /// What it asks for.
-    pub ask: RoomAsk,
+    pub ask: SpaceRequest,
 }
 
 type Key = (FamilyId, AttachmentId, u64);
 
-impl Who {
+impl SpaceClaim {
     fn key(&self) -> Key {
         (self.family, self.ask.attachment, self.ask.request)
     }
@@ -33,7 +33,7 @@ impl Who {
 
 /// Somebody's place in the queue.
 pub(crate) struct Waiter {
-    pub(crate) who: Who,
+    pub(crate) claim: SpaceClaim,
     /// Where it needs room.
     pub(crate) nodes: Vec<NodeId>,
     /// When it came first.
@@ -41,7 +41,7 @@ pub(crate) struct Waiter {
     /// It waits for a full pool to have room, and so for no credit: it holds up nobody.
     pub(crate) held: Cell<bool>,
     /// The answer, once there is one.
-    pub(crate) answer: Cell<Option<Room>>,
+    pub(crate) answer: Cell<Option<Reservation>>,
     /// Told when there is one.
     pub(crate) answered: Notify,
     /// When it went away, to come again perhaps.
@@ -49,7 +49,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    pub(crate) fn tell(&self, answer: Option<Room>) {
+    pub(crate) fn tell(&self, answer: Option<Reservation>) {
         if answer.is_some() {
             let before = self.answer.replace(answer);
             assert!(before.is_none(), "a write is granted space once");
@@ -60,7 +60,7 @@ impl Waiter {
 
 /// All who wait.
 #[derive(Default)]
-pub(crate) struct RoomQueue {
+pub(crate) struct SpaceQueue {
     places: BTreeMap<u64, Rc<Waiter>>,
     by_key: BTreeMap<Key, u64>,
     next: u64,
@@ -68,15 +68,20 @@ pub(crate) struct RoomQueue {
     awaited: BTreeSet<NodeId>,
 }
 
-impl RoomQueue {
+impl SpaceQueue {
     /// Takes a place at the end, or the one that was kept.
-    pub(crate) fn enter(&mut self, who: Who, nodes: Vec<NodeId>, now: Instant) -> Rc<Waiter> {
-        let kept = self.by_key.get(&who.key()).copied();
+    pub(crate) fn enter(
+        &mut self,
+        claim: SpaceClaim,
+        nodes: Vec<NodeId>,
+        now: Instant,
+    ) -> Rc<Waiter> {
+        let kept = self.by_key.get(&claim.key()).copied();
         let since = kept.and_then(|place| self.places.get(&place)).map_or(now, |old| old.since);
         let place = kept.unwrap_or(self.next);
         self.next = self.next.max(place + 1);
         let waiter = Waiter {
-            who,
+            claim,
             nodes,
             since,
             held: Cell::default(),
@@ -86,7 +91,7 @@ impl RoomQueue {
         };
         let waiter = Rc::new(waiter);
         self.places.insert(place, waiter.clone());
-        self.by_key.insert(who.key(), place);
+        self.by_key.insert(claim.key(), place);
         assert_eq!(self.places.len(), self.by_key.len(), "each waiting write has one place");
         waiter
     }
@@ -101,7 +106,7 @@ impl RoomQueue {
 
     /// Goes for good, unless the same write has come again meanwhile.
     pub(crate) fn remove(&mut self, waiter: &Rc<Waiter>) {
-        let key = waiter.who.key();
+        let key = waiter.claim.key();
         let Some(place) = self.by_key.get(&key).copied() else { return };
         if self.places.get(&place).is_some_and(|at| Rc::ptr_eq(at, waiter)) {
             self.places.remove(&place);
@@ -111,7 +116,7 @@ impl RoomQueue {
 
     /// Gives up the places of those who did not come again.
     pub(crate) fn forget_absent(&mut self, now: Instant) {
-        let kept = Duration::from_millis(ROOM_PLACE_MS);
+        let kept = Duration::from_millis(SPACE_PLACE_MS);
         let is_kept = |left: Instant| now.since(left) <= kept;
         self.places.retain(|_, waiter| waiter.left.get().is_none_or(is_kept));
         let places = &self.places;

@@ -19,14 +19,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::limits::{
-    NO_SPACE_SECONDS_MAX, ROOM_AHEAD_MS, ROOM_SPREAD_MS, ROOM_WAIT_MS_MAX,
+    NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX,
 };
 use ballast_block::{FamilyId, NodeId};
 use ballast_env::clock::Instant;
-use ballast_volume::family::{Room, RoomAsk};
+use ballast_volume::family::{Reservation, SpaceRequest};
 use prost::Message;
 
-use super::queue::{RoomQueue, Waiter, Who};
+use super::queue::{SpaceClaim, SpaceQueue, Waiter};
 
 /// A word older than this is no word: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
@@ -35,8 +35,8 @@ const FRESH_MAX: Duration = Duration::from_secs(2);
 const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Room as last heard.
-struct Heard {
-    word: RoomV1,
+struct NodeSpace {
+    report: SpaceReportV1,
     at: Instant,
     /// Bytes taken since.
     taken: u64,
@@ -55,21 +55,21 @@ struct Shares(BTreeMap<FamilyId, (u64, u64)>);
 
 impl Shares {
     /// Whether a write that adds blocks may have its part of what the word of a pool leaves.
-    fn allow(&self, who: Who, word: &RoomV1) -> bool {
-        word.rest.is_none_or(|rest| self.taken(who) + who.ask.adds <= rest)
+    fn allow(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
+        report.rest.is_none_or(|rest| self.taken(claim) + claim.ask.adds <= rest)
     }
 
-    fn taken(&self, who: Who) -> u64 {
-        let known = self.0.get(&who.family).filter(|(term, _)| *term == who.ask.term);
+    fn taken(&self, claim: SpaceClaim) -> u64 {
+        let known = self.0.get(&claim.family).filter(|(term, _)| *term == claim.ask.term);
         known.map_or(0, |(_, taken)| *taken)
     }
 
-    fn take(&mut self, who: Who, is_scarce: bool) {
+    fn take(&mut self, claim: SpaceClaim, is_scarce: bool) {
         if !is_scarce {
-            self.0.remove(&who.family);
-        } else if who.ask.adds > 0 {
-            let taken = self.taken(who) + who.ask.adds;
-            self.0.insert(who.family, (who.ask.term, taken));
+            self.0.remove(&claim.family);
+        } else if claim.ask.adds > 0 {
+            let taken = self.taken(claim) + claim.ask.adds;
+            self.0.insert(claim.family, (claim.ask.term, taken));
         }
     }
 
@@ -81,17 +81,17 @@ impl Shares {
 }
 
 /// The rooms of all nodes.
-pub struct RoomTable {
-    heard: RefCell<BTreeMap<NodeId, Heard>>,
+pub struct SpaceTable {
+    heard: RefCell<BTreeMap<NodeId, NodeSpace>>,
     shares: RefCell<Shares>,
-    pub(super) queue: RefCell<RoomQueue>,
+    pub(super) queue: RefCell<SpaceQueue>,
     /// When the queue was looked through last.
     served: Cell<Instant>,
     /// How long a write that adds blocks waits for a full pool.
     patience: Duration,
 }
 
-impl Heard {
+impl NodeSpace {
     /// Whether the word still says something.
     fn counts(&self, now: Instant) -> bool {
         now.since(self.at) <= FRESH_MAX
@@ -99,17 +99,17 @@ impl Heard {
 
     /// What is left of the credit.
     fn left(&self) -> u64 {
-        self.word.credit.saturating_sub(self.taken)
+        self.report.credit.saturating_sub(self.taken)
     }
 
     /// Whether a write of `bytes` may not go now.
     fn is_short(&self, bytes: u64, now: Instant) -> bool {
-        self.left() < bytes || self.next.since(now) > Duration::from_millis(ROOM_AHEAD_MS)
+        self.left() < bytes || self.next.since(now) > Duration::from_millis(SPACE_AHEAD_MS)
     }
 
     fn take(&mut self, bytes: u64, now: Instant) {
         // All that is left takes ROOM_SPREAD_MS: the less it is, the slower it goes.
-        let spread = Duration::from_millis(ROOM_SPREAD_MS).as_nanos();
+        let spread = Duration::from_millis(SPACE_SPREAD_MS).as_nanos();
         let nanos = u128::from(bytes) * spread / u128::from(self.left().max(1));
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
         self.next = self.next.max(now).after(pause);
@@ -118,7 +118,7 @@ impl Heard {
     }
 }
 
-impl RoomTable {
+impl SpaceTable {
     /// Knows of no node yet. `patience`: how long a write that adds blocks waits for a full pool.
     pub fn new(patience: Duration) -> Self {
         let (heard, shares, queue, served) = Default::default();
@@ -126,12 +126,12 @@ impl RoomTable {
     }
 
     /// Notes what a node said.
-    pub fn note(&self, node: NodeId, word: RoomV1, now: Instant) {
+    pub fn note(&self, node: NodeId, report: SpaceReportV1, now: Instant) {
         let mut heard = self.heard.borrow_mut();
         let old = heard.get(&node);
         let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
-        let refuses = word.full && old.is_some_and(|old| old.refuses);
-        heard.insert(node, Heard { word, at: now, taken: 0, next, last, refuses });
+        let refuses = report.full && old.is_some_and(|old| old.refuses);
+        heard.insert(node, NodeSpace { report, at: now, taken: 0, next, last, refuses });
     }
 
     /// A node's link is down: writes need not wait for its next word. It says one as soon as it is back.
@@ -147,7 +147,7 @@ impl RoomTable {
     /// For how long the oldest write of a volume has been waiting for room.
     pub fn waits(&self, family: FamilyId, now: Instant) -> Duration {
         let queue = self.queue.borrow();
-        let own = queue.present().filter(|waiter| waiter.who.family == family);
+        let own = queue.present().filter(|waiter| waiter.claim.family == family);
         own.map(|waiter| now.since(waiter.since)).max().unwrap_or_default()
     }
 
@@ -156,7 +156,7 @@ impl RoomTable {
         let heard = self.heard.borrow();
         let mut counted =
             nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now));
-        counted.any(|one| one.word.full || one.word.rest.is_some())
+        counted.any(|one| one.report.full || one.report.rest.is_some())
     }
 
     /// A volume made so much of what it has dead.
@@ -166,23 +166,23 @@ impl RoomTable {
 
     /// Takes room for a write on each of these nodes that is heard, or on none; never before somebody
     /// who waits for room on one of them.
-    pub fn take(&self, nodes: &[NodeId], who: Who, now: Instant) -> Room {
+    pub fn take(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
         let mut heard = self.heard.borrow_mut();
         let mut shares = self.shares.borrow_mut();
         let queue = self.queue.borrow();
-        let ask = who.ask;
-        let mut room = Room::Taken;
+        let ask = claim.ask;
+        let mut reservation = Reservation::Taken;
         for node in nodes {
             let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-            let held = ask.adds > 0 && (one.word.full || !shares.allow(who, &one.word));
+            let held = ask.adds > 0 && (one.report.full || !shares.allow(claim, &one.report));
             if held || one.is_short(ask.bytes, now) || queue.is_awaited(*node) {
-                room = Room::Wait;
+                reservation = Reservation::Wait;
             }
         }
-        if room == Room::Taken {
-            take_on(&mut heard, &mut shares, nodes, who, now);
+        if reservation == Reservation::Taken {
+            take_on(&mut heard, &mut shares, nodes, claim, now);
         }
-        room
+        reservation
     }
 
     /// [`Self::serve`], unless somebody else has just called it: each of many who wait does.
@@ -215,17 +215,21 @@ impl RoomTable {
 /// The answer to a waiter whose turn comes after that of those who wait for the nodes `awaited`;
 /// nothing when it has to go on waiting.
 fn answer(
-    (heard, shares, awaited): (&mut BTreeMap<NodeId, Heard>, &mut Shares, &mut BTreeSet<NodeId>),
+    (heard, shares, awaited): (
+        &mut BTreeMap<NodeId, NodeSpace>,
+        &mut Shares,
+        &mut BTreeSet<NodeId>,
+    ),
     waiter: &Waiter,
     patience: Duration,
     now: Instant,
-) -> Option<Room> {
-    let RoomAsk { bytes, adds, .. } = waiter.who.ask;
+) -> Option<Reservation> {
+    let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
     let (mut fits, mut in_vain) = (true, Duration::ZERO);
     let (mut full, mut short) = (Vec::new(), Vec::new());
     for node in &waiter.nodes {
         let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
-        if adds > 0 && (one.word.full || !shares.allow(waiter.who, &one.word)) {
+        if adds > 0 && (one.report.full || !shares.allow(waiter.claim, &one.report)) {
             full.push(*node);
         } else if one.is_short(bytes, now) || awaited.contains(node) {
             short.push(*node);
@@ -240,17 +244,17 @@ fn answer(
         if waited < patience {
             return None;
         }
-        full.iter().for_each(|node| note_refusal(heard, (*node, waiter.who.family), waited));
-        return Some(Room::Full);
+        full.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.family), waited));
+        return Some(Reservation::Full);
     }
     // What has waited for nothing but a larger one in front of it goes after all.
-    if short.is_empty() || fits && in_vain >= Duration::from_millis(ROOM_WAIT_MS_MAX) {
-        take_on(heard, shares, &waiter.nodes, waiter.who, now);
-        return Some(Room::Taken);
+    if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
+        take_on(heard, shares, &waiter.nodes, waiter.claim, now);
+        return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
-        short.iter().for_each(|node| note_refusal(heard, (*node, waiter.who.family), in_vain));
-        return Some(Room::Full);
+        short.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.family), in_vain));
+        return Some(Reservation::Full);
     }
     awaited.extend(short);
     None
@@ -258,7 +262,7 @@ fn answer(
 
 /// Logs the first refusal since the pool there became full.
 fn note_refusal(
-    heard: &mut BTreeMap<NodeId, Heard>,
+    heard: &mut BTreeMap<NodeId, NodeSpace>,
     (node, family): (NodeId, FamilyId),
     waited: Duration,
 ) {
@@ -271,29 +275,29 @@ fn note_refusal(
 }
 
 fn take_on(
-    heard: &mut BTreeMap<NodeId, Heard>,
+    heard: &mut BTreeMap<NodeId, NodeSpace>,
     shares: &mut Shares,
     nodes: &[NodeId],
-    who: Who,
+    claim: SpaceClaim,
     now: Instant,
 ) {
     // Before anything is taken: a node is listed twice while it has a replica and its successor.
     for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
-        assert!(who.ask.bytes <= one.left(), "{who:?} exceeds the credit of {}", one.left());
+        assert!(claim.ask.bytes <= one.left(), "{claim:?} exceeds the credit of {}", one.left());
     }
     let mut is_scarce = false;
     for node in nodes {
         if let Some(one) = heard.get_mut(node).filter(|one| one.counts(now)) {
-            one.take(who.ask.bytes, now);
-            is_scarce |= one.word.rest.is_some();
+            one.take(claim.ask.bytes, now);
+            is_scarce |= one.report.rest.is_some();
         }
     }
-    shares.take(who, is_scarce);
+    shares.take(claim, is_scarce);
 }
 
 /// What a pool has room for.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct RoomV1 {
+pub struct SpaceReportV1 {
     /// Something may be written: not full, and some credit.
     #[prost(bool, tag = "1")]
     pub flag: bool,
@@ -308,10 +312,10 @@ pub struct RoomV1 {
     pub rest: Option<u64>,
 }
 
-impl From<ballast_raft_store::pool::Room> for RoomV1 {
-    fn from(room: ballast_raft_store::pool::Room) -> Self {
-        let flag = room.credit > 0 && !room.full;
-        Self { flag, credit: room.credit, full: room.full, rest: room.rest }
+impl From<ballast_raft_store::pool::SpaceReport> for SpaceReportV1 {
+    fn from(report: ballast_raft_store::pool::SpaceReport) -> Self {
+        let flag = report.credit > 0 && !report.full;
+        Self { flag, credit: report.credit, full: report.full, rest: report.rest }
     }
 }
 
@@ -327,116 +331,129 @@ mod tests {
     const NOW: Instant = Instant(10_000_000_000);
     const MIB: u64 = 1 << 20;
 
-    fn word(credit: u64, full: bool) -> RoomV1 {
-        RoomV1 { flag: credit > 0 && !full, credit, full, rest: None }
+    fn report(credit: u64, full: bool) -> SpaceReportV1 {
+        SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None }
     }
 
     const PATIENCE: Duration = Duration::from_secs(60);
 
-    fn table() -> RoomTable {
-        RoomTable::new(PATIENCE)
+    fn table() -> SpaceTable {
+        SpaceTable::new(PATIENCE)
     }
 
-    fn ask(request: u64, bytes: u64) -> Who {
-        let ask = RoomAsk { attachment: AttachmentId(1), request, bytes, adds: bytes, term: 1 };
-        Who { family: FamilyId(1), ask }
+    fn ask(request: u64, bytes: u64) -> SpaceClaim {
+        let ask =
+            SpaceRequest { attachment: AttachmentId(1), request, bytes, adds: bytes, term: 1 };
+        SpaceClaim { family: FamilyId(1), ask }
     }
 
-    fn overwrite(request: u64, bytes: u64) -> Who {
-        let who = ask(request, bytes);
-        Who { ask: RoomAsk { adds: 0, ..who.ask }, ..who }
+    fn overwrite(request: u64, bytes: u64) -> SpaceClaim {
+        let claim = ask(request, bytes);
+        SpaceClaim { ask: SpaceRequest { adds: 0, ..claim.ask }, ..claim }
     }
 
     #[test]
     fn a_volume_that_fills_the_pool_is_held_before_its_neighbours() {
         let table = table();
-        let scarce = |rest| RoomV1 { rest: Some(rest), ..word(1_000 * MIB, false) };
-        let neighbour = |request| Who { family: FamilyId(2), ..ask(request, MIB) };
+        let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
+        let neighbour = |request| SpaceClaim { family: FamilyId(2), ..ask(request, MIB) };
         table.note(NodeId(1), scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.take(&[NodeId(1)], ask(1, MIB), NOW) == Room::Taken {
+        while table.take(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
             taken += 1;
             table.note(NodeId(1), scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(table.take(&[NodeId(1)], overwrite(2, MIB), NOW), Room::Taken);
-        assert_eq!(table.take(&[NodeId(1)], neighbour(1), NOW), Room::Taken);
+        assert_eq!(table.take(&[NodeId(1)], overwrite(2, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.take(&[NodeId(1)], neighbour(1), NOW), Reservation::Taken);
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Room::Wait);
+        assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
         table.give_back(FamilyId(1), 2 * MIB);
-        assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Room::Taken, "it trimmed as much");
+        assert_eq!(
+            table.take(&[NodeId(1)], ask(4, MIB), NOW),
+            Reservation::Taken,
+            "it trimmed as much"
+        );
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.take(&[NodeId(1)], later, NOW), Room::Wait);
+        assert_eq!(table.take(&[NodeId(1)], later, NOW), Reservation::Wait);
         later.ask.term += 1;
-        assert_eq!(table.take(&[NodeId(1)], later, NOW), Room::Taken, "it was led elsewhere");
+        assert_eq!(
+            table.take(&[NodeId(1)], later, NOW),
+            Reservation::Taken,
+            "it was led elsewhere"
+        );
         // Something was freed.
-        table.note(NodeId(1), word(1_000 * MIB, false), NOW);
+        table.note(NodeId(1), report(1_000 * MIB, false), NOW);
         table.serve(NOW);
-        assert_eq!(held.answer.get(), Some(Room::Taken));
+        assert_eq!(held.answer.get(), Some(Reservation::Taken));
         table.note(NodeId(1), scarce(2 * MIB), NOW);
-        assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Room::Taken, "it begins anew");
+        assert_eq!(
+            table.take(&[NodeId(1)], ask(4, MIB), NOW),
+            Reservation::Taken,
+            "it begins anew"
+        );
     }
 
     #[test]
     fn a_full_node_that_is_heard_takes_only_what_overwrites() {
         let table = table();
         let both = [NodeId(1), NodeId(2)];
-        assert_eq!(table.take(&both, ask(1, MIB), NOW), Room::Taken);
-        table.note(NodeId(2), word(100 * MIB, true), NOW);
-        assert_eq!(table.take(&both, ask(1, MIB), NOW), Room::Wait);
+        assert_eq!(table.take(&both, ask(1, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(2), report(100 * MIB, true), NOW);
+        assert_eq!(table.take(&both, ask(1, MIB), NOW), Reservation::Wait);
         let overwrites = overwrite(1, MIB);
-        assert_eq!(table.take(&both, overwrites, NOW), Room::Taken);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Room::Taken);
-        assert_eq!(table.take(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Room::Taken);
+        assert_eq!(table.take(&both, overwrites, NOW), Reservation::Taken);
+        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.take(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
     }
 
     #[test]
     fn what_adds_blocks_is_held_goes_on_by_itself_and_is_refused_in_the_end() {
         let table = table();
         let at = |seconds| NOW.after(Duration::from_secs(seconds));
-        table.note(NodeId(1), word(100 * MIB, true), NOW);
+        table.note(NodeId(1), report(100 * MIB, true), NOW);
         let held = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // Who overwrites does not wait behind it.
         let overwrites = overwrite(2, MIB);
-        assert_eq!(table.take(&[NodeId(1)], overwrites, NOW), Room::Taken);
-        table.note(NodeId(1), word(100 * MIB, true), at(59));
+        assert_eq!(table.take(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
+        table.note(NodeId(1), report(100 * MIB, true), at(59));
         table.serve(at(59));
         assert_eq!(held.answer.get(), None);
-        table.note(NodeId(1), word(100 * MIB, false), at(59));
+        table.note(NodeId(1), report(100 * MIB, false), at(59));
         table.serve(at(59));
-        assert_eq!((held.answer.get(), table.held()), (Some(Room::Taken), 0));
-        table.note(NodeId(1), word(100 * MIB, true), at(60));
+        assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
+        table.note(NodeId(1), report(100 * MIB, true), at(60));
         let late = enter(&table, 3, MIB, &[1]);
         table.serve(at(60));
-        assert_eq!(late.answer.get(), Some(Room::Full), "it came at the beginning");
+        assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
     }
 
     #[test]
     fn without_credit_writes_wait_for_the_next_word() {
         let table = table();
-        table.note(NodeId(1), word(MIB / 2, false), NOW);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Room::Wait);
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
         table.forget(NodeId(1));
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Room::Taken, "it is gone");
-        table.note(NodeId(1), word(10 * MIB, false), NOW);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Room::Taken);
+        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        table.note(NodeId(1), report(10 * MIB, false), NOW);
+        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
     }
 
     /// With a credit that nobody renews, writers get slower and slower, and never all of it.
     #[test]
     fn the_less_is_left_the_slower_it_goes() {
         let table = table();
-        table.note(NodeId(1), word(64 * MIB, false), NOW);
+        table.note(NodeId(1), report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
             match table.take(&[NodeId(1)], ask(1, 16 << 10), now) {
-                Room::Taken => taken += 16 << 10,
-                Room::Wait => now = now.after(ASK_AGAIN),
-                Room::Full => unreachable!("nobody said so"),
+                Reservation::Taken => taken += 16 << 10,
+                Reservation::Wait => now = now.after(ASK_AGAIN),
+                Reservation::Full => unreachable!("nobody said so"),
             }
             if now.since(NOW) > Duration::from_secs(marks.len() as u64 + 1) {
                 marks.push(taken / MIB);
@@ -449,72 +466,72 @@ mod tests {
         assert!((38..44).contains(&marks[0]) && (53..58).contains(&marks[1]), "{marks:?}");
     }
 
-    /// Waits as `wait_for_room` does.
-    fn enter(table: &RoomTable, request: u64, bytes: u64, nodes: &[u32]) -> Rc<Waiter> {
-        let who = Who { family: FamilyId(nodes[0].into()), ..ask(request, bytes) };
+    /// Waits as `wait_for_space` does.
+    fn enter(table: &SpaceTable, request: u64, bytes: u64, nodes: &[u32]) -> Rc<Waiter> {
+        let claim = SpaceClaim { family: FamilyId(nodes[0].into()), ..ask(request, bytes) };
         let nodes = nodes.iter().map(|&node| NodeId(node)).collect();
-        table.queue.borrow_mut().enter(who, nodes, NOW)
+        table.queue.borrow_mut().enter(claim, nodes, NOW)
     }
 
     #[test]
-    fn a_large_write_gets_room_beside_small_ones() {
+    fn a_large_write_gets_space_beside_small_ones() {
         let table = table();
-        table.note(NodeId(1), word(MIB / 2, false), NOW);
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a newcomer nor one that came later goes before it.
-        assert_eq!(table.take(&[NodeId(1)], ask(9, 4096), NOW), Room::Wait);
+        assert_eq!(table.take(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.take(&[NodeId(2)], ask(9, MIB), NOW), Room::Taken);
-        table.note(NodeId(1), word(2 * MIB, false), NOW);
+        assert_eq!(table.take(&[NodeId(2)], ask(9, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(1), report(2 * MIB, false), NOW);
         table.serve(NOW);
         let later = NOW.after(Duration::from_secs(2));
-        table.note(NodeId(1), word(2 * MIB, false), later);
+        table.note(NodeId(1), report(2 * MIB, false), later);
         table.serve(later);
         assert_eq!(
             (large.answer.get(), small.answer.get()),
-            (Some(Room::Taken), Some(Room::Taken))
+            (Some(Reservation::Taken), Some(Reservation::Taken))
         );
     }
 
     #[test]
     fn what_fits_goes_before_what_waits_in_vain() {
         let table = table();
-        table.note(NodeId(1), word(MIB / 2, false), NOW);
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
-        let later = NOW.after(Duration::from_millis(ROOM_WAIT_MS_MAX));
-        table.note(NodeId(1), word(MIB / 2, false), later);
+        let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
+        table.note(NodeId(1), report(MIB / 2, false), later);
         table.serve(later);
-        assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Room::Taken)));
+        assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
         let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
-        table.note(NodeId(1), word(MIB / 2, false), in_the_end);
+        table.note(NodeId(1), report(MIB / 2, false), in_the_end);
         table.serve(in_the_end);
-        assert_eq!(large.answer.get(), Some(Room::Full));
+        assert_eq!(large.answer.get(), Some(Reservation::Full));
     }
 
     #[test]
     fn who_asks_again_has_kept_his_place_for_a_while() {
         let table = table();
-        table.note(NodeId(1), word(0, false), NOW);
+        table.note(NodeId(1), report(0, false), NOW);
         let first = enter(&table, 1, MIB, &[1]);
         let second = enter(&table, 2, MIB, &[1]);
         table.queue.borrow_mut().leave(&first, NOW);
         let again = enter(&table, 1, MIB, &[1]);
         let soon = NOW.after(Duration::from_millis(100));
-        table.note(NodeId(1), word(MIB, false), soon);
+        table.note(NodeId(1), report(MIB, false), soon);
         table.serve(soon);
-        assert_eq!((again.answer.get(), second.answer.get()), (Some(Room::Taken), None));
+        assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
         // Who does not come back holds up nobody.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));
-        table.note(NodeId(1), word(MIB, false), later);
+        table.note(NodeId(1), report(MIB, false), later);
         table.serve(later);
-        assert_eq!(second.answer.get(), Some(Room::Taken));
+        assert_eq!(second.answer.get(), Some(Reservation::Taken));
     }
 }

@@ -142,7 +142,7 @@ impl BatchWriter {
     }
 
     /// Whether a record with a body of so many bytes fits.
-    pub fn has_room(&self, body: usize) -> bool {
+    pub fn has_space(&self, body: usize) -> bool {
         self.at + RECORD_HEAD_BYTES + body <= BLOCK_SIZE
     }
 
@@ -151,7 +151,7 @@ impl BatchWriter {
     /// # Panics
     /// When it does not fit.
     pub fn push(&mut self, block: &mut [u8], record: &RecordHead<'_>, blocks: u32, digest: u32) {
-        assert!(record.body.len() <= RECORD_BODY_BYTES_MAX && self.has_room(record.body.len()));
+        assert!(record.body.len() <= RECORD_BODY_BYTES_MAX && self.has_space(record.body.len()));
         let mut out = Writer::new(block, self.at);
         out.u8(record.kind as u8);
         out.u8(0);

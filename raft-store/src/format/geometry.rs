@@ -50,12 +50,12 @@ impl PoolGeometry {
     /// The geometry for `bytes` of file or device: segments as large as possible with enough of
     /// them. `None` when it is too small.
     pub fn for_size(bytes: u64) -> Option<Self> {
-        let room = bytes.min(BLOCK_SIZE_U64 << PLACE_BITS).checked_sub(SEGMENTS_OFFSET)?;
+        let available = bytes.min(BLOCK_SIZE_U64 << PLACE_BITS).checked_sub(SEGMENTS_OFFSET)?;
         let mut segment = SEGMENT_BYTES_MAX;
-        while segment > SEGMENT_BYTES_MIN && room / segment < POOL_SEGMENTS_WANTED {
+        while segment > SEGMENT_BYTES_MIN && available / segment < POOL_SEGMENTS_WANTED {
             segment /= 2;
         }
-        let segments = room / segment;
+        let segments = available / segment;
         (segments >= POOL_SEGMENTS_MIN).then(|| Self {
             segment_blocks: u32::try_from(segment / BLOCK_SIZE_U64).expect("at most 8192"),
             // 4 PiB of 32 MiB segments are 2^27.

@@ -257,8 +257,8 @@ fn decode_body(
     let length = fields.u64().expect(IN_BLOCK);
     let crc = fields.u32().expect(IN_BLOCK);
     let count = fields.u32().expect(IN_BLOCK) as usize;
-    let room = (geometry.segment_bytes() - BLOCK_SIZE as u64) * count as u64;
-    if count > CHECKPOINT_SEGMENTS_MAX || length > room {
+    let available = (geometry.segment_bytes() - BLOCK_SIZE as u64) * count as u64;
+    if count > CHECKPOINT_SEGMENTS_MAX || length > available {
         return Err(DecodeSuperblockError::FieldOutOfRange("checkpoint length"));
     }
     let mut list = Reader::new(block, SEGMENTS_AT);

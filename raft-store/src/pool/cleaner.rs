@@ -295,8 +295,8 @@ impl<E: Env> ReplicaInner<E> {
             crc: crcs[at],
         };
         let mut unmoved = self.unmoved.borrow_mut();
-        let room = UNMOVED_MAX.saturating_sub(unmoved.len());
-        unmoved.extend(bad.iter().take(room).map(name));
+        let available = UNMOVED_MAX.saturating_sub(unmoved.len());
+        unmoved.extend(bad.iter().take(available).map(name));
     }
 
     /// Reads a run of blocks that one version owns, from the `nth` of a record's payload on. Answers how

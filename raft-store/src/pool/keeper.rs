@@ -161,12 +161,12 @@ impl<E: Env> Shared<E> {
         let env = self.streams.env();
         let looked_at = most + stuck.len();
         let victims = segments.victims(looked_at, live_max);
-        let mut room = self.room_to_move();
+        let mut available = self.space_to_move();
         // Of those seen long ago one in a round: each costs reading it.
         let (mut emptied, mut again) = (false, true);
         for victim in victims.into_iter().take(looked_at) {
             let (segment, live) = (victim.segment, victim.live_blocks);
-            let Some(left) = room.checked_sub(victim.live_blocks.into()) else { break };
+            let Some(left) = available.checked_sub(victim.live_blocks.into()) else { break };
             let seen = stuck.get(&segment).filter(|(lived, _)| *lived == live).map(|(_, at)| *at);
             let is_old = |seen: Instant| env.now().since(seen) >= STUCK_FOR;
             if seen.is_some_and(|seen| !is_old(seen) || !std::mem::take(&mut again)) {
@@ -177,7 +177,7 @@ impl<E: Env> Shared<E> {
                 stuck.insert(segment, (live, env.now()));
                 continue;
             }
-            room = left;
+            available = left;
             match self.clean(victim).await {
                 Ok(Cleaned::Empty) => {
                     emptied = true;
@@ -196,7 +196,7 @@ impl<E: Env> Shared<E> {
 
     /// Blocks that the cleaner may move. They take headers, too: in the worst case as many again, in a pool
     /// with more room a segment at most.
-    fn room_to_move(&self) -> u64 {
+    fn space_to_move(&self) -> u64 {
         let segments = self.streams.segments();
         let segment = u64::from(segments.geometry().segment_blocks);
         let free = u64::from(segments.free_for(SpaceClass::Cleaner)) * segment;
@@ -215,11 +215,11 @@ impl<E: Env> Shared<E> {
             return Ok(false);
         }
         // As much as may be dirty in one checkpoint.
-        let mut room = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE) as u64;
+        let mut available = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE) as u64;
         let victims = segments.meta_victims(taken as usize, geometry.segment_blocks / 2);
-        let fits = |victim: &Victim| match room.checked_sub(victim.live_blocks.into()) {
+        let fits = |victim: &Victim| match available.checked_sub(victim.live_blocks.into()) {
             Some(left) => {
-                room = left;
+                available = left;
                 true
             }
             None => false,

@@ -28,7 +28,7 @@ use tokio::sync::watch;
 
 pub use types::{
     CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError, OpenPoolError,
-    PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Room, Space,
+    PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Space, SpaceReport,
 };
 
 use budget::Budget;
@@ -232,8 +232,8 @@ impl<E: Env> Pool<E> {
     }
 
     /// What leaders may count on, now.
-    pub fn room(&self) -> Room {
-        self.shared().room()
+    pub fn space_report(&self) -> SpaceReport {
+        self.shared().space_report()
     }
 
     /// How the pool is divided.

@@ -21,7 +21,7 @@ use crate::map::PageCache;
 use crate::place::Place;
 use crate::pool::budget::{Budget, Pressure};
 use crate::pool::map_io::MapIo;
-use crate::pool::{PoolFailure, Room, Space};
+use crate::pool::{PoolFailure, Space, SpaceReport};
 use crate::replica::core::{Map, ReplicaInner};
 use crate::segment::SegmentCounts;
 use crate::stream::{PoolFailed, StreamSet};
@@ -241,12 +241,12 @@ impl<E: Env> Shared<E> {
 
     /// What leaders may count on, now. Without credit the keeper is late, and the pool not full: who
     /// waits gets some.
-    pub fn room(&self) -> Room {
+    pub fn space_report(&self) -> SpaceReport {
         let segments = self.streams.segments();
         let free = segments.counts().free_normal.saturating_sub(self.budget.admitted);
         let usable = segments.geometry().segment_bytes() - BLOCK_SIZE as u64;
         let credit = u64::from(free) * usable;
-        Room { credit, full: self.is_full(), rest: self.shared_rest() }
+        SpaceReport { credit, full: self.is_full(), rest: self.shared_rest() }
     }
 
     fn shared_rest(&self) -> Option<u64> {

@@ -69,7 +69,7 @@ impl Space {
 
 /// What leaders may count on (hazard F11).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Room {
+pub struct SpaceReport {
     /// Bytes that can be appended at once: in free segments beyond all reserves. 0 = wait for the
     /// keeper.
     pub credit: u64,

@@ -98,19 +98,21 @@ impl<E: Env> ReplicaInner<E> {
         self.check();
     }
 
-    /// As [`Self::map_room`] for an entry that changes the map; the others wait for nothing. All maps
+    /// As [`Self::wait_for_map_memory`] for an entry that changes the map; the others wait for nothing. All maps
     /// of a pool share their room, and one that can't be merged may have all of it: the entry that has
     /// it replaced is of another group, the cluster's.
-    pub async fn room_for(&self, entry: &Entry) -> Result<(), PoolFailure> {
+    pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
         match &entry.payload {
-            EntryPayload::Normal(command) if command.changes_map() => self.map_room().await,
+            EntryPayload::Normal(command) if command.changes_map() => {
+                self.wait_for_map_memory().await
+            }
             _ => self.alive(),
         }
     }
 
     /// Returns once the maps' unmerged changes leave room for more. What waited for an entry may find
     /// the replica gone: then its log and its space are others'.
-    pub async fn map_room(&self) -> Result<(), PoolFailure> {
+    pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
         // Changes of a difference that can't be merged end with it: whoever puts them has to hear of it.
         let is_broken = || self.resync.borrow().as_ref().is_some_and(|it| it.damaged.get());
         while self.alive().is_ok() && self.shared.delta_is_full() && !is_broken() {

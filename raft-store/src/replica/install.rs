@@ -172,7 +172,7 @@ impl<E: Env> ReplicaInner<E> {
             let is_due = blocks >= DRAIN_BLOCKS || blocks > 0 && page.next.is_none();
             if in_turn && is_due {
                 blocks = 0;
-                self.map_room().await?;
+                self.wait_for_map_memory().await?;
             }
             let env = self.shared.streams.env();
             if let pause_ms @ 1.. = env.knob(Knob::InstallPauseMs, 0) {

@@ -231,16 +231,16 @@ impl<E: Env> Replica<E> {
     ///
     /// # Errors
     /// [`PoolFailure`]: nothing may be applied any more.
-    pub async fn room_for(&self, entry: &Entry) -> Result<(), PoolFailure> {
-        self.inner.room_for(entry).await
+    pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
+        self.inner.ready_to_apply(entry).await
     }
 
     /// Returns once the maps' unmerged changes leave room for more (back-pressure).
     ///
     /// # Errors
     /// [`PoolFailure`]: nothing may be applied any more.
-    pub async fn map_room(&self) -> Result<(), PoolFailure> {
-        self.inner.map_room().await
+    pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
+        self.inner.wait_for_map_memory().await
     }
 
     /// Reads the newest version of `range` on `branch`, checked.

@@ -130,7 +130,7 @@ impl<E: Env> Resync<E> {
             let durable = inner.shared.streams.durable(StreamId::Cold, at).await;
             durable.map_err(PoolFailure::from)?;
         }
-        inner.map_room().await?;
+        inner.wait_for_map_memory().await?;
         match self.state.damaged.get() {
             true => Err(ResyncError::Damaged(self.replica.id())),
             false => Ok(()),
@@ -209,7 +209,7 @@ impl<E: Env> Resync<E> {
         crcs: &[u32],
     ) -> Result<Option<StreamPosition>, ResyncError> {
         let shared = &self.replica.inner.shared;
-        let room = match self.is_in_place() {
+        let available = match self.is_in_place() {
             true => match self.lacks(branch, sequence, range).await? {
                 Lacks::Nothing => return Ok(None),
                 Lacks::Version => true,
@@ -217,7 +217,7 @@ impl<E: Env> Resync<E> {
             },
             false => !shared.is_crowded(),
         };
-        if !room {
+        if !available {
             return Err(ResyncError::Full(self.replica.id()));
         }
         let body = MovedV1::new(branch, range.start, sequence, crcs).encode_to_vec();

@@ -19,8 +19,8 @@ impl<E: Env> ReplicaInner<E> {
     pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
         count(&self.shared.counters.torn_applied, 1);
         let mut torn = self.torn.borrow_mut();
-        let room = TORN_BLOCKS_MAX - torn.len();
-        let blocks = (start..).zip(crcs).take(room);
+        let available = TORN_BLOCKS_MAX - torn.len();
+        let blocks = (start..).zip(crcs).take(available);
         torn.extend(blocks.map(|(block, &crc)| DamagedBlock { branch, block, sequence, crc }));
     }
 

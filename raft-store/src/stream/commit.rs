@@ -296,8 +296,8 @@ fn allocate<E: Env>(
     pieces: &[Bytes],
 ) -> Result<Vec<SegmentNumber>, CommitCheckpointError> {
     let bytes: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
-    let room = shared.info.geometry.segment_bytes() - BLOCK_SIZE as u64;
-    let needed = bytes.div_ceil(room) as usize;
+    let available = shared.info.geometry.segment_bytes() - BLOCK_SIZE as u64;
+    let needed = bytes.div_ceil(available) as usize;
     if needed > CHECKPOINT_SEGMENTS_MAX {
         return Err(CommitCheckpointError::TooLong { bytes });
     }

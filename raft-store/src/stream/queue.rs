@@ -194,7 +194,7 @@ impl Queue {
         let blocks = blocks as u32;
         if !self.open_batch_takes(record, blocks) {
             self.close_batch();
-            self.make_room(table, class, blocks)?;
+            self.evict(table, class, blocks)?;
             self.open_batch(buffers);
         }
         let batch = self.batches.back_mut().expect("just opened");
@@ -223,7 +223,7 @@ impl Queue {
     pub(super) fn append_seal(&mut self, table: &SegmentTable, buffers: &BufferPool) {
         assert!(self.batches.is_empty());
         // Without room for it there is no proof; that is a lesser evil than to use the reserve.
-        if self.make_room(table, SpaceClass::Normal, 0).is_ok() {
+        if self.evict(table, SpaceClass::Normal, 0).is_ok() {
             self.open_batch(buffers);
         }
     }
@@ -235,7 +235,7 @@ impl Queue {
         let payload = batch.payload_blocks + blocks;
         !batch.closed
             && listed
-            && batch.writer.has_room(record.body.len())
+            && batch.writer.has_space(record.body.len())
             && payload as usize <= TRANSFER_BLOCKS_MAX
             && batch.at.block + 1 + payload <= self.segment_blocks
     }
@@ -250,7 +250,7 @@ impl Queue {
     }
 
     /// Opens the next segment if a batch of so many blocks does not fit this one.
-    fn make_room(
+    fn evict(
         &mut self,
         table: &SegmentTable,
         class: SpaceClass,

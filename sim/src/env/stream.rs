@@ -317,19 +317,19 @@ impl SimStream {
         if total == 0 {
             return Poll::Ready(Ok(0));
         }
-        let mut room = WINDOW.saturating_sub(pipe.window_used).min(total);
-        if room == 0 {
+        let mut available = WINDOW.saturating_sub(pipe.window_used).min(total);
+        if available == 0 {
             pipe.writer = Some(cx.waker().clone());
             return Poll::Pending;
         }
         drop(pipe);
         let world = self.env.world();
         if world.net().rng.chance(30_000) {
-            room = world.net().rng.between(1, room as u64) as usize;
+            available = world.net().rng.between(1, available as u64) as usize;
         }
-        let mut taken = Vec::with_capacity(room);
+        let mut taken = Vec::with_capacity(available);
         for buffer in buffers {
-            let part = buffer.len().min(room - taken.len());
+            let part = buffer.len().min(available - taken.len());
             taken.extend_from_slice(&buffer[..part]);
         }
         let (from, to) = (connection.ends[self.end].node, connection.ends[1 - self.end].node);
@@ -337,7 +337,7 @@ impl SimStream {
         // The effect that kills the process may still get out.
         self.env.process().count_effect();
         connection.send(world, self.end, Piece::Data(taken.into()));
-        Poll::Ready(Ok(room))
+        Poll::Ready(Ok(available))
     }
 }
 
@@ -352,13 +352,13 @@ impl AsyncRead for SimStream {
         }
         let connection = &self.connection;
         let mut pipe = connection.pipes[1 - self.end].borrow_mut();
-        let mut room = into.remaining();
-        if room > 0 && self.env.world().net().rng.chance(30_000) {
-            room = self.env.world().net().rng.between(1, room as u64) as usize;
+        let mut available = into.remaining();
+        if available > 0 && self.env.world().net().rng.chance(30_000) {
+            available = self.env.world().net().rng.between(1, available as u64) as usize;
         }
         let mut read = 0;
-        while let Some(first) = pipe.arrived.front_mut().filter(|_| read < room) {
-            let part = first.len().min(room - read);
+        while let Some(first) = pipe.arrived.front_mut().filter(|_| read < available) {
+            let part = first.len().min(available - read);
             into.put_slice(&first[..part]);
             first.advance(part);
             read += part;

@@ -25,7 +25,9 @@ pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {
         return refusal;
     }
     match Handle::current().block_on(ask(&asking.anew(ASK_TIME), id)) {
-        Some(pools) => Refusal::RoomLacks { volume: id.to_owned(), pools, seen: Box::new(refusal) },
+        Some(pools) => {
+            Refusal::SpaceLacks { volume: id.to_owned(), pools, seen: Box::new(refusal) }
+        }
         None => refusal,
     }
 }
