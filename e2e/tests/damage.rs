@@ -239,7 +239,7 @@ fn wait_counted(cluster: &Cluster, name: &str, damaged: &str) {
 /// Waits until node 2 has mended the log entries, too, that refer to damaged bytes: it does so in
 /// rounds, and one that ends before forgets them until they are read.
 #[track_caller]
-fn wait_mended(cluster: &Cluster, damaged: &str) {
+fn wait_repaired(cluster: &Cluster, damaged: &str) {
     let what = format!("the log entries of node 2 are mended after {damaged}");
     wait::until_true(&what, 60, || gauge(cluster, 2, "ballast_damaged_entries") == Some(0.0));
 }
@@ -269,7 +269,7 @@ fn mended(test: &str, leads: bool) {
 
     let damaged = with_damage(&mut cluster, &mut verify, leads, DEMO, "entry-not-covered", middle);
     wait_counted(&cluster, "ballast_recovery_damaged_entries", &damaged);
-    wait_mended(&cluster, &damaged);
+    wait_repaired(&cluster, &damaged);
     cluster.wait_in_sync("demo");
 
     let damaged = with_damage(&mut cluster, &mut verify, leads, STILL, "payload", middle);
@@ -280,7 +280,7 @@ fn mended(test: &str, leads: bool) {
     run("qemu-io", &["-r", "-f", "raw", "-c", "read -P 0x5a 0 16M", &still]);
     wait_counted(&cluster, "ballast_damaged_blocks_total", &damaged);
     wait_counted(&cluster, "ballast_repaired_blocks_total", &damaged);
-    wait_mended(&cluster, &damaged);
+    wait_repaired(&cluster, &damaged);
 
     // A page that lies under no directory: found when it is wanted.
     let damaged = with_damage(&mut cluster, &mut verify, leads, DEMO, "map-page", |found| {
@@ -296,19 +296,19 @@ fn mended(test: &str, leads: bool) {
     wait_counted(&cluster, "ballast_damaged_pages_total", &damaged);
     cluster.wait_in_sync("demo");
     cluster.assert_replicas_are_equal();
-    wait_mended(&cluster, &damaged);
+    wait_repaired(&cluster, &damaged);
     stop(&mut cluster, 2);
     let (code, damaged) = inspect(&cluster, 2, &["--payload"]);
     assert_eq!(code, 0, "right on disk afterwards: {damaged:#}");
 }
 
 #[test]
-fn damage_on_a_follower_is_mended() {
+fn damage_on_a_follower_is_repaired() {
     mended("damage-follower", false);
 }
 
 #[test]
-fn damage_on_a_leader_is_mended() {
+fn damage_on_a_leader_is_repaired() {
     mended("damage-leader", true);
 }
 
@@ -338,7 +338,7 @@ fn what_nobody_reads_is_scrubbed() {
     wait::until_true("the pool was read whole", 120, || {
         gauge(&cluster, 2, "ballast_scrub_last_timestamp_seconds") > Some(0.0)
     });
-    wait_mended(&cluster, "payload that nobody reads");
+    wait_repaired(&cluster, "payload that nobody reads");
     assert_eq!(gauge(&cluster, 2, "ballast_scrub_unmended_blocks"), Some(0.0));
     let verified = cluster.ballastctl(3, &["volume", "verify", "still", "-o", "json"]);
     let verified: Value = serde_json::from_str(&verified).expect("JSON");

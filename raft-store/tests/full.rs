@@ -90,7 +90,7 @@ fn a_view_that_filled_a_pool_gives_its_space_back() {
 /// Nothing is cleaned around damage. Once that is mended it is, although nothing is written any more that
 /// would make the keeper merge.
 #[test]
-fn a_crowded_pool_has_space_again_when_its_damage_is_mended() {
+fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let slots = pool.space().capacity * 85 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;

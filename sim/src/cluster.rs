@@ -204,7 +204,7 @@ impl<S: System> Cluster<S> {
         self.safety(&nemesis).await?;
         let away = if self.claims.is_empty() { nemesis.away() } else { None };
         self.set_gone(away, true);
-        nemesis.mend();
+        nemesis.heal();
         self.world.net().set_flips(&self.world, &[], 0);
         let (rotten, whole) = (nemesis.rotten(), nemesis.whole());
         self.unharmed.set(rotten.is_none() && whole.is_none());

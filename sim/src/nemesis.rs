@@ -104,7 +104,7 @@ impl<S: System> Nemesis<S> {
         }
     }
 
-    /// Makes faults until [`Nemesis::mend`] is called.
+    /// Makes faults until [`Nemesis::heal`] is called.
     pub async fn rage(&self) {
         while !self.calm.get() {
             let pause = match self.faults.every_ms {
@@ -424,7 +424,7 @@ impl<S: System> Nemesis<S> {
     }
 
     /// Ends all faults: links, disks, processes.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         self.calm.set(true);
         self.world.note("mend everything");
         let machines = self.world.machines();

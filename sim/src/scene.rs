@@ -346,12 +346,12 @@ impl Scene {
 
     /// Starts the node's process, unless it runs, with a disk that works.
     pub fn start_node(&self, id: NodeId) {
-        self.mend_disk(id);
+        self.heal_disk(id);
         start_if_down(&self.ballast, &self.world, id);
     }
 
     /// The disk works again.
-    pub fn mend_disk(&self, id: NodeId) {
+    pub fn heal_disk(&self, id: NodeId) {
         self.world.disk(id).set_faults(DiskFaults::default());
         self.world.disk(id).stall_until(0);
     }
@@ -375,7 +375,7 @@ impl Scene {
     }
 
     /// Mends links and disks, starts what is down.
-    pub fn mend(&self) {
+    pub fn heal(&self) {
         let machines = self.world.machines();
         for from in &machines {
             for to in &machines {
@@ -392,7 +392,7 @@ impl Scene {
     /// The end of a script: mends everything, demands that all replicas have one content, and reads
     /// back all that was ever written.
     pub async fn end(self) {
-        self.mend();
+        self.heal();
         self.level().await;
         self.read_back(NodeId(1)).await;
         for id in self.nodes() {

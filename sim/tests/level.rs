@@ -39,7 +39,7 @@ async fn crashes_while_it_rises(scene: Scene) {
         scene.start_node(victim);
         scene.world.sleep_ms(rng.below(1_500)).await;
     }
-    scene.mend();
+    scene.heal();
     let nodes = scene.nodes();
     scene.until("all nodes serve", || nodes.iter().all(|id| scene.is_ready(*id))).await;
     scene

@@ -39,7 +39,7 @@ async fn fail_one_write(scene: &Scene, node: NodeId) {
     assert!(running.admin().is_ready());
     scene.until_within(2_000, "the pool stops", || failure.borrow().is_some()).await;
     assert!(!running.admin().is_ready(), "a node without a pool is not ready");
-    scene.mend_disk(node);
+    scene.heal_disk(node);
 }
 
 fn failing() -> DiskFaults {

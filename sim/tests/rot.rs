@@ -149,7 +149,7 @@ async fn an_entry_rots_on_two(scene: Scene) {
     let verify =
         |node: Node<SimEnv>| async move { node.admin().verify_volume(&volume_name(0), 0).await };
     let told = scene.ask(N2, verify).await.expect("all is well");
-    assert_eq!((told.unmended.len(), told.differing.len()), (0, 0), "{told:?}");
+    assert_eq!((told.unrepaired.len(), told.differing.len()), (0, 0), "{told:?}");
     scene.end().await;
 }
 

@@ -97,12 +97,12 @@ async fn a_follower_rots(scene: Scene) {
     until(&scene, "the pool is read whole", || have_read(&scene, &[N3])).await;
     let node = scene.node(N3);
     assert!(node.pool().stats().repaired_blocks >= 8);
-    assert_eq!(node.admin().scrubbed().unmended, 0);
+    assert_eq!(node.admin().scrubbed().unrepaired, 0);
     scene.end().await;
 }
 
 #[test]
-fn rot_on_a_follower_that_nobody_reads_is_mended() {
+fn rot_on_a_follower_that_nobody_reads_is_repaired() {
     for seed in 0..SEEDS {
         play(seed, scrubbed(), None, a_follower_rots);
     }
@@ -171,7 +171,7 @@ async fn sides(scene: &Scene, through: NodeId) -> Vec<(u64, Vec<Side>)> {
     let name = volume_name(0);
     let told = scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
     let told = told.await.expect("all is well");
-    assert_eq!((told.next, told.left_out.len(), told.unmended.len()), (None, 0, 0));
+    assert_eq!((told.next, told.left_out.len(), told.unrepaired.len()), (None, 0, 0));
     told.differing.into_iter().map(|it| (it.block, it.sides)).collect()
 }
 

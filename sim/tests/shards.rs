@@ -65,7 +65,7 @@ async fn a_further_shard_fails(scene: Scene) {
     let failure = scene.shard(N1, FURTHER).failure();
     let write = second.write(BLOCKS);
     scene.until_within(2_000, "its pool stops", || failure.borrow().is_some()).await;
-    scene.mend_disk(N1);
+    scene.heal_disk(N1);
     let ended = || scene.ballast.shard(N1, FURTHER).is_none();
     scene.until("its thread ends", ended).await;
     goes_on(&first, "shard 0 of the same process").await;

@@ -22,7 +22,7 @@ pub async fn piece(
     let found = node.admin().verify_volume(&request.volume, from).await.map_err(errors::status)?;
     let damaged = found.damaged.into_iter();
     let damaged = damaged.map(|(node, count)| api::DamagedReplica { node: node.0, count });
-    let unmended = found.unmended.into_iter().map(|(node, block)| api::UnmendedBlock {
+    let unrepaired = found.unrepaired.into_iter().map(|(node, block)| api::UnmendedBlock {
         node: node.0,
         offset_bytes: block * BLOCK_SIZE_U64,
     });
@@ -33,7 +33,7 @@ pub async fn piece(
         size_bytes: volume.size_bytes,
         read_bytes: found.bytes,
         damaged: damaged.collect(),
-        unmended: unmended.collect(),
+        unmended: unrepaired.collect(),
         differing: found.differing.into_iter().map(differing).collect(),
         left_out: left_out.collect(),
     })

@@ -285,7 +285,7 @@ fn scrubs<E: Env>(admin: &Admin<E>) {
         ("ballast_scrub_unread_seconds", unread),
         ("ballast_scrub_last_timestamp_seconds", last.map_or(0.0, |(_, ms, _)| ms as f64 / 1e3)),
         ("ballast_scrub_last_damaged", last.map_or(0.0, |(.., damaged)| damaged as f64)),
-        ("ballast_scrub_unmended_blocks", scrubs.unmended.borrow().len() as f64),
+        ("ballast_scrub_unmended_blocks", scrubs.unrepaired.borrow().len() as f64),
     ] {
         gauge!(name).set(value);
     }

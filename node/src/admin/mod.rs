@@ -186,7 +186,7 @@ impl<E: Env> Admin<E> {
         let mut report = self.groups.report();
         for replica in report.replicas.iter_mut().filter(|it| it.family != FamilyId::CLUSTER.0) {
             replica.rebuilds = self.repair.rebuilds_of(FamilyId(replica.family));
-            (replica.differing, replica.unmended) =
+            (replica.differing, replica.unrepaired) =
                 self.repair.scrubs().found(ReplicaId(replica.replica));
         }
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();

@@ -153,7 +153,7 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
         level,
         says_level: true,
         differing: 0,
-        unmended: 0,
+        unrepaired: 0,
         waits_ms: 0,
         alone: false,
         asleep: group.is_asleep(),

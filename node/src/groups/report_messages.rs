@@ -59,7 +59,7 @@ pub struct ReplicaReportV1 {
     pub differing: u64,
     /// Damaged blocks that no other replica could give, as a scrub found.
     #[prost(uint64, tag = "18")]
-    pub unmended: u64,
+    pub unrepaired: u64,
     /// For how long the oldest write has been waiting here for room in a pool, in milliseconds.
     #[prost(uint64, tag = "19")]
     pub waits_ms: u64,

@@ -74,7 +74,7 @@ pub(crate) struct StretchV1 {
     pub(crate) damaged: u64,
     /// Blocks of them that no other replica could give.
     #[prost(uint64, repeated, tag = "6")]
-    pub(crate) unmended: Vec<u64>,
+    pub(crate) unrepaired: Vec<u64>,
 }
 
 /// A replica, and where it is.
@@ -129,9 +129,9 @@ impl<E: Env> Repair<E> {
             crcs: it.crcs,
         });
         let (next, applied, written) = (stretch.next, applied.0, written.collect());
-        let (bytes, damaged, unmended) =
-            read.map_or_else(Default::default, |read| (read.bytes, read.damaged, read.unmended));
-        Ok(StretchV1 { next, applied, written, bytes, damaged, unmended })
+        let (bytes, damaged, unrepaired) =
+            read.map_or_else(Default::default, |read| (read.bytes, read.damaged, read.unrepaired));
+        Ok(StretchV1 { next, applied, written, bytes, damaged, unrepaired })
     }
 }
 
@@ -227,7 +227,7 @@ pub(crate) struct Compared {
     /// Damage that it found.
     pub(crate) damaged: u64,
     /// Blocks that it could not mend.
-    pub(crate) unmended: Vec<u64>,
+    pub(crate) unrepaired: Vec<u64>,
 }
 
 /// Compares what `mine` held from block `from` on with another replica, which reads it on the way if
@@ -253,7 +253,7 @@ pub(crate) async fn with<E: Env>(
         }
         compared.bytes += said.bytes;
         compared.damaged += said.damaged;
-        compared.unmended.extend(said.unmended);
+        compared.unrepaired.extend(said.unrepaired);
         at = end;
     }
     Ok(compared)

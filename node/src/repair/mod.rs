@@ -3,11 +3,11 @@
 //! Owns the transfers under way and what scrubbing has found. Never changes the members of a group.
 
 mod compare;
-mod mend;
 mod messages;
 mod progress;
 mod reach;
 mod refill;
+mod replicas;
 mod resync;
 mod retention;
 mod scrub;
@@ -116,7 +116,7 @@ impl<E: Env> Repair<E> {
 
     /// Puts a peer's copy in the place of each of these blocks, which are damaged here. Answers whether
     /// every one was to be had.
-    async fn mend_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
+    async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
             let Some(payload) = self.groups.fetch_block(replica.family(), block).await else {
                 tracing::error!(replica = %replica.id(), ?block, "no replica has this block");

@@ -125,7 +125,7 @@ impl<E: Env> Repair<E> {
                 Err(error) => return Err(refused(ResyncError::Read(error))),
             };
             rounds += 1;
-            if !self.mend_blocks(replica, damaged.clone()).await {
+            if !self.repair_blocks(replica, damaged.clone()).await {
                 let error = ReadError::Damaged { replica: replica.id(), blocks: damaged };
                 return Err(refused(ResyncError::Read(error)));
             }

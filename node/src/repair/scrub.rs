@@ -46,7 +46,7 @@ pub(crate) struct Scrubs {
     /// The last time that everything was read: when that ended, by both clocks, and what was damaged.
     pub(crate) last: Cell<Option<(Instant, u64, u64)>>,
     /// Blocks that are damaged here and that no peer could give.
-    pub(crate) unmended: Places,
+    pub(crate) unrepaired: Places,
     /// Blocks that another replica has otherwise.
     differing: Places,
 }
@@ -59,7 +59,7 @@ pub struct ScrubNow {
     /// Blocks that were compared with those of another replica since the start.
     pub compared: u64,
     /// Blocks that are damaged and that no peer could give.
-    pub unmended: usize,
+    pub unrepaired: usize,
     /// Blocks that another replica has otherwise.
     pub differing: usize,
 }
@@ -69,9 +69,9 @@ impl<E: Env> Repair<E> {
     pub fn scrubbed(&self) -> ScrubNow {
         let scrubs = &self.scrubs;
         let whole_ago = scrubs.last.get().map(|(at, ..)| self.env.now().since(at));
-        let (unmended, differing) = (scrubs.unmended.borrow(), scrubs.differing.borrow());
-        let (compared, unmended) = (scrubs.compared.get(), unmended.len());
-        ScrubNow { whole_ago, compared, unmended, differing: differing.len() }
+        let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());
+        let (compared, unrepaired) = (scrubs.compared.get(), unrepaired.len());
+        ScrubNow { whole_ago, compared, unrepaired, differing: differing.len() }
     }
 }
 
@@ -81,7 +81,7 @@ impl Scrubs {
         let of = |places: &Places| {
             places.borrow().range((replica, 0)..=(replica, u64::MAX)).count() as u64
         };
-        (of(&self.differing), of(&self.unmended))
+        (of(&self.differing), of(&self.unrepaired))
     }
 }
 
@@ -100,7 +100,7 @@ fn renew(places: &Places, id: ReplicaId, (from, end): (u64, u64), blocks: &[u64]
 pub(crate) struct Read {
     pub(crate) bytes: u64,
     pub(crate) damaged: u64,
-    pub(crate) unmended: Vec<u64>,
+    pub(crate) unrepaired: Vec<u64>,
 }
 
 /// Reads what a replica here has between two blocks, or the first part of it, from the disk, and mends what
@@ -112,14 +112,14 @@ pub(crate) async fn read<E: Env>(
     patience: Duration,
 ) -> Result<(Stretch, Read), ReadError> {
     let seen = replica.scrub(from, end, patience).await?;
-    let mut unmended = Vec::new();
+    let mut unrepaired = Vec::new();
     for &damaged in &seen.damaged {
-        if !repair.mend_blocks(replica, vec![damaged]).await {
-            unmended.push(damaged.block);
+        if !repair.repair_blocks(replica, vec![damaged]).await {
+            unrepaired.push(damaged.block);
         }
     }
     // What is reported as mended stays so through a crash.
-    if unmended.len() < seen.damaged.len() {
+    if unrepaired.len() < seen.damaged.len() {
         let problem = |error: CheckpointError| ReadError::Disk {
             replica: replica.id(),
             problem: error.to_string(),
@@ -129,8 +129,8 @@ pub(crate) async fn read<E: Env>(
     let damaged = seen.damaged.len() as u64 + seen.renewed_pages;
     add(&repair.scrubs.bytes, seen.bytes);
     add(&repair.scrubs.damaged, damaged);
-    renew(&repair.scrubs.unmended, replica.id(), (from, seen.stretch.next), &unmended);
-    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unmended }))
+    renew(&repair.scrubs.unrepaired, replica.id(), (from, seen.stretch.next), &unrepaired);
+    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired }))
 }
 
 /// Reads such a stretch and compares it; answers the first block behind it, and the bytes read.
@@ -318,12 +318,12 @@ async fn read_blocks<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &mut Pace)
 async fn look_again<E: Env>(repair: &Repair<E>) {
     let scrubs = &repair.scrubs;
     let places: BTreeSet<_> = {
-        let (unmended, differing) = (scrubs.unmended.borrow(), scrubs.differing.borrow());
-        unmended.union(&differing).copied().collect()
+        let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());
+        unrepaired.union(&differing).copied().collect()
     };
     for (id, block) in places {
         let Some(replica) = repair.pool.replica(id) else {
-            renew(&scrubs.unmended, id, (0, u64::MAX), &[]);
+            renew(&scrubs.unrepaired, id, (0, u64::MAX), &[]);
             renew(&scrubs.differing, id, (0, u64::MAX), &[]);
             continue;
         };

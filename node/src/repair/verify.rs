@@ -36,7 +36,7 @@ pub struct Verified {
     /// Blocks and map pages that were damaged, and on which node.
     pub damaged: BTreeMap<NodeId, u64>,
     /// Blocks of them that no other replica could give.
-    pub unmended: BTreeSet<(NodeId, u64)>,
+    pub unrepaired: BTreeSet<(NodeId, u64)>,
     /// Blocks that differ between replicas.
     pub differing: Vec<Difference>,
     /// Replicas of which not all was read and compared, and why.
@@ -44,12 +44,12 @@ pub struct Verified {
 }
 
 impl Verified {
-    fn note(&mut self, node: NodeId, bytes: u64, damaged: u64, unmended: &[u64]) {
+    fn note(&mut self, node: NodeId, bytes: u64, damaged: u64, unrepaired: &[u64]) {
         self.bytes += bytes;
         if damaged > 0 {
             *self.damaged.entry(node).or_default() += damaged;
         }
-        self.unmended.extend(unmended.iter().map(|&block| (node, block)));
+        self.unrepaired.extend(unrepaired.iter().map(|&block| (node, block)));
     }
 }
 
@@ -133,7 +133,7 @@ async fn stretch<E: Env>(
             Err(error) => _ = verified.left_out.insert(member.0, error.to_string()),
         }
     };
-    verified.note(mine.0, first.bytes, first.damaged, &first.unmended);
+    verified.note(mine.0, first.bytes, first.damaged, &first.unrepaired);
     let before = &first.stretch();
     let compared = others.map(|other| async move {
         let mut asks = 1;
@@ -151,7 +151,7 @@ async fn stretch<E: Env>(
     for (node, outcome) in join_all(compared).await {
         match outcome {
             Ok(compared) => {
-                verified.note(node, compared.bytes, compared.damaged, &compared.unmended);
+                verified.note(node, compared.bytes, compared.damaged, &compared.unrepaired);
                 differing.extend(compared.blocks);
             }
             Err(error) => _ = verified.left_out.insert(node, error.to_string()),

@@ -145,7 +145,7 @@ impl NetState {
             if link.cut {
                 self.choose_fate(world, &connection);
             } else {
-                connection.link_mended(world, from);
+                connection.link_healed(world, from);
             }
         }
     }

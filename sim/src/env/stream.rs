@@ -267,7 +267,7 @@ impl Connection {
     }
 
     /// The link from `from` works again: what waited arrives after a retransmission.
-    pub(crate) fn link_mended(self: &Rc<Self>, world: &World, from: NodeId) {
+    pub(crate) fn link_healed(self: &Rc<Self>, world: &World, from: NodeId) {
         let [a, b] = [self.ends[0].node, self.ends[1].node];
         if !self.forgotten.get() && !world.net().link(a, b).cut && !world.net().link(b, a).cut {
             self.silent.set(false);

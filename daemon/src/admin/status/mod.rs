@@ -125,13 +125,13 @@ mod tests {
     fn what_was_found_is_no_good_health() {
         let mut picture = picture(leased(1, 0));
         let replica = *picture.state.replicas().next().expect("the volume has one");
-        let mut said = |differing, unmended, waits_ms| {
+        let mut said = |differing, unrepaired, waits_ms| {
             let (family, replica_id) = (replica.family.0, replica.id.0);
             let report = ReplicaReportV1 {
                 family,
                 replica: replica_id,
                 differing,
-                unmended,
+                unrepaired,
                 waits_ms,
                 ..ReplicaReportV1::default()
             };

@@ -123,8 +123,8 @@ fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthRea
     let name = &volume.name;
     let replicas = picture.state.replicas_of(volume.family);
     let found = replicas.filter_map(|replica| picture.report(replica));
-    let found = found.map(|report| (report.differing, report.unmended));
-    let (differing, unmended) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));
+    let found = found.map(|report| (report.differing, report.unrepaired));
+    let (differing, unrepaired) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));
     let mut add = |code: &str, message: String| {
         reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
     };
@@ -136,11 +136,11 @@ fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthRea
             ),
         );
     }
-    if unmended > 0 {
+    if unrepaired > 0 {
         add(
             "blocks-damaged",
             format!(
-                "{unmended} blocks of volume {name} are damaged on a disk, and no other replica that answers has them: start the nodes that are down"
+                "{unrepaired} blocks of volume {name} are damaged on a disk, and no other replica that answers has them: start the nodes that are down"
             ),
         );
     }

@@ -39,7 +39,7 @@ impl<E: Env> Repair<E> {
             resync::drop_stale(&self);
             let groups = self.groups.all();
             for group in groups {
-                mend_entries(&self, &group, &mut held_up).await;
+                repair_entries(&self, &group, &mut held_up).await;
                 refill(&self, &group, &mut refills).await;
                 match vote_lost(&group) {
                     true => self.groups.replace_voteless(&group).await,
@@ -56,7 +56,7 @@ impl<E: Env> Repair<E> {
             let env = &self.env;
             for replica in self.pool.replicas() {
                 for block in replica.take_unmoved() {
-                    self.mend_blocks(&replica, vec![block]).await;
+                    self.repair_blocks(&replica, vec![block]).await;
                 }
                 // Without a leader the peers are away, or have not applied it yet.
                 if self
@@ -64,7 +64,7 @@ impl<E: Env> Repair<E> {
                     .group(replica.family())
                     .is_some_and(|group| group.followed_term().is_some())
                 {
-                    self.mend_blocks(&replica, replica.torn_blocks().await).await;
+                    self.repair_blocks(&replica, replica.torn_blocks().await).await;
                 }
             }
             env.sleep(ROUND).await;
@@ -73,7 +73,7 @@ impl<E: Env> Repair<E> {
 }
 
 /// `held_up` has what could not be mended in the last round, by replica, of entries not applied.
-async fn mend_entries<E: Env>(
+async fn repair_entries<E: Env>(
     repair: &Rc<Repair<E>>,
     group: &Group<E>,
     held_up: &mut BTreeMap<ReplicaId, LogId>,
