@@ -21,8 +21,8 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::acks::NotesAcks;
+use crate::batching::{self, WriteBatcher};
 use crate::command::{ControlReply, FamilyCommand};
-use crate::gather::{self, Gather};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
@@ -145,8 +145,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) buffers: BufferPool,
     pub(crate) surroundings: Rc<dyn Surroundings>,
     pub(crate) stages: Stages,
-    pub(crate) gather: Rc<Gather>,
-    _rounds: OnceCell<OwnedTask>,
+    pub(crate) batcher: Rc<WriteBatcher>,
+    _batches: OnceCell<OwnedTask>,
     founding: FoundingV1,
 }
 
@@ -195,14 +195,14 @@ impl<E: Env> Family<E> {
             buffers,
             surroundings,
             stages: Stages::default(),
-            gather: Rc::default(),
-            _rounds: OnceCell::new(),
+            batcher: Rc::default(),
+            _batches: OnceCell::new(),
             founding,
         };
         let inner = Rc::new(inner);
-        let rounds = gather::keep(Rc::downgrade(&inner), inner.gather.clone());
-        let task = OwnedTask(inner.group.env().spawn(rounds));
-        assert!(inner._rounds.set(task).is_ok(), "set once");
+        let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());
+        let task = OwnedTask(inner.group.env().spawn(batches));
+        assert!(inner._batches.set(task).is_ok(), "set once");
         Ok(Self { inner })
     }
 

@@ -4,11 +4,11 @@
 //! but its disk access. Knows no socket and no peer: the node brings the network.
 
 pub mod acks;
+mod batching;
 pub mod command;
 pub mod content;
 mod elections;
 pub mod family;
-mod gather;
 pub mod group;
 pub mod in_sync;
 mod intake;

@@ -243,7 +243,7 @@ impl<E: Env> Family<E> {
         let admitted = group.env().now();
         stages::note(&self.inner.stages.admission, began, admitted);
         let bytes = blocks.count as usize * BLOCK_SIZE;
-        let (_, reply) = self.inner.gather.propose(group, command, bytes, term).await?;
+        let (_, reply) = self.inner.batcher.propose(group, command, bytes, term).await?;
         stages::note(&self.inner.stages.commit, admitted, group.env().now());
         outcome(reply)
     }

@@ -12,8 +12,8 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use ballast_block::limits::{
-    GATHER_BYTES_MAX, GATHER_FREE_WRITES_MAX, GATHER_FREE_WRITES_MIN, GATHER_PAUSE_US_MAX,
-    GATHER_US_MAX, GATHER_WRITES_ENOUGH,
+    BATCHING_BYTES_MAX, BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX,
+    BATCHING_US_MAX, BATCHING_WRITES_ENOUGH,
 };
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -26,7 +26,7 @@ use crate::group::{Group, Proposal, ProposeError};
 
 /// The rounds of a family.
 #[derive(Default)]
-pub(crate) struct Gather {
+pub(crate) struct WriteBatcher {
     state: RefCell<State>,
     /// For the task that ends rounds in which nobody comes any more.
     changed: Notify,
@@ -34,7 +34,7 @@ pub(crate) struct Gather {
 
 #[derive(Default)]
 struct State {
-    rounds: Rounds,
+    batches: Batches,
     held: Vec<(u64, Proposal)>,
     next: u64,
 }
@@ -63,7 +63,7 @@ enum Due {
 
 /// Who is under way, who waits, who is expected. Pure.
 #[derive(Default)]
-struct Rounds {
+struct Batches {
     /// Proposed and not answered.
     in_flight: usize,
     held: usize,
@@ -81,16 +81,16 @@ struct Rounds {
     penalty: u32,
 }
 
-impl Rounds {
+impl Batches {
     fn is_complete(&self) -> bool {
         let all_came = self.in_flight == 0 && self.came >= self.expected;
-        self.held >= GATHER_WRITES_ENOUGH || (self.held > 0 && all_came)
+        self.held >= BATCHING_WRITES_ENOUGH || (self.held > 0 && all_came)
     }
 
     /// When who is held waits no longer.
     fn limit(&self) -> Instant {
-        let pause = self.last.after(Duration::from_micros(GATHER_PAUSE_US_MAX));
-        pause.min(self.ended.after(Duration::from_micros(GATHER_US_MAX)))
+        let pause = self.last.after(Duration::from_micros(BATCHING_PAUSE_US_MAX));
+        pause.min(self.ended.after(Duration::from_micros(BATCHING_US_MAX)))
     }
 
     fn arrive(&mut self, now: Instant) -> Arrival {
@@ -124,7 +124,8 @@ impl Rounds {
             // Slowly: at most one round in fifty may wait in vain.
             self.penalty = (self.penalty - self.penalty / 64).saturating_sub(1);
         } else {
-            self.penalty = (self.penalty * 2 + GATHER_FREE_WRITES_MIN).min(GATHER_FREE_WRITES_MAX);
+            self.penalty =
+                (self.penalty * 2 + BATCHING_FREE_WRITES_MIN).min(BATCHING_FREE_WRITES_MAX);
             self.free = self.penalty;
         }
         self.in_flight += std::mem::take(&mut self.held);
@@ -145,30 +146,30 @@ impl Rounds {
 
 /// A write that is held or under way: counted until it is dropped.
 struct Turn<'a, E: Env> {
-    gather: &'a Gather,
+    batcher: &'a WriteBatcher,
     env: &'a E,
     number: u64,
 }
 
 impl<E: Env> Drop for Turn<'_, E> {
     fn drop(&mut self) {
-        let mut state = self.gather.state.borrow_mut();
-        let State { rounds, held, .. } = &mut *state;
+        let mut state = self.batcher.state.borrow_mut();
+        let State { batches, held, .. } = &mut *state;
         match held.iter().position(|(number, _)| *number == self.number) {
             // Given up before it was proposed.
             Some(at) => {
                 held.remove(at);
-                rounds.held -= 1;
+                batches.held -= 1;
             }
-            None => rounds.answer(self.env.now()),
+            None => batches.answer(self.env.now()),
         }
-        if rounds.in_flight == 0 && rounds.held > 0 {
-            self.gather.changed.notify_one();
+        if batches.in_flight == 0 && batches.held > 0 {
+            self.batcher.changed.notify_one();
         }
     }
 }
 
-impl Gather {
+impl WriteBatcher {
     /// Proposes `command` with the round that it belongs to, and waits until it is applied here.
     pub(crate) async fn propose<E: Env>(
         &self,
@@ -177,7 +178,7 @@ impl Gather {
         bytes: usize,
         term: Option<u64>,
     ) -> Result<(LogId, ApplyReply), ProposeError> {
-        if bytes > GATHER_BYTES_MAX {
+        if bytes > BATCHING_BYTES_MAX {
             return group.propose(command, term).await;
         }
         group.wake_to_lead().await;
@@ -197,11 +198,11 @@ impl Gather {
         let number = state.next;
         state.next += 1;
         state.held.push((number, proposal));
-        let arrival = state.rounds.arrive(env.now());
-        if arrival == Arrival::Waits && state.rounds.in_flight == 0 && state.rounds.held == 1 {
+        let arrival = state.batches.arrive(env.now());
+        if arrival == Arrival::Waits && state.batches.in_flight == 0 && state.batches.held == 1 {
             self.changed.notify_one();
         }
-        (Turn { gather: self, env, number }, arrival)
+        (Turn { batcher: self, env, number }, arrival)
     }
 
     /// Proposes all that are held.
@@ -209,8 +210,8 @@ impl Gather {
         let held = {
             let mut state = self.state.borrow_mut();
             if arrival != Arrival::Goes {
-                assert_eq!(state.rounds.held, state.held.len(), "every held write is counted");
-                state.rounds.begin();
+                assert_eq!(state.batches.held, state.held.len(), "every held write is counted");
+                state.batches.begin();
             }
             std::mem::take(&mut state.held)
         };
@@ -221,21 +222,21 @@ impl Gather {
 }
 
 /// Ends the rounds in which nobody comes any more.
-pub(crate) async fn keep<E: Env>(family: Weak<Inner<E>>, gather: Rc<Gather>) {
+pub(crate) async fn run_timer<E: Env>(family: Weak<Inner<E>>, batcher: Rc<WriteBatcher>) {
     loop {
-        gather.changed.notified().await;
+        batcher.changed.notified().await;
         loop {
             let Some(inner) = family.upgrade() else { return };
             let (env, now) = (inner.group.env().clone(), inner.group.env().now());
-            let due = gather.state.borrow().rounds.due(now);
+            let due = batcher.state.borrow().batches.due(now);
             match due {
                 Due::Nothing => break,
-                Due::Now => gather.begin(&inner.group, Arrival::Completes).await,
+                Due::Now => batcher.begin(&inner.group, Arrival::Completes).await,
                 Due::At(limit) => {
                     drop(inner);
                     tokio::select! {
                         biased;
-                        () = gather.changed.notified() => {}
+                        () = batcher.changed.notified() => {}
                         () = env.sleep(limit.since(now)) => {}
                     }
                 }
@@ -248,94 +249,94 @@ pub(crate) async fn keep<E: Env>(family: Weak<Inner<E>>, gather: Rc<Gather>) {
 mod tests {
     use super::*;
 
-    const PAUSE: Duration = Duration::from_micros(GATHER_PAUSE_US_MAX);
+    const PAUSE: Duration = Duration::from_micros(BATCHING_PAUSE_US_MAX);
 
     fn at(micros: u64) -> Instant {
         Instant::default().after(Duration::from_micros(micros))
     }
 
     /// A round of `count` that begins at 0, of hosts that had been answered before.
-    fn under_way(count: usize) -> Rounds {
-        let mut rounds = Rounds { held: count, ..Rounds::default() };
-        rounds.begin();
-        assert_eq!((rounds.in_flight, rounds.held, rounds.free), (count, 0, 0));
-        rounds
+    fn under_way(count: usize) -> Batches {
+        let mut batches = Batches { held: count, ..Batches::default() };
+        batches.begin();
+        assert_eq!((batches.in_flight, batches.held, batches.free), (count, 0, 0));
+        batches
     }
 
     #[test]
     fn a_write_that_is_alone_waits_for_nobody() {
-        let mut rounds = Rounds::default();
+        let mut batches = Batches::default();
         for round in 0..10 {
-            assert_eq!(rounds.arrive(at(round * 100)), Arrival::Completes);
-            rounds.begin();
-            rounds.answer(at(round * 100 + 50));
+            assert_eq!(batches.arrive(at(round * 100)), Arrival::Completes);
+            batches.begin();
+            batches.answer(at(round * 100 + 50));
         }
     }
 
     #[test]
-    fn those_who_come_during_a_round_wait_for_those_whom_it_answers() {
-        let mut rounds = under_way(2);
-        assert_eq!(rounds.arrive(at(10)), Arrival::Waits);
-        rounds.answer(at(500));
-        assert_eq!(rounds.due(at(500)), Due::Nothing, "one is under way still");
-        rounds.answer(at(500));
-        assert_eq!(rounds.due(at(500)), Due::At(at(500).after(PAUSE)));
-        assert_eq!(rounds.arrive(at(600)), Arrival::Waits);
-        assert_eq!(rounds.arrive(at(650)), Arrival::Completes);
-        rounds.begin();
-        assert_eq!((rounds.in_flight, rounds.free), (3, 0));
+    fn those_who_come_during_a_batch_wait_for_those_whom_it_answers() {
+        let mut batches = under_way(2);
+        assert_eq!(batches.arrive(at(10)), Arrival::Waits);
+        batches.answer(at(500));
+        assert_eq!(batches.due(at(500)), Due::Nothing, "one is under way still");
+        batches.answer(at(500));
+        assert_eq!(batches.due(at(500)), Due::At(at(500).after(PAUSE)));
+        assert_eq!(batches.arrive(at(600)), Arrival::Waits);
+        assert_eq!(batches.arrive(at(650)), Arrival::Completes);
+        batches.begin();
+        assert_eq!((batches.in_flight, batches.free), (3, 0));
     }
 
     #[test]
     fn who_does_not_come_is_waited_for_once_and_then_not_for_a_while() {
-        let mut rounds = under_way(2);
-        rounds.arrive(at(10));
-        rounds.answer(at(500));
-        rounds.answer(at(500));
+        let mut batches = under_way(2);
+        batches.arrive(at(10));
+        batches.answer(at(500));
+        batches.answer(at(500));
         let limit = at(500).after(PAUSE);
-        assert_eq!(rounds.due(limit), Due::Now);
-        rounds.begin();
-        for write in 0..GATHER_FREE_WRITES_MIN {
-            assert_eq!(rounds.arrive(at(1000)), Arrival::Goes, "write {write}");
+        assert_eq!(batches.due(limit), Due::Now);
+        batches.begin();
+        for write in 0..BATCHING_FREE_WRITES_MIN {
+            assert_eq!(batches.arrive(at(1000)), Arrival::Goes, "write {write}");
         }
-        let under_way = rounds.in_flight;
-        assert_eq!(under_way, 1 + GATHER_FREE_WRITES_MIN as usize);
-        assert_eq!(rounds.arrive(at(1000)), Arrival::Waits);
+        let under_way = batches.in_flight;
+        assert_eq!(under_way, 1 + BATCHING_FREE_WRITES_MIN as usize);
+        assert_eq!(batches.arrive(at(1000)), Arrival::Waits);
         for _ in 0..under_way {
-            rounds.answer(at(1500));
+            batches.answer(at(1500));
         }
-        assert_eq!(rounds.due(at(1500)), Due::At(at(1500).after(PAUSE)));
+        assert_eq!(batches.due(at(1500)), Due::At(at(1500).after(PAUSE)));
     }
 
     #[test]
     fn hosts_that_come_one_by_one_are_waited_for_so_long_and_no_longer() {
-        let mut rounds = under_way(20);
+        let mut batches = under_way(20);
         for _ in 0..20 {
-            rounds.answer(at(0));
+            batches.answer(at(0));
         }
-        for micros in (0..GATHER_US_MAX).step_by(900) {
-            assert_eq!(rounds.arrive(at(micros)), Arrival::Waits);
+        for micros in (0..BATCHING_US_MAX).step_by(900) {
+            assert_eq!(batches.arrive(at(micros)), Arrival::Waits);
         }
-        assert_eq!(rounds.due(at(GATHER_US_MAX)), Due::Now);
+        assert_eq!(batches.due(at(BATCHING_US_MAX)), Due::Now);
     }
 
     #[test]
     fn enough_go_while_others_are_under_way() {
-        let mut rounds = under_way(8);
-        for nth in 1..GATHER_WRITES_ENOUGH {
-            assert_eq!(rounds.arrive(at(10)), Arrival::Waits, "{nth}");
+        let mut batches = under_way(8);
+        for nth in 1..BATCHING_WRITES_ENOUGH {
+            assert_eq!(batches.arrive(at(10)), Arrival::Waits, "{nth}");
         }
-        assert_eq!(rounds.arrive(at(10)), Arrival::Completes);
-        rounds.begin();
-        assert_eq!((rounds.in_flight, rounds.free), (8 + GATHER_WRITES_ENOUGH, 0));
+        assert_eq!(batches.arrive(at(10)), Arrival::Completes);
+        batches.begin();
+        assert_eq!((batches.in_flight, batches.free), (8 + BATCHING_WRITES_ENOUGH, 0));
     }
 
     #[test]
     fn hosts_that_rest_are_not_expected_for_ever() {
-        let mut rounds = under_way(8);
+        let mut batches = under_way(8);
         for _ in 0..8 {
-            rounds.answer(at(100));
+            batches.answer(at(100));
         }
-        assert_eq!(rounds.arrive(at(1_000_000)), Arrival::Completes);
+        assert_eq!(batches.arrive(at(1_000_000)), Arrival::Completes);
     }
 }
