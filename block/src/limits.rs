@@ -448,7 +448,7 @@ pub const SHARD_PROPOSALS_MAX: usize = 64;
 
 /// Connections on their way to one shard of a node, at most: a shard that does not take them in
 /// gets no more. As many as open at once when a peer or a host comes back.
-pub const SHARD_ARRIVALS_MAX: usize = 256;
+pub const SHARD_HAND_OVERS_MAX: usize = 256;
 
 /// Reads of a block on which the end of the log depends, before it counts as damaged: of a disk that fails every
 /// third read, less than one in ten million is given up wrongly.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use ballast_block::{NodeId, ShardId};
 use ballast_env::linux::LinuxEnv;
 use ballast_env::network::Address;
-use ballast_node::shards::{Place, places};
+use ballast_node::shards::{ShardWiring, wirings};
 use tokio::net::TcpListener;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::sync::watch;
@@ -148,12 +148,12 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
 /// One thread for each pool. They start side by side; further ones wait for shard 0 by themselves.
 fn start_shards(settings: Settings, metrics: &Metrics) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
-    let places = places::<LinuxEnv>(cluster, settings.shards.len());
-    let start = |(config, place): (_, Place<LinuxEnv>)| {
-        let recorder = metrics.of_shard(place.shard());
-        shard::start(config, place, recorder)
+    let wirings = wirings::<LinuxEnv>(cluster, settings.shards.len());
+    let start = |(config, wiring): (_, ShardWiring<LinuxEnv>)| {
+        let recorder = metrics.of_shard(wiring.shard());
+        shard::start(config, wiring, recorder)
     };
-    settings.shards.into_iter().zip(places).map(start).collect()
+    settings.shards.into_iter().zip(wirings).map(start).collect()
 }
 
 /// Says in the log what becomes of a shard.

@@ -11,7 +11,7 @@ use ballast_block::ShardId;
 use ballast_env::linux::{LinuxEnv, LinuxShard};
 use ballast_node::config::NodeConfig;
 use ballast_node::node::Node;
-use ballast_node::shards::Place;
+use ballast_node::shards::ShardWiring;
 use futures_util::future::LocalBoxFuture;
 use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -155,17 +155,17 @@ impl Shard {
 /// When the system gives no thread.
 pub fn start(
     config: NodeConfig,
-    place: Place<LinuxEnv>,
+    wiring: ShardWiring<LinuxEnv>,
     recorder: ShardRecorder,
 ) -> Result<Shard, DaemonError> {
-    let id = place.shard();
+    let id = wiring.shard();
     let (jobs, queue) = mpsc::channel(JOBS_MAX);
     let (tell, condition) = watch::channel(Condition::Starting);
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
         let life = Life { queue, tell: tell.clone(), stopping };
-        let ran = LinuxShard::run(|env| life.run(env, config, place));
+        let ran = LinuxShard::run(|env| life.run(env, config, wiring));
         let last = match ran {
             Ok(Ok(())) => Condition::Stopped,
             Ok(Err(error)) => Condition::Ended(Arc::new(error)),
@@ -200,11 +200,11 @@ impl Life {
         mut self,
         env: LinuxEnv,
         config: NodeConfig,
-        place: Place<LinuxEnv>,
+        wiring: ShardWiring<LinuxEnv>,
     ) -> Result<(), DaemonError> {
         let node = tokio::select! {
             biased;
-            node = Node::start_at(env, config, place) => node?,
+            node = Node::start_at(env, config, wiring) => node?,
             _ = self.stopping.wait_for(|&stop| stop) => return Ok(()),
         };
         self.tell.send_replace(Condition::Serving);

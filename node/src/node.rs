@@ -23,7 +23,7 @@ use crate::peers::inbound;
 use crate::peers::links::Handler;
 use crate::rooms::Rooms;
 use crate::server::Server;
-use crate::shards::{self, Arrival, Place, Seat};
+use crate::shards::{self, HandOver, ShardRole, ShardWiring};
 
 /// A running node, or one shard of it. Clones share it.
 pub struct Node<E: Env> {
@@ -44,7 +44,7 @@ impl<E: Env> Node<E> {
     /// # Errors
     /// [`StartNodeError`].
     pub async fn start(env: E, config: NodeConfig) -> Result<Self, StartNodeError> {
-        let only = shards::places(config.cluster, 1).pop().expect("one was asked for");
+        let only = shards::wirings(config.cluster, 1).pop().expect("one was asked for");
         Self::start_at(env, config, only).await
     }
 
@@ -56,17 +56,17 @@ impl<E: Env> Node<E> {
     pub async fn start_at(
         env: E,
         config: NodeConfig,
-        place: Place<E>,
+        wiring: ShardWiring<E>,
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
-        let Place { shard, doors, arrivals, seat, levels } = place;
+        let ShardWiring { shard, channels, hand_overs, role, levels } = wiring;
         let context = ShardContext::open(env, config, shard).await?;
-        let doors = Rc::new(doors);
-        let rooms = Rc::new(Rooms::build(context, &doors, &seat, &levels).await?);
+        let channels = Rc::new(channels);
+        let rooms = Rc::new(Rooms::build(context, &channels, &role, &levels).await?);
         let node = Self { rooms, tasks: Rc::default() };
-        node.connect(&own, arrivals).await?;
-        doors.open(shard);
-        if let Seat::First { publish, proposals } = seat {
+        node.connect(&own, hand_overs).await?;
+        channels.open(shard);
+        if let ShardRole::First { publish, proposals } = role {
             let Rooms { cluster, context, .. } = &*node.rooms;
             let (env, stopping) = (context.env.clone(), context.stopping.subscribe());
             node.spawn(cluster.clone().serve_other_shards(env, stopping, publish, proposals));
@@ -79,14 +79,14 @@ impl<E: Env> Node<E> {
     async fn connect(
         &self,
         own: &Founder,
-        arrivals: mpsc::Receiver<Arrival<E>>,
+        hand_overs: mpsc::Receiver<HandOver<E>>,
     ) -> Result<(), StartNodeError> {
         let Rooms { cluster, links, context, .. } = &*self.rooms;
         let handler = Server::of(&self.rooms);
         if cluster.member().is_some() {
             self.listen(own, &handler).await?;
         }
-        self.spawn(take_in(self.rooms.clone(), arrivals, handler.clone()));
+        self.spawn(take_in(self.rooms.clone(), hand_overs, handler.clone()));
         for founder in context.config.founders.iter().filter(|founder| founder.node != own.node) {
             links.dial(own, founder, &handler);
         }
@@ -188,21 +188,21 @@ impl<E: Env> Node<E> {
 /// Takes the connections in that other shards of the node accepted for this one.
 async fn take_in<E: Env>(
     rooms: Rc<Rooms<E>>,
-    mut arrivals: mpsc::Receiver<Arrival<E>>,
+    mut hand_overs: mpsc::Receiver<HandOver<E>>,
     handler: Rc<dyn Handler>,
 ) {
-    while let Some(arrival) = arrivals.recv().await {
-        let (Arrival::Peer { from: source, .. } | Arrival::Nbd { from: source, .. }) = &arrival;
+    while let Some(hand_over) = hand_overs.recv().await {
+        let (HandOver::Peer { from: source, .. } | HandOver::Nbd { from: source, .. }) = &hand_over;
         let source = source.clone();
-        let taken = match arrival {
-            Arrival::Peer { stream, hello, from } => {
+        let taken = match hand_over {
+            HandOver::Peer { stream, hello, from } => {
                 rooms.context.env.adopt(stream).map(|stream| {
                     let links = rooms.links.clone();
                     let served = inbound::take_in(links, stream, hello, from, handler.clone());
                     rooms.context.env.spawn(served);
                 })
             }
-            Arrival::Nbd { stream, handshake, open, from } => {
+            HandOver::Nbd { stream, handshake, open, from } => {
                 let adopted = rooms.context.env.adopt(stream);
                 adopted.map(|stream| rooms.hosts.resume_nbd(stream, *handshake, open, from))
             }

@@ -19,7 +19,7 @@ use crate::peers::identity::Identity;
 use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 use crate::repair::Repair;
-use crate::shards::{Doors, PoolLevels, Seat};
+use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
 
 /// The shard that has the cluster group's member and listens.
@@ -43,23 +43,23 @@ impl<E: Env> Rooms<E> {
     /// task.
     pub(crate) async fn build(
         context: ShardContext<E>,
-        doors: &Rc<Doors<E>>,
-        seat: &Seat,
+        channels: &Rc<ShardChannels<E>>,
+        role: &ShardRole,
         levels: &PoolLevels,
     ) -> Result<Self, StartNodeError> {
         let ShardContext { env, config, pool, shard, buffers, .. } = &context;
         let identity = identity_of(env, config, pool, *shard)?;
-        let links = Links::new(env.clone(), identity, buffers.clone(), doors.clone());
+        let links = Links::new(env.clone(), identity, buffers.clone(), channels.clone());
         let admission = Admission::new(links.clone());
         let transfers = Rc::<Transfers<E>>::default();
-        let cluster = Rc::new(match seat {
-            Seat::First { .. } => {
+        let cluster = Rc::new(match role {
+            ShardRole::First { .. } => {
                 let replica = cluster_member(pool).expect("found when the identity was made");
                 ClusterGroup::Member(
                     ClusterMember::start(&context, &links, &transfers, replica).await?,
                 )
             }
-            Seat::Further { copy, proposals } => {
+            ShardRole::Further { copy, proposals } => {
                 let copy = ClusterCopy::open(env.clone(), copy.clone(), proposals.clone()).await;
                 ClusterGroup::Copy(copy.ok_or(StartNodeError::FirstShardEnded(*shard))?)
             }
@@ -67,7 +67,7 @@ impl<E: Env> Rooms<E> {
         let space = Space::new(&context, &links);
         let groups = Groups::new(&context, &links, &transfers, &cluster, &space);
         let repair = Repair::new(&context, &links, &transfers, &cluster, &groups);
-        let hosts = Hosts::new(&context, doors, &links, &cluster, &groups);
+        let hosts = Hosts::new(&context, channels, &links, &cluster, &groups);
         let admin =
             Admin::new(&context, levels, &links, &cluster, &space, &groups, &repair, &hosts);
         Ok(Self { admin, hosts, repair, groups, space, cluster, admission, links, context })

@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use ballast_block::limits::{SHARD_ARRIVALS_MAX, SHARD_PROPOSALS_MAX};
+use ballast_block::limits::{SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
 use ballast_block::{ClusterId, Level, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
 use ballast_env::Env;
@@ -20,7 +20,7 @@ use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// A connection on its way to the shard that it is for.
-pub(crate) enum Arrival<E: Env> {
+pub(crate) enum HandOver<E: Env> {
     /// A peer's; it has said who it is.
     Peer {
         /// The connection.
@@ -51,7 +51,7 @@ pub(crate) struct Proposal {
 }
 
 /// What a shard has of the cluster group's state.
-pub(crate) enum Seat {
+pub(crate) enum ShardRole {
     /// It has the group's member, and serves the others.
     First { publish: watch::Sender<Arc<ClusterState>>, proposals: mpsc::Receiver<Proposal> },
     /// It reads what shard 0 publishes.
@@ -59,19 +59,19 @@ pub(crate) enum Seat {
 }
 
 /// The ways to a node's shards.
-pub(crate) struct Doors<E: Env>(Vec<Door<E>>);
+pub(crate) struct ShardChannels<E: Env>(Vec<ShardChannel<E>>);
 
-struct Door<E: Env> {
-    way: mpsc::Sender<Arrival<E>>,
+struct ShardChannel<E: Env> {
+    sender: mpsc::Sender<HandOver<E>>,
     /// Shut until the shard takes connections in: one that waited while the shard's pool was being
     /// opened could be from a process of the peer that has ended meanwhile, and would be turned away
     /// as one whose pool looks older than what is known ([`crate::admission`]).
     is_open: Arc<AtomicBool>,
 }
 
-impl<E: Env> Clone for Door<E> {
+impl<E: Env> Clone for ShardChannel<E> {
     fn clone(&self) -> Self {
-        Self { way: self.way.clone(), is_open: self.is_open.clone() }
+        Self { sender: self.sender.clone(), is_open: self.is_open.clone() }
     }
 }
 
@@ -86,15 +86,15 @@ pub(crate) enum HandOverError {
     ShardBusy(ShardId),
 }
 
-impl<E: Env> Doors<E> {
+impl<E: Env> ShardChannels<E> {
     /// Room for one connection at a shard's door, which is then sure to be taken in.
-    pub(crate) fn door(
+    pub(crate) fn reserve(
         &self,
         shard: ShardId,
-    ) -> Result<mpsc::Permit<'_, Arrival<E>>, HandOverError> {
-        let door = self.0.get(shard.0 as usize).filter(|door| door.is_open.load(Acquire));
-        let door = door.ok_or(HandOverError::ShardNotHere(shard))?;
-        door.way.try_reserve().map_err(|error| match error {
+    ) -> Result<mpsc::Permit<'_, HandOver<E>>, HandOverError> {
+        let channel = self.0.get(shard.0 as usize).filter(|channel| channel.is_open.load(Acquire));
+        let channel = channel.ok_or(HandOverError::ShardNotHere(shard))?;
+        channel.sender.try_reserve().map_err(|error| match error {
             mpsc::error::TrySendError::Full(()) => HandOverError::ShardBusy(shard),
             mpsc::error::TrySendError::Closed(()) => HandOverError::ShardNotHere(shard),
         })
@@ -107,15 +107,15 @@ impl<E: Env> Doors<E> {
 }
 
 /// The place of a shard among those of its node: what it starts with besides its configuration.
-pub struct Place<E: Env> {
+pub struct ShardWiring<E: Env> {
     pub(crate) shard: ShardId,
-    pub(crate) doors: Doors<E>,
-    pub(crate) arrivals: mpsc::Receiver<Arrival<E>>,
-    pub(crate) seat: Seat,
+    pub(crate) channels: ShardChannels<E>,
+    pub(crate) hand_overs: mpsc::Receiver<HandOver<E>>,
+    pub(crate) role: ShardRole,
     pub(crate) levels: PoolLevels,
 }
 
-impl<E: Env> Place<E> {
+impl<E: Env> ShardWiring<E> {
     /// Which shard it is for.
     pub fn shard(&self) -> ShardId {
         self.shard
@@ -124,24 +124,24 @@ impl<E: Env> Place<E> {
 
 /// Places for the shards of a node with so many pools, shard 0 first. They may be sent to threads
 /// where the environment's detached connections may.
-pub fn places<E: Env>(cluster: ClusterId, count: usize) -> Vec<Place<E>> {
+pub fn wirings<E: Env>(cluster: ClusterId, count: usize) -> Vec<ShardWiring<E>> {
     let (publish, copy) = watch::channel(Arc::new(ClusterState::new(cluster)));
     let (proposer, proposed) = mpsc::channel(SHARD_PROPOSALS_MAX);
-    let (doors, arrivals): (Vec<_>, Vec<_>) =
-        (0..count).map(|_| mpsc::channel(SHARD_ARRIVALS_MAX)).unzip();
-    let shut = |way| Door { way, is_open: Arc::default() };
-    let doors: Vec<Door<E>> = doors.into_iter().map(shut).collect();
+    let (channels, hand_overs): (Vec<_>, Vec<_>) =
+        (0..count).map(|_| mpsc::channel(SHARD_HAND_OVERS_MAX)).unzip();
+    let shut = |sender| ShardChannel { sender, is_open: Arc::default() };
+    let channels: Vec<ShardChannel<E>> = channels.into_iter().map(shut).collect();
     let levels = PoolLevels::new();
-    let mut first = Some(Seat::First { publish, proposals: proposed });
-    let further = || Seat::Further { copy: copy.clone(), proposals: proposer.clone() };
-    let place = |(shard, arrivals)| Place {
+    let mut first = Some(ShardRole::First { publish, proposals: proposed });
+    let further = || ShardRole::Further { copy: copy.clone(), proposals: proposer.clone() };
+    let wiring = |(shard, hand_overs)| ShardWiring {
         shard: ShardId(shard),
-        doors: Doors(doors.clone()),
-        arrivals,
-        seat: first.take().unwrap_or_else(further),
+        channels: ShardChannels(channels.clone()),
+        hand_overs,
+        role: first.take().unwrap_or_else(further),
         levels: levels.clone(),
     };
-    (0..).zip(arrivals).map(place).collect()
+    (0..).zip(hand_overs).map(wiring).collect()
 }
 
 /// The pools of one process and their levels; its shards share it.

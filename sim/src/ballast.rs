@@ -29,7 +29,7 @@ use ballast_node::config::{Founder, NodeConfig};
 use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
-use ballast_node::shards::{self, Place};
+use ballast_node::shards::{self, ShardWiring};
 use ballast_raft_store::replica::{ReadContent, ReadError};
 use ballast_volume::family::Family;
 use ballast_volume::state::ROOT_BRANCH;
@@ -213,21 +213,21 @@ impl Ballast {
 
     /// A further shard: in the product a thread, which takes all its tasks along when it ends, and
     /// is missing until the process is started again.
-    fn start_further(&self, env: SimEnv, place: Place<SimEnv>) {
-        let (this, key) = (self.clone(), (env.node(), place.shard()));
+    fn start_further(&self, env: SimEnv, wiring: ShardWiring<SimEnv>) {
+        let (this, key) = (self.clone(), (env.node(), wiring.shard()));
         let ended = env.clone();
         ended.spawn(async move {
             let tasks = LocalSet::new();
-            tasks.run_until(this.further(&env, place)).await;
+            tasks.run_until(this.further(&env, wiring)).await;
             this.note_torn(key.0);
             this.0.running.borrow_mut().remove(&key);
             this.0.ended.borrow_mut().insert(key);
         });
     }
 
-    async fn further(&self, env: &SimEnv, place: Place<SimEnv>) {
-        let (id, shard) = (env.node(), place.shard());
-        let started = Node::start_at(env.clone(), self.config(id, shard), place).await;
+    async fn further(&self, env: &SimEnv, wiring: ShardWiring<SimEnv>) {
+        let (id, shard) = (env.node(), wiring.shard());
+        let started = Node::start_at(env.clone(), self.config(id, shard), wiring).await;
         let node = match started {
             Ok(node) => node,
             Err(error) => return env.world().note(format!("{id} {shard} can't start: {error}")),
@@ -258,11 +258,11 @@ impl System for Ballast {
     async fn node(&self, env: SimEnv) {
         let id = env.node();
         self.format(&env).await;
-        let mut places = shards::places(self.0.cluster, self.0.sizes.shards as usize);
-        for place in places.drain(1..) {
-            self.start_further(env.clone(), place);
+        let mut wirings = shards::wirings(self.0.cluster, self.0.sizes.shards as usize);
+        for wiring in wirings.drain(1..) {
+            self.start_further(env.clone(), wiring);
         }
-        let first = places.pop().expect("a node has a shard");
+        let first = wirings.pop().expect("a node has a shard");
         let node = match Node::start_at(env.clone(), self.config(id, ShardId(0)), first).await {
             Ok(node) => node,
             Err(error) => {

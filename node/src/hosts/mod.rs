@@ -30,7 +30,7 @@ use crate::groups::Groups;
 use crate::peers::calls::CallReply;
 use crate::peers::links::Links;
 use crate::peers::wire::Frame;
-use crate::shards::Doors;
+use crate::shards::ShardChannels;
 
 pub(crate) use self::meters::KINDS;
 use self::meters::Meters;
@@ -45,7 +45,7 @@ pub(crate) struct Hosts<E: Env> {
     shard: ShardId,
     buffers: BufferPool,
     stopping: watch::Sender<bool>,
-    doors: Rc<Doors<E>>,
+    channels: Rc<ShardChannels<E>>,
     links: Rc<Links<E>>,
     cluster: Rc<ClusterGroup<E>>,
     groups: Rc<Groups<E>>,
@@ -63,7 +63,7 @@ pub(crate) struct Hosts<E: Env> {
 impl<E: Env> Hosts<E> {
     pub(crate) fn new(
         context: &ShardContext<E>,
-        doors: &Rc<Doors<E>>,
+        channels: &Rc<ShardChannels<E>>,
         links: &Rc<Links<E>>,
         cluster: &Rc<ClusterGroup<E>>,
         groups: &Rc<Groups<E>>,
@@ -74,7 +74,7 @@ impl<E: Env> Hosts<E> {
             shard: context.shard,
             buffers: context.buffers.clone(),
             stopping: context.stopping.clone(),
-            doors: doors.clone(),
+            channels: channels.clone(),
             links: links.clone(),
             cluster: cluster.clone(),
             groups: groups.clone(),

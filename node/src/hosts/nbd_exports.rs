@@ -126,7 +126,7 @@ impl<E: Env> Exports<'_, E> {
             return Ok(Opened { info, attached: Attached::No });
         }
         if volume.shard != self.hosts.shard {
-            let error = self.hosts.doors.door(volume.shard).err();
+            let error = self.hosts.channels.reserve(volume.shard).err();
             let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
             return Err(OpenExportError::NotServedHere { why: error.to_string() });
         }

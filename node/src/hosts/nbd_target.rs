@@ -28,7 +28,7 @@ use tokio::io::{AsyncRead, ReadBuf};
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
 use super::nbd_socket::{close, flush, hang_up, poll_send};
-use crate::shards::Arrival;
+use crate::shards::HandOver;
 
 /// Pause after an accept that failed, for want of file descriptors maybe.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
@@ -290,17 +290,18 @@ impl<E: Env> Connection<E> {
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
         let shard = self.exports().volume_of(open).ok()?.shard;
         let elsewhere = open.purpose == Purpose::Attach && shard != self.hosts.shard;
-        (elsewhere && self.hosts.doors.door(shard).is_ok()).then_some(shard)
+        (elsewhere && self.hosts.channels.reserve(shard).is_ok()).then_some(shard)
     }
 
     /// The only way out of a shard; what the client sent and was not looked at goes along.
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
-        let handed = hosts.doors.door(shard).map(|door| (door, hosts.env.detach(stream)));
+        let handed =
+            hosts.channels.reserve(shard).map(|channel| (channel, hosts.env.detach(stream)));
         match handed {
-            Ok((door, Ok(stream))) => {
+            Ok((channel, Ok(stream))) => {
                 let handshake = Box::new(session.suspend());
-                door.send(Arrival::Nbd { stream, handshake, open, from });
+                channel.send(HandOver::Nbd { stream, handshake, open, from });
             }
             Ok((_, Err(error))) => tracing::warn!(from, %error, "NBD client not handed over"),
             Err(error) => tracing::warn!(from, %error, "NBD client not handed over"),

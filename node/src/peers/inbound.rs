@@ -15,7 +15,7 @@ use super::connection::{Connection, PeerError, encode_failure};
 use super::identity::{Identity, Refusal, address_in};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
-use crate::shards::{Arrival, HandOverError};
+use crate::shards::{HandOver, HandOverError};
 
 /// Messages of one stream that wait for the group: beyond it the connection is not read on.
 const STREAM_FRAMES_MAX: usize = 64;
@@ -53,9 +53,10 @@ pub(super) async fn accept_one<E: Env>(
     if peer.shard == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
-    let handed = links.doors.door(peer.shard).map(|door| (door, links.env.detach(stream)));
+    let handed =
+        links.channels.reserve(peer.shard).map(|channel| (channel, links.env.detach(stream)));
     match handed {
-        Ok((door, Ok(stream))) => door.send(Arrival::Peer { stream, hello, from }),
+        Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
         Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
         Err(error @ HandOverError::ShardNotHere(_)) => {
             tracing::debug!(from, peer = %peer.node, %error, "peer not served");

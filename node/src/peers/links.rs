@@ -27,7 +27,7 @@ use super::identity::{Identity, Refusal};
 use super::inbound;
 use super::wire::Frame;
 use crate::config::Founder;
-use crate::shards::Doors;
+use crate::shards::ShardChannels;
 
 /// How long a connection may be silent before it counts as dead.
 pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
@@ -106,7 +106,7 @@ pub struct Links<E: Env> {
     identity: Cell<Identity>,
     pub(super) buffers: BufferPool,
     /// The ways to the other shards of this node.
-    pub(super) doors: Rc<Doors<E>>,
+    pub(super) channels: Rc<ShardChannels<E>>,
     pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
     /// The last refusal of a caller and its time, by node; under `None` for all that are no peers.
     turned_away: RefCell<BTreeMap<Option<NodeId>, (String, Instant)>>,
@@ -120,7 +120,7 @@ impl<E: Env> Links<E> {
         env: E,
         identity: Identity,
         buffers: BufferPool,
-        doors: Rc<Doors<E>>,
+        channels: Rc<ShardChannels<E>>,
     ) -> Rc<Self> {
         let (peers, accepted) = (RefCell::default(), RefCell::default());
         let identity = Cell::new(identity);
@@ -128,7 +128,7 @@ impl<E: Env> Links<E> {
             env,
             identity,
             buffers,
-            doors,
+            channels,
             peers,
             turned_away: RefCell::default(),
             accepted,
