@@ -34,7 +34,7 @@ use crate::stages::Stages;
 use crate::state::{FamilyState, FoundingV1};
 
 /// What a family needs of the node around it.
-pub trait Surroundings: 'static {
+pub trait NodeServices: 'static {
     /// Asks the pools of all these nodes for room for a write of `bytes` (hazard F11), and takes it
     /// where it is granted. A node that is not heard does not count: it lags, and catches up or is
     /// out of the majority. Answers at once.
@@ -143,7 +143,7 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) locks: RangeLocks,
     pub(crate) intake: Intake,
     pub(crate) buffers: BufferPool,
-    pub(crate) surroundings: Rc<dyn Surroundings>,
+    pub(crate) services: Rc<dyn NodeServices>,
     pub(crate) stages: Stages,
     pub(crate) batcher: Rc<WriteBatcher>,
     _batches: OnceCell<OwnedTask>,
@@ -172,7 +172,7 @@ impl<E: Env> Family<E> {
         network: N,
         settings: RaftSettings,
         checkpoint: Checkpoint,
-        surroundings: Rc<dyn Surroundings>,
+        services: Rc<dyn NodeServices>,
         buffers: BufferPool,
     ) -> Result<Self, StartGroupError>
     where
@@ -193,7 +193,7 @@ impl<E: Env> Family<E> {
             locks: RangeLocks::default(),
             intake: Intake::default(),
             buffers,
-            surroundings,
+            services,
             stages: Stages::default(),
             batcher: Rc::default(),
             _batches: OnceCell::new(),

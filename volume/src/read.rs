@@ -120,7 +120,7 @@ impl<E: Env> Family<E> {
         damaged: ballast_raft_store::replica::DamagedBlock,
     ) -> Result<(), ExecuteError> {
         let replica = self.inner.group.replica();
-        let fetched = self.inner.surroundings.fetch_block(replica.family(), damaged).await;
+        let fetched = self.inner.services.fetch_block(replica.family(), damaged).await;
         let Some(payload) = fetched else {
             tracing::error!(family = %replica.family(), ?damaged, "no replica has this block");
             return Err(IoError::Damaged.into());

@@ -84,7 +84,7 @@ impl<E: Env> Family<E> {
         let locked = u32::try_from(count).unwrap_or(u32::MAX);
         let blocks = BlockRange::new(start, locked);
         let _lock = self.inner.locks.shared(blocks).await;
-        let freed = match self.inner.surroundings.is_scarce(&self.members()) {
+        let freed = match self.inner.services.is_scarce(&self.members()) {
             true if count <= COUNTED_BLOCKS_MAX => self.allocated(blocks).await,
             // All that it may have been given.
             true => count,
@@ -94,7 +94,7 @@ impl<E: Env> Family<E> {
         let command =
             Command { origin: Origin { branch, ..origin }, body: Body::Trim { start, count } };
         let (_, reply) = self.inner.group.propose(command, None).await?;
-        self.inner.surroundings.give_back(freed * BLOCK_SIZE_U64);
+        self.inner.services.give_back(freed * BLOCK_SIZE_U64);
         outcome(reply)
     }
 
@@ -127,10 +127,10 @@ impl<E: Env> Family<E> {
         let term = self.inner.group.leading_term().unwrap_or(0);
         let ask = SpaceRequest { attachment, request, bytes, adds: adds * BLOCK_SIZE_U64, term };
         let members = self.members();
-        let surroundings = &self.inner.surroundings;
-        let mut reservation = surroundings.reserve_space(&members, ask);
+        let services = &self.inner.services;
+        let mut reservation = services.reserve_space(&members, ask);
         if reservation == Reservation::Wait {
-            reservation = surroundings.wait_for_space(members, ask).await;
+            reservation = services.wait_for_space(members, ask).await;
         }
         match reservation {
             Reservation::Taken => Ok(()),
@@ -144,7 +144,7 @@ impl<E: Env> Family<E> {
     /// makes it wrong by as many blocks as that frees.
     async fn adds(&self, blocks: BlockRange) -> u64 {
         let count = u64::from(blocks.count);
-        match self.inner.surroundings.is_scarce(&self.members()) {
+        match self.inner.services.is_scarce(&self.members()) {
             true => count - self.allocated(blocks).await,
             false => count,
         }

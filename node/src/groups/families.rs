@@ -6,7 +6,7 @@ use ballast_block::{FamilyId, NodeId, Payload, ReplicaId, VolumeId};
 use ballast_env::Env;
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
-use ballast_volume::family::{Family, Reservation, SpaceRequest, Surroundings};
+use ballast_volume::family::{Family, NodeServices, Reservation, SpaceRequest};
 use ballast_volume::state::FoundingV1;
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
@@ -16,14 +16,14 @@ use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
 
-struct Around<E: Env> {
+struct Services<E: Env> {
     /// Weak, because the groups own the family that owns this.
     groups: std::rc::Weak<Groups<E>>,
     space: Rc<Space<E>>,
     family: FamilyId,
 }
 
-impl<E: Env> Surroundings for Around<E> {
+impl<E: Env> NodeServices for Services<E> {
     fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
         self.space.take(members, SpaceClaim { family: self.family, ask })
     }
@@ -87,15 +87,15 @@ impl<E: Env> Groups<E> {
             return;
         }
         let net = RaftNet::new(&self.links, &self.transfers, replica.clone());
-        let around =
-            Rc::new(Around { groups: Rc::downgrade(self), space: self.space.clone(), family });
+        let services =
+            Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), family });
         let started = Family::start(
             self.env.clone(),
             replica,
             net,
             self.config.raft,
             checkpoint_of(&self.pool),
-            around,
+            services,
             self.buffers.clone(),
         );
         match started.await {
