@@ -6,7 +6,7 @@ use ballast_block::Epoch;
 use ballast_block::limits::NAME_BYTES_MAX;
 use thiserror::Error;
 
-use crate::lanes::{LANES_MAX, SessionLane};
+use crate::multi_conn::{SESSION_CONNECTIONS_MAX, SessionConnection};
 
 /// What an export name asks for: `NAME`, or nothing for the only volume, then perhaps `@` and words
 /// with commas between them: `ro`, `lease=EPOCH`, `session=HEX16,lane=K`, `hold`.
@@ -19,7 +19,7 @@ pub struct ExportName {
     /// The lease that it is used under, by its epoch.
     pub lease: Option<Epoch>,
     /// The session that the connection is one of, if it writes and is not the client's only one.
-    pub lane: Option<SessionLane>,
+    pub conn: Option<SessionConnection>,
     /// Whether the client asks again, in a new session, what an old one left without an answer: then that is
     /// what it gets in the place of an error that time may mend.
     pub holds: bool,
@@ -82,8 +82,8 @@ impl ExportName {
             return Err(ExportNameError::BadCharacter);
         }
         let volume = (!volume.is_empty()).then(|| volume.to_owned());
-        let Words { access, lease, lane, holds } = words;
-        Ok(Self { volume, access, lease, lane, holds })
+        let Words { access, lease, conn, holds } = words;
+        Ok(Self { volume, access, lease, conn, holds })
     }
 }
 
@@ -91,14 +91,14 @@ impl ExportName {
 struct Words {
     access: Access,
     lease: Option<Epoch>,
-    lane: Option<SessionLane>,
+    conn: Option<SessionConnection>,
     holds: bool,
 }
 
 /// Each word at most once and in the order above, a session only of a writer.
 fn parse_words(words: &str) -> Option<Words> {
     if words.is_empty() {
-        return Some(Words { access: Access::ReadWrite, lease: None, lane: None, holds: false });
+        return Some(Words { access: Access::ReadWrite, lease: None, conn: None, holds: false });
     }
     let mut words = words.split(',').peekable();
     let mut access = Access::ReadWrite;
@@ -106,20 +106,21 @@ fn parse_words(words: &str) -> Option<Words> {
         access = Access::ReadOnly;
     }
     let mut value = |name: &str| words.next_if(|word| word.starts_with(name))?.strip_prefix(name);
-    let (lease, session, lane) = (value("lease="), value("session="), value("lane="));
+    let (lease, session, conn) = (value("lease="), value("session="), value("lane="));
     let lease = match lease {
         Some(digits) => Some(Epoch::new(parse_number(digits)?)?),
         None => None,
     };
-    let lane = match (session, lane) {
-        (Some(session), Some(lane)) if access == Access::ReadWrite => {
-            Some(SessionLane { session: parse_session(session)?, lane: parse_lane(lane)? })
-        }
+    let conn = match (session, conn) {
+        (Some(session), Some(conn)) if access == Access::ReadWrite => Some(SessionConnection {
+            session: parse_session(session)?,
+            conn: parse_connection(conn)?,
+        }),
         (None, None) => None,
         _ => return None,
     };
     let holds = words.next_if_eq(&"hold").is_some();
-    words.next().is_none().then_some(Words { access, lease, lane, holds })
+    words.next().is_none().then_some(Words { access, lease, conn, holds })
 }
 
 /// Decimal digits as they are printed: there is one way to write a name.
@@ -133,9 +134,9 @@ fn parse_session(digits: &str) -> Option<u64> {
     (format!("{session:016x}") == digits).then_some(session)
 }
 
-fn parse_lane(digits: &str) -> Option<u16> {
-    let lane = u16::try_from(parse_number(digits)?).ok()?;
-    (lane < LANES_MAX).then_some(lane)
+fn parse_connection(digits: &str) -> Option<u16> {
+    let conn = u16::try_from(parse_number(digits)?).ok()?;
+    (conn < SESSION_CONNECTIONS_MAX).then_some(conn)
 }
 
 /// A question to the caller: may this export be used, and what is it?
@@ -261,7 +262,7 @@ mod tests {
             volume: volume.map(str::to_owned),
             access,
             lease: None,
-            lane: None,
+            conn: None,
             holds: false,
         })
     }
@@ -285,15 +286,15 @@ mod tests {
     }
 
     #[test]
-    fn lanes() {
-        let lane = |name: &str| {
+    fn conns() {
+        let conn = |name: &str| {
             let name = ExportName::parse(name.as_bytes()).expect("a name");
-            name.lane.map(|lane| (name.lease.map(|epoch| epoch.get()), lane.session, lane.lane))
+            name.conn.map(|conn| (name.lease.map(|epoch| epoch.get()), conn.session, conn.conn))
         };
         let session = 0x0123_4567_89ab_cdef;
         let name = "db@lease=7,session=0123456789abcdef,lane=15";
-        assert_eq!(lane(name), Some((Some(7), session, 15)));
-        assert_eq!(lane("db@session=0000000000000000,lane=0"), Some((None, 0, 0)));
+        assert_eq!(conn(name), Some((Some(7), session, 15)));
+        assert_eq!(conn("db@session=0000000000000000,lane=0"), Some((None, 0, 0)));
         for refused in [
             "session=0123456789abcdef",
             "lane=3",

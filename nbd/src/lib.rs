@@ -14,8 +14,8 @@ mod handshake;
 mod in_flight;
 mod input;
 mod io_command;
-mod lanes;
 mod memory;
+mod multi_conn;
 mod reply;
 mod session;
 mod wire;
@@ -26,7 +26,7 @@ pub use export::{
     Purpose,
 };
 pub use in_flight::CommandId;
-pub use lanes::{HandleOrders, LANES_MAX, SessionLane};
 pub use memory::RequestMemory;
+pub use multi_conn::{HandleOrders, SESSION_CONNECTIONS_MAX, SessionConnection};
 pub use reply::ReplyQueue;
 pub use session::{Event, Session, SuspendedHandshake, Want};

@@ -279,7 +279,7 @@ impl<S: System> Cluster<S> {
             self.world.add_machine(id, MachineOptions::default());
             let targets = self.nodes.iter().map(|id| self.system.nbd_address(*id)).collect();
             let mut mix = self.plan.mix.clone();
-            (mix.leased, mix.fenced, mix.reader, mix.lanes) = (true, true, false, 0);
+            (mix.leased, mix.fenced, mix.reader, mix.conns) = (true, true, false, 0);
             (mix.blocks, mix.unit, mix.leave_after) = (USED_BLOCKS, BLOCK_SIZE_U64, 0);
             mix.scattered = false;
             let rng = self.world.rng("host", u64::from(id.0));

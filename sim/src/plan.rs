@@ -71,10 +71,10 @@ impl Plan {
         let writers = if has_space || leased { writers } else { 1 };
         mix.leave_after = leave_after;
         mix.leased = leased;
-        let lanes = Rng::named(seed, "host lanes", 0);
+        let conns = Rng::named(seed, "host lanes", 0);
         // Who takes the volume from another without a lease may take it from one that asks again.
         let alone = writers == 1 || mix.leased;
-        mix.lanes = if attaches && alone { *lanes.pick(&[0, 0, 2, 4]) } else { 0 };
+        mix.conns = if attaches && alone { *conns.pick(&[0, 0, 2, 4]) } else { 0 };
         if attaches && !has_space {
             // A full pool refuses a write only after a while: who asks again sooner is never answered.
             mix.patience_ms = mix.patience_ms.max(15_000);
@@ -155,7 +155,7 @@ fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
         reader: false,
         leave_after: 0,
         leased: false,
-        lanes: 0,
+        conns: 0,
         moves_hidden: false,
     }
 }

@@ -5,7 +5,7 @@
 mod client;
 mod meters;
 mod nbd_exports;
-mod nbd_lanes;
+mod nbd_sessions;
 mod nbd_sizes;
 mod nbd_socket;
 mod nbd_target;
@@ -34,7 +34,7 @@ use crate::shards::ShardChannels;
 
 pub(crate) use self::meters::KINDS;
 use self::meters::Meters;
-use self::nbd_lanes::Sessions;
+use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
 use self::operate::OperateV1;
 

@@ -14,7 +14,7 @@ use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportEr
 
 use super::Hosts;
 use super::client::{AttachError, VolumeClient};
-use super::nbd_lanes::{self, Place};
+use super::nbd_sessions::{self, SessionMember};
 use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::shards::HandOverError;
@@ -39,7 +39,7 @@ pub(crate) enum Attached<E: Env> {
     /// By an attachment of its own.
     Alone(Rc<VolumeClient<E>>),
     /// By the attachment that all connections of its client share.
-    Shared(Rc<VolumeClient<E>>, Place<E>),
+    Shared(Rc<VolumeClient<E>>, SessionMember<E>),
 }
 
 impl<E: Env> Attached<E> {
@@ -135,11 +135,11 @@ impl<E: Env> Exports<'_, E> {
             return Err(OpenExportError::LeaseNeeded);
         }
         let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
-        let join = |lane| nbd_lanes::join(self.hosts, (volume.family, epoch), lane);
-        let place = open.name.lane.map(join);
-        let client = match &place {
+        let join = |conn| nbd_sessions::join(self.hosts, (volume.family, epoch), conn);
+        let member = open.name.conn.map(join);
+        let client = match &member {
             None => attach().await.map(|client| Some(Rc::new(client))),
-            Some(place) => place.attached(attach).await,
+            Some(member) => member.attached(attach).await,
         };
         let client = client.map_err(|error| refusal(error, &volume))?;
         let client = client.ok_or_else(|| OpenExportError::NotServedHere {
@@ -150,8 +150,8 @@ impl<E: Env> Exports<'_, E> {
         let state = self.hosts.cluster.state();
         let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
         self.hosts.nbd_sizes.tell(volume.family, info.size, known);
-        let attached = match place {
-            Some(place) => Attached::Shared(client, place),
+        let attached = match member {
+            Some(member) => Attached::Shared(client, member),
             None => Attached::Alone(client),
         };
         Ok(Opened { info, attached })
@@ -184,7 +184,7 @@ fn holders(volume: &Volume) -> String {
 
 fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
     let read_only = open.name.access == Access::ReadOnly;
-    let multi_connection = read_only || open.name.lane.is_some();
+    let multi_connection = read_only || open.name.conn.is_some();
     // Names and epochs repeat from cluster to cluster: by the id a client knows that it is at the right one.
     let (name, description) = (volume.name.clone(), volume.id.to_string());
     ExportInfo { name, description, size, read_only, multi_connection }

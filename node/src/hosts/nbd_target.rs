@@ -1,6 +1,6 @@
 //! NBD clients: the socket, the session, and the commands in flight. Steps 1, 2 and 8 of a write.
 //!
-//! One task per connection; what several of one client have in common is [`crate::nbd_lanes`]. It begins on shard 0, which listens, and travels to the volume's shard
+//! One task per connection; what several of one client have in common is [`crate::nbd_sessions`]. It begins on shard 0, which listens, and travels to the volume's shard
 //! when the client opens an export. It reads only while the session wants input, so what a client may have
 //! in flight is bounded by the session; a write's payload goes from the socket straight into an
 //! aligned, pooled buffer.
@@ -215,7 +215,7 @@ impl<E: Env> Connection<E> {
         // This comes before the close, to which the client reacts by sending its requests again.
         match (&attached, ending) {
             (Attached::No, _) | (Attached::Shared(..), Ending::GoodBye) => {}
-            (Attached::Shared(_, place), Ending::Closing | Ending::Lost) => place.end(),
+            (Attached::Shared(_, member), Ending::Closing | Ending::Lost) => member.end(),
             (Attached::Alone(client), _) => client.let_go(),
         }
         let mut stopping = hosts.stopping.subscribe();
@@ -243,7 +243,7 @@ impl<E: Env> Connection<E> {
         let left_behind = match attached {
             Attached::No => None,
             Attached::Alone(client) => Some(client),
-            Attached::Shared(_, place) => place.depart(ending == Ending::GoodBye),
+            Attached::Shared(_, member) => member.depart(ending == Ending::GoodBye),
         };
         if let Some(client) = left_behind {
             client.detach().await;
@@ -360,8 +360,8 @@ impl<E: Env> Connection<E> {
             }
             Event::Command { id, command } => {
                 let handle = self.session.handle_of(id);
-                if let Attached::Shared(_, place) = &self.attached
-                    && !place.may_run(handle)
+                if let Attached::Shared(_, member) = &self.attached
+                    && !member.may_run(handle)
                 {
                     return self.session.end();
                 }
@@ -394,8 +394,8 @@ impl<E: Env> Connection<E> {
             opened = exports.open_in_time(&open, handed_over) => opened,
         };
         let info = opened.map(|Opened { info, attached }| {
-            if let Attached::Shared(_, place) = &attached {
-                self.others_ended = place.ended().boxed_local();
+            if let Attached::Shared(_, member) = &attached {
+                self.others_ended = member.ended().boxed_local();
             }
             self.handshake_done.set(attached.client().is_some());
             (self.attached, self.holds) = (attached, open.name.holds);

@@ -2,6 +2,6 @@
 //! with it.
 
 pub mod islands;
-pub mod lanes;
+pub mod multi_conn;
 pub mod nbd;
 pub mod workload;

@@ -19,7 +19,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::env::SimEnv;
 use crate::host::islands;
-use crate::host::lanes::{Lanes, Numbering, Tag};
+use crate::host::multi_conn::{MultiConn, Numbering, Tag};
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Oracle, Outcome, Violation, WriteId, stamp};
 use crate::rng::Rng;
@@ -70,7 +70,7 @@ pub struct Mix {
     pub leave_after: u64,
     /// Connections that a writer has at a time, used as Linux uses them; 0: one, and no request is
     /// ever repeated.
-    pub lanes: u64,
+    pub conns: u64,
     /// Whether such a writer hides from servers that a request has moved to another connection.
     pub moves_hidden: bool,
     /// Whether writers take the volume's lease by force before they connect, from whoever has it.
@@ -87,21 +87,21 @@ enum Path {
     /// One connection.
     Plain(Rc<NbdClient>),
     /// Several, in one session.
-    Lanes(Rc<Lanes>),
+    MultiConn(Rc<MultiConn>),
 }
 
 impl Path {
     fn is_lost(&self, env: &SimEnv) -> bool {
         match self {
             Path::Plain(client) => client.is_lost(),
-            Path::Lanes(lanes) => lanes.are_over(env),
+            Path::MultiConn(conns) => conns.are_over(env),
         }
     }
 
     fn size(&self) -> u64 {
         match self {
             Path::Plain(client) => client.size(),
-            Path::Lanes(lanes) => lanes.size(),
+            Path::MultiConn(conns) => conns.size(),
         }
     }
 }
@@ -322,7 +322,7 @@ impl Host {
 
     async fn write(&self, env: &SimEnv, range: BlockRange, zeroes: bool) {
         let Some((path, attachment)) = self.connected(env).await else { return };
-        if self.mix.lanes > 0 && self.writing.borrow().iter().any(|busy| busy.overlaps(&range)) {
+        if self.mix.conns > 0 && self.writing.borrow().iter().any(|busy| busy.overlaps(&range)) {
             return env.sleep(Duration::from_millis(1)).await;
         }
         self.writing.borrow_mut().push(range);
@@ -369,7 +369,7 @@ impl Host {
                 outcome = client.run(command) => outcome,
                 () = env.sleep(self.patience()) => Err(NbdError::Lost),
             },
-            Path::Lanes(_) => self.ask_again_and_again(env, command).await,
+            Path::MultiConn(_) => self.ask_again_and_again(env, command).await,
         };
         self.in_flight.set(self.in_flight.get() - 1);
         match (&outcome, path) {
@@ -377,7 +377,7 @@ impl Host {
             (Err(error), _) if error.is_refusal() => self.answered.set(self.answered.get() + 1),
             // An I/O error makes a host look for another path.
             (Err(_), Path::Plain(client)) => self.disconnect(&client),
-            (Err(_), Path::Lanes(_)) => {}
+            (Err(_), Path::MultiConn(_)) => {}
         }
         outcome
     }
@@ -398,9 +398,9 @@ impl Host {
             if self.epoch.get() != epoch {
                 break Err(NbdError::Lost);
             }
-            let Some((Path::Lanes(lanes), _)) = path else { continue };
-            lanes.lose_some(env);
-            match lanes.run(env, &mut tag, command.clone(), self.patience()).await {
+            let Some((Path::MultiConn(conns), _)) = path else { continue };
+            conns.lose_some(env);
+            match conns.run(env, &mut tag, command.clone(), self.patience()).await {
                 Err(NbdError::Lost) => repeated = true,
                 // It is the last copy that was refused; one before it may have been done.
                 Err(_) if repeated => break Err(NbdError::Lost),
@@ -413,7 +413,7 @@ impl Host {
 
     fn new_tag(&self) -> Tag {
         let number = self.in_flight.get();
-        let (queue, tag) = ((number % self.mix.lanes) as u16, number as u16);
+        let (queue, tag) = ((number % self.mix.conns) as u16, number as u16);
         Tag { queue, tag, count: self.rng.draw() as u32 }
     }
 
@@ -447,7 +447,7 @@ impl Host {
         let current = self.path.borrow().clone();
         match current {
             Some(current) if !current.0.is_lost(env) => return Some(current),
-            Some((Path::Lanes(lanes), _)) => lanes.give_up(env),
+            Some((Path::MultiConn(conns), _)) => conns.give_up(env),
             _ => {}
         }
         self.path.replace(None);
@@ -470,10 +470,10 @@ impl Host {
         assert!(path.size() >= self.mix.blocks * self.mix.unit, "the export is smaller");
         env.world().note(format!("{} connected to {target}", self.export));
         // What is asked again is not of one attachment only: each fences copies of it, not the request.
-        let fences = self.mix.fenced && !self.mix.reader && self.mix.lanes == 0;
+        let fences = self.mix.fenced && !self.mix.reader && self.mix.conns == 0;
         let attached = || self.oracle.attached(self.volume, began);
         let attachment = if fences { attached() } else { u64::MAX };
-        if self.mix.leave_after > 0 && self.mix.lanes == 0 {
+        if self.mix.leave_after > 0 && self.mix.conns == 0 {
             self.leave_at.set(self.answered.get() + self.mix.leave_after);
         }
         let made = (path, attachment);
@@ -483,15 +483,15 @@ impl Host {
 
     async fn open(&self, env: &SimEnv, target: &Address, export: &str) -> io::Result<Path> {
         let structured = self.rng.chance(500_000);
-        if self.mix.lanes == 0 || self.mix.reader {
+        if self.mix.conns == 0 || self.mix.reader {
             let client = NbdClient::connect(env, target, export, structured).await?;
             return Ok(Path::Plain(Rc::new(client)));
         }
         let session = self.rng.draw();
         let joint = if export.contains('@') { ',' } else { '@' };
         let mut clients = Vec::new();
-        for lane in 0..self.mix.lanes {
-            let export = format!("{export}{joint}session={session:016x},lane={lane}");
+        for conn in 0..self.mix.conns {
+            let export = format!("{export}{joint}session={session:016x},lane={conn}");
             clients.push(NbdClient::connect(env, target, &export, false).await?);
         }
         let rng = Rng::new(self.rng.draw());
@@ -500,7 +500,7 @@ impl Host {
             true => Numbering::Little,
             false => Numbering::Big,
         };
-        Ok(Path::Lanes(Rc::new(Lanes::new(rng, clients, numbering))))
+        Ok(Path::MultiConn(Rc::new(MultiConn::new(rng, clients, numbering))))
     }
 
     /// The name to connect to; takes the lease first, where the host needs one and has none.

@@ -159,7 +159,7 @@ fn names(attachment: &Attachment, connections: u16) -> std::io::Result<Vec<Strin
     std::fs::File::open("/dev/urandom")?.read_exact(&mut session)?;
     let session = u64::from_le_bytes(session);
     let joint = if export.contains('@') { ',' } else { '@' };
-    let name = |lane| format!("{export}{joint}session={session:016x},lane={lane}");
+    let name = |conn| format!("{export}{joint}session={session:016x},lane={conn}");
     Ok((0..connections).map(name).collect())
 }
 
@@ -247,12 +247,12 @@ mod tests {
             |export, read_only, count| names(&attachment(export, read_only), count).unwrap();
         assert_eq!(names("db@lease=7", false, 1), ["db@lease=7"]);
         assert_eq!(names("db@ro,lease=7", true, 2), ["db@ro,lease=7", "db@ro,lease=7"]);
-        let lanes = names("db@lease=7", false, 3);
-        let session = &lanes[0]["db@lease=7,session=".len()..][..16];
-        for (lane, name) in lanes.iter().enumerate() {
-            assert_eq!(name, &format!("db@lease=7,session={session},lane={lane}"));
+        let conns = names("db@lease=7", false, 3);
+        let session = &conns[0]["db@lease=7,session=".len()..][..16];
+        for (conn, name) in conns.iter().enumerate() {
+            assert_eq!(name, &format!("db@lease=7,session={session},lane={conn}"));
         }
-        assert_ne!(names("db@lease=7", false, 3), lanes);
+        assert_ne!(names("db@lease=7", false, 3), conns);
         assert!(names("db", false, 2)[1].starts_with("db@session="));
     }
 

@@ -5,16 +5,16 @@
 //! request must not be run, and what the recognition rests on: docs/nbd.md.
 
 /// Lanes that a session may have.
-pub const LANES_MAX: u16 = 16;
+pub const SESSION_CONNECTIONS_MAX: u16 = 16;
 
 /// One of the connections of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct SessionLane {
+pub struct SessionConnection {
     /// Names the session: a number that the client has drawn for it, and draws anew for the next.
     pub session: u64,
-    /// Which of its connections: 0 to `LANES_MAX - 1`; for Linux the number of the hardware queue
+    /// Which of its connections: 0 to `SESSION_CONNECTIONS_MAX - 1`; for Linux the number of the hardware queue
     /// whose requests it carries.
-    pub lane: u16,
+    pub conn: u16,
 }
 
 /// In which byte order a client may write its handles, by all that it has sent.
@@ -35,14 +35,14 @@ impl Default for HandleOrders {
 }
 
 impl HandleOrders {
-    /// Looks at the handle of a request that came on `lane`. Whether in some byte order this and all
+    /// Looks at the handle of a request that came on `conn`. Whether in some byte order this and all
     /// before it belong where they came; if not, this one was sent on another lane before, and
     /// nothing may be taken from any lane of the session any more.
     #[must_use]
-    pub fn belongs(&mut self, lane: u16, handle: u64) -> bool {
+    pub fn belongs(&mut self, conn: u16, handle: u64) -> bool {
         let bytes = handle.to_be_bytes();
-        self.big &= u16::from_be_bytes([bytes[4], bytes[5]]) == lane;
-        self.little &= u16::from_le_bytes([bytes[2], bytes[3]]) == lane;
+        self.big &= u16::from_be_bytes([bytes[4], bytes[5]]) == conn;
+        self.little &= u16::from_le_bytes([bytes[2], bytes[3]]) == conn;
         self.big || self.little
     }
 }
@@ -60,8 +60,8 @@ mod tests {
     fn requests_belong_to_the_lane_of_their_queue_in_either_order() {
         for order in [u64::to_be, u64::to_le] {
             let mut orders = HandleOrders::default();
-            for (count, lane, tag) in [(1, 0, 0), (1, 3, 127), (900, 15, 4), (256, 1, 9)] {
-                assert!(orders.belongs(lane, u64::from_be(order(handle(count, lane, tag)))));
+            for (count, conn, tag) in [(1, 0, 0), (1, 3, 127), (900, 15, 4), (256, 1, 9)] {
+                assert!(orders.belongs(conn, u64::from_be(order(handle(count, conn, tag)))));
             }
             assert!(!orders.belongs(1, u64::from_be(order(handle(2, 0, 0)))), "moved");
             assert!(!orders.belongs(0, u64::from_be(order(handle(3, 0, 0)))), "and for ever");
@@ -86,7 +86,7 @@ mod tests {
                 let second = (other, u64::from_be(order(moved)));
                 for copies in [[first, second], [second, first]] {
                     let mut orders = HandleOrders::default();
-                    let taken = copies.map(|(lane, handle)| orders.belongs(lane, handle));
+                    let taken = copies.map(|(conn, handle)| orders.belongs(conn, handle));
                     assert_ne!(taken, [true, true], "{count} {own} {other}");
                 }
             }

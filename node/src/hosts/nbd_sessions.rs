@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use ballast_block::{Epoch, FamilyId};
 use ballast_env::Env;
-use ballast_nbd::{HandleOrders, SessionLane};
+use ballast_nbd::{HandleOrders, SessionConnection};
 use tokio::sync::{OnceCell, watch};
 
 use super::Hosts;
@@ -22,10 +22,10 @@ use super::client::{AttachError, VolumeClient};
 pub(crate) type SessionKey = (FamilyId, Option<Epoch>, u64);
 
 /// The sessions that can be joined.
-pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<LaneSession<E>>>>;
+pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<SharedSession<E>>>>;
 
 /// What the lanes of a session have in common.
-pub(crate) struct LaneSession<E: Env> {
+pub(crate) struct SharedSession<E: Env> {
     key: SessionKey,
     client: OnceCell<Rc<VolumeClient<E>>>,
     /// Every lane that ever joined: a number that comes twice is a new connection of a client whose
@@ -37,10 +37,10 @@ pub(crate) struct LaneSession<E: Env> {
 }
 
 /// One lane's place in its session. Dropped before it departs, it ends the session.
-pub(crate) struct Place<E: Env> {
+pub(crate) struct SessionMember<E: Env> {
     hosts: Rc<Hosts<E>>,
-    session: Rc<LaneSession<E>>,
-    lane: u16,
+    session: Rc<SharedSession<E>>,
+    conn: u16,
     left: bool,
 }
 
@@ -49,17 +49,17 @@ pub(crate) struct Place<E: Env> {
 pub(crate) fn join<E: Env>(
     hosts: &Rc<Hosts<E>>,
     (family, epoch): (FamilyId, Option<Epoch>),
-    SessionLane { session, lane }: SessionLane,
-) -> Place<E> {
+    SessionConnection { session, conn }: SessionConnection,
+) -> SessionMember<E> {
     let key = (family, epoch, session);
     let known = hosts.nbd_sessions.borrow().get(&key).cloned();
     let session = match known {
-        Some(known) if !known.joined.borrow().contains(&lane) => known,
+        Some(known) if !known.joined.borrow().contains(&conn) => known,
         known => {
             if let Some(known) = known {
                 known.end(hosts);
             }
-            let made = Rc::new(LaneSession {
+            let made = Rc::new(SharedSession {
                 key,
                 client: OnceCell::new(),
                 joined: RefCell::default(),
@@ -71,13 +71,13 @@ pub(crate) fn join<E: Env>(
             made
         }
     };
-    let is_new = session.joined.borrow_mut().insert(lane);
+    let is_new = session.joined.borrow_mut().insert(conn);
     assert!(is_new && !*session.ended.borrow(), "a connection joins a living session, once");
     session.present.set(session.present.get() + 1);
-    Place { hosts: hosts.clone(), session, lane, left: false }
+    SessionMember { hosts: hosts.clone(), session, conn, left: false }
 }
 
-impl<E: Env> LaneSession<E> {
+impl<E: Env> SharedSession<E> {
     fn end(&self, hosts: &Hosts<E>) {
         if self.ended.send_replace(true) {
             return;
@@ -89,7 +89,7 @@ impl<E: Env> LaneSession<E> {
     }
 }
 
-impl<E: Env> Place<E> {
+impl<E: Env> SessionMember<E> {
     /// The attachment, made by `open` if no lane has made it yet; none when the session has ended
     /// meanwhile.
     ///
@@ -115,11 +115,11 @@ impl<E: Env> Place<E> {
     /// the session.
     pub(crate) fn may_run(&self, handle: u64) -> bool {
         let mut orders = self.session.orders.get();
-        let belongs = orders.belongs(self.lane, handle);
+        let belongs = orders.belongs(self.conn, handle);
         self.session.orders.set(orders);
         if !belongs && !self.has_ended() {
-            let (session, lane) = (format!("{:016x}", self.session.key.2), self.lane);
-            tracing::info!(session, lane, handle, "a request moved to another connection");
+            let (session, conn) = (format!("{:016x}", self.session.key.2), self.conn);
+            tracing::info!(session, lane = conn, handle, "a request moved to another connection");
             self.end();
         }
         !self.has_ended()
@@ -152,7 +152,7 @@ impl<E: Env> Place<E> {
     }
 }
 
-impl<E: Env> Drop for Place<E> {
+impl<E: Env> Drop for SessionMember<E> {
     fn drop(&mut self) {
         self.session.present.set(self.session.present.get() - 1);
         if !self.left || self.session.present.get() == 0 {

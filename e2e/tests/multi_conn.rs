@@ -12,9 +12,9 @@ fn small(test: &str) -> Cluster {
 
 /// Lanes 0 and 1 of a session at node 1.
 #[track_caller]
-fn lanes(cluster: &Cluster, session: u64) -> [Connection; 2] {
-    [0, 1].map(|lane| {
-        let uri = format!("{}@session={session:016x},lane={lane}", cluster.uri(1));
+fn conns(cluster: &Cluster, session: u64) -> [Connection; 2] {
+    [0, 1].map(|conn| {
+        let uri = format!("{}@session={session:016x},lane={conn}", cluster.uri(1));
         Connection::open(&uri).expect("it opens")
     })
 }
@@ -42,7 +42,7 @@ fn reads(connection: &mut Connection, handle: u64, expected: &[u8]) {
 #[test]
 fn lanes_share_an_attachment_and_may_leave() {
     let cluster = small("lanes");
-    let [mut first, mut second] = lanes(&cluster, 1);
+    let [mut first, mut second] = conns(&cluster, 1);
     assert_ne!(first.flags & second.flags & CAN_MULTI_CONN, 0);
     does(&mut first, WRITE, handle(1, 0, 1), &ONE);
     reads(&mut second, handle(1, 1, 1), &ONE);
@@ -52,7 +52,7 @@ fn lanes_share_an_attachment_and_may_leave() {
     assert_eq!(second.rest().expect("closed in order"), b"");
     reads(&mut first, handle(3, 0, 1), &TWO);
     // A lane that comes twice is a client that has begun anew, in an attachment of its own.
-    let [mut again, _other] = lanes(&cluster, 1);
+    let [mut again, _other] = conns(&cluster, 1);
     assert_eq!(first.rest().expect("closed in order"), b"");
     does(&mut again, WRITE, handle(4, 0, 1), &ONE);
 }
@@ -60,11 +60,11 @@ fn lanes_share_an_attachment_and_may_leave() {
 #[test]
 fn a_lane_that_is_lost_ends_the_session() {
     let cluster = small("lanes-lost");
-    let [first, mut second] = lanes(&cluster, 1);
+    let [first, mut second] = conns(&cluster, 1);
     does(&mut second, WRITE, handle(1, 1, 1), &ONE);
     drop(first);
     assert_eq!(second.rest().expect("closed in order"), b"");
-    let [mut first, mut second] = lanes(&cluster, 2);
+    let [mut first, mut second] = conns(&cluster, 2);
     does(&mut first, WRITE, handle(2, 0, 1), &TWO);
     reads(&mut second, handle(2, 1, 1), &TWO);
     drop((first, second));
@@ -77,14 +77,14 @@ fn a_lane_that_is_lost_ends_the_session() {
 #[test]
 fn a_request_that_moved_to_another_lane_is_not_run_and_ends_the_session() {
     let cluster = small("lanes-moved");
-    let [mut first, mut second] = lanes(&cluster, 1);
+    let [mut first, mut second] = conns(&cluster, 1);
     does(&mut second, WRITE, handle(1, 1, 1), &TWO);
     first.send_head(WRITE, handle(1, 0, 1), 0, 4096).expect("it can be sent");
     first.send_more(&ONE[..1000]).expect("it can be sent");
     second.send(WRITE, handle(2, 0, 1), 0, &ONE).expect("it can be sent");
     assert_eq!(second.rest().expect("closed in order"), b"", "no answer");
 
-    let [mut next, mut other] = lanes(&cluster, 2);
+    let [mut next, mut other] = conns(&cluster, 2);
     reads(&mut other, handle(1, 1, 2), &TWO);
     does(&mut next, WRITE, handle(3, 0, 1), &ONE);
     does(&mut next, WRITE, handle(4, 0, 1), &TWO);

@@ -37,9 +37,9 @@ pub struct Tag {
 }
 
 /// All connections that a device has at a time: one session.
-pub struct Lanes {
+pub struct MultiConn {
     rng: Rng,
-    lanes: Vec<Lane>,
+    conns: Vec<Conn>,
     numbering: Numbering,
     /// When the driver makes them anew, once one of them is dead.
     replaced_at: Cell<Option<Instant>>,
@@ -57,20 +57,20 @@ pub enum Numbering {
     Hidden,
 }
 
-struct Lane {
+struct Conn {
     client: RefCell<Option<Rc<NbdClient>>>,
     dead: watch::Sender<bool>,
 }
 
-impl Lanes {
+impl MultiConn {
     /// Made of connections that are open, the first for queue 0.
     pub fn new(rng: Rng, clients: Vec<NbdClient>, numbering: Numbering) -> Self {
-        let lane = |client| Lane {
+        let conn = |client| Conn {
             client: RefCell::new(Some(Rc::new(client))),
             dead: watch::Sender::new(false),
         };
-        let lanes = clients.into_iter().map(lane).collect();
-        Self { rng, lanes, numbering, replaced_at: Cell::new(None) }
+        let conns = clients.into_iter().map(conn).collect();
+        Self { rng, conns, numbering, replaced_at: Cell::new(None) }
     }
 
     /// Size of the export in bytes.
@@ -80,8 +80,8 @@ impl Lanes {
 
     /// Whether they are to be made anew.
     pub fn are_over(&self, env: &SimEnv) -> bool {
-        let alive = (0..self.lanes.len()).filter(|index| self.client(*index).is_some()).count();
-        if alive < self.lanes.len() {
+        let alive = (0..self.conns.len()).filter(|index| self.client(*index).is_some()).count();
+        if alive < self.conns.len() {
             self.note_loss(env);
         }
         alive == 0 || self.replaced_at.get().is_some_and(|at| env.now() >= at)
@@ -96,13 +96,13 @@ impl Lanes {
 
     /// Gives all connections up: what is in flight has no answer.
     pub fn give_up(&self, env: &SimEnv) {
-        (0..self.lanes.len()).for_each(|index| self.kill(env, index));
+        (0..self.conns.len()).for_each(|index| self.kill(env, index));
     }
 
     /// Now and then the host takes one of its connections for dead.
     pub fn lose_some(&self, env: &SimEnv) {
         if self.rng.chance(5_000) {
-            self.kill(env, self.rng.below(self.lanes.len() as u64) as usize);
+            self.kill(env, self.rng.below(self.conns.len() as u64) as usize);
         }
     }
 
@@ -119,7 +119,7 @@ impl Lanes {
     ) -> Result<Vec<u8>, NbdError> {
         let alive = |index: &usize| self.client(*index).is_some();
         let own = usize::from(tag.queue);
-        let Some(index) = [own].into_iter().chain(0..self.lanes.len()).find(alive) else {
+        let Some(index) = [own].into_iter().chain(0..self.conns.len()).find(alive) else {
             return Err(NbdError::Lost);
         };
         let client = self.client(index).expect("it was looked for");
@@ -135,7 +135,7 @@ impl Lanes {
             self.stick(env, index, handle, command);
             return Err(NbdError::Lost);
         }
-        let mut dead = self.lanes[index].dead.subscribe();
+        let mut dead = self.conns[index].dead.subscribe();
         let outcome = tokio::select! {
             biased;
             _ = dead.wait_for(|&dead| dead) => Err(NbdError::Lost),
@@ -164,13 +164,13 @@ impl Lanes {
     }
 
     fn client(&self, index: usize) -> Option<Rc<NbdClient>> {
-        self.lanes[index].client.borrow().clone().filter(|client| !client.is_lost())
+        self.conns[index].client.borrow().clone().filter(|client| !client.is_lost())
     }
 
     /// The host is through with a connection. The server hears of it sooner or later.
     fn kill(&self, env: &SimEnv, index: usize) {
-        let Some(client) = self.lanes[index].client.take() else { return };
-        self.lanes[index].dead.send_replace(true);
+        let Some(client) = self.conns[index].client.take() else { return };
+        self.conns[index].dead.send_replace(true);
         self.note_loss(env);
         let late = Duration::from_millis(self.rng.between(0, ZOMBIE_MS_MAX));
         let later = env.clone();
