@@ -132,7 +132,7 @@ impl Claim {
     }
 
     /// Says what the volume holds, under a lease or without (0).
-    pub(super) async fn say(
+    pub(super) async fn set_content(
         &self,
         asking: &Asking<'_>,
         life: &Life,

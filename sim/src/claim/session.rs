@@ -78,7 +78,7 @@ impl<'a> Session<'a> {
         let may_use = match what {
             Use::FileSystem => self.make_file_system().await,
             // Refused where a file system is known to be: that is never formatted either.
-            Use::Raw => self.say(Content::Raw).await.is_some(),
+            Use::Raw => self.set_content(Content::Raw).await.is_some(),
             Use::Silent => true,
         };
         if may_use {
@@ -89,7 +89,9 @@ impl<'a> Session<'a> {
     /// Whether there is a file system afterwards that this host may use.
     async fn make_file_system(&self) -> bool {
         let fs_type = || FS_TYPE.to_owned();
-        let Some(answer) = self.say(Content::Formatting(fs_type())).await else { return false };
+        let Some(answer) = self.set_content(Content::Formatting(fs_type())).await else {
+            return false;
+        };
         if answer.refused {
             return answer.content == Content::Filesystem(fs_type());
         }
@@ -108,7 +110,7 @@ impl<'a> Session<'a> {
                 return false;
             }
         }
-        let made = self.say(Content::Filesystem(fs_type())).await;
+        let made = self.set_content(Content::Filesystem(fs_type())).await;
         made.is_some_and(|answer| !answer.refused)
     }
 
@@ -146,12 +148,13 @@ impl<'a> Session<'a> {
     }
 
     /// Says what the volume holds until somebody answers; nothing when the lease is gone, or nobody does.
-    async fn say(&self, content: Content) -> Option<ContentReply> {
+    async fn set_content(&self, content: Content) -> Option<ContentReply> {
         for _ in 0..4 {
             let asked = self.life.oracle.formatting_asked();
             let patience_ms = *self.rng.pick(&[30, 1_000, 6_000]);
             let asking = Asking { env: self.env, rng: self.rng, patience_ms };
-            let said = self.claim.say(&asking, &self.life, content.clone(), self.epoch).await;
+            let said =
+                self.claim.set_content(&asking, &self.life, content.clone(), self.epoch).await;
             self.claim.world.note(format!(
                 "{} epoch-{}: {content:?}: {said:?}",
                 self.life.number,
