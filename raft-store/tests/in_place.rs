@@ -74,10 +74,12 @@ impl Offer {
     }
 }
 
-async fn is_mixed(node: &Node) -> bool {
-    let mixed = node.replica().is_mixed();
-    let refused =
-        matches!(store::read(node.replica(), 0, 1).await, Err(ReadError::Mixed(ReplicaId(1))));
+async fn is_partly_resynced(node: &Node) -> bool {
+    let mixed = node.replica().is_partly_resynced();
+    let refused = matches!(
+        store::read(node.replica(), 0, 1).await,
+        Err(ReadError::PartlyResynced(ReplicaId(1)))
+    );
     assert_eq!(mixed, refused);
     mixed
 }
@@ -97,21 +99,21 @@ fn a_resync_in_place_brings_a_replica_up() {
         let offer = Offer::new().await;
         let follower = Offer::follower().await;
         let resync = follower.replica().resync(offer.base()).await.unwrap();
-        assert!(!is_mixed(&follower).await, "nothing has changed yet");
+        assert!(!is_partly_resynced(&follower).await, "nothing has changed yet");
         offer.put_holes(&resync).await.unwrap();
-        assert!(is_mixed(&follower).await);
+        assert!(is_partly_resynced(&follower).await);
         // Nobody is brought up from what is of no single moment, whenever it is asked.
         let pin = follower.replica().pin();
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
-        assert!(matches!(refused, Err(ReadError::Mixed(_))));
+        assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
         carry(&offer.pin, &resync).await;
-        assert!(is_mixed(&follower).await, "not before the install");
+        assert!(is_partly_resynced(&follower).await, "not before the install");
         resync.install(offer.state.clone()).await.unwrap();
         follower.load(&offer.state);
-        assert!(!is_mixed(&follower).await);
+        assert!(!is_partly_resynced(&follower).await);
         assert_eq!(follower.content().await, offer.content);
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
-        assert!(matches!(refused, Err(ReadError::Mixed(_))));
+        assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
         drop(pin);
         let log = follower.replica().log().get_log_state().await.unwrap();
         assert_eq!(log.last_log_id, Some(offer.state.applied));
@@ -140,13 +142,13 @@ fn the_log_completes_what_a_resync_began() {
                 follower.pool.checkpoint().await.unwrap();
             }
             drop(resync);
-            assert!(is_mixed(&follower).await, "what is put stays");
+            assert!(is_partly_resynced(&follower).await, "what is put stays");
             let follower = if checkpoints { follower.crash().await } else { follower };
             follower.apply().await;
-            assert!(is_mixed(&follower).await, "the log is not there yet");
+            assert!(is_partly_resynced(&follower).await, "the log is not there yet");
             append(follower.replica(), history(45, 25)).await.unwrap();
             follower.apply().await;
-            assert!(!is_mixed(&follower).await);
+            assert!(!is_partly_resynced(&follower).await);
             assert_eq!(follower.content().await, offer.content);
             check_space(&follower, &offer.content).await;
             assert_eq!(*follower.machine.state.borrow(), *offer.leader.machine.state.borrow());
@@ -177,7 +179,7 @@ fn a_crash_in_the_middle_is_completed() {
                 again.apply().await;
             } else {
                 assert!(!given, "installed, then forgotten at {crash_at}");
-                if is_mixed(&again).await {
+                if is_partly_resynced(&again).await {
                     seen[1] += 1;
                 } else {
                     seen[0] += 1;
@@ -195,7 +197,7 @@ fn a_crash_in_the_middle_is_completed() {
                     again.apply().await;
                 }
             }
-            assert!(!is_mixed(&again).await);
+            assert!(!is_partly_resynced(&again).await);
             assert_eq!(again.content().await, offer.content, "crash at {crash_at}");
             check_space(&again, &offer.content).await;
             if given {

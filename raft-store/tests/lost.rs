@@ -131,7 +131,7 @@ impl Pair {
                     assert!(bytes == right, "block {block}");
                 }
                 Ok(_) => {}
-                Err(ReadError::MapLost(_) | ReadError::Mixed(_)) => refused += 1,
+                Err(ReadError::MapLost(_) | ReadError::PartlyResynced(_)) => refused += 1,
                 Err(error) => panic!("{error}"),
             }
         }

@@ -87,12 +87,12 @@ impl Scene {
         }
     }
 
-    fn is_mixed(&self) -> bool {
+    fn is_partly_resynced(&self) -> bool {
         let Some(node) = self.ballast.running(BEHIND) else { return false };
         let family =
             node.admin().cluster_state().volume_by_name("vol-0").map(|volume| volume.family);
         let family = family.and_then(|family| node.family(family));
-        family.is_some_and(|family| family.group().replica().is_mixed())
+        family.is_some_and(|family| family.group().replica().is_partly_resynced())
     }
 
     fn crash(&self, node: NodeId) {
@@ -131,7 +131,7 @@ fn catches_up(seed: u64, crashes: u32) {
         scene.requests(requests, 120_000).await;
         start_if_down(&scene.ballast, &world, BEHIND);
         for _ in 0..crashes {
-            scene.until(60_000, "it begins", async || scene.is_mixed()).await;
+            scene.until(60_000, "it begins", async || scene.is_partly_resynced()).await;
             world.sleep_ms(world.rng("crash", 0).below(40)).await;
             scene.crash(BEHIND);
             start_if_down(&scene.ballast, &world, BEHIND);
@@ -139,8 +139,8 @@ fn catches_up(seed: u64, crashes: u32) {
         let mixed = Cell::new(false);
         scene
             .until(60_000, "the replica behind catches up", async || {
-                mixed.set(mixed.get() | scene.is_mixed());
-                !scene.is_mixed() && scene.is_level().await
+                mixed.set(mixed.get() | scene.is_partly_resynced());
+                !scene.is_partly_resynced() && scene.is_level().await
             })
             .await;
         assert!(mixed.get() || crashes > 0, "seed {seed}: there was room beside");

@@ -88,7 +88,7 @@ async fn a_resync_in_place_breaks(scene: Scene) {
     scene.start_node(N3);
     let received = || scene.node(N3).admin().resyncs().received;
     scene.until("most is there", || scene.is_ready(N3) && received() > bytes * 3 / 4).await;
-    assert!(scene.member(N3).group().replica().is_mixed());
+    assert!(scene.member(N3).group().replica().is_partly_resynced());
     scene.world.net().reset_between(&scene.world, N2, N3);
     writer.must_write(BlockRange::new(0, 4)).await;
     scene.level().await;

@@ -135,7 +135,9 @@ impl<E: Env> Family<E> {
         match error {
             ReadError::Pool(_) | ReadError::Dropped(_) => ExecuteError::Stopped,
             // It is about to hand over to one that can read, or is not elected any more.
-            ReadError::MapLost(_) | ReadError::Mixed(_) if self.inner.group.has_other_voters() => {
+            ReadError::MapLost(_) | ReadError::PartlyResynced(_)
+                if self.inner.group.has_other_voters() =>
+            {
                 ExecuteError::NotLeader { hint: None }
             }
             error => {

@@ -329,7 +329,7 @@ fn group<E: Env>(admin: &Admin<E>, volume: &str, group: &Group<E>) {
         ("ballast_raft_retained_bytes", store.retained_bytes() as f64),
         ("ballast_raft_suspect", flag(store.health() != Health::Good)),
         ("ballast_raft_cramped", flag(store.is_cramped())),
-        ("ballast_raft_mixed", flag(store.is_mixed())),
+        ("ballast_raft_mixed", flag(store.is_partly_resynced())),
         ("ballast_raft_differing_blocks", admin.repair.scrubs().found(store.id()).0 as f64),
     ] {
         gauge!(name, "volume" => volume.to_owned()).set(value);

@@ -403,7 +403,7 @@ fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
     if !replica.map_problems().is_empty() || replica.lost().is_some() {
         return Some("its extent map is damaged".to_owned());
     }
-    if replica.is_mixed() {
+    if replica.is_partly_resynced() {
         return Some("it was being brought up: its blocks are of different moments".to_owned());
     }
     let doubtful = replica.doubtful_entry();

@@ -121,7 +121,7 @@ impl<E: Env> Repair<E> {
                 () = &mut waited => return Err(refused("has not applied as much as the asker")),
             }
         }
-        if replica.is_mixed() || replica.is_draining() {
+        if replica.is_partly_resynced() || replica.is_draining() {
             return Err(refused("is being brought up itself"));
         }
         let pin = Rc::new(replica.pin());

@@ -136,7 +136,7 @@ impl<E: Env> Repair<E> {
 fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {
     // What has begun in place goes on in place; what the map has lost is no use to anybody, nor is there
     // anything to be kept from being mixed.
-    match replica.lost().is_some() || replica.is_mixed() {
+    match replica.lost().is_some() || replica.is_partly_resynced() {
         true => ResyncBase::InPlace(sequence),
         false => ResyncBase::Applied,
     }

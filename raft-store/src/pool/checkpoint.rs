@@ -150,7 +150,7 @@ impl<E: Env> ReplicaInner<E> {
             map_lost: self.lost().is_some(),
             lost_from: self.lost().map_or(0, |lost| lost.start),
             lost_end: self.lost().map_or(0, |lost| lost.end),
-            mixed_upto: self.resynced_upto().map_or(0, |upto| upto.0),
+            resynced_upto: self.resynced_upto().map_or(0, |upto| upto.0),
             doubtful: self.doubtful_since.get().map(Into::into),
             leaked_from: self.leaked.get().map_or(0, |leaked| leaked.blocks.start),
             leaked_end: self.leaked.get().map_or(0, |leaked| leaked.blocks.end),

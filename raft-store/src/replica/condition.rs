@@ -70,7 +70,7 @@ impl<E: Env> ReplicaInner<E> {
             Condition::Suspect
         } else if self.lost().is_some() {
             Condition::MapLost
-        } else if self.is_mixed() {
+        } else if self.is_partly_resynced() {
             Condition::PartlyResynced
         } else {
             Condition::Whole
@@ -95,7 +95,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Whether the map shows no single moment: some of its blocks are newer than what is applied.
-    pub fn is_mixed(&self) -> bool {
+    pub fn is_partly_resynced(&self) -> bool {
         self.resynced_upto() > Some(self.applied.borrow().sequence)
     }
 

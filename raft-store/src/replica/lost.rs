@@ -104,7 +104,7 @@ impl<E: Env> ReplicaInner<E> {
 
     /// What its map lacks, and what an earlier process had lost sight of.
     pub(crate) fn recall_lost(&self, lost: Option<LostBlocks>, saved: &ReplicaV1) {
-        let upto = (saved.mixed_upto > 0).then_some(Sequence(saved.mixed_upto));
+        let upto = (saved.resynced_upto > 0).then_some(Sequence(saved.resynced_upto));
         self.set_map_state(MapState::new(lost, upto));
         let leaked = LostBlocks { start: saved.leaked_from, end: saved.leaked_end };
         let leaked = (leaked.end > 0).then_some(leaked);

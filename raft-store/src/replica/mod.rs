@@ -103,8 +103,8 @@ impl<E: Env> Replica<E> {
     /// nor the log has brought the replica to the end of it: blocks are of different moments, and
     /// reads are refused. It votes and acknowledges like any other: its log and votes are whole, and
     /// nobody is elected who has applied less than the difference.
-    pub fn is_mixed(&self) -> bool {
-        self.inner.is_mixed()
+    pub fn is_partly_resynced(&self) -> bool {
+        self.inner.is_partly_resynced()
     }
 
     /// Whether it lacks a difference for which its pool has no room.

@@ -83,8 +83,8 @@ impl<E: Env> ReplicaInner<E> {
 
     /// Whether what the map shows is of one moment.
     pub(crate) fn whole(&self) -> Result<(), ReadError> {
-        match self.is_mixed() {
-            true => Err(ReadError::Mixed(self.descriptor.replica)),
+        match self.is_partly_resynced() {
+            true => Err(ReadError::PartlyResynced(self.descriptor.replica)),
             false => Ok(()),
         }
     }

@@ -64,7 +64,7 @@ pub(crate) struct ReplicaV1 {
     /// Blocks of the map are as late as this sequence, which may be above that of `applied`: a
     /// difference was taking the place of what it replaces. 0 = never.
     #[prost(uint64, tag = "16")]
-    pub mixed_upto: u64,
+    pub resynced_upto: u64,
     /// With `map_lost`: all other blocks are known. The end is 0 where a program wrote this that does
     /// not tell them apart; its map may show what was trimmed since.
     #[prost(uint64, tag = "17")]

@@ -136,7 +136,7 @@ impl<E: Env> ReplicaInner<E> {
         self.knows(from, next)?;
         runs.retain(|run| run.start < next);
         let installs = self.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get());
-        let is_whole = !self.is_mixed() && !installs;
+        let is_whole = !self.is_partly_resynced() && !installs;
         let applied = is_whole.then(|| self.applied.borrow().sequence);
         let mut written = Vec::with_capacity(runs.len());
         for DiffRun { start, count, branch, sequence, data } in &mut runs {

@@ -87,7 +87,7 @@ impl<E: Env> Replica<E> {
         };
         let map = self.inner.map();
         let id = map.pin(ROOT_BRANCH, sequence);
-        let whole = !self.is_mixed();
+        let whole = !self.is_partly_resynced();
         let (lost, losses) = (self.lost(), self.inner.losses.get());
         let live_blocks = self.inner.shared.settled_live();
         Pin { replica: self.clone(), map, id, applied, sequence, whole, lost, losses, live_blocks }
@@ -157,7 +157,7 @@ impl<E: Env> ReplicaInner<E> {
         self.knows(0, 0)?;
         let id = self.descriptor.replica;
         if !pin.whole {
-            return Err(ReadError::Mixed(id));
+            return Err(ReadError::PartlyResynced(id));
         }
         let max_blocks = (max_bytes / BLOCK_SIZE).max(1);
         let page = pin.map.diff(pin.id, since, from_block, max_blocks).await;

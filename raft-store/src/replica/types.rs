@@ -101,7 +101,7 @@ pub enum ReadError {
     MapLost(ReplicaId),
     /// A difference takes the place of what it replaces, and is not whole yet.
     #[error("{0} is being brought up in place: its blocks are of different moments")]
-    Mixed(ReplicaId),
+    PartlyResynced(ReplicaId),
     /// The difference reaches too far back: what was trimmed since is forgotten.
     #[error("no difference since {since} any more, only since {floor}: resync from nothing")]
     DiffTooOld {
@@ -221,10 +221,10 @@ pub enum ResyncBase {
     /// [`Resync::reach`]: crate::replica::Resync::reach
     Lost,
     /// As `Applied`, but each change takes the place of what it replaces at once, because the pool has
-    /// no room for both. From the first change on the replica is mixed ([`Replica::is_mixed`]) until
+    /// no room for both. From the first change on the replica is mixed ([`Replica::is_partly_resynced`]) until
     /// it has applied this sequence, that of the state which is put; crash or not.
     ///
-    /// [`Replica::is_mixed`]: crate::replica::Replica::is_mixed
+    /// [`Replica::is_partly_resynced`]: crate::replica::Replica::is_mixed
     InPlace(Sequence),
 }
 

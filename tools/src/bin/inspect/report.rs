@@ -41,7 +41,7 @@ impl Report {
             let why = if lost { "records of its log are damaged" } else { "it was damaged before" };
             doubts.push(format!("later entries may be missing: {why}"));
         }
-        if copy.replica.is_mixed() {
+        if copy.replica.is_partly_resynced() {
             doubts.push("it was catching up: blocks are of different moments".into());
         }
         doubts.extend(volume.stopped.iter().map(|why| format!("its log ends early: {why}")));
