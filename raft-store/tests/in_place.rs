@@ -270,7 +270,7 @@ fn a_full_pool_takes_a_resync_in_place() {
         let aside = follower.replica().resync(ResyncBase::Applied).await.unwrap();
         let refused = aside.put(vec![record(0, slots + 1)]).await;
         assert!(matches!(refused, Err(ResyncError::Full(_))), "{refused:?}");
-        assert!(!follower.replica().is_cramped(), "in place there may be room");
+        assert!(!follower.replica().lacks_space_for_resync(), "in place there may be room");
         drop(aside);
 
         // The second half is trimmed; as much is written behind the end.
@@ -313,7 +313,7 @@ fn a_full_pool_takes_a_resync_in_place() {
             }
         }
         assert!(matches!(refused, Err(ResyncError::Full(_))), "{refused:?}");
-        assert!(again.replica().is_cramped());
+        assert!(again.replica().lacks_space_for_resync());
         drop(resync);
         again.pool.checkpoint().await.unwrap();
     });

@@ -328,7 +328,7 @@ fn group<E: Env>(admin: &Admin<E>, volume: &str, group: &Group<E>) {
         ("ballast_raft_applied_index", metrics.last_applied.map_or(0, |id| id.index) as f64),
         ("ballast_raft_retained_bytes", store.retained_bytes() as f64),
         ("ballast_raft_suspect", flag(store.health() != Health::Good)),
-        ("ballast_raft_cramped", flag(store.is_cramped())),
+        ("ballast_raft_cramped", flag(store.lacks_space_for_resync())),
         ("ballast_raft_mixed", flag(store.is_partly_resynced())),
         ("ballast_raft_differing_blocks", admin.repair.scrubs().found(store.id()).0 as f64),
     ] {

@@ -137,7 +137,7 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
 /// Where the pool has no room for both, the old one leaves the group before its successor is filled, if all
 /// others are in sync. Answers whether it has left. It took no part, so the group needs no member more than before.
 async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
-    if !successor.is_cramped() {
+    if !successor.lacks_space_for_resync() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
     }
     let others = Others::of(groups, old.family(), old.id()).await;

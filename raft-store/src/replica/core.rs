@@ -74,7 +74,7 @@ pub(crate) struct ReplicaInner<E: Env> {
     /// How often it lost some.
     pub losses: Cell<u64>,
     /// Where the log was applied to when a difference found no room; see [`Self::progress`].
-    pub cramped_at: Cell<Option<u64>>,
+    pub resync_out_of_space_at: Cell<Option<u64>>,
     /// The last entry that the last durable checkpoint has applied.
     pub checkpointed: Cell<Option<LogId>>,
     /// The membership as of it.
@@ -131,7 +131,7 @@ impl<E: Env> ReplicaInner<E> {
             leaked: Cell::new(None),
             repairs: Cell::new(0),
             losses: Cell::new(0),
-            cramped_at: Cell::new(None),
+            resync_out_of_space_at: Cell::new(None),
             checkpointed: Cell::new(None),
             checkpointed_membership: RefCell::default(),
             resync: RefCell::new(None),

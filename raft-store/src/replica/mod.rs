@@ -108,8 +108,8 @@ impl<E: Env> Replica<E> {
     }
 
     /// Whether it lacks a difference for which its pool has no room.
-    pub fn is_cramped(&self) -> bool {
-        self.inner.cramped_at.get() == Some(self.inner.progress())
+    pub fn lacks_space_for_resync(&self) -> bool {
+        self.inner.resync_out_of_space_at.get() == Some(self.inner.progress())
     }
 
     /// openraft's log storage of this replica.

@@ -118,7 +118,7 @@ impl<E: Env> Resync<E> {
                     }
                     let range = BlockRange::new(start, crcs.len() as u32);
                     let taken = self.put_data((branch, sequence), range, payload, &crcs).await;
-                    end = taken.inspect_err(|error| self.note_cramped(error))?.or(end);
+                    end = taken.inspect_err(|error| self.note_out_of_space(error))?.or(end);
                 }
             }
             match self.is_in_place() {
@@ -177,7 +177,7 @@ impl<E: Env> Resync<E> {
             Ok(()) | Err(ResyncError::Damaged(_)) => {}
             Err(error) => return Err(error),
         }
-        inner.cramped_at.set(None);
+        inner.resync_out_of_space_at.set(None);
         Ok(())
     }
 
@@ -282,11 +282,11 @@ impl<E: Env> Resync<E> {
     }
 
     /// Put aside, it is to be tried in place first.
-    fn note_cramped(&self, error: &ResyncError) {
+    fn note_out_of_space(&self, error: &ResyncError) {
         let inner = &self.replica.inner;
         let last_resort = self.is_in_place() || self.state.from_empty;
         if matches!(error, ResyncError::Full(_)) && last_resort {
-            inner.cramped_at.set(Some(inner.progress()));
+            inner.resync_out_of_space_at.set(Some(inner.progress()));
         }
     }
 }
