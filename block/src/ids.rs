@@ -99,7 +99,7 @@ number_id!(
 );
 number_id!(
     /// A family: a volume, its snapshots and clones; one Raft group. 0 is the cluster group.
-    FamilyId(u64), "family-"
+    GroupId(u64), "family-"
 );
 number_id!(
     /// One node's copy of a family; also its Raft member id. Allocated once, never used twice.
@@ -122,9 +122,9 @@ number_id!(
     Generation(u64), "generation-"
 );
 
-impl FamilyId {
+impl GroupId {
     /// The Raft group of nodes, pools, volumes, leases and policies.
-    pub const CLUSTER: FamilyId = FamilyId(0);
+    pub const CLUSTER: GroupId = GroupId(0);
 }
 
 /// Names a lease, and is its fencing token: every later lease of the cluster has a higher one.

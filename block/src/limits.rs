@@ -89,7 +89,7 @@ pub const CONNECTION_INFLIGHT_COMMANDS_MAX: usize = 256;
 pub const APPLIED_AHEAD_MAX: usize = 128 << 10;
 
 /// Proposed and not yet applied payload of one family on its leader, in bytes: callers wait above.
-pub const FAMILY_INFLIGHT_BYTES_MAX: usize = 32 << 20;
+pub const GROUP_INFLIGHT_BYTES_MAX: usize = 32 << 20;
 
 /// How long a write may take from its proposal until it is applied, in milliseconds, before a family takes in
 /// less at a time: hosts may give up what takes much longer, and the log has it all the same.
@@ -119,7 +119,7 @@ pub const BATCHING_FREE_WRITES_MAX: u32 = 4096;
 
 /// Log entries kept for lagging followers, per family, in bytes of payload and headers: what a
 /// follower may miss and still catch up from the log. Beyond it, resync by difference.
-pub const FAMILY_RETENTION_BYTES_MAX: u64 = 256 << 20;
+pub const GROUP_RETENTION_BYTES_MAX: u64 = 256 << 20;
 
 /// Log entries kept on one pool, all families together, in bytes: at most, on large pools. It is
 /// also the age, in bytes of the hot stream, at which an entry goes, whosever it is (hazard F3).
@@ -481,7 +481,7 @@ const _: () = assert!(ENTRY_BLOCKS_MAX <= u16::MAX as usize);
 const _: () = assert!(VOLUME_BYTES_MAX / (BLOCK_SIZE as u64) <= 1 << 34);
 // The list of requests that are applied ahead leaves room for the rest of a family's state in a record.
 const _: () = assert!(
-    (APPLIED_AHEAD_MAX + FAMILY_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8
+    (APPLIED_AHEAD_MAX + GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8
 );
 // One AppendEntries message holds at least one largest entry, and fits a frame.
 const _: () = assert!(ENTRY_BLOCKS_MAX * BLOCK_SIZE <= APPEND_BYTES_MAX);

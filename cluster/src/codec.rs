@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use ballast_block::checksum::crc32;
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{
-    ClusterId, Epoch, FamilyId, Feature, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
+    ClusterId, Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
 };
 use prost::Message;
 use thiserror::Error;
@@ -103,7 +103,7 @@ impl ClusterState {
             cluster: self.cluster.as_bytes().to_vec(),
             generation: self.generation,
             revision: self.revision,
-            next_family: self.next_family,
+            next_group: self.next_group,
             next_replica: self.next_replica,
             nodes: self.nodes.values().map(NodeRecord::from).collect(),
             pools: self.pools.values().map(PoolRecord::from).collect(),
@@ -171,7 +171,7 @@ impl ClusterState {
         state.generation = record.generation;
         state.revision = record.revision;
         state.level = Level::from_number(record.level);
-        state.next_family = record.next_family;
+        state.next_group = record.next_group;
         state.next_replica = record.next_replica;
         for node in record.nodes {
             let node = Node::try_from(node)?;
@@ -190,7 +190,7 @@ impl ClusterState {
             if volume.phase != VolumePhase::Deleting {
                 insert(&mut state.names, volume.name.clone(), volume.id)?;
             }
-            insert(&mut state.families, volume.family, volume.id)?;
+            insert(&mut state.volume_groups, volume.group_id, volume.id)?;
             insert(&mut state.volumes, volume.id, volume)?;
         }
         Ok(state)
@@ -201,12 +201,11 @@ impl ClusterState {
     /// # Errors
     /// The first [`StateProblem`] found.
     pub fn check(&self) -> Result<(), StateProblem> {
-        let last_family = self.families.keys().next_back().map_or(0, |family| family.0);
+        let last_group = self.volume_groups.keys().next_back().map_or(0, |group_id| group_id.0);
         let members = self.nodes.values().filter_map(|node| node.member);
         let replicas = self.replicas.keys().copied().chain(members);
         let last_replica = replicas.max().map_or(0, |replica| replica.0);
-        if self.next_family <= last_family
-            || self.next_replica <= last_replica.max(FIRST_REPLICA - 1)
+        if self.next_group <= last_group || self.next_replica <= last_replica.max(FIRST_REPLICA - 1)
         {
             return Err(StateProblem::CounterBehind);
         }
@@ -233,7 +232,7 @@ impl ClusterState {
         }
         for id in &volume.replicas {
             let replica = self.replicas.get(id).ok_or(StateProblem::ReplicaMismatch)?;
-            if replica.family != volume.family {
+            if replica.group_id != volume.group_id {
                 return Err(StateProblem::ReplicaMismatch);
             }
             let pool = self.pools.get(&replica.pool).ok_or(StateProblem::PoolMismatch)?;
@@ -341,7 +340,7 @@ impl From<&Volume> for VolumeRecord {
             id: volume.id.as_bytes().to_vec(),
             name: volume.name.clone(),
             size_bytes: volume.size_bytes,
-            family: volume.family.0,
+            group_id: volume.group_id.0,
             shard: volume.shard.0,
             replica_count: volume.replica_count,
             replicas: volume.replicas.iter().map(|replica| replica.0).collect(),
@@ -374,7 +373,7 @@ impl TryFrom<VolumeRecord> for Volume {
                 0 => record.size_bytes,
                 founded => founded,
             },
-            family: FamilyId(record.family),
+            group_id: GroupId(record.group_id),
             shard: ShardId(record.shard),
             replica_count: record.replica_count,
             replicas: record.replicas.into_iter().map(ReplicaId).collect(),
@@ -422,7 +421,7 @@ impl From<&Replica> for ReplicaRecord {
     fn from(replica: &Replica) -> Self {
         let mut record = ReplicaRecord {
             id: replica.id.0,
-            family: replica.family.0,
+            group_id: replica.group_id.0,
             node: replica.node.0,
             pool: replica.pool.as_bytes().to_vec(),
             state: 0,
@@ -438,7 +437,7 @@ impl TryFrom<ReplicaRecord> for Replica {
     fn try_from(record: ReplicaRecord) -> Result<Self, StateProblem> {
         Ok(Replica {
             id: ReplicaId(record.id),
-            family: FamilyId(record.family),
+            group_id: GroupId(record.group_id),
             node: NodeId(record.node),
             pool: PoolId::from_bytes(id_bytes(&record.pool)?),
             state: record.state().try_into()?,

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{Epoch, FamilyId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use prost::Message;
 use thiserror::Error;
 
@@ -54,9 +54,9 @@ pub enum Command {
         replica: ReplicaId,
     },
     /// The Raft group of a family was initialised.
-    FamilyFormed {
+    GroupFormed {
         /// Which.
-        family: FamilyId,
+        group_id: GroupId,
     },
     /// Grow a volume. The size it has already is no change.
     ResizeVolume {
@@ -113,7 +113,7 @@ pub enum Command {
     /// forgotten, and what the volume lacks is made anew where there is a place.
     ReplicasLeft {
         /// The volume's.
-        family: FamilyId,
+        group_id: GroupId,
         /// The members that the group has, as its leader says.
         members: BTreeSet<ReplicaId>,
     },
@@ -257,7 +257,7 @@ impl Command {
             Command::ReportPool { .. } => "report-pool",
             Command::CreateVolume(_) => "create-volume",
             Command::ReplicaReady { .. } => "replica-ready",
-            Command::FamilyFormed { .. } => "family-formed",
+            Command::GroupFormed { .. } => "family-formed",
             Command::ResizeVolume { .. } => "resize-volume",
             Command::DeleteVolume { .. } => "delete-volume",
             Command::ReplicaRemoved { .. } => "replica-removed",

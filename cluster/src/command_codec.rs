@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{Epoch, FamilyId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
@@ -33,8 +33,8 @@ impl From<&Command> for CommandKind {
             Command::ReplicaReady { replica } => {
                 CommandKind::ReplicaReady(wire::ReplicaReady { replica: replica.0 })
             }
-            Command::FamilyFormed { family } => {
-                CommandKind::FamilyFormed(wire::FamilyFormed { family: family.0 })
+            Command::GroupFormed { group_id } => {
+                CommandKind::GroupFormed(wire::GroupFormed { group_id: group_id.0 })
             }
             Command::ResizeVolume { volume, size_bytes } => {
                 let volume = volume.as_bytes().to_vec();
@@ -60,9 +60,9 @@ impl From<&Command> for CommandKind {
                 let lost = lost.iter().map(|pool| pool.as_bytes().to_vec()).collect();
                 CommandKind::Recover(wire::Recover { generation, lost })
             }
-            Command::ReplicasLeft { family, members } => {
+            Command::ReplicasLeft { group_id, members } => {
                 let members = members.iter().map(|replica| replica.0).collect();
-                CommandKind::ReplicasLeft(wire::ReplicasLeft { family: family.0, members })
+                CommandKind::ReplicasLeft(wire::ReplicasLeft { group_id: group_id.0, members })
             }
         }
     }
@@ -93,7 +93,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::ReplicaReady(it) => {
                 Command::ReplicaReady { replica: ReplicaId(it.replica) }
             }
-            CommandKind::FamilyFormed(it) => Command::FamilyFormed { family: FamilyId(it.family) },
+            CommandKind::GroupFormed(it) => Command::GroupFormed { group_id: GroupId(it.group_id) },
             CommandKind::ResizeVolume(it) => Command::ResizeVolume {
                 volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
                 size_bytes: it.size_bytes,
@@ -123,7 +123,7 @@ impl TryFrom<CommandKind> for Command {
                 }
             }
             CommandKind::ReplicasLeft(it) => Command::ReplicasLeft {
-                family: FamilyId(it.family),
+                group_id: GroupId(it.group_id),
                 members: it.members.into_iter().map(ReplicaId).collect(),
             },
         })

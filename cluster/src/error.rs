@@ -9,7 +9,7 @@ use ballast_block::limits::{
     PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN,
 };
 use ballast_block::show::UNITS;
-use ballast_block::{BLOCK_SIZE, FamilyId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
 use crate::view::LeaseMode;
@@ -115,8 +115,8 @@ pub enum Refusal {
     )]
     ShrinkRefused { name: String, size_bytes: u64, asked_bytes: u64 },
     /// See the message.
-    #[error("{family} does not exist: its volume was deleted")]
-    UnknownFamily { family: FamilyId },
+    #[error("{group_id} does not exist: its volume was deleted")]
+    UnknownGroup { group_id: GroupId },
     /// See the message.
     #[error("{replica} does not exist: its volume was deleted")]
     UnknownReplica { replica: ReplicaId },
@@ -290,7 +290,7 @@ impl Refusal {
             | Refusal::MemberOnOtherShard { .. }
             | Refusal::BootCounterInvalid { .. } => Code::InvalidArgument,
             Refusal::UnknownVolume { .. }
-            | Refusal::UnknownFamily { .. }
+            | Refusal::UnknownGroup { .. }
             | Refusal::UnknownReplica { .. }
             | Refusal::UnknownNode { .. }
             | Refusal::UnknownPool { .. } => Code::NotFound,

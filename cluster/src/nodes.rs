@@ -1,7 +1,7 @@
 //! Commands about nodes and pools.
 
 use ballast_block::limits::CLUSTER_NODES_MAX;
-use ballast_block::{FamilyId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 
 use crate::command::RegisterNode;
 use crate::error::Refusal;
@@ -121,7 +121,7 @@ impl ClusterState {
     /// Puts a replica with a new id in the place of one that has forgotten something, if a majority
     /// of the family's replicas is left without it. Answers whether.
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
-        let Some(volume) = self.families.get(&old.family) else { return false };
+        let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
         let volume = self.volumes.get_mut(volume).expect("families and volumes agree");
         let replicas = &self.replicas;
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
@@ -133,10 +133,10 @@ impl ClusterState {
         }
         let id = ReplicaId(self.next_replica);
         self.next_replica += 1;
-        let Replica { family, node, .. } = *old;
+        let Replica { group_id, node, .. } = *old;
         let state = ReplicaState::Creating;
         self.replicas.remove(&old.id);
-        self.replicas.insert(id, Replica { id, family, node, pool, state });
+        self.replicas.insert(id, Replica { id, group_id, node, pool, state });
         volume.replicas.retain(|&replica| replica != old.id);
         // Ids rise: the new one is the last.
         volume.replicas.push(id);
@@ -179,19 +179,19 @@ impl ClusterState {
             return false;
         }
         pool.state = PoolState::Lost;
-        let mut removed: Vec<FamilyId> = Vec::new();
+        let mut removed: Vec<GroupId> = Vec::new();
         for replica in self.replicas.values_mut().filter(|replica| replica.pool == id) {
             match replica.state {
                 ReplicaState::Creating | ReplicaState::Ready => replica.state = ReplicaState::Lost,
                 ReplicaState::Removing => {
                     replica.state = ReplicaState::Removed;
-                    removed.push(replica.family);
+                    removed.push(replica.group_id);
                 }
                 ReplicaState::Lost | ReplicaState::Removed => {}
             }
         }
-        for family in removed {
-            self.drop_if_removed(family);
+        for group_id in removed {
+            self.drop_if_removed(group_id);
         }
         true
     }

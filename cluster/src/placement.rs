@@ -68,7 +68,7 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     if count(volume.replicas.len()) >= volume.replica_count {
         return None;
     }
-    let has_one = |node: &NodeId| state.replicas_of(volume.family).any(|it| it.node == *node);
+    let has_one = |node: &NodeId| state.replicas_of(volume.group_id).any(|it| it.node == *node);
     let nodes = candidates(state).remove(&volume.shard)?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{FamilyId, Feature, PoolId, ReplicaId};
+use ballast_block::{Feature, GroupId, PoolId, ReplicaId};
 
 use crate::placement;
 use crate::state::{ClusterState, Outcome};
@@ -25,7 +25,7 @@ impl ClusterState {
         self.generation = generation;
         self.level = self.level.max(Feature::RaisedLevel.since());
         self.revision += SKIPPED;
-        self.next_family += SKIPPED;
+        self.next_group += SKIPPED;
         self.next_replica += SKIPPED;
         for volume in self.volumes.values_mut() {
             // The volume's own group may know a later state of its leases than this one.
@@ -55,8 +55,8 @@ impl ClusterState {
 
     /// Whether a volume lacks replicas for good, and [`crate::Command::ReplicasLeft`] would mend that:
     /// `members` are those that its group has.
-    pub fn lacks_replicas(&self, family: FamilyId, members: &BTreeSet<ReplicaId>) -> bool {
-        let Some(volume) = self.volume_of_family(family) else { return false };
+    pub fn lacks_replicas(&self, group_id: GroupId, members: &BTreeSet<ReplicaId>) -> bool {
+        let Some(volume) = self.volume_of_group(group_id) else { return false };
         volume.phase == VolumePhase::Ready
             && self.level.has(Feature::RaisedLevel)
             && (self.gone(volume, members).next().is_some()
@@ -68,7 +68,7 @@ impl ClusterState {
     pub fn is_left_behind(&self, id: ReplicaId) -> bool {
         let lost = self.replicas.get(&id).filter(|it| it.state == ReplicaState::Lost);
         lost.is_some_and(|replica| {
-            let shard = self.volume_of_family(replica.family).map(|volume| volume.shard);
+            let shard = self.volume_of_group(replica.group_id).map(|volume| volume.shard);
             let mut pools = self.pools_on(replica.node);
             pools.any(|pool| pool.state == PoolState::Ok && Some(pool.shard) == shard)
         })
@@ -86,10 +86,10 @@ impl ClusterState {
     /// Forgets lost replicas that a volume's group does without, and places as many new ones as it lacks.
     pub(crate) fn replicas_left(
         &mut self,
-        family: FamilyId,
+        group_id: GroupId,
         members: &BTreeSet<ReplicaId>,
     ) -> Outcome {
-        let Some(volume) = self.volume_of_family(family) else { return Outcome::done(false) };
+        let Some(volume) = self.volume_of_group(group_id) else { return Outcome::done(false) };
         let id = volume.id;
         let has_any = volume.replicas.iter().any(|replica| members.contains(replica));
         if volume.phase != VolumePhase::Ready || !has_any {
@@ -104,7 +104,7 @@ impl ClusterState {
             let replica = ReplicaId(self.next_replica);
             self.next_replica += 1;
             let state = ReplicaState::Creating;
-            self.replicas.insert(replica, Replica { id: replica, family, node, pool, state });
+            self.replicas.insert(replica, Replica { id: replica, group_id, node, pool, state });
             self.volumes.get_mut(&id).expect("it was found").replicas.push(replica);
             changed = true;
         }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{ClusterId, FamilyId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
@@ -10,7 +10,7 @@ use crate::leases::are_sound;
 use crate::view::{Node, Pool, Replica, Volume};
 
 /// Families are numbered from 1: 0 is the cluster group.
-pub(crate) const FIRST_FAMILY: u64 = 1;
+pub(crate) const FIRST_GROUP: u64 = 1;
 
 /// Replicas are numbered from 1000, so that none is mistaken for a node's number, which is the
 /// member id in the cluster group.
@@ -23,7 +23,7 @@ pub struct ClusterState {
     pub(crate) generation: u64,
     pub(crate) revision: u64,
     pub(crate) level: Level,
-    pub(crate) next_family: u64,
+    pub(crate) next_group: u64,
     pub(crate) next_replica: u64,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
@@ -32,7 +32,7 @@ pub struct ClusterState {
     /// Derived from `volumes`: the names in use.
     pub(crate) names: BTreeMap<String, VolumeId>,
     /// Derived from `volumes`.
-    pub(crate) families: BTreeMap<FamilyId, VolumeId>,
+    pub(crate) volume_groups: BTreeMap<GroupId, VolumeId>,
 }
 
 /// What a command came to.
@@ -92,14 +92,14 @@ impl ClusterState {
             generation: 1,
             revision: 0,
             level: Level::FIRST,
-            next_family: FIRST_FAMILY,
+            next_group: FIRST_GROUP,
             next_replica: FIRST_REPLICA,
             nodes: BTreeMap::new(),
             pools: BTreeMap::new(),
             volumes: BTreeMap::new(),
             replicas: BTreeMap::new(),
             names: BTreeMap::new(),
-            families: BTreeMap::new(),
+            volume_groups: BTreeMap::new(),
         }
     }
 
@@ -116,7 +116,7 @@ impl ClusterState {
             Command::ReportPool { pool, space, state } => self.report_pool(pool, space, state),
             Command::CreateVolume(it) => self.create_volume(it),
             Command::ReplicaReady { replica } => self.replica_ready(replica),
-            Command::FamilyFormed { family } => self.family_formed(family),
+            Command::GroupFormed { group_id } => self.group_formed(group_id),
             Command::ResizeVolume { volume, size_bytes } => self.resize_volume(volume, size_bytes),
             Command::DeleteVolume { volume } => self.delete_volume(volume),
             Command::ReplicaRemoved { replica } => self.replica_removed(replica),
@@ -126,7 +126,9 @@ impl ClusterState {
             }
             Command::RaiseLevel { to, starts } => self.raise_level(to, &starts),
             Command::Recover { generation, lost } => Ok(self.recover(generation, &lost)),
-            Command::ReplicasLeft { family, members } => Ok(self.replicas_left(family, &members)),
+            Command::ReplicasLeft { group_id, members } => {
+                Ok(self.replicas_left(group_id, &members))
+            }
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {
@@ -143,14 +145,14 @@ impl ClusterState {
 
     /// The numbers that must never go back, because what was given out under them may still exist.
     fn counters(&self) -> [u64; 5] {
-        [self.generation, self.revision, self.level.0.into(), self.next_family, self.next_replica]
+        [self.generation, self.revision, self.level.0.into(), self.next_group, self.next_replica]
     }
 
     /// Holds after every command. Its cost does not grow with the cluster; decoding checks the rest.
     fn assert_sound(&self, before: [u64; 5], reply: &Reply) {
         let after = self.counters();
         assert!(before.iter().zip(&after).all(|(old, new)| old <= new), "{before:?} to {after:?}");
-        assert_eq!(self.families.len(), self.volumes.len(), "each volume has one group");
+        assert_eq!(self.volume_groups.len(), self.volumes.len(), "each volume has one group");
         assert!(self.names.len() <= self.volumes.len(), "a name has outlived its volume");
         if let Reply::Volume(volume) = reply {
             assert!(are_sound(volume), "leases contradict each other: {volume:?}");
@@ -223,8 +225,8 @@ impl ClusterState {
     }
 
     /// The volume of a family, also one being deleted.
-    pub fn volume_of_family(&self, family: FamilyId) -> Option<&Volume> {
-        self.volume(*self.families.get(&family)?)
+    pub fn volume_of_group(&self, group_id: GroupId) -> Option<&Volume> {
+        self.volume(*self.volume_groups.get(&group_id)?)
     }
 
     /// All replicas, by id, also those being removed (tombstones).
@@ -238,8 +240,8 @@ impl ClusterState {
     }
 
     /// The replicas of a family, by id; none if there is no such family.
-    pub fn replicas_of(&self, family: FamilyId) -> impl Iterator<Item = &Replica> {
-        let volume = self.volume_of_family(family);
+    pub fn replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
+        let volume = self.volume_of_group(group_id);
         let ids = volume.map(|volume| volume.replicas.as_slice()).unwrap_or_default();
         ids.iter().map(|id| &self.replicas[id])
     }

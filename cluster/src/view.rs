@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{Epoch, FamilyId, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -110,7 +110,7 @@ pub struct Volume {
     /// after, or it would decide otherwise on what the log holds.
     pub founded_bytes: u64,
     /// Its family: the Raft group that replicates it.
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// The shard, on every node, that its replicas' pools belong to. Never changes.
     pub shard: ShardId,
     /// How many replicas it is to have.
@@ -223,7 +223,7 @@ pub struct Replica {
     /// Its id, which is its Raft member id too.
     pub id: ReplicaId,
     /// Its family.
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// The node it lies on.
     pub node: NodeId,
     /// The pool it lies in.

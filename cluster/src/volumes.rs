@@ -1,6 +1,6 @@
 //! Commands about volumes and their replicas.
 
-use ballast_block::{FamilyId, ReplicaId, VolumeId};
+use ballast_block::{GroupId, ReplicaId, VolumeId};
 
 use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
@@ -20,14 +20,14 @@ impl ClusterState {
             return Err(Refusal::VolumeIdTaken { volume: command.volume, name });
         }
         let (shard, places) = placement::choose(self, &command)?;
-        let family = FamilyId(self.next_family);
-        self.next_family += 1;
+        let group_id = GroupId(self.next_group);
+        self.next_group += 1;
         let mut replicas = Vec::with_capacity(places.len());
         for (node, pool) in places {
             let id = ReplicaId(self.next_replica);
             self.next_replica += 1;
             let state = ReplicaState::Creating;
-            self.replicas.insert(id, Replica { id, family, node, pool, state });
+            self.replicas.insert(id, Replica { id, group_id, node, pool, state });
             replicas.push(id);
         }
         let volume = Volume {
@@ -35,7 +35,7 @@ impl ClusterState {
             name: command.name,
             size_bytes: command.size_bytes,
             founded_bytes: command.size_bytes,
-            family,
+            group_id,
             shard,
             replica_count: command.replicas,
             replicas,
@@ -46,7 +46,7 @@ impl ClusterState {
             lease_revision: 0,
         };
         self.names.insert(volume.name.clone(), volume.id);
-        self.families.insert(family, volume.id);
+        self.volume_groups.insert(group_id, volume.id);
         self.volumes.insert(volume.id, volume.clone());
         Ok(Outcome { reply: Reply::Volume(volume), changed: true })
     }
@@ -67,8 +67,8 @@ impl ClusterState {
     }
 
     /// The report of a fact: accepted whatever became of the replicas meanwhile.
-    pub(crate) fn family_formed(&mut self, family: FamilyId) -> Result<Outcome, Refusal> {
-        let id = *self.families.get(&family).ok_or(Refusal::UnknownFamily { family })?;
+    pub(crate) fn group_formed(&mut self, group_id: GroupId) -> Result<Outcome, Refusal> {
+        let id = *self.volume_groups.get(&group_id).ok_or(Refusal::UnknownGroup { group_id })?;
         let volume = self.volumes.get_mut(&id).expect("families and volumes agree");
         let changed = volume.phase == VolumePhase::Creating;
         if changed {
@@ -115,8 +115,8 @@ impl ClusterState {
                 ReplicaState::Removing | ReplicaState::Removed => replica.state,
             };
         }
-        let family = volume.family;
-        self.drop_if_removed(family);
+        let group_id = volume.group_id;
+        self.drop_if_removed(group_id);
         Ok(Outcome::done(true))
     }
 
@@ -126,8 +126,8 @@ impl ClusterState {
             ReplicaState::Removed => Ok(Outcome::done(false)),
             ReplicaState::Removing => {
                 replica.state = ReplicaState::Removed;
-                let family = replica.family;
-                self.drop_if_removed(family);
+                let group_id = replica.group_id;
+                self.drop_if_removed(group_id);
                 Ok(Outcome::done(true))
             }
             ReplicaState::Creating | ReplicaState::Ready | ReplicaState::Lost => {
@@ -137,15 +137,15 @@ impl ClusterState {
     }
 
     /// Forgets a deleted volume once all its pools have confirmed.
-    pub(crate) fn drop_if_removed(&mut self, family: FamilyId) {
+    pub(crate) fn drop_if_removed(&mut self, group_id: GroupId) {
         let removed = |replica: &Replica| replica.state == ReplicaState::Removed;
-        let Some(volume) = self.volume_of_family(family) else { return };
-        if volume.phase != VolumePhase::Deleting || !self.replicas_of(family).all(removed) {
+        let Some(volume) = self.volume_of_group(group_id) else { return };
+        if volume.phase != VolumePhase::Deleting || !self.replicas_of(group_id).all(removed) {
             return;
         }
         let (id, replicas) = (volume.id, volume.replicas.clone());
         self.volumes.remove(&id);
-        self.families.remove(&family);
+        self.volume_groups.remove(&group_id);
         for replica in replicas {
             self.replicas.remove(&replica);
         }

@@ -31,7 +31,7 @@ pub enum CommandKind {
     #[prost(message, tag = "20")]
     ReplicaReady(ReplicaReady),
     #[prost(message, tag = "21")]
-    FamilyFormed(FamilyFormed),
+    GroupFormed(GroupFormed),
     #[prost(message, tag = "22")]
     ResizeVolume(ResizeVolume),
     #[prost(message, tag = "23")]
@@ -65,7 +65,7 @@ pub struct Recover {
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplicasLeft {
     #[prost(uint64, tag = "1")]
-    pub family: u64,
+    pub group_id: u64,
     #[prost(uint64, repeated, tag = "2")]
     pub members: Vec<u64>,
 }
@@ -163,9 +163,9 @@ pub struct ReplicaReady {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct FamilyFormed {
+pub struct GroupFormed {
     #[prost(uint64, tag = "1")]
-    pub family: u64,
+    pub group_id: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -251,7 +251,7 @@ pub struct StateRecord {
     #[prost(uint64, tag = "4")]
     pub revision: u64,
     #[prost(uint64, tag = "5")]
-    pub next_family: u64,
+    pub next_group: u64,
     #[prost(uint64, tag = "6")]
     pub next_replica: u64,
     #[prost(message, repeated, tag = "7")]
@@ -322,7 +322,7 @@ pub struct VolumeRecord {
     #[prost(uint64, tag = "3")]
     pub size_bytes: u64,
     #[prost(uint64, tag = "4")]
-    pub family: u64,
+    pub group_id: u64,
     #[prost(uint32, tag = "5")]
     pub replica_count: u32,
     #[prost(uint64, repeated, tag = "6")]
@@ -365,7 +365,7 @@ pub struct ReplicaRecord {
     #[prost(uint64, tag = "1")]
     pub id: u64,
     #[prost(uint64, tag = "2")]
-    pub family: u64,
+    pub group_id: u64,
     #[prost(uint32, tag = "3")]
     pub node: u32,
     #[prost(bytes = "vec", tag = "4")]

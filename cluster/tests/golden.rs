@@ -7,7 +7,7 @@ use crate::common::{
     acquire, booted, booted_with, cluster_of, cluster_of_shards, create, forced, of_volume,
     on_shard, pool_id, preferring, ready_volume, register, release, report, seen, volume_id,
 };
-use ballast_block::{FamilyId, Level, NodeId, ReplicaId};
+use ballast_block::{GroupId, Level, NodeId, ReplicaId};
 use ballast_cluster::{
     AcquireLease, ClusterState, Command, CommandError, LeaseMode, NodeBooted, PoolStart, PoolState,
     Refusal, RefusalCode, Reply, StateError,
@@ -36,7 +36,7 @@ fn one_of_each() -> Vec<Command> {
         report(2, PoolState::Failed, 1 << 40, 1 << 39),
         create("pvc-1", 3, 3),
         Command::ReplicaReady { replica: ReplicaId(1001) },
-        Command::FamilyFormed { family: FamilyId(1) },
+        Command::GroupFormed { group_id: GroupId(1) },
         Command::ResizeVolume { volume: volume_id(3), size_bytes: 1 << 30 },
         Command::DeleteVolume { volume: volume_id(3) },
         Command::ReplicaRemoved { replica: ReplicaId(1001) },
@@ -173,7 +173,7 @@ fn commands_v7() {
     assert_eq!((risen().min_reader(), start.min_reader()), (7, 1), "older programs ignore it");
     let recover = Command::Recover { generation: 2, lost: [pool_id(1), pool_id(2)].into() };
     let members = [ReplicaId(1001), ReplicaId(1004)].into();
-    let left = Command::ReplicasLeft { family: FamilyId(3), members };
+    let left = Command::ReplicasLeft { group_id: GroupId(3), members };
     assert_eq!((recover.min_reader(), left.min_reader()), (7, 7));
     compare_commands(COMMANDS_7, vec![risen(), start, recover, left]);
 }

@@ -97,7 +97,7 @@ fn a_counter_that_is_not_newer_loses_the_pool_and_its_replicas() {
             lost: vec![ReplicaId(1001)],
         };
         assert_eq!(alive(&mut state, booted(2, counter, incarnation, 1 << 30)), rolled_back);
-        let states: Vec<_> = state.replicas_of(volume.family).map(|it| it.state).collect();
+        let states: Vec<_> = state.replicas_of(volume.group_id).map(|it| it.state).collect();
         assert_eq!(states, [ReplicaState::Ready, ReplicaState::Lost, ReplicaState::Ready]);
         assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Lost);
 
@@ -190,7 +190,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     assert!(matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. }));
     let replace = |guarded| Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded };
     let refusal = refused(state.apply(replace(true)));
-    let name = state.volume_of_family(single.family).unwrap().name.clone();
+    let name = state.volume_of_group(single.group_id).unwrap().name.clone();
     let pool = pool_id(2);
     assert_eq!(refusal, Refusal::PoolHoldsMajority { pool, name, left: 0, replicas: 1 });
     let replace = replace(false);
@@ -200,7 +200,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     assert!(matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. }));
     assert_eq!(state.apply(fresh(member.0)), Reply::Done);
     assert_eq!(state.node(NodeId(2)).unwrap().cluster_member(), member);
-    let replicas: Vec<_> = state.replicas_of(many.family).copied().collect();
+    let replicas: Vec<_> = state.replicas_of(many.group_id).copied().collect();
     let [.., last] = replicas.as_slice() else { panic!() };
     assert!(last.id > member && last.pool == pool_id(22) && last.node == NodeId(2));
     assert_eq!(last.state, ReplicaState::Creating);

@@ -62,7 +62,7 @@ fn expected(state: &ClusterState, wanted: usize) -> Option<(ShardId, Vec<PoolId>
 
 fn chosen(state: &ClusterState, reply: &Reply) -> Option<(ShardId, Vec<PoolId>)> {
     let Reply::Volume(volume) = reply else { return None };
-    let pools = state.replicas_of(volume.family).map(|replica| replica.pool);
+    let pools = state.replicas_of(volume.group_id).map(|replica| replica.pool);
     Some((volume.shard, pools.collect()))
 }
 
@@ -122,7 +122,7 @@ proptest! {
 fn preferred_nodes_come_first_and_are_no_reason_to_fail() {
     let nodes = |state: &ClusterState, reply: Reply| -> Vec<u32> {
         let volume = created(reply);
-        state.replicas_of(volume.family).map(|replica| replica.node.0).collect()
+        state.replicas_of(volume.group_id).map(|replica| replica.node.0).collect()
     };
     let mut state = cluster_of_shards(4, 1);
     let reply = state.apply(preferring(&[3], create("a", 1, 1)));
@@ -150,7 +150,7 @@ fn absent_nodes_are_taken_last_even_if_preferred() {
         let Command::CreateVolume(mut asked) = asked else { unreachable!() };
         asked.absent = absent.iter().copied().map(NodeId).collect();
         let volume = created(state.apply(Command::CreateVolume(asked)));
-        state.replicas_of(volume.family).map(|replica| replica.node.0).collect()
+        state.replicas_of(volume.group_id).map(|replica| replica.node.0).collect()
     };
     assert_eq!(nodes(1, 1, &[]), [2]);
     for id in 2..8 {
@@ -171,7 +171,7 @@ fn preferred_nodes_choose_the_shard() {
     assert_eq!(created(state.apply(create("a", 1, 1))).shard, ShardId(0));
     let volume = created(state.apply(preferring(&[3, 1], create("b", 2, 1))));
     assert_eq!(volume.shard, ShardId(1), "the first one counts more than the second");
-    let nodes: Vec<u32> = state.replicas_of(volume.family).map(|it| it.node.0).collect();
+    let nodes: Vec<u32> = state.replicas_of(volume.group_id).map(|it| it.node.0).collect();
     assert_eq!(nodes, [3]);
 }
 

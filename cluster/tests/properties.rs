@@ -6,7 +6,7 @@ use crate::common::{
     MIB, acquire, booted_with, create_sized, forced, on_shard, pool_id, preferring, register,
     release, report, volume_id,
 };
-use ballast_block::{ClusterId, FamilyId, NodeId, ReplicaId};
+use ballast_block::{ClusterId, GroupId, NodeId, ReplicaId};
 use ballast_cluster::{ClusterState, Command, LeaseMode, PoolState, ReplicaState, Reply};
 use proptest::prelude::*;
 
@@ -54,7 +54,7 @@ fn command() -> impl Strategy<Value = Command> {
                 if id % 3 == 0 { preferring(&[u32::from(id), 2], create) } else { create }
             }),
         6 => replica.clone().prop_map(|replica| Command::ReplicaReady { replica }),
-        3 => (1..16_u64).prop_map(|family| Command::FamilyFormed { family: FamilyId(family) }),
+        3 => (1..16_u64).prop_map(|group_id| Command::GroupFormed { group_id: GroupId(group_id) }),
         2 => (1..12_u8, 0..5_u64).prop_map(|(id, size)| Command::ResizeVolume {
             volume: volume_id(id),
             size_bytes: size * MIB,
@@ -68,8 +68,8 @@ fn command() -> impl Strategy<Value = Command> {
         3 => (1..12_u8, "[a-c]", 0..3_u64)
             .prop_map(|(id, host, epoch)| release(id, &host, epoch)),
         2 => (1..16_u64, prop::collection::btree_set((998..1030_u64).prop_map(ReplicaId), 1..16))
-            .prop_map(|(family, members)| {
-                Command::ReplicasLeft { family: FamilyId(family), members }
+            .prop_map(|(group_id, members)| {
+                Command::ReplicasLeft { group_id: GroupId(group_id), members }
             }),
     ]
 }
@@ -77,9 +77,9 @@ fn command() -> impl Strategy<Value = Command> {
 /// What was ever seen, to compare each new state with.
 #[derive(Default)]
 struct History {
-    families: BTreeMap<FamilyId, ballast_block::VolumeId>,
-    shards: BTreeMap<FamilyId, ballast_block::ShardId>,
-    replicas: BTreeMap<ReplicaId, FamilyId>,
+    volume_groups: BTreeMap<GroupId, ballast_block::VolumeId>,
+    shards: BTreeMap<GroupId, ballast_block::ShardId>,
+    replicas: BTreeMap<ReplicaId, GroupId>,
     gone: BTreeSet<ReplicaId>,
     states: BTreeMap<ReplicaId, ReplicaState>,
 }
@@ -89,24 +89,24 @@ impl History {
         let present: BTreeSet<ReplicaId> = state.replicas().map(|it| it.id).collect();
         self.gone.extend(self.replicas.keys().filter(|id| !present.contains(id)));
         for volume in state.volumes() {
-            let first = *self.families.entry(volume.family).or_insert(volume.id);
-            assert_eq!(first, volume.id, "{} was used twice", volume.family);
-            let nodes: BTreeSet<_> = state.replicas_of(volume.family).map(|it| it.node).collect();
+            let first = *self.volume_groups.entry(volume.group_id).or_insert(volume.id);
+            assert_eq!(first, volume.id, "{} was used twice", volume.group_id);
+            let nodes: BTreeSet<_> = state.replicas_of(volume.group_id).map(|it| it.node).collect();
             assert_eq!(nodes.len(), volume.replicas.len(), "replicas share a node");
             let (has, wanted) = (volume.replicas.len(), volume.replica_count as usize);
             // Only a recovery takes any out, and not the last one.
             let recovered = self.replicas.keys().any(|id| self.gone.contains(id));
             assert!(has == wanted || recovered && (1..wanted).contains(&has), "{has} of {wanted}");
-            for replica in state.replicas_of(volume.family) {
+            for replica in state.replicas_of(volume.group_id) {
                 let shard = state.pool(replica.pool).expect("its pool").shard;
                 assert_eq!(shard, volume.shard, "{} is on another shard", replica.id);
             }
-            let first = *self.shards.entry(volume.family).or_insert(volume.shard);
-            assert_eq!(first, volume.shard, "{} changed its shard", volume.family);
+            let first = *self.shards.entry(volume.group_id).or_insert(volume.shard);
+            assert_eq!(first, volume.shard, "{} changed its shard", volume.group_id);
         }
         for replica in state.replicas() {
-            let first = *self.replicas.entry(replica.id).or_insert(replica.family);
-            assert_eq!(first, replica.family, "{} was used twice", replica.id);
+            let first = *self.replicas.entry(replica.id).or_insert(replica.group_id);
+            assert_eq!(first, replica.group_id, "{} was used twice", replica.id);
             assert!(!self.gone.contains(&replica.id), "{} came back", replica.id);
             let before = self.states.insert(replica.id, replica.state);
             let before = before.unwrap_or(ReplicaState::Creating);

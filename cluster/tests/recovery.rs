@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::common::{acquire, booted_with, cluster_of, create, pool_id, ready_volume};
-use ballast_block::{FamilyId, Level, NodeId, ReplicaId};
+use ballast_block::{GroupId, Level, NodeId, ReplicaId};
 use ballast_cluster::{
     ClusterState, Command, LeaseMode, NodeBooted, PoolState, ReplicaState, Reply,
 };
@@ -32,7 +32,7 @@ fn recovered() -> ClusterState {
 
 fn left(members: &[u64]) -> Command {
     let members = members.iter().copied().map(ReplicaId).collect();
-    Command::ReplicasLeft { family: FamilyId(1), members }
+    Command::ReplicasLeft { group_id: GroupId(1), members }
 }
 
 /// The node comes with the pool that it was told to make.
@@ -48,19 +48,19 @@ fn replace(state: &mut ClusterState, node: u32, pool: u8) {
 fn volumes_get_replicas_as_disks_come() {
     let mut state = recovered();
     let nodes = |state: &ClusterState| -> Vec<(u32, ReplicaState)> {
-        state.replicas_of(FamilyId(1)).map(|it| (it.node.0, it.state)).collect()
+        state.replicas_of(GroupId(1)).map(|it| (it.node.0, it.state)).collect()
     };
     use ReplicaState::{Creating, Lost, Ready};
     assert_eq!(nodes(&state), [(1, Lost), (2, Lost), (3, Ready)]);
     let survivor: BTreeSet<ReplicaId> = [ReplicaId(1002)].into();
-    assert!(state.lacks_replicas(FamilyId(1), &survivor));
-    assert!(state.lacks_replicas(FamilyId(1), &[ReplicaId(1000), ReplicaId(1002)].into()));
+    assert!(state.lacks_replicas(GroupId(1), &survivor));
+    assert!(state.lacks_replicas(GroupId(1), &[ReplicaId(1000), ReplicaId(1002)].into()));
     state.apply(left(&[1002]));
     assert_eq!(nodes(&state), [(3, Ready)]);
-    assert!(!state.lacks_replicas(FamilyId(1), &survivor), "there is no place");
+    assert!(!state.lacks_replicas(GroupId(1), &survivor), "there is no place");
 
     replace(&mut state, 2, 12);
-    assert!(state.lacks_replicas(FamilyId(1), &survivor));
+    assert!(state.lacks_replicas(GroupId(1), &survivor));
     state.apply(left(&[1002]));
     assert_eq!(nodes(&state), [(3, Ready), (2, Creating)]);
     replace(&mut state, 1, 11);
@@ -81,8 +81,8 @@ fn only_lost_replicas_that_the_group_does_without_are_forgotten() {
     }
     state.apply(create("next", 2, 1));
     let unformed = state.clone();
-    let family = state.find_volume("next").unwrap().family;
-    state.apply(Command::ReplicasLeft { family, members: [ReplicaId(1000)].into() });
+    let group_id = state.find_volume("next").unwrap().group_id;
+    state.apply(Command::ReplicasLeft { group_id, members: [ReplicaId(1000)].into() });
     assert_eq!(state, unformed);
     assert!(state.pools().filter(|it| it.state == PoolState::Lost).count() == 2);
 }

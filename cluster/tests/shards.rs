@@ -107,7 +107,7 @@ fn a_shards_lost_pool_is_replaced_without_a_member() {
     assert_eq!(refused(state.apply(start(1, 21, 3))), Refusal::PoolLost { pool: pool_id(21) });
     let on_new: Vec<_> = state.replicas_on_shard(NODE, ShardId(1)).copied().collect();
     let [new] = on_new.as_slice() else { panic!("{on_new:?}") };
-    assert_eq!((new.family, new.pool), (volumes[1].family, pool_id(99)));
+    assert_eq!((new.group_id, new.pool), (volumes[1].group_id, pool_id(99)));
     assert_eq!(new.state, ReplicaState::Creating);
     let waits: Vec<_> = state.replicas_on_shard(NODE, ShardId(2)).copied().collect();
     let [waits] = waits.as_slice() else { panic!("{waits:?}") };
@@ -158,7 +158,7 @@ fn the_first_pools_replacement_leaves_other_shards_alone() {
     assert_eq!(state.apply(with_member(start(0, 98, 1), member.0)), Reply::Done);
     assert!(!state.node(NODE).unwrap().replacing);
     let new: Vec<_> = state.replicas_on_shard(NODE, ShardId(0)).copied().collect();
-    assert_eq!((new[0].family, new[0].pool), (volumes[0].family, pool_id(98)));
+    assert_eq!((new[0].group_id, new[0].pool), (volumes[0].group_id, pool_id(98)));
 }
 
 #[test]

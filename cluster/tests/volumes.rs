@@ -4,30 +4,30 @@ use crate::common::{
     MIB, booted, booted_with, cluster_of, create, create_sized, created, ready_volume, refused,
     register, report, volume_id,
 };
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{
     ClusterState, Command, PoolState, Refusal, RefusalCode, ReplicaState, Reply, SizeProblem,
     VolumePhase,
 };
 
-fn nodes_of(state: &ClusterState, family: FamilyId) -> Vec<u32> {
-    state.replicas_of(family).map(|replica| replica.node.0).collect()
+fn nodes_of(state: &ClusterState, group_id: GroupId) -> Vec<u32> {
+    state.replicas_of(group_id).map(|replica| replica.node.0).collect()
 }
 
 #[test]
 fn creation_to_ready() {
     let mut state = cluster_of(3);
     let volume = created(state.apply(create("data", 9, 3)));
-    assert_eq!((volume.family, volume.id), (FamilyId(1), volume_id(9)));
+    assert_eq!((volume.group_id, volume.id), (GroupId(1), volume_id(9)));
     assert_eq!(volume.replicas, [1000, 1001, 1002].map(ReplicaId));
     assert_eq!(volume.phase, VolumePhase::Creating);
-    assert_eq!(nodes_of(&state, volume.family), [1, 2, 3]);
+    assert_eq!(nodes_of(&state, volume.group_id), [1, 2, 3]);
     assert_eq!(state.replicas_on(NodeId(2)).map(|it| it.id).collect::<Vec<_>>(), [ReplicaId(1001)]);
 
     for &replica in &volume.replicas {
         assert_eq!(state.apply(Command::ReplicaReady { replica }), Reply::Done);
     }
-    assert_eq!(state.apply(Command::FamilyFormed { family: FamilyId(1) }), Reply::Done);
+    assert_eq!(state.apply(Command::GroupFormed { group_id: GroupId(1) }), Reply::Done);
     assert_eq!(state.find_volume("data").map(|it| it.phase), Some(VolumePhase::Ready));
     let by_id = volume.id.to_string();
     assert_eq!(state.find_volume(&by_id).map(|it| it.name.as_str()), Some("data"));
@@ -101,7 +101,7 @@ fn placement_needs_working_pools_with_space() {
 
     state.apply(booted_with(1, 11, 1, 1, 1 << 20));
     let volume = created(state.apply(create("a", 1, 3)));
-    assert_eq!(nodes_of(&state, volume.family), [2, 3, 1]);
+    assert_eq!(nodes_of(&state, volume.group_id), [2, 3, 1]);
 }
 
 #[test]
@@ -113,7 +113,7 @@ fn placement_goes_by_free_space_then_replicas_then_id() {
     }
     let one = |state: &mut ClusterState, name: &str, id| {
         let volume = created(state.apply(create(name, id, 1)));
-        nodes_of(state, volume.family)[0]
+        nodes_of(state, volume.group_id)[0]
     };
     assert_eq!(one(&mut state, "a", 1), 4, "most free space, lower id");
     assert_eq!(one(&mut state, "b", 2), 5, "as much free space, fewer replicas");
@@ -123,11 +123,11 @@ fn placement_goes_by_free_space_then_replicas_then_id() {
     assert_eq!(one(&mut state, "d", 4), 5, "a byte of difference is none");
     state.apply(report(5, PoolState::Ok, 4 << 30, 4 << 30));
     let volume = created(state.apply(create("e", 5, 3)));
-    assert_eq!(nodes_of(&state, volume.family), [4, 1, 2]);
+    assert_eq!(nodes_of(&state, volume.group_id), [4, 1, 2]);
     state.apply(booted_with(3, 13, 1, 1, 8 << 30));
     state.apply(booted_with(3, 14, 1, 1, 8 << 30));
     let volume = created(state.apply(create("f", 6, 3)));
-    assert_eq!(nodes_of(&state, volume.family), [3, 4, 1], "one replica per node");
+    assert_eq!(nodes_of(&state, volume.group_id), [3, 4, 1], "one replica per node");
 }
 
 #[test]
@@ -137,7 +137,7 @@ fn resize_grows_only() {
     let resize = |size_bytes| Command::ResizeVolume { volume: volume_id(1), size_bytes };
     let refusal = refused(state.apply(resize(32 * MIB)));
     assert_eq!(refusal, Refusal::VolumeNotReady { name: "a".to_owned() });
-    state.apply(Command::FamilyFormed { family: creating.family });
+    state.apply(Command::GroupFormed { group_id: creating.group_id });
 
     assert_eq!(created(state.apply(resize(32 * MIB))).size_bytes, 32 * MIB);
     let revision = state.revision();
@@ -164,7 +164,7 @@ fn deletion_waits_for_every_pool_and_frees_the_name_at_once() {
     assert_eq!(refusal, Refusal::VolumeBeingDeleted { name: "a".to_owned() });
 
     let again = created(state.apply(create("a", 2, 3)));
-    assert_eq!((again.family, again.replicas[0]), (FamilyId(2), ReplicaId(1003)));
+    assert_eq!((again.group_id, again.replicas[0]), (GroupId(2), ReplicaId(1003)));
     assert_eq!(state.apply(delete.clone()), Reply::Done, "a repeated deletion");
     assert_eq!(state.find_volume("a").map(|it| it.id), Some(again.id), "spares the new volume");
 
@@ -178,7 +178,7 @@ fn deletion_waits_for_every_pool_and_frees_the_name_at_once() {
     assert_eq!(state.replicas().count(), 3);
     assert_eq!(state.apply(removed(volume.replicas[2])), Reply::Done, "a repeated confirmation");
     assert_eq!(state.apply(delete), Reply::Done, "what is gone is deleted");
-    let formed = Command::FamilyFormed { family: volume.family };
+    let formed = Command::GroupFormed { group_id: volume.group_id };
     assert_eq!(refused(state.apply(formed)).code(), RefusalCode::NotFound);
 }
 

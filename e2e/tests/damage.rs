@@ -159,7 +159,7 @@ fn with_damage(
     cluster: &mut Cluster,
     verify: &mut Verify,
     leads: bool,
-    (volume, family): (&str, u64),
+    (volume, group_id): (&str, u64),
     kind: &str,
     pick: impl Fn(&[&Value]) -> usize,
 ) -> String {
@@ -182,7 +182,8 @@ fn with_damage(
         .map(|replica| Value::from(replica.id))
         .collect();
     let ours = |place: &&Value| {
-        place["kind"] == kind && (place["family"] == family || replicas.contains(&place["replica"]))
+        place["kind"] == kind
+            && (place["family"] == group_id || replicas.contains(&place["replica"]))
     };
     let of_pool = |place: &&Value| place["kind"] == kind && kind == "superblock";
     // What lies in the log comes in the log's order. By offset the log's end may be the middle: a

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_block::limits::{
-    FAMILY_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, REQUEST_MEMORY_BYTES,
+    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, REQUEST_MEMORY_BYTES,
 };
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
@@ -77,7 +77,7 @@ impl NodeConfig {
             raft: RaftSettings::default(),
             leader_follows_writer: true,
             leases: LeasePolicy::Required,
-            retention_bytes: FAMILY_RETENTION_BYTES_MAX,
+            retention_bytes: GROUP_RETENTION_BYTES_MAX,
             no_space_patience: Duration::from_secs(NO_SPACE_SECONDS_MAX),
             request_memory: REQUEST_MEMORY_BYTES,
             sleep_after: SLEEP_AFTER,

@@ -5,13 +5,13 @@ use std::cell::RefCell;
 use std::future::Future;
 use std::rc::Rc;
 
-use ballast_block::{FamilyId, ShardId};
+use ballast_block::{GroupId, ShardId};
 use ballast_env::Env;
 use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
-use ballast_volume::family::Family;
+use ballast_volume::volume_group::VolumeGroup;
 use tokio::sync::{mpsc, watch};
 
 use crate::admin::Admin;
@@ -175,8 +175,8 @@ impl<E: Env> Node<E> {
     }
 
     /// The family's member on this node, if it runs.
-    pub fn family(&self, family: FamilyId) -> Option<Family<E>> {
-        self.rooms.groups.family(family)
+    pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
+        self.rooms.groups.volume_group(group_id)
     }
 
     /// Which shard of its node it is.

@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{FamilyId, Level, ShardId};
+use ballast_block::{GroupId, Level, ShardId};
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Replica;
@@ -95,7 +95,7 @@ fn identity_of<E: Env>(
 }
 
 fn cluster_member<E: Env>(pool: &Pool<E>) -> Option<Replica<E>> {
-    pool.replicas().into_iter().find(|one| one.family() == FamilyId::CLUSTER)
+    pool.replicas().into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
 }
 
 /// The pool's replica of the cluster group: shard 0's has one, the others' have none.

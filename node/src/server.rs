@@ -102,7 +102,7 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
     let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*rooms;
     let tag = frame.body.first().copied().and_then(Tag::from_byte);
     let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
-    let (id, body) = (frame.family, frame.body.slice(1..));
+    let (id, body) = (frame.group_id, frame.body.slice(1..));
     let group = || groups.addressed_by(&frame);
     match tag {
         Tag::NodeReport => message(&admin.report()),

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{AlignedBuf, FamilyId, ReplicaId, Sequence};
+use ballast_block::{AlignedBuf, GroupId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use bytes::Bytes;
@@ -77,7 +77,7 @@ pub struct Located {
     /// Whose; 0 = the pool's.
     pub replica: ReplicaId,
     /// Its family; that of the cluster group for what is the pool's.
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// First byte in the pool.
     pub offset: u64,
     /// Length in bytes.
@@ -130,8 +130,8 @@ where
 }
 
 fn of_pool(kind: Kind, offset: u64, bytes: u64, whole: bool, detail: String) -> Located {
-    let (replica, family) = (ReplicaId(0), FamilyId::CLUSTER);
-    Located { kind, replica, family, offset, bytes, whole, detail }
+    let (replica, group_id) = (ReplicaId(0), GroupId::CLUSTER);
+    Located { kind, replica, group_id, offset, bytes, whole, detail }
 }
 
 struct Surveyor<F: File> {
@@ -202,11 +202,11 @@ impl<F: File + 'static> Surveyor<F> {
         let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
         let (descriptor, SlotNumber(slot)) =
             descriptor.ok_or_else(|| refused("a replica has no descriptor".into()))?;
-        let (replica, family) = (descriptor.replica, descriptor.family);
+        let (replica, group_id) = (descriptor.replica, descriptor.group_id);
         let found = |kind, offset, bytes, whole, detail| Located {
             kind,
             replica,
-            family,
+            group_id,
             offset,
             bytes,
             whole,
@@ -227,7 +227,7 @@ impl<F: File + 'static> Surveyor<F> {
             let kind = if covered { Kind::EntryCovered } else { Kind::EntryNotCovered };
             places.push(found(kind, packed.place.offset(), bytes, whole, detail));
         }
-        if family != FamilyId::CLUSTER {
+        if group_id != GroupId::CLUSTER {
             // A page begins with its checksum.
             let pages = crate::map::pages_of(&saved.map).map_err(|e| refused(e.to_owned()))?;
             for (at, crc) in pages {

@@ -273,7 +273,7 @@ fn a_full_pool_takes_overwrites_for_ever() {
 /// Ten families take turns in no order; each gives up its log only when it is asked to, once in a
 /// while. What they hold together is nearly what the pool takes, overwritten twenty times.
 #[test]
-fn several_families_overwrite_for_ever_and_the_log_stays_bounded() {
+fn several_groups_overwrite_for_ever_and_the_log_stays_bounded() {
     run(async {
         let env = MemoryEnv::default();
         store::format(&env, &path()).await;
@@ -292,10 +292,10 @@ fn several_families_overwrite_for_ever_and_the_log_stays_bounded() {
             let (state, number) = support::splitmix(random);
             random = state;
             // Half of the writes go to one family: the others retain old entries.
-            let family = if number % 2 == 0 { 0 } else { (number >> 8) as usize % 10 };
-            let (machine, slot) = (&machines[family], (number >> 32) % slots);
-            let entry = write(next[family], slot * 16, blocks(count, number));
-            next[family] += 1;
+            let group_id = if number % 2 == 0 { 0 } else { (number >> 8) as usize % 10 };
+            let (machine, slot) = (&machines[group_id], (number >> 32) % slots);
+            let entry = write(next[group_id], slot * 16, blocks(count, number));
+            next[group_id] += 1;
             append(&machine.replica, vec![entry]).await.unwrap();
             machine.replica.wait_for_map_memory().await.unwrap();
             apply_all(machine).await;

@@ -31,8 +31,8 @@ use ballast_node::offline::format;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
 use ballast_node::shards::{self, ShardWiring};
 use ballast_raft_store::replica::{ReadContent, ReadError};
-use ballast_volume::family::Family;
 use ballast_volume::state::ROOT_BRANCH;
+use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
@@ -157,10 +157,10 @@ impl Ballast {
     }
 
     /// The volume's member on machine `id`, if its shard got that far.
-    pub fn member(&self, id: NodeId, volume: usize) -> Option<Family<SimEnv>> {
+    pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup<SimEnv>> {
         let node = self.shard(id, self.shard_of(id, volume)?)?;
-        let family = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.family;
-        node.family(family)
+        let group_id = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.group_id;
+        node.volume_group(group_id)
     }
 
     /// The pool of a shard is gone from its machine, whose next start formats it anew; a first pool
@@ -523,25 +523,25 @@ impl Ballast {
     }
 
     async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
-        let family = self.member(id, volume)?;
+        let member = self.member(id, volume)?;
         // A node that lags may know the name as that of a deleted volume.
         let of_name = self.nodes().filter_map(|node| self.member(node, volume));
-        let newest = of_name.map(|member| member.group().replica().family()).max();
-        let own = family.group().replica();
-        if own.is_draining() || Some(own.family()) != newest {
+        let newest = of_name.map(|member| member.group().replica().group_id()).max();
+        let own = member.group().replica();
+        if own.is_draining() || Some(own.group_id()) != newest {
             return None;
         }
-        let applied = family.group().applied_id()?.1;
+        let applied = member.group().applied_id()?.1;
         let is_claimed = volume >= self.0.sizes.volumes;
         let blocks = if is_claimed { claim::USED_BLOCKS } else { self.0.sizes.volume_blocks };
-        let digest = match digest(&family, blocks).await {
+        let digest = match digest(&member, blocks).await {
             Ok(digest) => Some(digest),
             // It is brought back when somebody needs it.
             Err(ReadError::Damaged { .. }) => None,
             Err(_) => return None,
         };
         // What was applied while the blocks were read would make the digest one of no position.
-        (family.group().applied_id()?.1 == applied).then_some(ReplicaView {
+        (member.group().applied_id()?.1 == applied).then_some(ReplicaView {
             volume,
             applied,
             digest,
@@ -551,14 +551,14 @@ impl Ballast {
 
 /// A digest of all blocks. Blocks of zeros add nothing to it: whether a place was never written or
 /// holds zeros is no difference to a host.
-async fn digest(family: &Family<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
+async fn digest(member: &VolumeGroup<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
     const STEP: u32 = 256;
     let mut digest = 0_u64;
     let mut start = 0;
     while start < blocks {
         let range = BlockRange::new(start, STEP.min((blocks - start) as u32));
         let mut block = start;
-        for part in family.group().replica().read(ROOT_BRANCH, range).await? {
+        for part in member.group().replica().read(ROOT_BRANCH, range).await? {
             if let ReadContent::Data(data) = &part.content {
                 for (block, bytes) in (block..).zip(data.chunks(BLOCK_SIZE)) {
                     if !stamp::is_zero(bytes) {

@@ -16,7 +16,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_node::admin::Replacement;
 use ballast_node::node::Node;
 use ballast_node::offline::recover::{Plan, RecoverError};
-use ballast_volume::family::Family;
+use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 
@@ -182,7 +182,7 @@ impl Scene {
     }
 
     /// The volume's member on that node, which must run.
-    pub fn member(&self, id: NodeId) -> Family<SimEnv> {
+    pub fn member(&self, id: NodeId) -> VolumeGroup<SimEnv> {
         self.ballast.member(id, self.volume()).expect("the volume's member runs there")
     }
 

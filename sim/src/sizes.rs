@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_block::limits::{FAMILY_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
+use ballast_block::limits::{GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 use ballast_node::Reads;
 use ballast_node::config::RISE_AFTER;
 use ballast_node::config::SLEEP_AFTER;
@@ -57,7 +57,7 @@ impl Default for Sizes {
             shards: 1,
             pool_bytes: 1 << 30,
             replicas: 3,
-            retention_bytes: FAMILY_RETENTION_BYTES_MAX,
+            retention_bytes: GROUP_RETENTION_BYTES_MAX,
             volumes: 1,
             volume_blocks: 1024,
             claims: 0,
@@ -97,7 +97,7 @@ impl Sizes {
             shards,
             pool_bytes: mib << 20,
             replicas,
-            retention_bytes: *rng.pick(&[FAMILY_RETENTION_BYTES_MAX, 8 << 20, 1 << 20]),
+            retention_bytes: *rng.pick(&[GROUP_RETENTION_BYTES_MAX, 8 << 20, 1 << 20]),
             // One on each shard at least.
             volumes: (*rng.pick(&[1, 1, 1, 2, 3])).max(shards as usize),
             // More than a small pool holds. With several replicas only where each pool has all: else a

@@ -21,8 +21,8 @@ const FORMED_MS: u64 = 24;
 fn former(scene: &Scene, asked: NodeId, name: &str) -> Option<NodeId> {
     let node = scene.node(asked);
     let state = node.admin().cluster_state();
-    let family = state.volume_by_name(name)?.family;
-    state.replicas_of(family).next().map(|replica| replica.node)
+    let group_id = state.volume_by_name(name)?.group_id;
+    state.replicas_of(group_id).next().map(|replica| replica.node)
 }
 
 /// A host that can use the volume through a node, and has written something.
@@ -147,7 +147,7 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
     let node = scene.node(asked);
     let state = node.admin().cluster_state();
     let Some(volume) = state.volume_by_name(name) else { return Vec::new() };
-    state.replicas_of(volume.family).copied().collect()
+    state.replicas_of(volume.group_id).copied().collect()
 }
 
 /// A node dies before it has made its replica, and then a disk is lost. Too few replicas are there to give that one a

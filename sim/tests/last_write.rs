@@ -193,8 +193,9 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeI
     scene.start_node(N2);
     if elector == N3 {
         // Node 2 has to hear from node 1 that its last write counts.
-        let family = scene.member(N1).group().replica().family();
-        let runs = || scene.ballast.running(N2).is_some_and(|it| it.family(family).is_some());
+        let group_id = scene.member(N1).group().replica().group_id();
+        let runs =
+            || scene.ballast.running(N2).is_some_and(|it| it.volume_group(group_id).is_some());
         scene.until("node 2 takes part", runs).await;
         scene.set_isolated(N1, true);
         scene.start_node(N3);

@@ -5,8 +5,8 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Origin;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::scene::{Scene, play};
-use ballast_volume::family::{ExecuteError, OperationReply};
 use ballast_volume::split::Operation;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
 /// A follower may have applied a write that its leader has not applied yet. Were its word taken for a retry, the next
 /// read, which the leader answers, would miss what was acknowledged.

@@ -21,8 +21,8 @@ use ballast_raft_store::entry::Command;
 use ballast_raft_store::types::{ApplyReply, LogId};
 use tokio::sync::Notify;
 
-use crate::family::Inner;
 use crate::group::{Group, Proposal, ProposeError};
+use crate::volume_group::Inner;
 
 /// The rounds of a family.
 #[derive(Default)]
@@ -222,11 +222,11 @@ impl WriteBatcher {
 }
 
 /// Ends the rounds in which nobody comes any more.
-pub(crate) async fn run_timer<E: Env>(family: Weak<Inner<E>>, batcher: Rc<WriteBatcher>) {
+pub(crate) async fn run_timer<E: Env>(member: Weak<Inner<E>>, batcher: Rc<WriteBatcher>) {
     loop {
         batcher.changed.notified().await;
         loop {
-            let Some(inner) = family.upgrade() else { return };
+            let Some(inner) = member.upgrade() else { return };
             let (env, now) = (inner.group.env().clone(), inner.group.env().now());
             let due = batcher.state.borrow().batches.due(now);
             match due {

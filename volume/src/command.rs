@@ -8,15 +8,15 @@ use crate::content::Content;
 
 /// A control command as it stands in the log.
 #[derive(Clone, PartialEq, Message)]
-pub struct FamilyCommandV1 {
+pub struct VolumeCommandV1 {
     /// What is asked; an unknown command halts the replica, it is never skipped.
-    #[prost(oneof = "FamilyCommand", tags = "1, 2, 3, 4, 7")]
-    pub command: Option<FamilyCommand>,
+    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7")]
+    pub command: Option<VolumeCommand>,
 }
 
 /// What a control command asks.
 #[derive(Clone, PartialEq, prost::Oneof)]
-pub enum FamilyCommand {
+pub enum VolumeCommand {
     /// Makes an attachment the volume's writer.
     #[prost(message, tag = "1")]
     Attach(AttachV1),
@@ -165,10 +165,10 @@ impl ControlReply {
     }
 }
 
-impl FamilyCommand {
+impl VolumeCommand {
     /// As bytes of the log.
     pub fn to_log(self) -> Bytes {
-        FamilyCommandV1 { command: Some(self) }.encode_to_vec().into()
+        VolumeCommandV1 { command: Some(self) }.encode_to_vec().into()
     }
 }
 

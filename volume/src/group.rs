@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
@@ -70,10 +70,10 @@ const RESYNC_MS_MAX: u64 = 6 * 3600 * 1000;
 
 impl RaftSettings {
     /// `restore` is a planted bug, never on outside the simulator.
-    fn config(&self, family: FamilyId, restore: bool) -> Arc<Config> {
+    fn config(&self, group_id: GroupId, restore: bool) -> Arc<Config> {
         let ms = |duration: Duration| u64::try_from(duration.as_millis()).expect("short");
         let config = Config {
-            cluster_name: family.to_string(),
+            cluster_name: group_id.to_string(),
             heartbeat_interval: ms(self.heartbeat),
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
@@ -98,18 +98,18 @@ impl RaftSettings {
 #[derive(Debug, Error)]
 pub enum StartGroupError {
     /// Its state can't be read.
-    #[error("can't start {family}: {problem}")]
+    #[error("can't start {group_id}: {problem}")]
     StateUnreadable {
         /// The group.
-        family: FamilyId,
+        group_id: GroupId,
         /// What is wrong with it.
         problem: DecodeStateError,
     },
     /// openraft refused its storage.
-    #[error("can't start {family}: {problem}")]
+    #[error("can't start {group_id}: {problem}")]
     RaftRefused {
         /// The group.
-        family: FamilyId,
+        group_id: GroupId,
         /// What openraft said.
         problem: String,
     },
@@ -219,14 +219,14 @@ impl<E: Env> Group<E> {
         N: RaftNetworkFactory<TypeConfig> + NotesAcks,
         N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
     {
-        let family = replica.family();
+        let group_id = replica.group_id();
         let applied = Rc::new(watch::Sender::new(None));
         let machine = StateMachine::new(replica.clone(), machine, applied.clone(), checkpoint)
-            .map_err(|problem| StartGroupError::StateUnreadable { family, problem })?;
-        let refused = |problem: String| StartGroupError::RaftRefused { family, problem };
+            .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
+        let refused = |problem: String| StartGroupError::RaftRefused { group_id, problem };
         let acks = network.acks();
         let fresh = is_fresh(&replica).await.map_err(|error| refused(error.to_string()))?;
-        let config = settings.config(family, env.is_planted(PlantedBug::LeaderRestore));
+        let config = settings.config(group_id, env.is_planted(PlantedBug::LeaderRestore));
         let raft = Raft::new(replica.id().0, config, network, replica.log(), machine)
             .await
             .map_err(|error| refused(error.to_string()))?;
@@ -352,22 +352,22 @@ impl<E: Env> Group<E> {
     /// # Errors
     /// [`ProposeError::Stopped`].
     pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), ProposeError> {
-        let family = self.inner.replica.family();
+        let group_id = self.inner.replica.group_id();
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => {
-                tracing::error!(%family, %error, "can't form group");
+                tracing::error!(family = %group_id, %error, "can't form group");
                 return Err(ProposeError::Stopped);
             }
         }
         match self.inner.replica.settle_log().await {
             Ok(true) => Ok(()),
             Ok(false) => {
-                tracing::error!(%family, "can't form group: this replica has a vote and no log");
+                tracing::error!(family = %group_id, "can't form group: this replica has a vote and no log");
                 Err(ProposeError::Stopped)
             }
             Err(error) => {
-                tracing::error!(%family, %error, "can't form group");
+                tracing::error!(family = %group_id, %error, "can't form group");
                 Err(ProposeError::Stopped)
             }
         }
@@ -515,11 +515,11 @@ impl<E: Env> Group<E> {
         self.inner._tasks.borrow_mut().clear();
         // In a task of its own, as the caller may be dropped: after a shutdown that was cut short, openraft
         // panics in whoever uses the group next.
-        let (raft, family) = (self.inner.raft.clone(), self.inner.replica.family());
+        let (raft, group_id) = (self.inner.raft.clone(), self.inner.replica.group_id());
         let (done, stopped) = oneshot::channel::<()>();
         self.inner.env.spawn(async move {
             if let Err(error) = raft.shutdown().await {
-                tracing::error!(%family, %error, "group ended badly");
+                tracing::error!(family = %group_id, %error, "group ended badly");
             }
             drop(done);
         });

@@ -7,11 +7,11 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{FAMILY_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX, TRANSFER_BLOCKS_MAX};
+use ballast_block::limits::{GROUP_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX, TRANSFER_BLOCKS_MAX};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 /// Blocks of payload that may be on their way, at most.
-const MOST: usize = FAMILY_INFLIGHT_BYTES_MAX / BLOCK_SIZE;
+const MOST: usize = GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE;
 
 /// The same, however slow it is: one largest write on its way, and one behind it.
 const LEAST: usize = 2 * TRANSFER_BLOCKS_MAX;

@@ -16,7 +16,7 @@ use prost::Message;
 use tokio::sync::watch;
 
 use crate::machine::{DecodeStateError, Machine, StateMachine};
-use crate::state::{FamilyState, FoundingV1};
+use crate::state::{FoundingV1, VolumeState};
 
 /// A volume as one replica has it.
 #[derive(Clone, Debug)]
@@ -45,7 +45,7 @@ pub struct OfflineVolume {
 pub async fn bring_up<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
     let founding = FoundingV1::decode(replica.descriptor().bytes)
         .map_err(|error| DecodeStateError(error.to_string()))?;
-    let state = Rc::new(RefCell::new(FamilyState::new(&founding)));
+    let state = Rc::new(RefCell::new(VolumeState::new(&founding)));
     let stopped = replay(replica, state.clone()).await?;
     let mut log = replica.log();
     let vote = log.read_vote().await.map_err(unreadable)?;

@@ -9,15 +9,15 @@ use ballast_env::Env;
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{ReadContent, ReadError, ReadPart as StoredPart};
 
-use crate::family::{ExecuteError, Family, OperationReply};
 use crate::read_gate::Reads;
 use crate::stages;
 use crate::state::ROOT_BRANCH;
+use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 
 /// Rounds of repair of one read: damage may be found block by block, or strike again.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-impl<E: Env> Family<E> {
+impl<E: Env> VolumeGroup<E> {
     pub(crate) async fn read(
         &self,
         origin: &Origin,
@@ -120,13 +120,13 @@ impl<E: Env> Family<E> {
         damaged: ballast_raft_store::replica::DamagedBlock,
     ) -> Result<(), ExecuteError> {
         let replica = self.inner.group.replica();
-        let fetched = self.inner.services.fetch_block(replica.family(), damaged).await;
+        let fetched = self.inner.services.fetch_block(replica.group_id(), damaged).await;
         let Some(payload) = fetched else {
-            tracing::error!(family = %replica.family(), ?damaged, "no replica has this block");
+            tracing::error!(family = %replica.group_id(), ?damaged, "no replica has this block");
             return Err(IoError::Damaged.into());
         };
         replica.repair(damaged, payload).await.map_err(|error| {
-            tracing::error!(family = %replica.family(), ?damaged, %error, "can't repair block");
+            tracing::error!(family = %replica.group_id(), ?damaged, %error, "can't repair block");
             ExecuteError::Failed(IoError::Damaged)
         })
     }

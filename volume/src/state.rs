@@ -11,8 +11,8 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::command::{
-    AttachV1, ControlReply, DetachV1, FamilyCommand, FamilyCommandV1, Refusal, ResizeV1,
-    SetContentUnderV1, SetContentV1, SetLeasesV1, Writer,
+    AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentUnderV1, SetContentV1,
+    SetLeasesV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
 use crate::leases::{LeaseTable, LeaseTableV1};
@@ -56,7 +56,7 @@ pub struct FoundingV1 {
 }
 
 /// A family's replicated state.
-pub struct FamilyState {
+pub struct VolumeState {
     founding_size: u64,
     sequence: Sequence,
     size: u64,
@@ -66,7 +66,7 @@ pub struct FamilyState {
     content: ContentRecord,
 }
 
-impl FamilyState {
+impl VolumeState {
     /// The state at creation.
     pub fn new(founding: &FoundingV1) -> Self {
         Self {
@@ -138,25 +138,25 @@ impl FamilyState {
 
     /// Applies a control command. `None` if this program does not understand it.
     fn control(&mut self, bytes: &Bytes) -> Option<ControlReply> {
-        let command = FamilyCommandV1::decode(bytes.clone()).ok()?.command?;
+        let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
         Some(match command {
-            FamilyCommand::Attach(attach) => match self.attach(&attach) {
+            VolumeCommand::Attach(attach) => match self.attach(&attach) {
                 Ok(generation) => ControlReply { generation: generation.0, ..self.reply(Ok(())) },
                 Err(refusal) => self.reply(Err(refusal)),
             },
-            FamilyCommand::Detach(DetachV1 { attachment, generation }) => {
+            VolumeCommand::Detach(DetachV1 { attachment, generation }) => {
                 self.writers.remove(AttachmentId(attachment), Generation(generation));
                 self.reply(Ok(()))
             }
-            FamilyCommand::Resize(ResizeV1 { size }) => {
+            VolumeCommand::Resize(ResizeV1 { size }) => {
                 let outcome = self.resize(size);
                 self.reply(outcome)
             }
-            FamilyCommand::SetLeases(leases) => {
+            VolumeCommand::SetLeases(leases) => {
                 self.set_leases(&leases);
                 self.reply(Ok(()))
             }
-            FamilyCommand::SetContent(SetContentUnderV1 { content, epoch }) => {
+            VolumeCommand::SetContent(SetContentUnderV1 { content, epoch }) => {
                 let SetContentV1 { kind, fs_type } = content?;
                 let content = Content::from_kind(kind, &fs_type)?;
                 let outcome = self.set_content(content, Author::under(Epoch::new(epoch)));
@@ -233,7 +233,7 @@ impl FamilyState {
     }
 }
 
-impl Machine for FamilyState {
+impl Machine for VolumeState {
     fn decide(&mut self, command: &Command) -> Decision {
         let end_block = match &command.body {
             Body::Control(bytes) => {

@@ -17,10 +17,10 @@ use bytes::Bytes;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::SemaphorePermit;
 
-use crate::family::{ExecuteError, Family, OperationReply, Reservation, SpaceRequest};
 use crate::read::end_block;
 use crate::stages;
 use crate::state::ROOT_BRANCH;
+use crate::volume_group::{ExecuteError, OperationReply, Reservation, SpaceRequest, VolumeGroup};
 
 /// Blocks of a trim whose contents are counted, which reads their map. A longer one is taken for full.
 const COUNTED_BLOCKS_MAX: u64 = 4096;
@@ -32,7 +32,7 @@ enum Over {
     Zeroes,
 }
 
-impl<E: Env> Family<E> {
+impl<E: Env> VolumeGroup<E> {
     pub(crate) async fn write(
         &self,
         origin: Origin,

@@ -174,7 +174,7 @@ pub fn ready_volume(state: &mut ClusterState, name: &str, id: u8, replicas: u32)
     for &replica in &volume.replicas {
         assert_eq!(state.apply(Command::ReplicaReady { replica }), Reply::Done);
     }
-    assert_eq!(state.apply(Command::FamilyFormed { family: volume.family }), Reply::Done);
+    assert_eq!(state.apply(Command::GroupFormed { group_id: volume.group_id }), Reply::Done);
     state.volume(volume.id).expect("it was created").clone()
 }
 

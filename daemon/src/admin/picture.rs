@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{FamilyId, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_node::cluster::{
     ClusterState, Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState,
     Volume, VolumePhase,
@@ -85,7 +85,7 @@ impl Picture {
             }
         }
         for report in picture.reports.values_mut().flat_map(Reports::values_mut) {
-            report.replicas.sort_by_key(|replica| replica.family);
+            report.replicas.sort_by_key(|replica| replica.group_id);
         }
         Ok(picture)
     }
@@ -114,15 +114,16 @@ impl Picture {
 
     /// What a replica's own node says of it.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
-        let mut here = self.reports_of(replica.node).filter_map(|it| of_family(it, replica.family));
+        let mut here =
+            self.reports_of(replica.node).filter_map(|it| of_group(it, replica.group_id));
         here.find(|live| live.replica == replica.id.0)
     }
 
     /// The node that leads a family and what it says of its replica: of two that think so, the
     /// one in the newer term. Without a majority that follows it there is none.
-    pub fn leader(&self, family: FamilyId) -> Option<(NodeId, &ReplicaReportV1)> {
+    pub fn leader(&self, group_id: GroupId) -> Option<(NodeId, &ReplicaReportV1)> {
         let reports = self.reports.values().flatten();
-        let all = reports.filter_map(|(node, report)| Some((*node, of_family(report, family)?)));
+        let all = reports.filter_map(|(node, report)| Some((*node, of_group(report, group_id)?)));
         all.filter(|(_, replica)| replica.role == "leader" && !replica.alone)
             .max_by_key(|(_, replica)| replica.term)
     }
@@ -134,7 +135,7 @@ impl Picture {
 
     /// Replicas of a volume that are in sync on other pools than that.
     pub fn in_sync_without(&self, volume: &Volume, pool: PoolId) -> usize {
-        let others = self.state.replicas_of(volume.family).filter(|it| it.pool != pool);
+        let others = self.state.replicas_of(volume.group_id).filter(|it| it.pool != pool);
         others.filter(|it| it.state == ReplicaState::Ready && self.in_sync(it)).count()
     }
 
@@ -144,13 +145,13 @@ impl Picture {
         let others = all.filter(|(node, _)| **node != without);
         let is_in_sync = |report: &NodeReportV1| {
             let mut replicas = report.replicas.iter();
-            replicas.any(|it| it.family == FamilyId::CLUSTER.0 && self.says_in_sync(it))
+            replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && self.says_in_sync(it))
         };
         others.filter(|(_, report)| is_in_sync(report)).count()
     }
 
     fn says_in_sync(&self, live: &ReplicaReportV1) -> bool {
-        let leader = self.leader(FamilyId(live.family));
+        let leader = self.leader(GroupId(live.group_id));
         leader.is_some_and(|(_, leader)| leader.says_in_sync(live))
     }
 
@@ -159,10 +160,10 @@ impl Picture {
         if volume.phase != VolumePhase::Ready || !self.reports.contains_key(&volume.shard) {
             return api::VolumeHealth::Unspecified;
         }
-        if self.leader(volume.family).is_none() {
+        if self.leader(volume.group_id).is_none() {
             return api::VolumeHealth::Unavailable;
         }
-        let replicas = self.state.replicas_of(volume.family);
+        let replicas = self.state.replicas_of(volume.group_id);
         let good = replicas.filter(|it| it.state == ReplicaState::Ready && self.in_sync(it));
         match count(good.count()) >= volume.replica_count {
             true => api::VolumeHealth::Ok,
@@ -183,9 +184,9 @@ impl Picture {
             size_bytes: volume.size_bytes,
             replicas: volume.replica_count,
             phase: phase.into(),
-            family: volume.family.0,
+            family: volume.group_id.0,
             created_at_ms: volume.created_at_ms,
-            leader_node: self.leader(volume.family).map_or(0, |(node, _)| node.0),
+            leader_node: self.leader(volume.group_id).map_or(0, |(node, _)| node.0),
             health: self.health(volume).into(),
             shard: volume.shard.0,
             leases: volume.leases.iter().map(|lease| api_lease(volume, lease)).collect(),
@@ -196,8 +197,8 @@ impl Picture {
 
     /// What a volume holds, by its leader; without one, by the replica that has applied most.
     fn used_by(&self, volume: &Volume) -> Option<u64> {
-        self.leader(volume.family).and_then(|(_, leader)| leader.used_bytes).or_else(|| {
-            let reports = self.state.replicas_of(volume.family).filter_map(|it| self.report(it));
+        self.leader(volume.group_id).and_then(|(_, leader)| leader.used_bytes).or_else(|| {
+            let reports = self.state.replicas_of(volume.group_id).filter_map(|it| self.report(it));
             let counted = reports.filter_map(|it| Some((it.applied_index, it.used_bytes?)));
             counted.max().map(|(_, used_bytes)| used_bytes)
         })
@@ -205,7 +206,7 @@ impl Picture {
 
     /// How far a replica has come, while it copies blocks from its leader.
     pub fn rebuild(&self, replica: &Replica) -> Option<api::Rebuild> {
-        let (_, leader) = self.leader(replica.family)?;
+        let (_, leader) = self.leader(replica.group_id)?;
         let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0)?;
         let &RebuildV1 { done_bytes, left_bytes, bytes_per_second, .. } = found;
         let seconds_left = left_bytes.checked_div(bytes_per_second);
@@ -214,19 +215,19 @@ impl Picture {
 
     /// Who may write to a volume, as its leader says.
     pub fn writers_of(&self, volume: &Volume) -> Vec<api::Writer> {
-        let leader = self.leader(volume.family).into_iter();
+        let leader = self.leader(volume.group_id).into_iter();
         let writers = leader.flat_map(|(_, report)| &report.writers);
         writers.map(|it| api::Writer { node: it.node, epoch: it.epoch }).collect()
     }
 
     /// A volume's replicas.
     pub fn replicas_of(&self, volume: &Volume) -> Vec<api::Replica> {
-        self.state.replicas_of(volume.family).map(|replica| self.replica(replica)).collect()
+        self.state.replicas_of(volume.group_id).map(|replica| self.replica(replica)).collect()
     }
 
     /// A replica.
     pub fn replica(&self, replica: &Replica) -> api::Replica {
-        let volume = self.state.volume_of_family(replica.family);
+        let volume = self.state.volume_of_group(replica.group_id);
         let state = match replica.state {
             ReplicaState::Creating => api::ReplicaState::Creating,
             ReplicaState::Ready => api::ReplicaState::Ready,
@@ -259,7 +260,7 @@ impl Picture {
         if let Some(rebuild) = self.rebuild(replica) {
             return rebuild.left_bytes;
         }
-        let Some((_, leader)) = self.leader(replica.family) else { return 0 };
+        let Some((_, leader)) = self.leader(replica.group_id) else { return 0 };
         if leader.replica == replica.id.0 || leader.last_index == 0 {
             return 0;
         }
@@ -285,7 +286,7 @@ impl Picture {
             None => api::NodeLiveness::Down,
         };
         let kept = |replica: &&Replica| replica.state != ReplicaState::Removed;
-        let leads = |it: &ReplicaReportV1| it.family != 0 && it.role == "leader" && !it.alone;
+        let leads = |it: &ReplicaReportV1| it.group_id != 0 && it.role == "leader" && !it.alone;
         let live = self.reports_of(node.id).flat_map(|report| &report.replicas);
         let leaders = live.filter(|replica| leads(replica)).count();
         let working = self.state.pools_on(node.id).filter(|pool| pool.state == PoolState::Ok);
@@ -373,8 +374,8 @@ impl Picture {
 }
 
 /// A shard runs one replica of a family at most, and [`Picture::take`] has sorted them.
-fn of_family(report: &NodeReportV1, family: FamilyId) -> Option<&ReplicaReportV1> {
-    let at = report.replicas.binary_search_by_key(&family.0, |replica| replica.family).ok()?;
+fn of_group(report: &NodeReportV1, group_id: GroupId) -> Option<&ReplicaReportV1> {
+    let at = report.replicas.binary_search_by_key(&group_id.0, |replica| replica.group_id).ok()?;
     report.replicas.get(at)
 }
 

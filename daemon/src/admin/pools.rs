@@ -117,7 +117,7 @@ fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
         return Ok(());
     }
     for volume in picture.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-        let is_here = picture.state.replicas_of(volume.family).any(|it| it.pool == pool.id);
+        let is_here = picture.state.replicas_of(volume.group_id).any(|it| it.pool == pool.id);
         if is_here && picture.in_sync_without(volume, pool.id) == 0 {
             return Err(Status::failed_precondition(format!(
                 "pool {} of {} serves, and no other replica of volume {:?} is known to have its data: it is not given \
@@ -134,7 +134,7 @@ fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
 fn check_can_be_missed(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     let (id, force) = (pool.id, "or take its loss with --force and --reason");
     for volume in picture.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-        let mut replicas = picture.state.replicas_of(volume.family);
+        let mut replicas = picture.state.replicas_of(volume.group_id);
         if !replicas.any(|replica| replica.pool == id) {
             continue;
         }

@@ -78,16 +78,16 @@ fn list_replicas(
         "" => None,
         name => Some(find_node(picture, name)?),
     };
-    let family = match request.volume.as_str() {
+    let group_id = match request.volume.as_str() {
         "" => None,
         name => {
             let volume = picture.state.find_volume(name);
-            Some(volume.ok_or_else(|| volume_unknown(name))?.family)
+            Some(volume.ok_or_else(|| volume_unknown(name))?.group_id)
         }
     };
     let wanted = picture.state.replicas().filter(|replica| {
         node.is_none_or(|node| node == replica.node)
-            && family.is_none_or(|family| family == replica.family)
+            && group_id.is_none_or(|group_id| group_id == replica.group_id)
     });
     let replicas = wanted.map(|replica| picture.replica(replica)).collect();
     Ok(api::ListReplicasResponse { replicas })

@@ -212,7 +212,7 @@ pub(super) mod tests {
             })) else {
                 panic!("not a volume")
             };
-            state.apply(Command::FamilyFormed { family: made.family });
+            state.apply(Command::GroupFormed { group_id: made.group_id });
             for host in 0..leases {
                 let (host, mode) = (format!("host-{host}"), LeaseMode::Readers);
                 let (read_only, force, reason, at_ms) = (true, false, String::new(), 0);

@@ -3,11 +3,11 @@
 //! Gauges and most counters are read off when somebody asks ([`Admin::collect_metrics`]): the way of
 //! a write pays for nothing but its histograms. Never decides anything.
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_raft_store::replica::Health;
-use ballast_volume::family::Family;
 use ballast_volume::group::Group;
+use ballast_volume::volume_group::VolumeGroup;
 use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
 use openraft::async_runtime::WatchReceiver;
 
@@ -153,20 +153,22 @@ impl<E: Env> Admin<E> {
             counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
             group(self, CLUSTER_GROUP, member);
         }
-        let families = self.groups.families();
-        gauge!("ballast_replicas").set(families.len() as f64);
-        for family in families {
-            let id = family.group().replica().family();
+        let volume_groups = self.groups.volume_groups();
+        gauge!("ballast_replicas").set(volume_groups.len() as f64);
+        for member in volume_groups {
+            let id = member.group().replica().group_id();
             let volume = volume_name(self, id);
-            group(self, &volume, family.group());
-            space(self, &volume, &family);
+            group(self, &volume, member.group());
+            space(self, &volume, &member);
         }
     }
 }
 
-fn volume_name<E: Env>(admin: &Admin<E>, family: FamilyId) -> String {
+fn volume_name<E: Env>(admin: &Admin<E>, group_id: GroupId) -> String {
     let state = admin.cluster.state();
-    state.volume_of_family(family).map_or_else(|| family.to_string(), |volume| volume.name.clone())
+    state
+        .volume_of_group(group_id)
+        .map_or_else(|| group_id.to_string(), |volume| volume.name.clone())
 }
 
 fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
@@ -175,12 +177,12 @@ fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
 }
 
 /// What a volume holds, and how much of it other replicas lack.
-fn space<E: Env>(admin: &Admin<E>, volume: &str, family: &Family<E>) {
-    let replica = family.group().replica();
+fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
+    let replica = member.group().replica();
     let labels = [("volume", volume.to_owned())];
-    gauge!("ballast_volume_size_bytes", &labels).set(family.state().size() as f64);
+    gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);
     gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
-    for rebuild in admin.repair.rebuilds_of(replica.family()) {
+    for rebuild in admin.repair.rebuilds_of(replica.group_id()) {
         let node = admin.cluster.state().replica(ReplicaId(rebuild.replica)).map(|it| it.node);
         let Some(node) = node else { continue };
         let labels = [("volume", volume.to_owned()), ("peer", peer_name(admin, node))];
@@ -237,9 +239,9 @@ fn pool<E: Env>(admin: &Admin<E>) {
 
 /// What hosts did through this node; and resyncs, which no volume is told apart in.
 fn volumes<E: Env>(admin: &Admin<E>) {
-    let exists = |family| admin.cluster.state().volume_of_family(family).is_some();
-    for (family, meter) in admin.hosts.meters().volumes(exists) {
-        let volume = volume_name(admin, family);
+    let exists = |group_id| admin.cluster.state().volume_of_group(group_id).is_some();
+    for (group_id, meter) in admin.hosts.meters().volumes(exists) {
+        let volume = volume_name(admin, group_id);
         for (kind, operation) in KINDS.into_iter().enumerate() {
             for (name, value) in [
                 ("ballast_volume_commands_total", &meter.commands[kind]),

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -184,8 +184,8 @@ impl<E: Env> Admin<E> {
     /// This shard's own report.
     pub(crate) fn report(&self) -> NodeReportV1 {
         let mut report = self.groups.report();
-        for replica in report.replicas.iter_mut().filter(|it| it.family != FamilyId::CLUSTER.0) {
-            replica.rebuilds = self.repair.rebuilds_of(FamilyId(replica.family));
+        for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
+            replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) =
                 self.repair.scrubs().found(ReplicaId(replica.replica));
         }

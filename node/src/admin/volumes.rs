@@ -188,10 +188,9 @@ impl<E: Env> Admin<E> {
         let mut reason = "no leader answers; check the volume's nodes".to_owned();
         while env.now() < end {
             for (leader, report) in self.reports().await {
-                let leads = report
-                    .replicas
-                    .iter()
-                    .any(|replica| replica.family == volume.family.0 && replica.role == "leader");
+                let leads = report.replicas.iter().any(|replica| {
+                    replica.group_id == volume.group_id.0 && replica.role == "leader"
+                });
                 if leads && leader == node {
                     return Ok(());
                 }
@@ -213,10 +212,10 @@ impl<E: Env> Admin<E> {
         node: NodeId,
     ) -> Result<Moved, Redirect> {
         if leader == self.config.node {
-            return self.groups.move_leader_here(volume.family, node).await;
+            return self.groups.move_leader_here(volume.group_id, node).await;
         }
         self.groups
-            .ask_to_move(volume.family, leader, MoveLeaderV1::new(node, None), CALL_MAX)
+            .ask_to_move(volume.group_id, leader, MoveLeaderV1::new(node, None), CALL_MAX)
             .await
     }
 

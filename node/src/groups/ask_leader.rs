@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{Epoch, FamilyId, NodeId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::Volume;
 use ballast_env::Env;
 use bytes::Bytes;
@@ -55,7 +55,7 @@ pub(super) async fn at_leader<E: Env, T>(
     let end = groups.env.now().after(INSTALL_MAX);
     let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
     loop {
-        if let Some(target) = search.next(|| groups.leader_candidates(volume.family)) {
+        if let Some(target) = search.next(|| groups.leader_candidates(volume.group_id)) {
             match ask(target).await {
                 Ok(reply) => return Ok(reply),
                 Err(redirect) => _ = search.failed(target, redirect),
@@ -73,19 +73,19 @@ pub(super) async fn at_leader<E: Env, T>(
 pub(super) async fn call<E: Env, M: Message + Default>(
     groups: &Groups<E>,
     target: NodeId,
-    family: FamilyId,
+    group_id: GroupId,
     body: Bytes,
 ) -> Result<M, PeerError> {
-    let frame = Frame { family, ..Frame::plain(Kind::Call, 0, body) };
+    let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, body) };
     decode(groups.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
 }
 
 impl<E: Env> Groups<E> {
     /// Where a volume's leader may be.
-    pub(crate) fn leader_candidates(&self, family: FamilyId) -> Candidates {
-        let believed = self.group(family).and_then(|group| group.leader_node());
+    pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
+        let believed = self.group(group_id).and_then(|group| group.leader_node());
         let members =
-            self.cluster.state().replicas_of(family).map(|replica| replica.node).collect();
+            self.cluster.state().replicas_of(group_id).map(|replica| replica.node).collect();
         Candidates { believed, members }
     }
 }

@@ -7,10 +7,10 @@
 
 use std::time::Duration;
 
-use ballast_block::{AttachmentId, Epoch, FamilyId, Generation, NodeId};
+use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
 use ballast_env::Env;
-use ballast_volume::command::{self, FamilyCommand, Refusal, Writer};
-use ballast_volume::family::Family;
+use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
+use ballast_volume::volume_group::VolumeGroup;
 
 use super::attach_messages::{AttachOutcome, AttachV1, AttachmentV1};
 use super::leadership::hand_over;
@@ -26,8 +26,8 @@ const ALIVE_MAX: Duration = Duration::from_millis(1500);
 
 impl<E: Env> Groups<E> {
     /// From now on a client of this node holds that attachment.
-    pub(crate) fn hold_attachment(&self, attachment: AttachmentId, family: FamilyId) {
-        let before = self.attachments.borrow_mut().insert(attachment, family);
+    pub(crate) fn hold_attachment(&self, attachment: AttachmentId, group_id: GroupId) {
+        let before = self.attachments.borrow_mut().insert(attachment, group_id);
         assert!(before.is_none(), "{attachment} is held twice");
     }
 
@@ -52,10 +52,10 @@ impl<E: Env> Groups<E> {
     /// the node of another attachment is asked whether that is alive.
     pub(crate) async fn attach_here(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         ask: AttachV1,
     ) -> Result<AttachOutcome, Redirect> {
-        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let outcome = admit(self, &member, ask).await?;
         if ask.follow && matches!(outcome, AttachOutcome::Attached { .. }) {
             follow(self, &member, NodeId(ask.node)).await;
@@ -66,19 +66,19 @@ impl<E: Env> Groups<E> {
     /// Ends an attachment, if this node leads.
     pub(crate) async fn detach_here(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         ask: AttachmentV1,
     ) -> Result<(), Redirect> {
-        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let AttachmentV1 { attachment, generation } = ask;
-        member.control(FamilyCommand::Detach(command::DetachV1 { attachment, generation })).await?;
+        member.control(VolumeCommand::Detach(command::DetachV1 { attachment, generation })).await?;
         Ok(())
     }
 }
 
 async fn admit<E: Env>(
     groups: &Groups<E>,
-    member: &Family<E>,
+    member: &VolumeGroup<E>,
     ask: AttachV1,
 ) -> Result<AttachOutcome, Redirect> {
     let AttachV1 { attachment, node, epoch, .. } = ask;
@@ -104,7 +104,7 @@ async fn admit<E: Env>(
         return Ok(AttachOutcome::Held(writer.node));
     }
     let command = command::AttachV1 { attachment, node, seen_generation, epoch };
-    let reply = member.control(FamilyCommand::Attach(command)).await?;
+    let reply = member.control(VolumeCommand::Attach(command)).await?;
     match reply.refusal() {
         None => Ok(attached(Generation(reply.generation), reply.size)),
         Some(Refusal::NotLeased) => Ok(AttachOutcome::NotLeased),
@@ -130,8 +130,8 @@ async fn speaks_for<E: Env>(groups: &Groups<E>, writer: Writer) -> bool {
 }
 
 /// Hands the lead to the node that serves the writer, if it has a replica in sync. Best effort.
-async fn follow<E: Env>(groups: &Groups<E>, family: &Family<E>, node: NodeId) {
+async fn follow<E: Env>(groups: &Groups<E>, member: &VolumeGroup<E>, node: NodeId) {
     if groups.config.leader_follows_writer && node != groups.config.node {
-        let _ = hand_over(family.group(), node).await;
+        let _ = hand_over(member.group(), node).await;
     }
 }

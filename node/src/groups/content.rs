@@ -3,12 +3,12 @@
 //! Guarantee **never-format-data**: a host formats only after this record has become
 //! [`Content::Formatting`] for it. The volume's log decides; this file only carries the request.
 
-use ballast_block::{Epoch, FamilyId, VolumeId};
+use ballast_block::{Epoch, GroupId, VolumeId};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
-use ballast_volume::command::{FamilyCommand, Refusal, SetContentUnderV1, SetContentV1};
+use ballast_volume::command::{Refusal, SetContentUnderV1, SetContentV1, VolumeCommand};
 use ballast_volume::content::{Author, Content};
-use ballast_volume::family::Family;
+use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use super::ask_leader::{LeaseError, at_leader, call};
@@ -111,10 +111,10 @@ impl<E: Env> Groups<E> {
         let ask = ContentAskV1 { kind, fs_type, epoch: Epoch::encode(by.lease()) };
         let attempt = async |target| {
             if target == self.config.node {
-                return self.content_here(known.family, ask.clone()).await;
+                return self.content_here(known.group_id, ask.clone()).await;
             }
             ContentReplyV1::outcome(
-                call(self, target, known.family, Tag::Content.message(&ask)).await?,
+                call(self, target, known.group_id, Tag::Content.message(&ask)).await?,
             )
         };
         let outcome = at_leader(self, &known, attempt).await?;
@@ -127,10 +127,10 @@ impl<E: Env> Groups<E> {
     /// The leader's side of [`Self::set_content`].
     pub(crate) async fn content_here(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         ask: ContentAskV1,
     ) -> Result<ContentOutcome, Redirect> {
-        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         if ask.kind == 0 {
             return read(&member).await;
         }
@@ -139,7 +139,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-async fn read<E: Env>(member: &Family<E>) -> Result<ContentOutcome, Redirect> {
+async fn read<E: Env>(member: &VolumeGroup<E>) -> Result<ContentOutcome, Redirect> {
     member.group().wake_and_pass_gate().await?;
     let state = member.state();
     let (content, ever_written) = state.content();
@@ -149,7 +149,7 @@ async fn read<E: Env>(member: &Family<E>) -> Result<ContentOutcome, Redirect> {
 
 async fn propose<E: Env>(
     groups: &Groups<E>,
-    member: &Family<E>,
+    member: &VolumeGroup<E>,
     content: Content,
     lease: Option<Epoch>,
 ) -> Result<ContentOutcome, Redirect> {
@@ -161,7 +161,7 @@ async fn propose<E: Env>(
         content: Some(SetContentV1::of(&content)),
         epoch: Epoch::encode(lease),
     };
-    let applied = member.control(FamilyCommand::SetContent(command)).await?;
+    let applied = member.control(VolumeCommand::SetContent(command)).await?;
     let (refused, ever_written) = (applied.refusal().is_some(), applied.ever_written);
     let mut reply = ContentReply { refused, content: applied.content(), ever_written };
     if groups.env.is_planted(PlantedBug::LooseFormatting) && reply.content == Content::Raw {

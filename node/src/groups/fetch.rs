@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, Payload, ReplicaId};
+use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_env::Env;
 use ballast_raft_store::entry::{Body, WriteData};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
@@ -68,13 +68,13 @@ impl<E: Env> Groups<E> {
     /// Asks the other replicas in turn for their copy of a block that is damaged here.
     pub(crate) async fn fetch_block(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         wanted: DamagedBlock,
     ) -> Option<Payload> {
         let own = self.config.node;
         let peers: Vec<(NodeId, ReplicaId)> = {
             let state = self.cluster.state();
-            let replicas = state.replicas_of(family).filter(|replica| replica.node != own);
+            let replicas = state.replicas_of(group_id).filter(|replica| replica.node != own);
             replicas.map(|replica| (replica.node, replica.id)).collect()
         };
         let ask = BlockV1 {
@@ -85,7 +85,7 @@ impl<E: Env> Groups<E> {
         };
         for (node, to) in peers {
             let plain = Frame::plain(Kind::Call, 0, Tag::Block.message(&ask));
-            let frame = Frame { family, to, ..plain };
+            let frame = Frame { group_id, to, ..plain };
             match self.links.call(node, Lane::Data, frame, FETCH_MAX).await {
                 Ok(reply) => {
                     if let Some(payload) = reply.payload.into_iter().next() {
@@ -121,7 +121,7 @@ impl<E: Env> Groups<E> {
     ) -> Result<Told, PeerError> {
         let ask = EntryV1 { term: term_of(&id), index: id.index };
         let plain = Frame::plain(Kind::Call, 0, Tag::Entry.message(&ask));
-        let frame = Frame { family: replica.family(), from: replica.id(), to, ..plain };
+        let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..plain };
         let reply = match self.links.call(node, Lane::Data, frame, longest).await {
             // Its pool was replaced since, or it never had the replica.
             Err(PeerError::ReplicaNotHere) => return Ok(Told::Nothing),
@@ -143,7 +143,7 @@ impl<E: Env> Groups<E> {
         frame: &Frame,
         ask: EntryV1,
     ) -> Result<(Bytes, Vec<Bytes>), PeerError> {
-        let replica = self.pool.replica(frame.to).filter(|one| one.family() == frame.family);
+        let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
         let replica = replica.ok_or(PeerError::ReplicaNotHere)?;
         let unreadable = |error: std::io::Error| PeerError::Refused(error.to_string());
         if let Some(payload) = entry_payload(&replica, ask).await.map_err(unreadable)? {

@@ -73,7 +73,7 @@ pub(crate) async fn tell_end<E: Env>(
     let message = ForgottenV1 { term, entry_term: term_of(&last), entry_index: last.index };
     let told = members.iter().map(async |(to, connection)| {
         let plain = Frame::plain(Kind::Call, 0, Tag::LogEnd.message(&message));
-        let frame = Frame { family: group.replica().family(), to: *to, ..plain };
+        let frame = Frame { group_id: group.replica().group_id(), to: *to, ..plain };
         let answer = connection.call(&groups.env, frame, ANSWER_MAX).await;
         let votes = votes(*to, &answer);
         (to.0, votes || answer.is_ok(), votes)

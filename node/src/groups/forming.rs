@@ -8,7 +8,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId};
+use ballast_block::{GroupId, NodeId};
 use ballast_cluster::{Command, Replica, ReplicaState, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -24,10 +24,10 @@ const STRAGGLER_MAX: Duration = Duration::from_secs(5);
 const ELECTION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of a volume that is being created; `None` when it is ready, and may have others.
-fn founders<E: Env>(groups: &Groups<E>, family: FamilyId) -> Option<Vec<Replica>> {
+fn founders<E: Env>(groups: &Groups<E>, group_id: GroupId) -> Option<Vec<Replica>> {
     let state = groups.cluster.state();
-    let is_new = state.volume_of_family(family)?.phase == VolumePhase::Creating;
-    is_new.then(|| state.replicas_of(family).copied().collect())
+    let is_new = state.volume_of_group(group_id)?.phase == VolumePhase::Creating;
+    is_new.then(|| state.replicas_of(group_id).copied().collect())
 }
 
 fn members(replicas: &[Replica]) -> BTreeMap<u64, Member> {
@@ -39,7 +39,7 @@ pub(crate) async fn begin_log<E: Env>(
     groups: &Groups<E>,
     own: &Replica,
 ) -> Result<(), PoolFailure> {
-    match (founders(groups, own.family), groups.pool.replica(own.id)) {
+    match (founders(groups, own.group_id), groups.pool.replica(own.id)) {
         (Some(all), Some(stored)) => stored.begin_log(Membership::from(members(&all))).await,
         _ => Ok(()),
     }
@@ -47,8 +47,10 @@ pub(crate) async fn begin_log<E: Env>(
 
 /// Tells the cluster that a new volume is ready, once its group has committed an entry.
 pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
-    let family = own.family;
-    let (Some(all), Some(group)) = (founders(groups, family), groups.group(family)) else { return };
+    let group_id = own.group_id;
+    let (Some(all), Some(group)) = (founders(groups, group_id), groups.group(group_id)) else {
+        return;
+    };
     let answers = |node| node == groups.config.node || groups.links.peer(node).is_some();
     if can_form(&all, own, answers) {
         if group.replica().last().is_some() {
@@ -63,7 +65,7 @@ pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
         return;
     }
     if group.applied_id().is_some() {
-        let _ = groups.cluster.propose(&Command::FamilyFormed { family }).await;
+        let _ = groups.cluster.propose(&Command::GroupFormed { group_id }).await;
     }
 }
 
@@ -87,7 +89,7 @@ mod tests {
     fn a_group_forms_without_replicas_whose_nodes_are_away() {
         let mut all = [1, 2, 3].map(|number: u8| Replica {
             id: ReplicaId(number.into()),
-            family: FamilyId(1),
+            group_id: GroupId(1),
             node: NodeId(number.into()),
             pool: PoolId::from_bytes([number; 16]),
             state: ReplicaState::Creating,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_volume::group::Group;
 use openraft::async_runtime::WatchReceiver;
@@ -96,23 +96,24 @@ impl<E: Env> Groups<E> {
 
     /// Takes the lead of a family from a leader that another node can't reach and this one can. Best
     /// effort, as every move of a leader: who asked looks where it went.
-    pub(crate) async fn take_lead_here(&self, family: FamilyId) -> Result<Moved, Redirect> {
-        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+    pub(crate) async fn take_lead_here(&self, group_id: GroupId) -> Result<Moved, Redirect> {
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let own = self.config.node;
         let leader = member.group().leader_node().filter(|&leader| leader != own);
         let leader = leader.ok_or(Redirect::NotLeader(None))?;
-        self.ask_to_move(family, leader, MoveLeaderV1::new(own, None), MOVE_MAX).await
+        self.ask_to_move(group_id, leader, MoveLeaderV1::new(own, None), MOVE_MAX).await
     }
 
     /// Asks `leader`, which is another node, to hand over.
     pub(crate) async fn ask_to_move(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         leader: NodeId,
         ask: MoveLeaderV1,
         limit: Duration,
     ) -> Result<Moved, Redirect> {
-        let frame = Frame { family, ..Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask)) };
+        let frame =
+            Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask)) };
         decode::<MovedV1>(self.links.call(leader, Lane::Control, frame, limit).await?.body)?
             .outcome()
     }
@@ -120,10 +121,10 @@ impl<E: Env> Groups<E> {
     /// Hands the lead of a group to `node`, if this node leads it now.
     pub(crate) async fn move_leader_here(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         node: NodeId,
     ) -> Result<Moved, Redirect> {
-        let group = self.group(family).ok_or(Redirect::Unavailable)?;
+        let group = self.group(group_id).ok_or(Redirect::Unavailable)?;
         if group.leading_term().is_none() {
             return Err(Redirect::NotLeader(group.leader_node()));
         }
@@ -136,20 +137,20 @@ impl<E: Env> Groups<E> {
     /// Answers a peer that asks for another leader. A suspect asks so because it needs a newer term.
     pub(crate) async fn answer_move_leader(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         ask: MoveLeaderV1,
     ) -> Result<Moved, Redirect> {
         let (to, suspect) =
             (NodeId(ask.node), (ask.suspect != 0).then_some(ReplicaId(ask.suspect)));
-        let led = self.group(family).filter(|group| group.leading_term().is_some());
+        let led = self.group(group_id).filter(|group| group.leading_term().is_some());
         let Some((group, suspect)) = led.zip(suspect) else {
-            return self.move_leader_here(family, to).await;
+            return self.move_leader_here(group_id, to).await;
         };
         if !forgotten::tell_end(self, &group, suspect).await {
             let reason = "no majority answers that could elect another leader";
             return Ok(Moved::Refused(reason.to_owned()));
         }
-        let moved = self.move_leader_here(family, to).await?;
+        let moved = self.move_leader_here(group_id, to).await?;
         if let Moved::Refused(_) = moved {
             // The suspect can't know who is in sync.
             if let Some(node) = self.pass_lead_on(&group).await {

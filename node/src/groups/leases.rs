@@ -8,11 +8,11 @@
 
 use std::time::Duration;
 
-use ballast_block::{Epoch, FamilyId, NodeId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
 use ballast_env::Env;
-use ballast_volume::command::{FamilyCommand, GrantV1, ResizeV1, SetLeasesV1};
-use ballast_volume::family::{ExecuteError, Family};
+use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
+use ballast_volume::volume_group::{ExecuteError, VolumeGroup};
 use prost::Message;
 
 use super::Groups;
@@ -84,37 +84,39 @@ impl<E: Env> Groups<E> {
         let (revision, size) = (known.lease_revision, known.size_bytes);
         let ask =
             InstallLeasesV1 { revision, size, epoch: Epoch::encode(lease), cluster_revision: 0 };
-        at_leader(self, &known, async |target| self.install_at(target, known.family, ask).await)
+        at_leader(self, &known, async |target| self.install_at(target, known.group_id, ask).await)
             .await
     }
 
     /// Makes a volume's leader hand over if it knows less of the cluster's state than this node. Best
     /// effort. On the wire it is an install that names only that state's revision.
-    pub(super) async fn probe_leader(&self, leader: NodeId, family: FamilyId) {
+    pub(super) async fn probe_leader(&self, leader: NodeId, group_id: GroupId) {
         let cluster_revision = self.cluster.state().revision();
         let ask = InstallLeasesV1 { cluster_revision, ..InstallLeasesV1::default() };
-        let _ = self.install_at(leader, family, ask).await;
+        let _ = self.install_at(leader, group_id, ask).await;
     }
 
     async fn install_at(
         &self,
         target: NodeId,
-        family: FamilyId,
+        group_id: GroupId,
         ask: InstallLeasesV1,
     ) -> Result<Installed, Redirect> {
         if target == self.config.node {
-            return self.install_here(family, ask).await;
+            return self.install_here(group_id, ask).await;
         }
-        InstallReplyV1::outcome(call(self, target, family, Tag::InstallLeases.message(&ask)).await?)
+        InstallReplyV1::outcome(
+            call(self, target, group_id, Tag::InstallLeases.message(&ask)).await?,
+        )
     }
 
     /// The leader's side of [`Self::install_leases`] and [`Self::probe_leader`].
     pub(crate) async fn install_here(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         ask: InstallLeasesV1,
     ) -> Result<Installed, Redirect> {
-        let member = self.family(family).ok_or(Redirect::Unavailable)?;
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         if member.group().leading_term().is_none() {
             return Err(Redirect::NotLeader(member.group().leader_node()));
         }
@@ -136,13 +138,13 @@ impl<E: Env> Groups<E> {
 /// Waits until this node knows as much of the cluster's state as the caller.
 async fn catch_up_or_hand_over<E: Env>(
     groups: &Groups<E>,
-    member: &Family<E>,
+    member: &VolumeGroup<E>,
     ask: InstallLeasesV1,
 ) -> Result<(), Redirect> {
-    let family = member.group().replica().family();
+    let group_id = member.group().replica().group_id();
     let is_known = |state: &ClusterState| {
         state.revision() >= ask.cluster_revision
-            && state.volume_of_family(family).is_none_or(|known| {
+            && state.volume_of_group(group_id).is_none_or(|known| {
                 known.lease_revision >= ask.revision && known.size_bytes >= ask.size
             })
     };
@@ -152,7 +154,7 @@ async fn catch_up_or_hand_over<E: Env>(
     }
     // This node is cut off from the cluster group, not just behind. Another member may reach it.
     let heir = groups.pass_lead_on(member.group()).await;
-    tracing::warn!(%family, ?heir, "leads, and does not hear what was decided: hands over");
+    tracing::warn!(family = %group_id, ?heir, "leads, and does not hear what was decided: hands over");
     Err(Redirect::NotLeader(heir))
 }
 
@@ -160,20 +162,20 @@ async fn catch_up_or_hand_over<E: Env>(
 /// the leader.
 pub(crate) async fn bring_up<E: Env>(
     groups: &Groups<E>,
-    family: &Family<E>,
+    member: &VolumeGroup<E>,
 ) -> Result<(), ExecuteError> {
-    let id = family.group().replica().family();
-    let known = groups.cluster.state().volume_of_family(id).cloned();
+    let id = member.group().replica().group_id();
+    let known = groups.cluster.state().volume_of_group(id).cloned();
     let Some(volume) = known else { return Ok(()) };
-    if family.state().size() < volume.size_bytes {
-        let resize = FamilyCommand::Resize(ResizeV1 { size: volume.size_bytes });
-        family.control(resize).await?;
+    if member.state().size() < volume.size_bytes {
+        let resize = VolumeCommand::Resize(ResizeV1 { size: volume.size_bytes });
+        member.control(resize).await?;
     }
-    if family.state().leases().revision() < volume.lease_revision {
-        release_revived(groups, family, &volume).await?;
+    if member.state().leases().revision() < volume.lease_revision {
+        release_revived(groups, member, &volume).await?;
         let grants = volume.leases.iter().map(grant).collect();
         let leases = SetLeasesV1 { revision: volume.lease_revision, grants };
-        family.control(FamilyCommand::SetLeases(leases)).await?;
+        member.control(VolumeCommand::SetLeases(leases)).await?;
     }
     Ok(())
 }
@@ -182,17 +184,17 @@ pub(crate) async fn bring_up<E: Env>(
 /// since. Their holders stay fenced: the cluster releases them, and until then the family takes nothing over.
 async fn release_revived<E: Env>(
     groups: &Groups<E>,
-    family: &Family<E>,
+    member: &VolumeGroup<E>,
     volume: &Volume,
 ) -> Result<(), ExecuteError> {
-    let revision = family.state().leases().revision();
+    let revision = member.state().leases().revision();
     let mut revived = groups.cluster.state().leases_in_doubt(volume, revision);
     if revived.is_empty() {
         return Ok(());
     }
     // A new leader may not have applied the end of a lease yet.
-    family.group().wake_and_pass_gate().await?;
-    revived.retain(|lease| family.state().leases().grant(lease.epoch).is_none());
+    member.group().wake_and_pass_gate().await?;
+    revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
     tracing::warn!(volume = volume.name, host, %epoch, "a recovery revived a lease: it is released");
     let release =
@@ -205,19 +207,19 @@ async fn release_revived<E: Env>(
 /// leader, before it takes an attachment.
 pub(crate) async fn is_in_force<E: Env>(
     groups: &Groups<E>,
-    family: &Family<E>,
+    member: &VolumeGroup<E>,
     epoch: Epoch,
 ) -> Result<bool, ExecuteError> {
-    let id = family.group().replica().family();
-    if family.state().leases().grant(epoch).is_some() {
+    let id = member.group().replica().group_id();
+    if member.state().leases().grant(epoch).is_some() {
         return Ok(true);
     }
     wait_for_cluster_state(groups, |state| {
-        state.volume_of_family(id).is_some_and(|known| known.last_epoch >= Some(epoch))
+        state.volume_of_group(id).is_some_and(|known| known.last_epoch >= Some(epoch))
     })
     .await;
-    bring_up(groups, family).await?;
-    Ok(family.state().leases().grant(epoch).is_some())
+    bring_up(groups, member).await?;
+    Ok(member.state().leases().grant(epoch).is_some())
 }
 
 /// Waits until the state of the cluster group as it is known here is such, for as long as it may

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, Reply, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -45,22 +45,22 @@ impl<E: Env> Groups<E> {
 }
 
 /// `unsettled` has for how many rounds in turn a group that is led elsewhere was not what it should be.
-async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<FamilyId, u32>) {
+async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<GroupId, u32>) {
     if let Some(group) = groups.cluster.group() {
         timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
     }
-    let families = groups.families();
+    let volume_groups = groups.volume_groups();
     let mut before = std::mem::take(unsettled);
-    for family in families {
-        let group = family.group();
+    for member in volume_groups {
+        let group = member.group();
         if group.leading_term().is_some() && tell_who_is_left(groups, group).await {
             continue;
         }
-        let Some(wanted) = wanted_of_family(groups, group) else { continue };
+        let Some(wanted) = wanted_of_volume(groups, group) else { continue };
         if group.leading_term().is_some() {
             timeout(&groups.env, CHANGE_MAX, settle(group, wanted)).await;
         } else if is_unsettled(group, &wanted) {
-            let id = group.replica().family();
+            let id = group.replica().group_id();
             let rounds = before.remove(&id).unwrap_or(0) + 1;
             unsettled.insert(id, rounds);
             if rounds.is_multiple_of(ASK_ROUNDS)
@@ -75,14 +75,14 @@ async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<FamilyId, u3
 /// A group that a recovery took up again has members fewer than its volume is to have replicas: the cluster
 /// is told who is left, and places others. Answers whether there was something to tell.
 async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool {
-    let family = group.replica().family();
+    let group_id = group.replica().group_id();
     let Members { voters, is_joint, .. } = members_of(group);
     // A learner that is lost again before it was filled holds nothing.
     let members = {
         let state = groups.cluster.state();
         let voters = voters.into_iter().map(ReplicaId);
         let members: BTreeSet<_> = voters.filter(|&id| !state.is_left_behind(id)).collect();
-        if is_joint || !state.lacks_replicas(family, &members) {
+        if is_joint || !state.lacks_replicas(group_id, &members) {
             return false;
         }
         members
@@ -91,11 +91,13 @@ async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool 
     if group.wake_and_pass_gate().await.is_err() {
         return true;
     }
-    tracing::warn!(%family, ?members, "tells the cluster which replicas are left");
-    match groups.cluster.propose(&Command::ReplicasLeft { family, members }).await {
-        Ok(Reply::Refused(refusal)) => tracing::error!(%family, %refusal, "no replica is added"),
+    tracing::warn!(family = %group_id, ?members, "tells the cluster which replicas are left");
+    match groups.cluster.propose(&Command::ReplicasLeft { group_id, members }).await {
+        Ok(Reply::Refused(refusal)) => {
+            tracing::error!(family = %group_id, %refusal, "no replica is added")
+        }
         Ok(_) => {}
-        Err(error) => tracing::debug!(%family, %error, "the cluster is not told yet"),
+        Err(error) => tracing::debug!(family = %group_id, %error, "the cluster is not told yet"),
     }
     true
 }
@@ -123,14 +125,14 @@ fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u
     founders.collect()
 }
 
-fn wanted_of_family<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTreeMap<u64, Member>> {
+fn wanted_of_volume<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTreeMap<u64, Member>> {
     let state = groups.cluster.state();
-    let family = group.replica().family();
-    let volume = state.volume_of_family(family)?;
+    let group_id = group.replica().group_id();
+    let volume = state.volume_of_group(group_id)?;
     if volume.phase != VolumePhase::Ready {
         return None;
     }
-    let all = state.replicas_of(family);
+    let all = state.replicas_of(group_id);
     // A replica that is still to be made can't be brought up yet. One that the group was formed without is a
     // member already.
     let voters = members_of(group).voters;
@@ -208,26 +210,26 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     if group.wake_and_pass_gate().await.is_err() {
         return;
     }
-    let family = group.replica().family();
+    let group_id = group.replica().group_id();
     if is_joint {
         // Whoever began the change has judged it: it is finished, not turned round.
         let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         if let Err(error) = group.raft().change_membership(finish, false).await {
-            tracing::warn!(%family, %error, "change of members not finished");
+            tracing::warn!(family = %group_id, %error, "change of members not finished");
         }
         return;
     }
     if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
-        tracing::warn!(%family, replica = next, "a replacement joins as a learner");
+        tracing::warn!(family = %group_id, replica = next, "a replacement joins as a learner");
         if let Err(error) = group.raft().add_learner(next, member, false).await {
-            tracing::warn!(%family, replica = next, %error, "learner not added");
+            tracing::warn!(family = %group_id, replica = next, %error, "learner not added");
         }
         return;
     }
     if !lost_learners.is_empty() {
         let change = ChangeMembers::RemoveNodes(lost_learners);
         if let Err(error) = group.raft().change_membership(change, false).await {
-            tracing::warn!(%family, %error, "lost learners not removed");
+            tracing::warn!(family = %group_id, %error, "lost learners not removed");
         }
         return;
     }
@@ -249,8 +251,8 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     }
     match group.raft().change_membership(target.clone(), false).await {
         Ok(_) => {
-            tracing::warn!(%family, before = ?voters, after = ?target, "lost replicas are replaced")
+            tracing::warn!(family = %group_id, before = ?voters, after = ?target, "lost replicas are replaced")
         }
-        Err(error) => tracing::warn!(%family, %error, "members not changed"),
+        Err(error) => tracing::warn!(family = %group_id, %error, "members not changed"),
     }
 }

@@ -8,7 +8,6 @@ mod attach;
 mod attach_messages;
 mod content;
 mod doubt;
-mod families;
 mod fetch;
 mod forgotten;
 mod forming;
@@ -23,6 +22,7 @@ mod report;
 mod report_messages;
 mod standing;
 mod successor;
+mod volume_groups;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -30,13 +30,13 @@ use std::rc::Rc;
 
 use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
-use ballast_block::{AttachmentId, FamilyId, NodeId, ReplicaId, ShardId};
+use ballast_block::{AttachmentId, GroupId, NodeId, ReplicaId, ShardId};
 use ballast_cluster::PoolStart;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::pool::Pool;
-use ballast_volume::family::Family;
 use ballast_volume::group::Group;
+use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 use tokio::sync::watch;
 
@@ -72,13 +72,13 @@ pub(crate) struct Groups<E: Env> {
     transfers: Rc<Transfers<E>>,
     cluster: Rc<ClusterGroup<E>>,
     space: Rc<Space<E>>,
-    families: RefCell<BTreeMap<FamilyId, Family<E>>>,
+    volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup<E>>>,
     /// Replicas that take no part any more, and of which the log has told.
     told_of: RefCell<BTreeSet<ReplicaId>>,
     /// Families that are being started or stopped right now.
-    changing: RefCell<BTreeSet<FamilyId>>,
+    changing: RefCell<BTreeSet<GroupId>>,
     /// Attachments that a client of this node holds now.
-    attachments: RefCell<BTreeMap<AttachmentId, FamilyId>>,
+    attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
     /// Whether the cluster has accepted this start of the pool.
     standing: RefCell<Standing>,
     /// A later start of the pool that the cluster knows, as it told this process.
@@ -107,7 +107,7 @@ impl<E: Env> Groups<E> {
             transfers: transfers.clone(),
             cluster: cluster.clone(),
             space: space.clone(),
-            families: RefCell::default(),
+            volume_groups: RefCell::default(),
             told_of: RefCell::default(),
             changing: RefCell::default(),
             attachments: RefCell::default(),
@@ -119,28 +119,28 @@ impl<E: Env> Groups<E> {
     }
 
     /// The member that is here of that family's group, or of the cluster group.
-    pub(crate) fn group(&self, family: FamilyId) -> Option<Group<E>> {
-        match family {
-            FamilyId::CLUSTER => self.cluster.group().cloned(),
-            _ => self.families.borrow().get(&family).map(|family| family.group().clone()),
+    pub(crate) fn group(&self, group_id: GroupId) -> Option<Group<E>> {
+        match group_id {
+            GroupId::CLUSTER => self.cluster.group().cloned(),
+            _ => self.volume_groups.borrow().get(&group_id).map(|member| member.group().clone()),
         }
     }
 
     /// All groups that have a member here.
     pub(crate) fn all(&self) -> Vec<Group<E>> {
-        let families = self.families.borrow();
-        let families = families.values().map(|family| family.group().clone());
-        self.cluster.group().cloned().into_iter().chain(families).collect()
+        let volume_groups = self.volume_groups.borrow();
+        let volume_groups = volume_groups.values().map(|member| member.group().clone());
+        self.cluster.group().cloned().into_iter().chain(volume_groups).collect()
     }
 
     /// The family's member on this shard, if it runs.
-    pub(crate) fn family(&self, family: FamilyId) -> Option<Family<E>> {
-        self.families.borrow().get(&family).cloned()
+    pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
+        self.volume_groups.borrow().get(&group_id).cloned()
     }
 
     /// All families that run on this shard.
-    pub(crate) fn families(&self) -> Vec<Family<E>> {
-        self.families.borrow().values().cloned().collect()
+    pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup<E>> {
+        self.volume_groups.borrow().values().cloned().collect()
     }
 
     /// Whether the cluster has accepted this start of the pool.
@@ -158,9 +158,9 @@ impl<E: Env> Groups<E> {
 
     /// Stops all members. Their replicas stay on the pool.
     pub(crate) async fn stop(&self) {
-        let families = self.families.take();
-        for family in families.values() {
-            family.stop().await;
+        let volume_groups = self.volume_groups.take();
+        for member in volume_groups.values() {
+            member.stop().await;
         }
         if let Some(group) = self.cluster.group() {
             group.stop().await;

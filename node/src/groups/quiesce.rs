@@ -6,7 +6,7 @@ use std::time::Duration;
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
-use ballast_volume::family::Family;
+use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 
@@ -37,10 +37,10 @@ impl<E: Env> Groups<E> {
             let now = env.now();
             let idle = self.config.sleep_after;
             let since = Instant(now.0.saturating_sub(nanos(idle)));
-            let families = self.families();
-            for family in families {
-                if let Some((term, last)) = family.group().may_sleep(since) {
-                    put_to_sleep(&self, &family, SleepV1 { term, last }, since).await;
+            let volume_groups = self.volume_groups();
+            for member in volume_groups {
+                if let Some((term, last)) = member.group().may_sleep(since) {
+                    put_to_sleep(&self, &member, SleepV1 { term, last }, since).await;
                 }
             }
             env.sleep(idle / ROUNDS).await;
@@ -49,8 +49,8 @@ impl<E: Env> Groups<E> {
 
     /// The link to a node went down: what it led may be without a leader.
     pub(crate) fn lost_node(&self, node: NodeId) {
-        for family in self.families.borrow().values() {
-            family.group().lost_node(node);
+        for member in self.volume_groups.borrow().values() {
+            member.group().lost_node(node);
         }
     }
 }
@@ -63,25 +63,25 @@ fn nanos(duration: Duration) -> u64 {
 /// heartbeat wakes those that agreed.
 async fn put_to_sleep<E: Env>(
     groups: &Groups<E>,
-    family: &Family<E>,
+    member: &VolumeGroup<E>,
     ask: SleepV1,
     since: Instant,
 ) {
-    let own = family.group().replica().id();
+    let own = member.group().replica().id();
     let members: Vec<(ReplicaId, NodeId)> = {
-        let metrics = family.group().raft().server_metrics();
+        let metrics = member.group().raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
         nodes.map(|(&id, member)| (ReplicaId(id), member.node)).collect()
     };
     for (to, node) in members.into_iter().filter(|&(id, _)| id != own) {
         let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&ask));
-        let frame = Frame { family: family.group().replica().family(), from: own, to, ..plain };
+        let frame = Frame { group_id: member.group().replica().group_id(), from: own, to, ..plain };
         let answer = groups.links.call(node, Lane::Control, frame, ANSWER_MAX).await;
         let answer = answer.and_then(|reply| decode::<FlagV1>(reply.body));
         if !answer.is_ok_and(|agreed| agreed.flag) {
             return;
         }
     }
-    family.group().sleep_as_leader(ask.term, since);
+    member.group().sleep_as_leader(ask.term, since);
 }

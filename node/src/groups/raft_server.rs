@@ -22,7 +22,7 @@ use crate::peers::wire::Frame;
 impl<E: Env> Groups<E> {
     /// The group that a frame speaks to, if exactly that replica is here.
     pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
-        let group = self.group(frame.family);
+        let group = self.group(frame.group_id);
         group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
     }
 

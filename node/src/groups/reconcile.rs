@@ -11,8 +11,8 @@ use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
-use ballast_volume::family::Family;
 use ballast_volume::state::FoundingV1;
+use ballast_volume::volume_group::VolumeGroup;
 
 use super::standing::{self, announce, space};
 use super::{Groups, forming, leases, successor};
@@ -68,19 +68,19 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
     }
     let mut in_doubt = Vec::new();
     for replica in groups.pool.replicas() {
-        let family = replica.family();
-        let is_running = groups.families.borrow().contains_key(&family);
-        if family == ballast_block::FamilyId::CLUSTER || is_running {
+        let group_id = replica.group_id();
+        let is_running = groups.volume_groups.borrow().contains_key(&group_id);
+        if group_id == ballast_block::GroupId::CLUSTER || is_running {
             continue;
         }
         // A member joins in only once its creation was confirmed; that may not be known here yet.
         let (known, alone) = {
             let state = groups.cluster.state();
             let known = state.replica(replica.id()).map(|replica| replica.state);
-            (known, state.replicas_of(family).count() < 2)
+            (known, state.replicas_of(group_id).count() < 2)
         };
         if known == Some(ReplicaState::Ready) && !alone {
-            groups.start_family(replica.clone()).await;
+            groups.start_group(replica.clone()).await;
             if replica.doubtful_entry().is_some() {
                 in_doubt.push(replica);
             }
@@ -91,7 +91,7 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
     while !in_doubt.is_empty() && groups.env.now() < end {
         groups.env.sleep(RETRY_PAUSE).await;
         for replica in &in_doubt {
-            groups.start_family(replica.clone()).await;
+            groups.start_group(replica.clone()).await;
         }
         in_doubt.retain(|replica| replica.doubtful_entry().is_some());
     }
@@ -135,7 +135,7 @@ fn own_replicas(
     let on_shard = state.replicas_on_shard(node, shard);
     let own = on_shard.filter(|replica| replica.pool == pool).cloned();
     own.map(|replica| {
-        let volume = state.volume_of_family(replica.family).cloned();
+        let volume = state.volume_of_group(replica.group_id).cloned();
         (replica, volume)
     })
     .collect()
@@ -158,7 +158,7 @@ async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volu
     stop_others(groups, replica).await;
     let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes };
     let made = async {
-        groups.make_replica(replica.id, replica.family, volume.id, founding).await?;
+        groups.make_replica(replica.id, replica.group_id, volume.id, founding).await?;
         forming::begin_log(groups, replica).await.map_err(|error| error.to_string())
     };
     match made.await {
@@ -171,10 +171,10 @@ async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volu
 
 async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
     stop_others(groups, replica).await;
-    let running = groups.families.borrow().contains_key(&replica.family);
+    let running = groups.volume_groups.borrow().contains_key(&replica.group_id);
     if !running {
         match groups.pool.replica(replica.id) {
-            Some(stored) => groups.start_family(stored).await,
+            Some(stored) => groups.start_group(stored).await,
             // It may have voted and acknowledged: under its id it is never made anew.
             None => return successor::of_missing(groups, replica, volume).await,
         }
@@ -188,9 +188,9 @@ async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume
 
 /// Stops the family's member if it is one that this replica has taken the place of.
 async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
-    let running = groups.family(replica.family);
+    let running = groups.volume_group(replica.group_id);
     if let Some(member) = running.filter(|it| it.group().replica().id() < replica.id) {
-        groups.families.borrow_mut().remove(&replica.family);
+        groups.volume_groups.borrow_mut().remove(&replica.group_id);
         member.stop().await;
     }
 }
@@ -198,12 +198,12 @@ async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 /// The family's own log decides on the size that writes are checked against, and under which leases
 /// they are taken.
 async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
-    let family = groups.family(volume.family);
-    let leads = |family: &Family<E>| family.group().leading_term().is_some();
-    let Some(family) = family.filter(leads) else { return };
+    let member = groups.volume_group(volume.group_id);
+    let leads = |member: &VolumeGroup<E>| member.group().leading_term().is_some();
+    let Some(member) = member.filter(leads) else { return };
     // A group that commits nothing must not keep the other volumes waiting.
     if let Some(Err(error)) =
-        timeout(&groups.env, ROUND_MAX, leases::bring_up(groups, &family)).await
+        timeout(&groups.env, ROUND_MAX, leases::bring_up(groups, &member)).await
     {
         tracing::debug!(volume = volume.name, %error, "can't take size and leases over yet");
     }
@@ -211,7 +211,7 @@ async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
 
 /// A lost replica must not vote or acknowledge any more; its data stays, for people to look at.
 async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
-    let member = groups.families.borrow_mut().remove(&replica.family);
+    let member = groups.volume_groups.borrow_mut().remove(&replica.group_id);
     if let Some(member) = member {
         tracing::error!(replica = %replica.id, "the cluster calls this replica lost: stopped");
         member.stop().await;
@@ -221,10 +221,10 @@ async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
     // With those that it took the place of, if they are still here.
     let mut ids: Vec<_> =
-        groups.pool.replicas().iter().map(|one| (one.family(), one.id())).collect();
-    ids.retain(|(family, id)| *family == replica.family && *id <= replica.id);
-    for (family, id) in ids {
-        if let Err(reason) = groups.remove_replica(family, id).await {
+        groups.pool.replicas().iter().map(|one| (one.group_id(), one.id())).collect();
+    ids.retain(|(group_id, id)| *group_id == replica.group_id && *id <= replica.id);
+    for (group_id, id) in ids {
+        if let Err(reason) = groups.remove_replica(group_id, id).await {
             return tracing::error!(replica = %id, reason, "replica can't be removed");
         }
     }
@@ -318,11 +318,11 @@ mod tests {
         let before = own_replicas(&state, NODE, ShardId(1), pool(1))[0].0;
         assert!(!knows(&state, pool(9), (1, 200)));
         assert!(own_replicas(&state, NODE, ShardId(1), pool(9)).is_empty());
-        let made: Vec<ReplicaId> = state.replicas_of(before.family).map(|it| it.id).collect();
+        let made: Vec<ReplicaId> = state.replicas_of(before.group_id).map(|it| it.id).collect();
         for replica in made {
             state.apply(Command::ReplicaReady { replica });
         }
-        state.apply(Command::FamilyFormed { family: before.family });
+        state.apply(Command::GroupFormed { group_id: before.group_id });
         let replace = Command::ReplacePool { node: NODE, pool: pool(1), guarded: true };
         assert_eq!(state.apply(replace), Reply::GivenUp);
         boots(&mut state, NODE, 9, (1, 200));

@@ -60,19 +60,20 @@ impl<E: Env> Groups<E> {
     /// This shard's report, without what only the rooms above know: rebuilds, scrubs and addresses.
     pub(crate) fn report(&self) -> NodeReportV1 {
         let space = self.pool.space();
-        let families = self.families();
+        let volume_groups = self.volume_groups();
         let of = |group: &Group<E>| {
             let mut report = replica(group);
             report.alone = report.role == "leader" && !self.is_followed(group);
             report
         };
         let mut replicas: Vec<_> = self.cluster.group().map(of).into_iter().collect();
-        for family in &families {
-            let mut report = of(family.group());
-            let state = family.state();
+        for member in &volume_groups {
+            let mut report = of(member.group());
+            let state = member.state();
             report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
             report.size = state.size();
-            let waits = self.space.table().waits(family.group().replica().family(), self.env.now());
+            let waits =
+                self.space.table().waits(member.group().replica().group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
             let writer = |it: Writer| WriterV1 { node: it.node.0, epoch: Epoch::encode(it.epoch) };
             report.writers = state.writers().map(writer).collect();
@@ -136,7 +137,7 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
     let store = group.replica();
     let applied_index = metrics.last_applied.map_or(0, |id| id.index);
     ReplicaReportV1 {
-        family: store.family().0,
+        group_id: store.group_id().0,
         replica: store.id().0,
         role: role.to_owned(),
         term: metrics.current_term,

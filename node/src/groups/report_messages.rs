@@ -7,7 +7,7 @@ use prost::Message;
 pub struct ReplicaReportV1 {
     /// The family.
     #[prost(uint64, tag = "1")]
-    pub family: u64,
+    pub group_id: u64,
     /// The replica.
     #[prost(uint64, tag = "2")]
     pub replica: u64,

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -39,8 +39,8 @@ pub(crate) struct RetireV1 {
 
 impl<E: Env> Groups<E> {
     /// Answers a [`RetireV1`]; no, unless this node leads the family.
-    pub(crate) async fn retire_here(&self, family: FamilyId, ask: RetireV1) -> FlagV1 {
-        let Some(group) = self.group(family) else { return FlagV1 { flag: false } };
+    pub(crate) async fn retire_here(&self, group_id: GroupId, ask: RetireV1) -> FlagV1 {
+        let Some(group) = self.group(group_id) else { return FlagV1 { flag: false } };
         let mut flag = group.has_majority_without(ReplicaId(ask.replica)).await;
         if flag && ask.remove {
             let change = ChangeMembers::RemoveVoters(BTreeSet::from([ask.replica]));
@@ -53,24 +53,24 @@ impl<E: Env> Groups<E> {
 
     /// Asks for a successor of a replica whose vote may be lost.
     pub(crate) async fn replace_voteless(&self, group: &Group<E>) {
-        let (family, replica) = (group.replica().family(), group.replica().id());
-        if family == FamilyId::CLUSTER {
+        let (group_id, replica) = (group.replica().group_id(), group.replica().id());
+        if group_id == GroupId::CLUSTER {
             tracing::error!(%replica, "the vote of the cluster group's replica may be lost: it takes no \
                 part any more; give this pool up with `ballastctl pool replace`");
             return;
         }
-        ask(self, family, replica, "its vote may be lost").await;
+        ask(self, group_id, replica, "its vote may be lost").await;
     }
 }
 
 async fn retire<E: Env>(
     groups: &Groups<E>,
-    family: FamilyId,
+    group_id: GroupId,
     others: &Others,
     ask: RetireV1,
 ) -> bool {
     let Some(leader) = others.leader else { return false };
-    let frame = Frame { family, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
+    let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
     match groups.links.call(leader, Lane::Control, frame, 2 * RETIRE_MAX).await {
         // The report of an older program is all that it can say.
         Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => !ask.remove,
@@ -82,7 +82,7 @@ async fn retire<E: Env>(
 /// lost the record that made it. The replicas of a volume do not change before it is ready.
 pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) {
     if volume.phase != VolumePhase::Creating {
-        ask(groups, replica.family, replica.id, "the pool does not have it any more").await;
+        ask(groups, replica.group_id, replica.id, "the pool does not have it any more").await;
     } else if groups.told_of.borrow_mut().insert(replica.id) {
         tracing::error!(replica = %replica.id, volume = volume.name, "the pool has lost a replica of a \
             new volume: if the volume does not become ready without it, delete it and create it again");
@@ -90,14 +90,14 @@ pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, vo
 }
 
 /// Asks, in every round, the cluster group for a successor of a replica that takes no part any more, if it can be missed.
-async fn ask<E: Env>(groups: &Groups<E>, family: FamilyId, replica: ReplicaId, why: &str) {
-    let others = Others::of(groups, family, replica).await;
+async fn ask<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId, why: &str) {
+    let others = Others::of(groups, group_id, replica).await;
     if groups.told_of.borrow_mut().insert(replica) {
         tracing::error!(%replica, why, ?others, "a replica takes no part any more: it is replaced as \
             soon as a majority is in sync without it");
     }
     let ask = RetireV1 { replica: replica.0, remove: false };
-    if !others.have_majority() || !retire(groups, family, &others, ask).await {
+    if !others.have_majority() || !retire(groups, group_id, &others, ask).await {
         return tracing::debug!(%replica, ?others, "is still needed");
     }
     match groups.cluster.propose(&Command::ReplaceReplica { replica }).await {
@@ -110,7 +110,7 @@ async fn ask<E: Env>(groups: &Groups<E>, family: FamilyId, replica: ReplicaId, w
 /// The replicas here that `replica` took the place of.
 fn predecessors<E: Env>(groups: &Groups<E>, replica: &Replica) -> Vec<Stored<E>> {
     let mut all = groups.pool.replicas();
-    all.retain(|old| old.family() == replica.family && old.id() < replica.id);
+    all.retain(|old| old.group_id() == replica.group_id && old.id() < replica.id);
     all
 }
 
@@ -140,9 +140,9 @@ async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &St
     if !successor.lacks_space_for_resync() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
     }
-    let others = Others::of(groups, old.family(), old.id()).await;
+    let others = Others::of(groups, old.group_id(), old.id()).await;
     let ask = RetireV1 { replica: old.id().0, remove: true };
-    others.are_all() && retire(groups, old.family(), &others, ask).await
+    others.are_all() && retire(groups, old.group_id(), &others, ask).await
 }
 
 /// The voters of a group but one, as its leader sees them.
@@ -155,10 +155,10 @@ struct Others {
 }
 
 impl Others {
-    async fn of<E: Env>(groups: &Groups<E>, family: FamilyId, replica: ReplicaId) -> Self {
+    async fn of<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId) -> Self {
         let reports = groups.all_reports(groups.report()).await;
         let members = reports.values().flat_map(|node| &node.replicas);
-        let members: Vec<_> = members.filter(|it| it.family == family.0).collect();
+        let members: Vec<_> = members.filter(|it| it.group_id == group_id.0).collect();
         let leaders = members.iter().filter(|it| it.role == "leader");
         let Some(leader) = leaders.max_by_key(|it| it.term) else { return Self::default() };
         let node = reports.iter().find(|(_, report)| report.replicas.contains(leader));

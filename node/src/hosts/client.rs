@@ -11,12 +11,12 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{AttachmentId, Epoch, FamilyId, Generation, IoError, NodeId};
+use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
-use ballast_volume::family::{ExecuteError, OperationReply};
 use ballast_volume::split::Operation;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -64,7 +64,7 @@ pub enum AttachError {
 /// A host's attachment to a volume.
 pub struct VolumeClient<E: Env> {
     hosts: Rc<Hosts<E>>,
-    family: FamilyId,
+    group_id: GroupId,
 
     attachment: AttachmentId,
     generation: Generation,
@@ -109,17 +109,17 @@ impl<E: Env> VolumeClient<E> {
         read_only: bool,
         epoch: Option<Epoch>,
     ) -> Result<Self, AttachError> {
-        let (family, size) = {
+        let (group_id, size) = {
             let state = hosts.cluster.state();
             let volume = state.volume_by_name(name);
             let volume = volume.ok_or_else(|| AttachError::VolumeUnknown(name.to_owned()))?;
-            (volume.family, volume.size_bytes)
+            (volume.group_id, volume.size_bytes)
         };
         let attachment = AttachmentId(hosts.env.random_u64() | 1);
-        let meter = hosts.meters.volume(family);
+        let meter = hosts.meters.volume(group_id);
         let mut client = Self {
             hosts,
-            family,
+            group_id,
 
             attachment,
             generation: Generation(0),
@@ -135,7 +135,7 @@ impl<E: Env> VolumeClient<E> {
             meter,
         };
         if !read_only {
-            client.hosts.groups.hold_attachment(attachment, family);
+            client.hosts.groups.hold_attachment(attachment, group_id);
         }
         if !read_only || epoch.is_some() {
             client.attach().await?;
@@ -151,13 +151,13 @@ impl<E: Env> VolumeClient<E> {
     /// The size in bytes that the volume has by now, as far as this node knows.
     pub fn size_now(&self) -> u64 {
         let state = self.hosts.cluster.state();
-        let known = state.volume_of_family(self.family).map_or(self.size, |it| it.size_bytes);
+        let known = state.volume_of_group(self.group_id).map_or(self.size, |it| it.size_bytes);
         known.max(self.size_told())
     }
 
     /// The largest size of the volume that a client here was told before this node knew of it; else 0.
     pub(crate) fn size_told(&self) -> u64 {
-        self.hosts.nbd_sizes.of(self.family)
+        self.hosts.nbd_sizes.of(self.group_id)
     }
 
     async fn attach(&mut self) -> Result<(), AttachError> {
@@ -190,14 +190,14 @@ impl<E: Env> VolumeClient<E> {
 
     async fn attach_at(&self, target: NodeId, ask: AttachV1) -> Result<AttachOutcome, Redirect> {
         if target == self.hosts.config.node {
-            return self.hosts.groups.attach_here(self.family, ask).await;
+            return self.hosts.groups.attach_here(self.group_id, ask).await;
         }
         self.call(target, Tag::Attach.message(&ask)).await?.attached()
     }
 
     async fn detach_at(&self, target: NodeId, ask: AttachmentV1) -> Result<(), Redirect> {
         if target == self.hosts.config.node {
-            return self.hosts.groups.detach_here(self.family, ask).await;
+            return self.hosts.groups.detach_here(self.group_id, ask).await;
         }
         self.call(target, Tag::Detach.message(&ask)).await?.detached()
     }
@@ -299,7 +299,7 @@ impl<E: Env> VolumeClient<E> {
         let frame = self.frame(Bytes::from(vec![Tag::TakeLead as u8]));
         let asked = self.hosts.links.call(via, Lane::Control, frame, TAKE_LEAD_MAX).await;
         let moved = asked.and_then(|reply| decode::<MovedV1>(reply.body));
-        tracing::warn!(family = %self.family, %leader, %via, ?moved,
+        tracing::warn!(family = %self.group_id, %leader, %via, ?moved,
             "no link to the leader: asked another replica to take the lead");
     }
 
@@ -308,7 +308,7 @@ impl<E: Env> VolumeClient<E> {
         if *self.hosts.stopping.borrow() {
             return Err(IoError::ShuttingDown);
         }
-        if self.hosts.cluster.state().volume_of_family(self.family).is_none() {
+        if self.hosts.cluster.state().volume_of_group(self.group_id).is_none() {
             return Err(IoError::ShuttingDown);
         }
         if self.hosts.env.now().since(start) > OPERATION_MAX {
@@ -319,7 +319,7 @@ impl<E: Env> VolumeClient<E> {
 
     /// Where the leader is likely to be. For a deleted volume that is here, where the attempt fails.
     fn target(&self) -> NodeId {
-        let next = self.search.next(|| self.hosts.groups.leader_candidates(self.family));
+        let next = self.search.next(|| self.hosts.groups.leader_candidates(self.group_id));
         next.unwrap_or(self.hosts.config.node)
     }
 
@@ -351,15 +351,15 @@ impl<E: Env> VolumeClient<E> {
             ..Origin::default()
         };
         if target == self.hosts.config.node {
-            let family = self.hosts.groups.family(self.family);
-            let family = family.ok_or(ExecuteError::Stopped)?;
+            let member = self.hosts.groups.volume_group(self.group_id);
+            let member = member.ok_or(ExecuteError::Stopped)?;
             let elsewhere = self.answered_elsewhere.get();
             if is_read(operation) && self.applied_here.get() < elsewhere {
                 // After a pause of this machine the replica here may trust a lease older than those answers.
-                family.group().confirm_leadership().await?;
+                member.group().confirm_leadership().await?;
                 self.applied_here.set(elsewhere);
             }
-            return family.execute(origin, operation.clone()).await;
+            return member.execute(origin, operation.clone()).await;
         }
         let (message, payload) = operate::encode(&origin, operation);
         let frame = Frame { payload, ..self.frame(Tag::Operate.message(&message)) };
@@ -372,7 +372,7 @@ impl<E: Env> VolumeClient<E> {
     }
 
     fn frame(&self, body: Bytes) -> Frame {
-        Frame { family: self.family, ..Frame::plain(Kind::Call, 0, body) }
+        Frame { group_id: self.group_id, ..Frame::plain(Kind::Call, 0, body) }
     }
 }
 

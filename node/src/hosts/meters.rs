@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, IoCommand};
+use ballast_block::{GroupId, IoCommand};
 use metrics::Histogram;
 
 use crate::counter::add;
@@ -39,7 +39,7 @@ pub(crate) struct VolumeMeter {
 /// All counters of a node.
 pub(crate) struct Meters {
     latency: [Histogram; KINDS.len()],
-    volumes: RefCell<BTreeMap<FamilyId, Rc<VolumeMeter>>>,
+    volumes: RefCell<BTreeMap<GroupId, Rc<VolumeMeter>>>,
 }
 
 impl Default for Meters {
@@ -52,8 +52,8 @@ impl Default for Meters {
 
 impl Meters {
     /// The counters of a volume.
-    pub(crate) fn volume(&self, family: FamilyId) -> Rc<VolumeMeter> {
-        self.volumes.borrow_mut().entry(family).or_default().clone()
+    pub(crate) fn volume(&self, group_id: GroupId) -> Rc<VolumeMeter> {
+        self.volumes.borrow_mut().entry(group_id).or_default().clone()
     }
 
     /// Notes that a command was answered.
@@ -74,11 +74,11 @@ impl Meters {
     /// The counters of all volumes that still exist.
     pub(crate) fn volumes(
         &self,
-        exists: impl Fn(FamilyId) -> bool,
-    ) -> Vec<(FamilyId, Rc<VolumeMeter>)> {
+        exists: impl Fn(GroupId) -> bool,
+    ) -> Vec<(GroupId, Rc<VolumeMeter>)> {
         let mut volumes = self.volumes.borrow_mut();
-        volumes.retain(|family, _| exists(*family));
-        volumes.iter().map(|(family, meter)| (*family, meter.clone())).collect()
+        volumes.retain(|group_id, _| exists(*group_id));
+        volumes.iter().map(|(group_id, meter)| (*group_id, meter.clone())).collect()
     }
 }
 
@@ -89,7 +89,7 @@ mod tests {
     #[test]
     fn commands_are_counted_by_kind_and_volumes_forgotten() {
         let meters = Meters::default();
-        let meter = meters.volume(FamilyId(1));
+        let meter = meters.volume(GroupId(1));
         meters.note(&meter, (1, 4096), true, Duration::from_micros(300));
         meters.note(&meter, (1, 4096), false, Duration::from_micros(300));
         let seen = meters.volumes(|_| true);

@@ -113,10 +113,10 @@ impl<E: Env> Hosts<E> {
     /// Runs an operation that another node routed here, if this node leads the volume.
     pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
         let (origin, operation) = operate::decode(&ask, &frame.payload)?;
-        let family = self.groups.family(frame.family);
-        let result = match family {
-            Some(family) => family.execute(origin, operation).await,
-            None => Err(ballast_volume::family::ExecuteError::Stopped),
+        let member = self.groups.volume_group(frame.group_id);
+        let result = match member {
+            Some(member) => member.execute(origin, operation).await,
+            None => Err(ballast_volume::volume_group::ExecuteError::Stopped),
         };
         let (reply, payload) = operate::encode_reply(result);
         Ok((reply.encode_to_vec().into(), payload))

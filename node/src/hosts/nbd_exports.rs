@@ -106,7 +106,7 @@ impl<E: Env> Exports<'_, E> {
         };
         let hosts = &self.hosts;
         let state = hosts.cluster.state();
-        let replicas = state.replicas_of(volume.family);
+        let replicas = state.replicas_of(volume.group_id);
         let nodes = replicas.filter(|it| it.state == ReplicaState::Ready).map(|it| it.node);
         let is_away =
             |&node: &NodeId| node != hosts.config.node && hosts.links.peer(node).is_none();
@@ -135,7 +135,7 @@ impl<E: Env> Exports<'_, E> {
             return Err(OpenExportError::LeaseNeeded);
         }
         let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
-        let join = |conn| nbd_sessions::join(self.hosts, (volume.family, epoch), conn);
+        let join = |conn| nbd_sessions::join(self.hosts, (volume.group_id, epoch), conn);
         let member = open.name.conn.map(join);
         let client = match &member {
             None => attach().await.map(|client| Some(Rc::new(client))),
@@ -148,8 +148,8 @@ impl<E: Env> Exports<'_, E> {
         tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
         let info = export_info(&volume, client.size(), open);
         let state = self.hosts.cluster.state();
-        let known = |family| state.volume_of_family(family).map(|volume| volume.size_bytes);
-        self.hosts.nbd_sizes.tell(volume.family, info.size, known);
+        let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
+        self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
         let attached = match member {
             Some(member) => Attached::Shared(client, member),
             None => Attached::Alone(client),

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::rc::Rc;
 
-use ballast_block::{Epoch, FamilyId};
+use ballast_block::{Epoch, GroupId};
 use ballast_env::Env;
 use ballast_nbd::{HandleOrders, SessionConnection};
 use tokio::sync::{OnceCell, watch};
@@ -19,7 +19,7 @@ use super::Hosts;
 use super::client::{AttachError, VolumeClient};
 
 /// Names a session: its volume, the lease that it is under, the client's number.
-pub(crate) type SessionKey = (FamilyId, Option<Epoch>, u64);
+pub(crate) type SessionKey = (GroupId, Option<Epoch>, u64);
 
 /// The sessions that can be joined.
 pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<SharedSession<E>>>>;
@@ -48,10 +48,10 @@ pub(crate) struct SessionMember<E: Env> {
 /// the client has begun anew.
 pub(crate) fn join<E: Env>(
     hosts: &Rc<Hosts<E>>,
-    (family, epoch): (FamilyId, Option<Epoch>),
+    (group_id, epoch): (GroupId, Option<Epoch>),
     SessionConnection { session, conn }: SessionConnection,
 ) -> SessionMember<E> {
-    let key = (family, epoch, session);
+    let key = (group_id, epoch, session);
     let known = hosts.nbd_sessions.borrow().get(&key).cloned();
     let session = match known {
         Some(known) if !known.joined.borrow().contains(&conn) => known,

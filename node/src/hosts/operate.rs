@@ -7,8 +7,8 @@ use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::{AttachmentId, BlockRange, ByteRange, Epoch, Generation, IoError, NodeId};
 use ballast_raft_store::entry::Origin;
-use ballast_volume::family::{ExecuteError, OperationReply};
 use ballast_volume::split::Operation;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use bytes::Bytes;
 use prost::Message;
 

@@ -1,6 +1,6 @@
 //! Makes pools: an explicit act of an administrator, never of a node that starts.
 
-use ballast_block::{FamilyId, PoolId, ReplicaId, VolumeId};
+use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 use ballast_env::Env;
 use ballast_raft_store::pool::{FormatOptions, Pool, ReplicaDescriptor};
 use prost::Message;
@@ -31,7 +31,7 @@ pub async fn format<E: Env>(
     let nodes = config.founders.iter().map(|founder| founder.node.0).collect();
     let descriptor = ReplicaDescriptor {
         replica: replacement.unwrap_or(cluster_replica(config.node)),
-        family: FamilyId::CLUSTER,
+        group_id: GroupId::CLUSTER,
         volume: VolumeId::default(),
         bytes: ClusterFoundingV1 { nodes }.encode_to_vec().into(),
     };

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::checksum::crc32;
-use ballast_block::{FamilyId, Feature, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
@@ -127,7 +127,7 @@ pub enum Fate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
     /// Which.
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// The volume's name; of the cluster group `cluster`.
     pub name: String,
     /// The replica here.
@@ -248,7 +248,7 @@ pub async fn plan<E: Env>(
     }
     let first = shards.first().expect("a node has a shard");
     let path = first.pool.display().to_string();
-    let of_cluster = pools[0].replicas().into_iter().find(|it| it.family() == FamilyId::CLUSTER);
+    let of_cluster = pools[0].replicas().into_iter().find(|it| it.group_id() == GroupId::CLUSTER);
     let member = of_cluster.ok_or_else(|| RecoverError::NoClusterState(path.clone()))?;
     let state = cluster_state(first, &member)
         .await
@@ -363,7 +363,7 @@ async fn cluster_group<E: Env>(
 /// A volume's group, if this replica is one that counts.
 async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -> Option<Group> {
     let known = view.state.replica(replica.id())?;
-    let volume = view.state.volume_of_family(replica.family())?;
+    let volume = view.state.volume_of_group(replica.group_id())?;
     if known.state != ReplicaState::Ready || volume.phase != VolumePhase::Ready {
         return None;
     }
@@ -394,8 +394,8 @@ async fn group<E: Env>(
     let last = replica.log().get_log_state().await.ok().and_then(|state| state.last_log_id);
     let last = last.max(replica.applied());
     let part = |id: LogId| (id.leader_id.term, id.index);
-    let (family, replica) = (replica.family(), replica.id());
-    Group { family, name, replica, last: last.map_or((0, 0), part), voters, fate, shard }
+    let (group_id, replica) = (replica.group_id(), replica.id());
+    Group { group_id, name, replica, last: last.map_or((0, 0), part), voters, fate, shard }
 }
 
 /// Why a replica can't serve without others, if so: what it lacks nobody could give it.
@@ -418,10 +418,10 @@ fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
 fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
     for volume in view.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
-        if groups.iter().any(|group| group.family == volume.family) {
+        if groups.iter().any(|group| group.group_id == volume.group_id) {
             continue;
         }
-        let replicas = || view.state.replicas_of(volume.family);
+        let replicas = || view.state.replicas_of(volume.group_id);
         let is_left = |it: &&ballast_cluster::Replica| {
             let pool = view.state.pool(it.pool);
             it.state != ReplicaState::Lost && pool.is_some_and(|pool| !view.is_lost(pool))
@@ -466,7 +466,7 @@ pub async fn carry_out<E: Env>(
         for (group, left) in here {
             let replica = pool.replica(group.replica).expect("it was there when it was planned");
             let mut payloads = vec![EntryPayload::Membership(only(left))];
-            if group.family == FamilyId::CLUSTER {
+            if group.group_id == GroupId::CLUSTER {
                 pool.raise_level(Feature::RaisedLevel.since()).await.map_err(PoolFailure::from)?;
                 let (generation, lost) = (plan.generation, plan.lost.clone());
                 let command = Command::Recover { generation, lost }.encode();

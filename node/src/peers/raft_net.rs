@@ -123,7 +123,7 @@ fn undecodable(error: codec::DecodeMessageError) -> RPCError<TypeConfig> {
 impl<E: Env> RaftClient<E> {
     pub(super) fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
         let plain = Frame::plain(kind, id, body);
-        Frame { family: self.replica.family(), from: self.replica.id(), to: self.to, ..plain }
+        Frame { group_id: self.replica.group_id(), from: self.replica.id(), to: self.to, ..plain }
     }
 
     async fn call(&self, lane: Lane, body: Bytes, limit: Duration) -> Rpc<Bytes> {
@@ -267,7 +267,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         let transfer = self.transfers.begin(pin);
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
         let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0 };
-        tracing::info!(family = %self.replica.family(), to = %self.to, index = ?snapshot.meta.last_log_id,
+        tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering the difference");
         let reply = tokio::select! {
             biased;

@@ -4,9 +4,9 @@
 //! them; a call's own refusals follow from 3 on.
 
 use ballast_block::NodeId;
-use ballast_volume::family::ExecuteError;
 use ballast_volume::group::ProposeError;
 use ballast_volume::read_gate::GateShut;
+use ballast_volume::volume_group::ExecuteError;
 
 use super::connection::PeerError;
 

@@ -12,7 +12,7 @@ use std::task::Poll;
 use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::limits::PEER_FRAME_BYTES_MAX;
-use ballast_block::{FamilyId, ReplicaId};
+use ballast_block::{GroupId, ReplicaId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
@@ -72,7 +72,7 @@ pub struct Frame {
     /// The call or stream it belongs to.
     pub id: u64,
     /// The family it speaks of (0 also where it speaks of none).
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// The sender's replica.
     pub from: ReplicaId,
     /// The receiver's replica: an unknown one is answered "not here", never made (hazard F5).
@@ -87,7 +87,7 @@ impl Frame {
     /// A frame without family and payload.
     pub fn plain(kind: Kind, id: u64, body: Bytes) -> Self {
         let none = ReplicaId(0);
-        Self { kind, id, family: FamilyId(0), from: none, to: none, body, payload: Vec::new() }
+        Self { kind, id, group_id: GroupId(0), from: none, to: none, body, payload: Vec::new() }
     }
 
     /// Bytes on the wire.
@@ -107,7 +107,7 @@ impl Frame {
         head.put_u32_le(u32::try_from(payload).expect("asserted"));
         head.put_u32_le(crc32(&self.body));
         head.put_u64_le(self.id);
-        head.put_u64_le(self.family.0);
+        head.put_u64_le(self.group_id.0);
         head.put_u64_le(self.from.0);
         head.put_u64_le(self.to.0);
         head.put_u32_le(0);
@@ -224,7 +224,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             return Err(ReadFrameError::FrameTooLarge(total));
         }
         let id = input.get_u64_le();
-        let family = FamilyId(input.get_u64_le());
+        let group_id = GroupId(input.get_u64_le());
         let from = ReplicaId(input.get_u64_le());
         let to = ReplicaId(input.get_u64_le());
         let mut body = vec![0; body_len];
@@ -238,7 +238,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             self.fill(&mut buffer).await?;
             payload.push(buffer.freeze());
         }
-        Ok(Frame { kind, id, family, from, to, body: body.into(), payload })
+        Ok(Frame { kind, id, group_id, from, to, body: body.into(), payload })
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{SCRUB_FINDINGS_MAX, VOLUME_BYTES_MAX};
-use ballast_block::{BranchId, FamilyId, Feature, NodeId, ReplicaId, Sequence};
+use ballast_block::{BranchId, Feature, GroupId, NodeId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
@@ -151,12 +151,12 @@ impl StretchV1 {
 /// Asks a replica, here or elsewhere.
 pub(crate) async fn ask<E: Env>(
     repair: &Repair<E>,
-    family: FamilyId,
+    group_id: GroupId,
     (node, to): Member,
     ask: StretchAskV1,
 ) -> Result<StretchV1, CantSay> {
     let said = if node == repair.config.node {
-        let group = repair.groups.group(family).filter(|group| group.replica().id() == to);
+        let group = repair.groups.group(group_id).filter(|group| group.replica().id() == to);
         repair.answer_stretch(&group.ok_or(PeerError::ReplicaNotHere)?, ask).await?
     } else {
         let peer = repair.links.peer(node).ok_or(PeerError::NotConnected)?;
@@ -165,7 +165,7 @@ pub(crate) async fn ask<E: Env>(
             return Err(CantSay::OlderProgram);
         }
         let plain = Frame::plain(Kind::Call, 0, Tag::Stretch.message(&ask));
-        let frame = Frame { family, to, ..plain };
+        let frame = Frame { group_id, to, ..plain };
         decode(repair.links.call(node, Lane::Data, frame, ANSWER_MAX).await?.body)?
     };
     let is_block = |it: &ChangeV1| it.start < BLOCKS_MAX;
@@ -176,10 +176,10 @@ pub(crate) async fn ask<E: Env>(
 }
 
 /// The replicas of a volume, as the cluster group placed them.
-pub(crate) fn members<E: Env>(repair: &Repair<E>, family: FamilyId) -> Vec<Member> {
+pub(crate) fn members<E: Env>(repair: &Repair<E>, group_id: GroupId) -> Vec<Member> {
     let state = repair.cluster.state();
     let mut members: Vec<Member> =
-        state.replicas_of(family).map(|replica| (replica.node, replica.id)).collect();
+        state.replicas_of(group_id).map(|replica| (replica.node, replica.id)).collect();
     members.sort_unstable_by_key(|(_, id)| *id);
     members
 }
@@ -234,7 +234,7 @@ pub(crate) struct Compared {
 /// asked to.
 pub(crate) async fn with<E: Env>(
     repair: &Repair<E>,
-    family: FamilyId,
+    group_id: GroupId,
     (mine, from, before): (Member, u64, &Stretch),
     other: Member,
     reads: bool,
@@ -243,11 +243,11 @@ pub(crate) async fn with<E: Env>(
     let (mut compared, mut at) = (Compared::default(), from);
     while at < before.next && compared.blocks.len() < SCRUB_FINDINGS_MAX {
         let wanted = StretchAskV1 { from: at, end: before.next, applied: known.0, reads };
-        let said = ask(repair, family, other, wanted).await?;
+        let said = ask(repair, group_id, other, wanted).await?;
         let (theirs, mut end) = (said.stretch(), said.next);
         if !differing(before, &theirs, before, &(at..end)).is_empty() {
             let again = StretchAskV1 { from: at, end, applied: said.applied, reads: false };
-            let after = ask(repair, family, mine, again).await?.stretch();
+            let after = ask(repair, group_id, mine, again).await?.stretch();
             end = end.min(after.next);
             compared.blocks.extend(differing(before, &theirs, &after, &(at..end)));
         }
@@ -295,13 +295,13 @@ pub struct Difference {
 /// Asks every replica for what it has of a block, and keeps that in the log.
 pub(crate) async fn evidence<E: Env>(
     repair: &Repair<E>,
-    family: FamilyId,
+    group_id: GroupId,
     block: u64,
 ) -> Difference {
     let wanted = StretchAskV1 { from: block, end: block + 1, applied: 0, reads: false };
     let mut sides = Vec::new();
-    for (node, replica) in members(repair, family) {
-        let said = ask(repair, family, (node, replica), wanted).await;
+    for (node, replica) in members(repair, group_id) {
+        let said = ask(repair, group_id, (node, replica), wanted).await;
         let holds = said.map_err(|error| error.to_string()).map(|said| {
             let found = versions(&said.stretch(), &(block..block + 1)).remove(&block);
             found.map(|(_, sequence, crc)| (sequence, crc))
@@ -309,7 +309,7 @@ pub(crate) async fn evidence<E: Env>(
         sides.push(Side { node, replica, holds });
     }
     let said: Vec<String> = sides.iter().map(ToString::to_string).collect();
-    tracing::error!(%family, block, sides = said.join("; "), "replicas differ: nothing is changed. Keep \
+    tracing::error!(family = %group_id, block, sides = said.join("; "), "replicas differ: nothing is changed. Keep \
         their pools; docs/guide/scrub.md says what to do");
     Difference { block, sides }
 }

@@ -118,7 +118,7 @@ impl<E: Env> Repair<E> {
     /// every one was to be had.
     async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
-            let Some(payload) = self.groups.fetch_block(replica.family(), block).await else {
+            let Some(payload) = self.groups.fetch_block(replica.group_id(), block).await else {
                 tracing::error!(replica = %replica.id(), ?block, "no replica has this block");
                 return false;
             };

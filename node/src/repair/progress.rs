@@ -6,7 +6,7 @@
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
-use ballast_block::{FamilyId, ReplicaId, Sequence};
+use ballast_block::{GroupId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Pin;
@@ -17,7 +17,7 @@ use crate::groups::RebuildV1;
 
 /// One difference under way. Sizes are bytes.
 struct Progress {
-    family: FamilyId,
+    group_id: GroupId,
     to: ReplicaId,
     begun: Instant,
     sent: u64,
@@ -70,8 +70,8 @@ pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
     if ask.holes || repair.transfers.get(ask.transfer).is_none() {
         return;
     }
-    let (family, begun) = (pin.replica().family(), repair.env.now());
-    let new = Progress { family, to, begun, sent: 0, pass: Pass::default() };
+    let (group_id, begun) = (pin.replica().group_id(), repair.env.now());
+    let new = Progress { group_id, to, begun, sent: 0, pass: Pass::default() };
     let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
     let since = Sequence(ask.since);
     if pass.since != Some(since) {
@@ -87,10 +87,10 @@ pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
 
 impl<E: Env> Repair<E> {
     /// The replicas of a family that pull from here now.
-    pub(crate) fn rebuilds_of(&self, family: FamilyId) -> Vec<RebuildV1> {
+    pub(crate) fn rebuilds_of(&self, group_id: GroupId) -> Vec<RebuildV1> {
         let all = self.rebuilds.0.borrow();
-        let of_family = all.iter().filter(|(_, progress)| progress.family == family);
-        let running = of_family.filter(|(transfer, _)| self.transfers.get(**transfer).is_some());
+        let of_group = all.iter().filter(|(_, progress)| progress.group_id == group_id);
+        let running = of_group.filter(|(transfer, _)| self.transfers.get(**transfer).is_some());
         running.map(|(_, progress)| progress.report(self.env.now())).collect()
     }
 }

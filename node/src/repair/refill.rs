@@ -193,7 +193,7 @@ async fn refill<E: Env>(repair: &Repair<E>, group: &Group<E>) -> Result<(), Resy
         let Some(lost) = replica.lost() else { break };
         tracing::warn!(replica = %replica.id(), ?lost, %peer, "asks for what its map has lost");
         let frame = Frame::plain(Kind::Call, 0, Tag::View.message(&ViewAskV1 { index }));
-        let frame = Frame { family: replica.family(), from: replica.id(), to, ..frame };
+        let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..frame };
         match fill(repair, group, &resync, peer, frame).await {
             Ok(()) => {}
             Err(Stopped::Peer(error)) => {

@@ -61,7 +61,7 @@ impl<E: Env> Repair<E> {
                 // Without a leader the peers are away, or have not applied it yet.
                 if self
                     .groups
-                    .group(replica.family())
+                    .group(replica.group_id())
                     .is_some_and(|group| group.followed_term().is_some())
                 {
                     self.repair_blocks(&replica, replica.torn_blocks().await).await;
@@ -243,7 +243,7 @@ async fn ask_to_hand_over<E: Env>(
     heir: NodeId,
 ) -> bool {
     let ask = MoveLeaderV1::new(heir, Some(group.replica().id()));
-    let moved = repair.groups.ask_to_move(group.replica().family(), to, ask, FETCH_MAX).await;
+    let moved = repair.groups.ask_to_move(group.replica().group_id(), to, ask, FETCH_MAX).await;
     tracing::debug!(%to, ?moved, "asked to hand over");
     matches!(moved, Ok(Moved::To(_)))
 }

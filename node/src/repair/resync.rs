@@ -9,7 +9,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{FamilyId, NodeId, ReplicaId, Sequence};
+use ballast_block::{GroupId, NodeId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
@@ -70,7 +70,7 @@ impl<E: Env> Repair<E> {
         let source = Source {
             repair: self,
             node: from,
-            family: frame.family,
+            group_id: frame.group_id,
             from: frame.to,
             to: frame.from,
         };
@@ -347,7 +347,7 @@ impl<E: Env> Pulling<'_, E> {
 pub(crate) struct Source<'a, E: Env> {
     repair: &'a Repair<E>,
     node: NodeId,
-    family: FamilyId,
+    group_id: GroupId,
     from: ReplicaId,
     to: ReplicaId,
 }
@@ -355,14 +355,14 @@ pub(crate) struct Source<'a, E: Env> {
 impl<'a, E: Env> Source<'a, E> {
     /// The replica that `call` goes to, on `node`.
     pub(crate) fn behind(repair: &'a Repair<E>, node: NodeId, call: &Frame) -> Self {
-        let &Frame { family, from, to, .. } = call;
-        Self { repair, node, family, from, to }
+        let &Frame { group_id, from, to, .. } = call;
+        Self { repair, node, group_id, from, to }
     }
 
     pub(crate) async fn pull(&self, ask: ResyncPageAskV1) -> Result<DiffPage, PeerError> {
-        let &Self { repair, node, family, from, to } = self;
+        let &Self { repair, node, group_id, from, to } = self;
         let plain = Frame::plain(Kind::Call, 0, Tag::ResyncPage.message(&ask));
-        let call = Frame { family, from, to, ..plain };
+        let call = Frame { group_id, from, to, ..plain };
         let reply = repair.links.call(node, Lane::Data, call, PAGE_MAX).await?;
         decode_page(decode(reply.body)?, &reply.payload)
     }

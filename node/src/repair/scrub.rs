@@ -148,7 +148,7 @@ async fn examine<E: Env>(
             add(&repair.scrubs.compared, written.sum());
             let stretch = (range.0, stretch.next);
             for block in renew(&repair.scrubs.differing, replica.id(), stretch, &blocks) {
-                compare::evidence(repair, replica.family(), block).await;
+                compare::evidence(repair, replica.group_id(), block).await;
             }
         }
         Err(error) => {
@@ -166,8 +166,8 @@ async fn compare_with_next<E: Env>(
     from: u64,
     stretch: &Stretch,
 ) -> Result<Option<Vec<u64>>, CantSay> {
-    let family = replica.family();
-    let mut members = compare::members(repair, family);
+    let group_id = replica.group_id();
+    let mut members = compare::members(repair, group_id);
     // One that was replaced, and the cluster group's, have no place among them.
     let own = members.iter().position(|(_, id)| *id == replica.id());
     members.rotate_left(own.unwrap_or(0));
@@ -176,7 +176,7 @@ async fn compare_with_next<E: Env>(
     };
     let mut outcome = Ok(None);
     for &other in others {
-        match compare::with(repair, family, (*mine, from, stretch), other, false).await {
+        match compare::with(repair, group_id, (*mine, from, stretch), other, false).await {
             Ok(compared) => return Ok(Some(compared.blocks)),
             Err(error) => outcome = Err(error),
         }

@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{FamilyId, NodeId};
+use ballast_block::{GroupId, NodeId};
 use ballast_cluster::Volume;
 use ballast_env::Env;
 use futures_util::future::join_all;
@@ -62,7 +62,7 @@ impl<E: Env> Repair<E> {
     pub(crate) async fn verify(&self, volume: &Volume, from: u64) -> Result<Verified, String> {
         let mut asks = 1;
         let (members, left_out) = loop {
-            let found = level(self, volume.family).await;
+            let found = level(self, volume.group_id).await;
             // After an election nobody is known to be level for a moment.
             if found.1.is_empty() || asks == ASKS {
                 break found;
@@ -78,7 +78,7 @@ impl<E: Env> Repair<E> {
             && self.env.now() < end
             && verified.differing.len() < DIFFERENCES_MAX
         {
-            let next = stretch(self, volume.family, &members, from, &mut verified).await;
+            let next = stretch(self, volume.group_id, &members, from, &mut verified).await;
             let Some(next) = next else {
                 let reasons: Vec<String> = verified.left_out.into_values().collect();
                 return Err(reasons.join("; "));
@@ -93,13 +93,13 @@ impl<E: Env> Repair<E> {
 /// would only show what was there once, and is left out.
 async fn level<E: Env>(
     repair: &Repair<E>,
-    family: FamilyId,
+    group_id: GroupId,
 ) -> (Vec<Member>, BTreeMap<NodeId, String>) {
-    let mut members = compare::members(repair, family);
+    let mut members = compare::members(repair, group_id);
     members.sort_by_key(|(node, _)| *node != repair.config.node);
     let reports = repair.groups.all_reports(repair.groups.report()).await;
     let all = reports.values().flat_map(|node| &node.replicas);
-    let all: Vec<_> = all.filter(|it| it.family == family.0).collect();
+    let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
     let leaders = all.iter().filter(|it| it.role == "leader");
     let Some(leader) = leaders.max_by_key(|it| it.term) else { return (members, BTreeMap::new()) };
     let mut left_out = BTreeMap::new();
@@ -119,7 +119,7 @@ async fn level<E: Env>(
 /// replica could be read.
 async fn stretch<E: Env>(
     repair: &Repair<E>,
-    family: FamilyId,
+    group_id: GroupId,
     members: &[Member],
     from: u64,
     verified: &mut Verified,
@@ -128,7 +128,7 @@ async fn stretch<E: Env>(
     let mut others = members.iter().copied();
     let (mine, first) = loop {
         let member = others.next()?;
-        match compare::ask(repair, family, member, wanted).await {
+        match compare::ask(repair, group_id, member, wanted).await {
             Ok(said) => break (member, said),
             Err(error) => _ = verified.left_out.insert(member.0, error.to_string()),
         }
@@ -138,7 +138,7 @@ async fn stretch<E: Env>(
     let compared = others.map(|other| async move {
         let mut asks = 1;
         loop {
-            match compare::with(repair, family, (mine, from, before), other, true).await {
+            match compare::with(repair, group_id, (mine, from, before), other, true).await {
                 Err(error) if error.may_pass() && asks < ASKS => {
                     asks += 1;
                     repair.env.sleep(PAUSE).await;
@@ -158,7 +158,7 @@ async fn stretch<E: Env>(
         }
     }
     for block in differing.into_iter().take(DIFFERENCES_MAX) {
-        verified.differing.push(compare::evidence(repair, family, block).await);
+        verified.differing.push(compare::evidence(repair, group_id, block).await);
     }
     Some(before.next)
 }

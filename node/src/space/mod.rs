@@ -13,7 +13,7 @@ use ballast_block::NodeId;
 use ballast_block::limits::SPACE_ATTEMPT_MS_MAX;
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
-use ballast_volume::family::Reservation;
+use ballast_volume::volume_group::Reservation;
 
 use crate::config::NodeConfig;
 use crate::context::ShardContext;

@@ -9,25 +9,25 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::SPACE_PLACE_MS;
-use ballast_block::{AttachmentId, FamilyId, NodeId};
+use ballast_block::{AttachmentId, GroupId, NodeId};
 use ballast_env::clock::Instant;
-use ballast_volume::family::{Reservation, SpaceRequest};
+use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
 
 /// A write that waits.
 #[derive(Clone, Copy, Debug)]
 pub struct SpaceClaim {
     /// Its volume's family.
-    pub family: FamilyId,
+    pub group_id: GroupId,
     /// What it asks for.
     pub ask: SpaceRequest,
 }
 
-type Key = (FamilyId, AttachmentId, u64);
+type Key = (GroupId, AttachmentId, u64);
 
 impl SpaceClaim {
     fn key(&self) -> Key {
-        (self.family, self.ask.attachment, self.ask.request)
+        (self.group_id, self.ask.attachment, self.ask.request)
     }
 }
 

@@ -21,9 +21,9 @@ use std::time::Duration;
 use ballast_block::limits::{
     NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX,
 };
-use ballast_block::{FamilyId, NodeId};
+use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::Instant;
-use ballast_volume::family::{Reservation, SpaceRequest};
+use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use prost::Message;
 
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
@@ -51,7 +51,7 @@ struct NodeSpace {
 /// What volumes took of the rest of pools that are nearly full, in bytes, and in which term: what they took
 /// and gave back while they were led elsewhere is not known here, so with each term they begin anew.
 #[derive(Default)]
-struct Shares(BTreeMap<FamilyId, (u64, u64)>);
+struct Shares(BTreeMap<GroupId, (u64, u64)>);
 
 impl Shares {
     /// Whether a write that adds blocks may have its part of what the word of a pool leaves.
@@ -60,21 +60,21 @@ impl Shares {
     }
 
     fn taken(&self, claim: SpaceClaim) -> u64 {
-        let known = self.0.get(&claim.family).filter(|(term, _)| *term == claim.ask.term);
+        let known = self.0.get(&claim.group_id).filter(|(term, _)| *term == claim.ask.term);
         known.map_or(0, |(_, taken)| *taken)
     }
 
     fn take(&mut self, claim: SpaceClaim, is_scarce: bool) {
         if !is_scarce {
-            self.0.remove(&claim.family);
+            self.0.remove(&claim.group_id);
         } else if claim.ask.adds > 0 {
             let taken = self.taken(claim) + claim.ask.adds;
-            self.0.insert(claim.family, (claim.ask.term, taken));
+            self.0.insert(claim.group_id, (claim.ask.term, taken));
         }
     }
 
-    fn give_back(&mut self, family: FamilyId, bytes: u64) {
-        if let Some((_, taken)) = self.0.get_mut(&family) {
+    fn give_back(&mut self, group_id: GroupId, bytes: u64) {
+        if let Some((_, taken)) = self.0.get_mut(&group_id) {
             *taken = taken.saturating_sub(bytes);
         }
     }
@@ -145,9 +145,9 @@ impl SpaceTable {
     }
 
     /// For how long the oldest write of a volume has been waiting for room.
-    pub fn waits(&self, family: FamilyId, now: Instant) -> Duration {
+    pub fn waits(&self, group_id: GroupId, now: Instant) -> Duration {
         let queue = self.queue.borrow();
-        let own = queue.present().filter(|waiter| waiter.claim.family == family);
+        let own = queue.present().filter(|waiter| waiter.claim.group_id == group_id);
         own.map(|waiter| now.since(waiter.since)).max().unwrap_or_default()
     }
 
@@ -160,8 +160,8 @@ impl SpaceTable {
     }
 
     /// A volume made so much of what it has dead.
-    pub fn give_back(&self, family: FamilyId, bytes: u64) {
-        self.shares.borrow_mut().give_back(family, bytes);
+    pub fn give_back(&self, group_id: GroupId, bytes: u64) {
+        self.shares.borrow_mut().give_back(group_id, bytes);
     }
 
     /// Takes room for a write on each of these nodes that is heard, or on none; never before somebody
@@ -244,7 +244,7 @@ fn answer(
         if waited < patience {
             return None;
         }
-        full.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.family), waited));
+        full.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.group_id), waited));
         return Some(Reservation::Full);
     }
     // What has waited for nothing but a larger one in front of it goes after all.
@@ -253,7 +253,7 @@ fn answer(
         return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
-        short.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.family), in_vain));
+        short.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.group_id), in_vain));
         return Some(Reservation::Full);
     }
     awaited.extend(short);
@@ -263,13 +263,13 @@ fn answer(
 /// Logs the first refusal since the pool there became full.
 fn note_refusal(
     heard: &mut BTreeMap<NodeId, NodeSpace>,
-    (node, family): (NodeId, FamilyId),
+    (node, group_id): (NodeId, GroupId),
     waited: Duration,
 ) {
     let Some(one) = heard.get_mut(&node) else { return };
     if !std::mem::replace(&mut one.refuses, true) {
         let seconds = waited.as_secs();
-        tracing::error!(%node, %family, seconds,
+        tracing::error!(%node, family = %group_id, seconds,
             "its pool has had no room for this volume for so long: writes are refused");
     }
 }
@@ -344,7 +344,7 @@ mod tests {
     fn ask(request: u64, bytes: u64) -> SpaceClaim {
         let ask =
             SpaceRequest { attachment: AttachmentId(1), request, bytes, adds: bytes, term: 1 };
-        SpaceClaim { family: FamilyId(1), ask }
+        SpaceClaim { group_id: GroupId(1), ask }
     }
 
     fn overwrite(request: u64, bytes: u64) -> SpaceClaim {
@@ -356,7 +356,7 @@ mod tests {
     fn a_volume_that_fills_the_pool_is_held_before_its_neighbours() {
         let table = table();
         let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
-        let neighbour = |request| SpaceClaim { family: FamilyId(2), ..ask(request, MIB) };
+        let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
         table.note(NodeId(1), scarce(10 * MIB), NOW);
         let mut taken = 0;
         while table.take(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
@@ -370,7 +370,7 @@ mod tests {
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
-        table.give_back(FamilyId(1), 2 * MIB);
+        table.give_back(GroupId(1), 2 * MIB);
         assert_eq!(
             table.take(&[NodeId(1)], ask(4, MIB), NOW),
             Reservation::Taken,
@@ -468,7 +468,7 @@ mod tests {
 
     /// Waits as `wait_for_space` does.
     fn enter(table: &SpaceTable, request: u64, bytes: u64, nodes: &[u32]) -> Rc<Waiter> {
-        let claim = SpaceClaim { family: FamilyId(nodes[0].into()), ..ask(request, bytes) };
+        let claim = SpaceClaim { group_id: GroupId(nodes[0].into()), ..ask(request, bytes) };
         let nodes = nodes.iter().map(|&node| NodeId(node)).collect();
         table.queue.borrow_mut().enter(claim, nodes, NOW)
     }

@@ -10,7 +10,7 @@ use ballast_block::limits::{
     FULL_UNTIL_ONE_IN, KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX,
     SHARED_REST_ONE_IN,
 };
-use ballast_block::{FamilyId, Payload, ReplicaId};
+use ballast_block::{GroupId, Payload, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
@@ -253,7 +253,7 @@ impl<E: Env> Shared<E> {
         let capacity = self.budget.capacity_blocks;
         let rest = capacity.saturating_sub(self.settled_live());
         let replicas = self.replicas.borrow();
-        let volumes = replicas.values().filter(|it| it.descriptor.family != FamilyId::CLUSTER);
+        let volumes = replicas.values().filter(|it| it.descriptor.group_id != GroupId::CLUSTER);
         let is_scarce = rest < capacity / SHARED_REST_ONE_IN && volumes.count() > 1;
         is_scarce.then_some(rest * BLOCK_SIZE as u64)
     }

@@ -1,6 +1,6 @@
 //! What a pool takes, answers and complains about.
 
-use ballast_block::{FamilyId, ReplicaId, VolumeId};
+use ballast_block::{GroupId, ReplicaId, VolumeId};
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -30,8 +30,8 @@ pub struct RecoveryReport {
 pub struct ReplicaDescriptor {
     /// The replica: also its Raft member id.
     pub replica: ReplicaId,
-    /// Its family; [`FamilyId::CLUSTER`] for the cluster group.
-    pub family: FamilyId,
+    /// Its family; [`GroupId::CLUSTER`] for the cluster group.
+    pub group_id: GroupId,
     /// The volume that founded the family; zero for the cluster group.
     pub volume: VolumeId,
     /// Bytes of the layer above, in its own versioned encoding; at most

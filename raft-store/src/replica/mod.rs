@@ -28,7 +28,7 @@ mod types;
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{BlockRange, BranchId, FamilyId, Payload, ReplicaId, Sequence};
+use ballast_block::{BlockRange, BranchId, GroupId, Payload, ReplicaId, Sequence};
 use ballast_env::Env;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -68,8 +68,8 @@ impl<E: Env> Replica<E> {
     }
 
     /// Its family.
-    pub fn family(&self) -> FamilyId {
-        self.inner.descriptor.family
+    pub fn group_id(&self) -> GroupId {
+        self.inner.descriptor.group_id
     }
 
     /// What it was created with.

@@ -3,7 +3,7 @@
 //! Entries are not here: their body is the entry header of [`crate::entry`].
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{BranchId, FamilyId, ReplicaId, Sequence, VolumeId};
+use ballast_block::{BranchId, GroupId, ReplicaId, Sequence, VolumeId};
 use bytes::Bytes;
 use prost::Message;
 
@@ -100,7 +100,7 @@ pub(crate) struct DescriptorV1 {
     #[prost(uint64, tag = "1")]
     pub replica: u64,
     #[prost(uint64, tag = "2")]
-    pub family: u64,
+    pub group_id: u64,
     #[prost(bytes = "bytes", tag = "3")]
     pub volume: Bytes,
     #[prost(bytes = "bytes", tag = "4")]
@@ -113,7 +113,7 @@ impl DescriptorV1 {
     pub fn new(descriptor: &ReplicaDescriptor, vote_slot: SlotNumber) -> Self {
         Self {
             replica: descriptor.replica.0,
-            family: descriptor.family.0,
+            group_id: descriptor.group_id.0,
             volume: Bytes::copy_from_slice(descriptor.volume.as_bytes()),
             bytes: descriptor.bytes.clone(),
             vote_slot: vote_slot.0.into(),
@@ -124,7 +124,7 @@ impl DescriptorV1 {
     pub fn split(&self) -> Option<(ReplicaDescriptor, SlotNumber)> {
         let descriptor = ReplicaDescriptor {
             replica: ReplicaId(self.replica),
-            family: FamilyId(self.family),
+            group_id: GroupId(self.group_id),
             volume: VolumeId::from_bytes(self.volume.as_ref().try_into().ok()?),
             bytes: self.bytes.clone(),
         };

@@ -10,7 +10,7 @@ use std::path::Path;
 use std::rc::Rc;
 
 use ballast_block::{
-    AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, FamilyId, NodeId, Payload, ReplicaId, Sequence,
+    AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, GroupId, NodeId, Payload, ReplicaId, Sequence,
     VolumeId,
 };
 use ballast_env::Env;
@@ -53,7 +53,7 @@ pub async fn open<E: Env>(
 pub fn descriptor(id: u64) -> ReplicaDescriptor {
     ReplicaDescriptor {
         replica: ReplicaId(id),
-        family: FamilyId(id + 100),
+        group_id: GroupId(id + 100),
         volume: VolumeId::default(),
         bytes: Bytes::from_static(b"descriptor of the layer above"),
     }

@@ -28,8 +28,10 @@ pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
         Act::Stop => node.stop().await,
         Act::PurgeLogs => {
             let _ = node.pool().checkpoint().await;
-            for family in node.pool().replicas().iter().filter_map(|it| node.family(it.family())) {
-                family.group().trim_log(0).await;
+            for member in
+                node.pool().replicas().iter().filter_map(|it| node.volume_group(it.group_id()))
+            {
+                member.group().trim_log(0).await;
             }
         }
         Act::CleanInInstall => clean_in_install(&world, &node).await,

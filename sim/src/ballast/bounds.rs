@@ -1,7 +1,7 @@
 //! What no host sees of one node: damage that nobody made, and queues over their limits.
 
 use ballast_block::limits::{
-    APPEND_BYTES_MAX, FAMILY_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
+    APPEND_BYTES_MAX, GROUP_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
     PEER_QUEUE_BYTES_MAX, TRANSFER_BYTES_MAX,
 };
 use ballast_node::node::Node;
@@ -27,10 +27,10 @@ pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
 pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
     let stats = node.pool().stats();
     // Of what is claimed one may be deleted while the next one is there.
-    let families = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
+    let volume_groups = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
     // What may be proposed while the log is being trimmed comes on top.
-    let retained = families * (sizes.retention_bytes + FAMILY_INFLIGHT_BYTES_MAX as u64);
-    let pending = families as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);
+    let retained = volume_groups * (sizes.retention_bytes + GROUP_INFLIGHT_BYTES_MAX as u64);
+    let pending = volume_groups as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);
     let bounds = [
         ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
         ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{FamilyId, ReplicaId};
+use ballast_block::{GroupId, ReplicaId};
 use ballast_node::node::Node;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, StoredMembership};
@@ -27,7 +27,7 @@ struct Committed {
 
 /// A replica at the last look.
 struct Seen {
-    family: FamilyId,
+    group_id: GroupId,
     /// The process that had it.
     incarnation: u64,
     is_suspect: bool,
@@ -37,7 +37,7 @@ struct Seen {
 
 #[derive(Default)]
 struct Promises {
-    groups: BTreeMap<FamilyId, Committed>,
+    groups: BTreeMap<GroupId, Committed>,
     replicas: BTreeMap<ReplicaId, Seen>,
 }
 
@@ -66,7 +66,7 @@ pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
 
 impl Promises {
     fn note_applied(&mut self, replica: &Replica<SimEnv>) {
-        let group = self.groups.entry(replica.family()).or_default();
+        let group = self.groups.entry(replica.group_id()).or_default();
         if replica.applied() > group.entry {
             *group = Committed { entry: replica.applied(), members: replica.membership() };
         }
@@ -75,7 +75,7 @@ impl Promises {
     fn cleared_early(&mut self, node: &Node<SimEnv>) -> Option<String> {
         let incarnation = node.identity().incarnation;
         for replica in node.pool().replicas() {
-            let (id, family, has) = (replica.id(), replica.family(), replica.durable());
+            let (id, group_id, has) = (replica.id(), replica.group_id(), replica.durable());
             let is_suspect = replica.health() != Health::Good;
             let before = self.replicas.get(&id);
             let mut owed = before.and_then(|it| it.owed);
@@ -85,9 +85,9 @@ impl Promises {
                 {
                     return Some(format!("{id} is cleared with {has:?}, and had {owed:?}"));
                 }
-                owed = owed.max(has.min(self.groups[&family].entry));
+                owed = owed.max(has.min(self.groups[&group_id].entry));
             }
-            self.replicas.insert(id, Seen { family, incarnation, is_suspect, owed });
+            self.replicas.insert(id, Seen { group_id, incarnation, is_suspect, owed });
         }
         None
     }
@@ -96,10 +96,10 @@ impl Promises {
     fn freed_early(&mut self, node: &Node<SimEnv>, volumes: usize) -> Option<String> {
         node.pool().dropped().into_iter().find_map(|id| {
             let seen = self.replicas.remove(&id)?;
-            let name = node.admin().cluster_state().volume_of_family(seen.family)?.name.clone();
+            let name = node.admin().cluster_state().volume_of_group(seen.group_id)?.name.clone();
             let is_broken = seen.incarnation == node.identity().incarnation
                 && (0..volumes).any(|index| volume_name(index) == name)
-                && self.groups[&seen.family].members.voter_ids().any(|voter| voter == id.0);
+                && self.groups[&seen.group_id].members.voter_ids().any(|voter| voter == id.0);
             is_broken.then(|| format!("{id} of {name} is freed while it is a voter"))
         })
     }

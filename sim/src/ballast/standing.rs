@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{FamilyId, NodeId, ShardId};
+use ballast_block::{GroupId, NodeId, ShardId};
 use ballast_node::node::Node;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::LogId;
@@ -33,16 +33,16 @@ impl Ballast {
         let all = self.0.sizes.nodes as usize;
         let away = all - running.len();
         let Some(own) = running.get(&id).filter(|_| away <= all / 2) else { return false };
-        let mut ends: BTreeMap<FamilyId, Vec<Option<LogId>>> = BTreeMap::new();
+        let mut ends: BTreeMap<GroupId, Vec<Option<LogId>>> = BTreeMap::new();
         for replica in running.values().flat_map(|node| node.pool().replicas()) {
-            ends.entry(replica.family()).or_default().push(last_of(&replica, and_more));
+            ends.entry(replica.group_id()).or_default().push(last_of(&replica, and_more));
         }
         let own = own.pool().replicas();
-        let reaches = |(family, mut ends): (FamilyId, Vec<Option<LogId>>)| {
+        let reaches = |(group_id, mut ends): (GroupId, Vec<Option<LogId>>)| {
             ends.sort_unstable_by(|one, other| other.cmp(one));
             let nth = if and_more { 0 } else { all / 2 - away };
             let committed = ends.get(nth).copied().flatten();
-            let here = own.iter().filter(|it| it.family() == family && votes(it));
+            let here = own.iter().filter(|it| it.group_id() == group_id && votes(it));
             here.map(Replica::durable).max().flatten() >= committed
         };
         own.iter().all(is_whole) && ends.into_iter().all(reaches)

@@ -7,7 +7,7 @@ use std::thread::JoinHandle;
 
 use ballast_api::v1;
 use ballast_api::v1::admin_server::{Admin, AdminServer};
-use ballast_block::{ClusterId, Epoch, FamilyId, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_block::{ClusterId, Epoch, GroupId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_cluster::{
     AcquireLease, ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolState,
     RefusalCode, RegisterNode, ReplicaState, Reply, VolumePhase,
@@ -89,7 +89,7 @@ struct Fixture {
 
 struct World {
     cluster: ClusterState,
-    leaders: BTreeMap<FamilyId, NodeId>,
+    leaders: BTreeMap<GroupId, NodeId>,
     volumes_made: u8,
 }
 
@@ -169,13 +169,13 @@ impl World {
     }
 
     fn volume(&self, volume: &ballast_cluster::Volume) -> v1::Volume {
-        let leader = self.leaders.get(&volume.family).map_or(0, |node| node.0);
+        let leader = self.leaders.get(&volume.group_id).map_or(0, |node| node.0);
         let mut shown = v1::Volume {
             id: volume.id.to_string(),
             name: volume.name.clone(),
             size_bytes: volume.size_bytes,
             replicas: volume.replica_count,
-            family: volume.family.0,
+            family: volume.group_id.0,
             created_at_ms: volume.created_at_ms,
             leader_node: leader,
             used_bytes: (leader != 0).then_some(volume.size_bytes / 8),
@@ -196,7 +196,7 @@ impl World {
     }
 
     fn replicas(&self, volume: &ballast_cluster::Volume) -> Vec<v1::Replica> {
-        let leader = self.leaders.get(&volume.family);
+        let leader = self.leaders.get(&volume.group_id);
         let replica = |it: &ballast_cluster::Replica| {
             let mut shown = v1::Replica {
                 id: it.id.0,
@@ -225,7 +225,7 @@ impl World {
             }
             shown
         };
-        self.cluster.replicas_of(volume.family).map(replica).collect()
+        self.cluster.replicas_of(volume.group_id).map(replica).collect()
     }
 
     /// A host that may write does so through node 2; a volume with this name is used without a lease.
@@ -287,9 +287,9 @@ impl World {
                 self.apply(Command::ReplicaReady { replica })?;
             }
             let former =
-                self.cluster.replicas_of(volume.family).next().expect("it is being created").node;
-            self.apply(Command::FamilyFormed { family: volume.family })?;
-            self.leaders.insert(volume.family, former);
+                self.cluster.replicas_of(volume.group_id).next().expect("it is being created").node;
+            self.apply(Command::GroupFormed { group_id: volume.group_id })?;
+            self.leaders.insert(volume.group_id, former);
         }
         Ok(())
     }
@@ -412,7 +412,7 @@ impl Admin for Fixture {
         let deleted = found.is_some();
         if let Some(volume) = found {
             world.apply(Command::DeleteVolume { volume: volume.id })?;
-            world.leaders.remove(&volume.family);
+            world.leaders.remove(&volume.group_id);
         }
         Ok(Response::new(v1::DeleteVolumeResponse { deleted }))
     }
@@ -501,13 +501,13 @@ impl Admin for Fixture {
         let mut world = self.world()?;
         let request = request.into_inner();
         let (volume, node) = (world.find(&request.volume)?, world.find_node(&request.node)?);
-        if !world.cluster.replicas_of(volume.family).any(|replica| replica.node == node.id) {
+        if !world.cluster.replicas_of(volume.group_id).any(|replica| replica.node == node.id) {
             return Err(Status::failed_precondition(format!(
                 "volume {:?} has no replica on {}: choose one of `ballastctl volume show {}`",
                 volume.name, node.id, volume.name
             )));
         }
-        world.leaders.insert(volume.family, node.id);
+        world.leaders.insert(volume.group_id, node.id);
         Ok(Response::new(v1::MoveLeaderResponse { leader_node: node.id.0 }))
     }
 

@@ -5,24 +5,24 @@ use ballast_block::AlignedBuf;
 use super::*;
 use crate::command::GrantV1;
 
-fn attach(state: &mut FamilyState, attachment: u64, seen_generation: u64) -> ControlReply {
+fn attach(state: &mut VolumeState, attachment: u64, seen_generation: u64) -> ControlReply {
     attach_under(state, attachment, seen_generation, 0)
 }
 
 fn attach_under(
-    state: &mut FamilyState,
+    state: &mut VolumeState,
     attachment: u64,
     seen_generation: u64,
     epoch: u64,
 ) -> ControlReply {
     let attach = AttachV1 { attachment, node: 1, seen_generation, epoch };
-    control(state, FamilyCommand::Attach(attach))
+    control(state, VolumeCommand::Attach(attach))
 }
 
-fn lease(state: &mut FamilyState, revision: u64, grants: &[(u64, bool, bool)]) {
+fn lease(state: &mut VolumeState, revision: u64, grants: &[(u64, bool, bool)]) {
     let grant = |&(epoch, writes, shared): &_| GrantV1 { epoch, writes, shared };
     let grants = grants.iter().map(grant).collect();
-    let reply = control(state, FamilyCommand::SetLeases(SetLeasesV1 { revision, grants }));
+    let reply = control(state, VolumeCommand::SetLeases(SetLeasesV1 { revision, grants }));
     assert!(reply.refusal().is_none());
 }
 
@@ -31,7 +31,7 @@ fn origin((attachment, generation, epoch): (u64, u64, u64), request: u64) -> Ori
     Origin { attachment, generation, epoch: Epoch::new(epoch), request, ..Origin::default() }
 }
 
-fn write_under(state: &mut FamilyState, who: (u64, u64, u64), request: u64) -> Decision {
+fn write_under(state: &mut VolumeState, who: (u64, u64, u64), request: u64) -> Decision {
     let origin = origin(who, request);
     state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
 }
@@ -40,14 +40,14 @@ fn is_written(decision: Decision) -> bool {
     matches!(decision, Decision::Write { .. })
 }
 
-fn control(state: &mut FamilyState, command: FamilyCommand) -> ControlReply {
+fn control(state: &mut VolumeState, command: VolumeCommand) -> ControlReply {
     match state.decide(&Command::control(command.to_log())) {
         Decision::Nothing(ApplyReply::Control(bytes)) => ControlReply::decode(bytes).unwrap(),
         other => panic!("{other:?}"),
     }
 }
 
-fn write(state: &mut FamilyState, attachment: u64, generation: u64, request: u64) -> Decision {
+fn write(state: &mut VolumeState, attachment: u64, generation: u64, request: u64) -> Decision {
     let answered_below = request.saturating_sub(4);
     let origin = Origin { answered_below, ..origin((attachment, generation, 0), request) };
     state.decide(&Command::write(origin, 0, AlignedBuf::zeroed(4096).freeze()))
@@ -57,8 +57,8 @@ fn rejected(rejection: Rejection) -> Decision {
     Decision::Nothing(ApplyReply::Rejected(rejection))
 }
 
-fn fresh() -> FamilyState {
-    FamilyState::new(&FoundingV1 { name: "v".into(), size: 1 << 20 })
+fn fresh() -> VolumeState {
+    VolumeState::new(&FoundingV1 { name: "v".into(), size: 1 << 20 })
 }
 
 #[test]
@@ -73,10 +73,10 @@ fn only_the_newest_generation_writes() {
     assert!(matches!(write(&mut state, 8, 2, 1), Decision::Write { .. }));
     assert!(attach(&mut state, 8, 1).refusal().is_none(), "a retry is answered alike");
     let detach = DetachV1 { attachment: 7, generation: 1 };
-    control(&mut state, FamilyCommand::Detach(detach));
+    control(&mut state, VolumeCommand::Detach(detach));
     assert_eq!(state.writer().map(|it| it.attachment.0), Some(8));
     let detach = DetachV1 { attachment: 8, generation: 2 };
-    control(&mut state, FamilyCommand::Detach(detach));
+    control(&mut state, VolumeCommand::Detach(detach));
     assert_eq!(state.writer().map(|it| it.attachment.0), None);
     assert_eq!(write(&mut state, 8, 2, 2), rejected(Rejection::StaleGeneration));
 }
@@ -84,7 +84,7 @@ fn only_the_newest_generation_writes() {
 #[test]
 fn what_will_be_rejected_is_known_once_its_attachment_was_here() {
     let mut state = fresh();
-    let said = |state: &FamilyState, who| state.foregone(&origin(who, 1));
+    let said = |state: &VolumeState, who| state.foregone(&origin(who, 1));
     assert_eq!(said(&state, (7, 1, 0)), None, "a new leader may not have applied it yet");
     attach(&mut state, 7, 0);
     assert_eq!(said(&state, (7, 1, 0)), None);
@@ -116,12 +116,12 @@ fn size_only_grows_and_bounds_writes() {
     let mut state = fresh();
     attach(&mut state, 7, 0);
     assert!(
-        control(&mut state, FamilyCommand::Resize(ResizeV1 { size: 4096 })).refusal().is_some()
+        control(&mut state, VolumeCommand::Resize(ResizeV1 { size: 4096 })).refusal().is_some()
     );
     let body = Body::Trim { start: 255, count: 2 };
     let command = Command { origin: origin((7, 1, 0), 1), body };
     assert_eq!(state.decide(&command), rejected(Rejection::OutsideVolume));
-    control(&mut state, FamilyCommand::Resize(ResizeV1 { size: 2 << 20 }));
+    control(&mut state, VolumeCommand::Resize(ResizeV1 { size: 2 << 20 }));
     assert!(matches!(state.decide(&command), Decision::Trim { .. }));
 }
 
@@ -180,9 +180,9 @@ fn holders_of_shared_leases_write_side_by_side() {
 #[test]
 fn the_record_decides_on_formatting() {
     let mut state = fresh();
-    let ask = |state: &mut FamilyState, kind, fs_type: &str| {
+    let ask = |state: &mut VolumeState, kind, fs_type: &str| {
         let content = Some(SetContentV1 { kind, fs_type: fs_type.to_owned() });
-        control(state, FamilyCommand::SetContent(SetContentUnderV1 { content, epoch: 0 }))
+        control(state, VolumeCommand::SetContent(SetContentUnderV1 { content, epoch: 0 }))
     };
     assert!(ask(&mut state, 2, "xfs").refusal().is_none());
     assert!(ask(&mut state, 2, "ext4").refusal().is_none(), "nobody has used it");
@@ -211,10 +211,10 @@ fn the_record_decides_on_formatting() {
 #[test]
 fn what_a_former_holder_says_of_the_content_is_refused() {
     let mut state = fresh();
-    let set = |state: &mut FamilyState, epoch, kind| {
+    let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
         let said = SetContentUnderV1 { content, epoch };
-        let reply = control(state, FamilyCommand::SetContent(said));
+        let reply = control(state, VolumeCommand::SetContent(said));
 
         (reply.refusal(), reply.content.kind)
     };
@@ -235,9 +235,9 @@ fn what_a_former_holder_says_of_the_content_is_refused() {
 /// never-format-data: what another host wrote meanwhile is not formatted.
 #[test]
 fn a_write_under_another_lease_ends_formatting() {
-    let set = |state: &mut FamilyState, epoch, kind| {
+    let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let reply = control(state, FamilyCommand::SetContent(SetContentUnderV1 { content, epoch }));
+        let reply = control(state, VolumeCommand::SetContent(SetContentUnderV1 { content, epoch }));
         (reply.refusal(), reply.content.kind)
     };
     let begun = || {
@@ -280,7 +280,7 @@ fn states_of_each_version_stay_as_they_are() {
     assert_eq!(include_str!("../golden/state-v2.txt").trim(), hex(&state.encode()));
     let content = Some(SetContentV1 { kind: 2, fs_type: "ext4".into() });
     let said = SetContentUnderV1 { content, epoch: 5 };
-    control(&mut state, FamilyCommand::SetContent(said));
+    control(&mut state, VolumeCommand::SetContent(said));
     assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
     assert_eq!(include_str!("../golden/state-v3.txt").trim(), hex(&state.encode()));
 }

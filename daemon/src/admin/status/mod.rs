@@ -7,7 +7,7 @@ mod pools;
 mod volumes;
 
 use ballast_api::v1 as api;
-use ballast_block::{FamilyId, ShardId};
+use ballast_block::{GroupId, ShardId};
 use ballast_node::cluster::{PoolState, ReplicaState, VolumePhase};
 use ballast_node::config::Founder;
 
@@ -34,7 +34,7 @@ pub fn status(picture: &Picture) -> api::GetStatusResponse {
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
     let worst = reasons.first().map(|reason| reason.severity);
-    let leader = picture.leader(FamilyId::CLUSTER).map_or(0, |(node, _)| node.0);
+    let leader = picture.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
     api::GetStatusResponse {
         health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
         reasons,
@@ -61,7 +61,7 @@ fn reason(
 /// How many nodes answer, and how many the cluster group needs.
 pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
     let answering = picture.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
-    let leader = picture.leader(FamilyId::CLUSTER);
+    let leader = picture.leader(GroupId::CLUSTER);
     // Fewer than all nodes have a member after a recovery.
     let voters = leader.map_or(0, |(_, report)| report.voters.len());
     let members = if voters == 0 { picture.configured.len() } else { voters };
@@ -70,7 +70,7 @@ pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
 
 fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     let (answering, wanted) = answering_and_needed(picture);
-    if answering >= wanted && picture.leader(FamilyId::CLUSTER).is_some() {
+    if answering >= wanted && picture.leader(GroupId::CLUSTER).is_some() {
         return;
     }
     let message = format!(
@@ -126,9 +126,9 @@ mod tests {
         let mut picture = picture(leased(1, 0));
         let replica = *picture.state.replicas().next().expect("the volume has one");
         let mut said = |differing, unrepaired, waits_ms| {
-            let (family, replica_id) = (replica.family.0, replica.id.0);
+            let (group_id, replica_id) = (replica.group_id.0, replica.id.0);
             let report = ReplicaReportV1 {
-                family,
+                group_id,
                 replica: replica_id,
                 differing,
                 unrepaired,

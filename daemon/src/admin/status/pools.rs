@@ -18,14 +18,14 @@ fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
     let mut left = Vec::new();
     let mut serving = Vec::new();
     for volume in picture.state.volumes() {
-        let all: Vec<&Replica> = picture.state.replicas_of(volume.family).collect();
+        let all: Vec<&Replica> = picture.state.replicas_of(volume.group_id).collect();
         let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
         if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
             continue;
         }
         match all.iter().filter(is_lost).count() {
             lost if lost == all.len() => gone.push(volume.name.as_str()),
-            lost if lost * 2 >= all.len() && picture.leader(volume.family).is_none() => {
+            lost if lost * 2 >= all.len() && picture.leader(volume.group_id).is_none() => {
                 left.push(volume.name.as_str())
             }
             _ => serving.push(volume.name.as_str()),

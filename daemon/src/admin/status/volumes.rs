@@ -48,7 +48,7 @@ fn degraded(picture: &Picture, volume: &Volume) -> String {
         };
         format!("its replica on {} {how}", picture.name_of(replica.node))
     };
-    let lacking = picture.state.replicas_of(volume.family).filter(|it| !is_well(it));
+    let lacking = picture.state.replicas_of(volume.group_id).filter(|it| !is_well(it));
     let mut parts: Vec<String> = lacking.map(describe).collect();
     let (has, wanted) = (count(volume.replicas.len()), volume.replica_count);
     if has < wanted {
@@ -61,7 +61,7 @@ fn degraded(picture: &Picture, volume: &Volume) -> String {
 
 /// What keeps a volume from being used.
 fn unavailable(picture: &Picture, volume: &Volume) -> String {
-    let all: Vec<&Replica> = picture.state.replicas_of(volume.family).collect();
+    let all: Vec<&Replica> = picture.state.replicas_of(volume.group_id).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
     let name = &volume.name;
     if lost == all.len() {
@@ -103,7 +103,7 @@ fn unavailable(picture: &Picture, volume: &Volume) -> String {
 
 /// Whether its hosts' writes stand still for want of room.
 fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
-    let replicas = picture.state.replicas_of(volume.family);
+    let replicas = picture.state.replicas_of(volume.group_id);
     let waits =
         replicas.filter_map(|replica| picture.report(replica)).map(|report| report.waits_ms);
     let waits = Duration::from_millis(waits.max().unwrap_or_default());
@@ -121,7 +121,7 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
 /// What reading all of a volume's replicas has found.
 fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &volume.name;
-    let replicas = picture.state.replicas_of(volume.family);
+    let replicas = picture.state.replicas_of(volume.group_id);
     let found = replicas.filter_map(|replica| picture.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
     let (differing, unrepaired) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));

@@ -7,8 +7,8 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::STATUS_BYTES_MAX;
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
 use ballast_env::Env;
-use ballast_volume::family::OperationReply;
 use ballast_volume::split::{self, Operation};
+use ballast_volume::volume_group::OperationReply;
 use bytes::Bytes;
 use futures_util::future::join_all;
 

@@ -62,7 +62,7 @@ fn count_pages(map: &ExtentMap<Disk>) -> usize {
     leaves.map(|leaf| of_leaf(leaf)).sum::<usize>() + runs
 }
 
-pub struct Family {
+pub struct Volume {
     pub dice: Dice,
     disk: Rc<Disk>,
     pub map: ExtentMap<Disk>,
@@ -82,7 +82,7 @@ pub struct Family {
 
 const SPOTS: [u64; 6] = [0, 256, 512 - 12, 256 * 5 + 100, 256 * 300, 256 * 700 + 250];
 
-impl Family {
+impl Volume {
     pub fn new(seed: u64, many_branches: bool, cache_bytes: usize) -> Self {
         let disk = Rc::new(Disk::default());
         let map = ExtentMap::new(disk.clone(), &PageCache::new(cache_bytes));
@@ -515,20 +515,20 @@ pub fn run<T>(future: impl Future<Output = T>) -> T {
 fn histories(seeds: std::ops::Range<u64>, steps: usize, many_branches: bool) {
     for seed in seeds {
         let cache_bytes = [2000, 1 << 20, 0][seed as usize % 3];
-        let mut family = Family::new(seed, many_branches, cache_bytes);
-        family.disk.slow.set(seed as usize % 2);
+        let mut volume = Volume::new(seed, many_branches, cache_bytes);
+        volume.disk.slow.set(seed as usize % 2);
         run(async {
             for _ in 0..steps {
-                family.step().await;
+                volume.step().await;
             }
-            family.compare_all().await;
-            family.account().await;
-            family.settle_pages().await;
-            (0..40).for_each(|_| family.write());
-            family.map.wipe().await.unwrap();
-            family.disk.checkpointed();
-            assert!(family.disk.accounts.borrow().live.is_empty());
-            assert!(family.disk.pages.borrow().is_empty());
+            volume.compare_all().await;
+            volume.account().await;
+            volume.settle_pages().await;
+            (0..40).for_each(|_| volume.write());
+            volume.map.wipe().await.unwrap();
+            volume.disk.checkpointed();
+            assert!(volume.disk.accounts.borrow().live.is_empty());
+            assert!(volume.disk.pages.borrow().is_empty());
         });
     }
 }

@@ -6,7 +6,7 @@ use std::rc::Rc;
 use ballast_block::{BlockRange, Sequence};
 
 use super::disk::Disk;
-use super::random::{Family, run};
+use super::random::{Volume, run};
 use crate::map::{DiffPage, ExtentMap, PageCache, ROOT_BRANCH};
 
 /// A replica that gets a view as differences, in pieces and in any order, shows the same; and can
@@ -19,7 +19,7 @@ fn resync() {
 }
 
 async fn resync_once(seed: u64) {
-    let mut source = Family::new(seed, false, 1 << 20);
+    let mut source = Volume::new(seed, false, 1 << 20);
     let disk = Rc::new(Disk::default());
     let target = ExtentMap::new(disk.clone(), &PageCache::new(1 << 20));
     let mut since = 0;

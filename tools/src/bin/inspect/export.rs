@@ -97,7 +97,7 @@ async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
     let pool = SalvagedPool::open(env, &asked.pool).await.map_err(|error| explained(&error))?;
     let mut copies = Vec::new();
     for replica in pool.replicas() {
-        if replica.family() != ballast_block::FamilyId::CLUSTER {
+        if replica.group_id() != ballast_block::GroupId::CLUSTER {
             let volume = bring_up(&replica).await.map_err(|error| error.to_string());
             copies.push(Copy { replica, volume });
         }

@@ -93,7 +93,7 @@ fn print(cli: &Look, survey: &Survey) {
     if cli.output == "json" {
         let place = |it: &&Located| -> Value {
             json!({
-                "kind": it.kind.name(), "replica": it.replica.0, "family": it.family.0,
+                "kind": it.kind.name(), "replica": it.replica.0, "family": it.group_id.0,
                 "offset": it.offset, "bytes": it.bytes, "whole": it.whole, "detail": it.detail,
             })
         };

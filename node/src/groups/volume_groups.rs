@@ -2,12 +2,12 @@
 
 use std::rc::Rc;
 
-use ballast_block::{FamilyId, NodeId, Payload, ReplicaId, VolumeId};
+use ballast_block::{GroupId, NodeId, Payload, ReplicaId, VolumeId};
 use ballast_env::Env;
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
-use ballast_volume::family::{Family, NodeServices, Reservation, SpaceRequest};
 use ballast_volume::state::FoundingV1;
+use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
 use prost::Message;
 
@@ -20,12 +20,12 @@ struct Services<E: Env> {
     /// Weak, because the groups own the family that owns this.
     groups: std::rc::Weak<Groups<E>>,
     space: Rc<Space<E>>,
-    family: FamilyId,
+    group_id: GroupId,
 }
 
 impl<E: Env> NodeServices for Services<E> {
     fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
-        self.space.take(members, SpaceClaim { family: self.family, ask })
+        self.space.take(members, SpaceClaim { group_id: self.group_id, ask })
     }
 
     fn wait_for_space(
@@ -33,7 +33,7 @@ impl<E: Env> NodeServices for Services<E> {
         members: Vec<NodeId>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation> {
-        let (space, claim) = (self.space.clone(), SpaceClaim { family: self.family, ask });
+        let (space, claim) = (self.space.clone(), SpaceClaim { group_id: self.group_id, ask });
         Box::pin(async move { space.wait(claim, members).await })
     }
 
@@ -42,16 +42,16 @@ impl<E: Env> NodeServices for Services<E> {
     }
 
     fn give_back(&self, bytes: u64) {
-        self.space.table().give_back(self.family, bytes);
+        self.space.table().give_back(self.group_id, bytes);
     }
 
     fn fetch_block(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         wanted: DamagedBlock,
     ) -> LocalBoxFuture<'static, Option<Payload>> {
         let groups = self.groups.upgrade();
-        Box::pin(async move { groups?.fetch_block(family, wanted).await })
+        Box::pin(async move { groups?.fetch_block(group_id, wanted).await })
     }
 }
 
@@ -63,7 +63,7 @@ impl<E: Env> Groups<E> {
     pub(super) async fn make_replica(
         &self,
         replica: ReplicaId,
-        family: FamilyId,
+        group_id: GroupId,
         volume: VolumeId,
         founding: FoundingV1,
     ) -> Result<(), String> {
@@ -71,25 +71,25 @@ impl<E: Env> Groups<E> {
             return Ok(());
         }
         let bytes = founding.encode_to_vec().into();
-        let descriptor = ReplicaDescriptor { replica, family, volume, bytes };
+        let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes };
         let made = self.pool.create_replica(descriptor).await;
         made.map(|_| ()).map_err(|error| error.to_string())
     }
 
     /// Starts a family's member on this node, unless what it wrote last is in doubt: then it is to be
     /// tried again.
-    pub(super) async fn start_family(self: &Rc<Self>, replica: Replica<E>) {
-        let family = replica.family();
+    pub(super) async fn start_group(self: &Rc<Self>, replica: Replica<E>) {
+        let group_id = replica.group_id();
         if !doubt::is_settled(self, &replica).await {
             return;
         }
-        if !self.changing.borrow_mut().insert(family) {
+        if !self.changing.borrow_mut().insert(group_id) {
             return;
         }
         let net = RaftNet::new(&self.links, &self.transfers, replica.clone());
         let services =
-            Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), family });
-        let started = Family::start(
+            Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), group_id });
+        let started = VolumeGroup::start(
             self.env.clone(),
             replica,
             net,
@@ -100,13 +100,13 @@ impl<E: Env> Groups<E> {
         );
         match started.await {
             Ok(member) => {
-                tracing::info!(%family, volume = member.founding().name, "family started");
-                let before = self.families.borrow_mut().insert(family, member);
-                assert!(before.is_none(), "{family} has two members on one shard");
+                tracing::info!(family = %group_id, volume = member.founding().name, "family started");
+                let before = self.volume_groups.borrow_mut().insert(group_id, member);
+                assert!(before.is_none(), "{group_id} has two members on one shard");
             }
-            Err(error) => tracing::error!(%family, %error, "family can't be started"),
+            Err(error) => tracing::error!(family = %group_id, %error, "family can't be started"),
         }
-        self.changing.borrow_mut().remove(&family);
+        self.changing.borrow_mut().remove(&group_id);
     }
 
     /// Stops a family's member and drops its replica: the volume was deleted.
@@ -115,10 +115,10 @@ impl<E: Env> Groups<E> {
     /// The pool's reason, for people.
     pub(super) async fn remove_replica(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         replica: ReplicaId,
     ) -> Result<(), String> {
-        let member = self.families.borrow_mut().remove(&family);
+        let member = self.volume_groups.borrow_mut().remove(&group_id);
         if let Some(member) = member {
             member.stop().await;
         }

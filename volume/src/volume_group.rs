@@ -8,7 +8,7 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, FamilyId, IoError, NodeId, Payload};
+use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
@@ -22,7 +22,7 @@ use thiserror::Error;
 
 use crate::acks::NotesAcks;
 use crate::batching::{self, WriteBatcher};
-use crate::command::{ControlReply, FamilyCommand};
+use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
@@ -31,7 +31,7 @@ use crate::read_gate::GateShut;
 use crate::snapshot::{Checkpoint, GroupSnapshot};
 use crate::split::Operation;
 use crate::stages::Stages;
-use crate::state::{FamilyState, FoundingV1};
+use crate::state::{FoundingV1, VolumeState};
 
 /// What a family needs of the node around it.
 pub trait NodeServices: 'static {
@@ -55,10 +55,10 @@ pub trait NodeServices: 'static {
     /// So many bytes of the volume are dead: they are not its part of what was left any more.
     fn give_back(&self, bytes: u64);
 
-    /// Asks the other replicas of `family` for a block that is damaged here.
+    /// Asks the other replicas of `group_id` for a block that is damaged here.
     fn fetch_block(
         &self,
-        family: FamilyId,
+        group_id: GroupId,
         wanted: DamagedBlock,
     ) -> LocalBoxFuture<'static, Option<Payload>>;
 }
@@ -139,7 +139,7 @@ pub enum OperationReply {
 
 pub(crate) struct Inner<E: Env> {
     pub(crate) group: Group<E>,
-    pub(crate) state: Rc<RefCell<FamilyState>>,
+    pub(crate) state: Rc<RefCell<VolumeState>>,
     pub(crate) locks: RangeLocks,
     pub(crate) intake: Intake,
     pub(crate) buffers: BufferPool,
@@ -151,17 +151,17 @@ pub(crate) struct Inner<E: Env> {
 }
 
 /// A family's member on this node. Clones share it.
-pub struct Family<E: Env> {
+pub struct VolumeGroup<E: Env> {
     pub(crate) inner: Rc<Inner<E>>,
 }
 
-impl<E: Env> Clone for Family<E> {
+impl<E: Env> Clone for VolumeGroup<E> {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-impl<E: Env> Family<E> {
+impl<E: Env> VolumeGroup<E> {
     /// Starts the member that `replica` is.
     ///
     /// # Errors
@@ -179,12 +179,12 @@ impl<E: Env> Family<E> {
         N: RaftNetworkFactory<TypeConfig> + NotesAcks,
         N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
     {
-        let family = replica.family();
+        let group_id = replica.group_id();
         let founding = FoundingV1::decode(replica.descriptor().bytes).map_err(|error| {
             let problem = DecodeStateError(error.to_string());
-            StartGroupError::StateUnreadable { family, problem }
+            StartGroupError::StateUnreadable { group_id, problem }
         })?;
-        let state = Rc::new(RefCell::new(FamilyState::new(&founding)));
+        let state = Rc::new(RefCell::new(VolumeState::new(&founding)));
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
         let inner = Inner {
@@ -212,7 +212,7 @@ impl<E: Env> Family<E> {
     }
 
     /// The replicated state as it is applied here.
-    pub fn state(&self) -> Ref<'_, FamilyState> {
+    pub fn state(&self) -> Ref<'_, VolumeState> {
         self.inner.state.borrow()
     }
 
@@ -244,7 +244,7 @@ impl<E: Env> Family<E> {
     ///
     /// # Errors
     /// [`ExecuteError`].
-    pub async fn control(&self, command: FamilyCommand) -> Result<ControlReply, ExecuteError> {
+    pub async fn control(&self, command: VolumeCommand) -> Result<ControlReply, ExecuteError> {
         let command = Command::control(command.to_log());
         match self.inner.group.propose(command, None).await? {
             (_, ApplyReply::Control(bytes)) => {
