@@ -122,7 +122,7 @@ pub const BATCHING_FREE_WRITES_MAX: u32 = 4096;
 pub const GROUP_RETENTION_BYTES_MAX: u64 = 256 << 20;
 
 /// Log entries kept on one pool, all families together, in bytes: at most, on large pools. It is
-/// also the age, in bytes of the hot stream, at which an entry goes, whosever it is (hazard F3).
+/// also the age, in bytes of the hot stream, at which an entry goes, whosever it is (hazard **segment-reuse**).
 pub const POOL_RETENTION_BYTES_MAX: u64 = 1 << 30;
 
 /// Log entries kept on one pool, as a part of its segments: a lagging follower is no reason to

@@ -92,7 +92,7 @@ impl ClusterState {
         let serving = others.iter().find(|pool| pool.state != PoolState::Lost);
         let replaces = if shard == ShardId(0) {
             // A pool with a member of the cluster group is the shard's only one: a second one with
-            // the same member would have forgotten what the first one promised (hazard F5).
+            // the same member would have forgotten what the first one promised (hazard **amnesia**).
             let expected = self.nodes.get(&node).is_some_and(|known| {
                 known.replacing && known.member.is_some() && known.member == command.member
             });

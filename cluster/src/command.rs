@@ -135,7 +135,7 @@ pub struct RegisterNode {
 /// See [`Command::NodeBooted`].
 ///
 /// A counter that is not newer than the one known says that the pool's contents went back in time
-/// (hazard F5): the pool and its replicas are lost. So that a *repeated* report is not taken for
+/// (hazard **amnesia**): the pool and its replicas are lost. So that a *repeated* report is not taken for
 /// that, it names its process. And a report of an earlier process may arrive after the one of a
 /// later: so it is first answered with what is known, and only a process that is alive to repeat
 /// that ([`NodeBooted::told`]) loses its pool.

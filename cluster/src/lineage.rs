@@ -1,4 +1,4 @@
-//! Whether a pool that comes up has the past that the cluster knows (hazard F5).
+//! Whether a pool that comes up has the past that the cluster knows (hazard **amnesia**).
 //!
 //! A pool whose contents went back in time starts again and again, each time with a higher counter:
 //! the counter alone would let it in at last. Its marks stay those of the past it comes from.

@@ -54,7 +54,7 @@ pub struct Pool {
     /// The process that reported that start; tells a repeated report from a second start.
     pub incarnation: u64,
     /// The mark that was last accepted for it: a pool that has it neither as settled nor as offered
-    /// went back in time (hazard F5). 0 = none: an older program reported it.
+    /// went back in time (hazard **amnesia**). 0 = none: an older program reported it.
     pub mark: u64,
     /// Its size and use, as last reported.
     pub space: PoolSpace,
