@@ -18,10 +18,10 @@ use thiserror::Error;
 
 use crate::types::{Entry, EntryPayload, LogId, Member, Membership, log_id, term_of};
 
-/// The version of the encoding that this program writes, and the newest that it reads.
+/// The version of the encoding that this build writes, and the newest that it reads.
 pub const ENTRY_VERSION: u16 = 1;
 
-/// Largest encoded header, in bytes: a write of 256 blocks with a checksum each, with room.
+/// Largest encoded header, in bytes: a write of 256 blocks with a checksum each, plus a margin.
 pub const ENTRY_HEADER_BYTES_MAX: usize = 1536;
 
 /// Bytes of a control command or membership that travel in the header; longer ones are payload.
@@ -30,20 +30,20 @@ pub const INLINE_BYTES_MAX: usize = 1024;
 /// Application data of an entry.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Command {
-    /// Who asks, and under which right.
+    /// The proposer and its authority.
     pub origin: Origin,
-    /// What is asked.
+    /// The operation.
     pub body: Body,
 }
 
-/// Who proposed a command and under which right; apply decides on it (hazard F10).
+/// A command's proposer and its authority, by which apply accepts or rejects it (hazard F10).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The attachment; 0 for commands of Ballast itself.
     pub attachment: AttachmentId,
     /// Its generation.
     pub generation: Generation,
-    /// Number of the request within the attachment; a retry of ours repeats it. 0 = not a request.
+    /// Number of the request within the attachment; Ballast's retries reuse it. 0 = not a request.
     pub request: u64,
     /// Every request below this one was answered to the host: apply forgets them.
     pub answered_below: u64,
@@ -66,7 +66,7 @@ pub enum Body {
         range: BlockRange,
         /// One CRC-32 per block, taken before the payload first left memory.
         crcs: Rc<[u32]>,
-        /// The payload, or the knowledge that it is in the store.
+        /// The payload, or a marker that it is in the store.
         data: WriteData,
     },
     /// Unmaps blocks: they read as zeroes.
@@ -109,13 +109,13 @@ impl fmt::Display for Command {
 }
 
 impl Command {
-    /// A write of `payload` at block `start`; takes the checksums.
+    /// A write of `payload` at block `start`; computes the checksums.
     pub fn write(origin: Origin, start: u64, payload: Payload) -> Self {
         let crcs = block_crcs(&payload).collect();
         Self::write_of(origin, start, payload, crcs)
     }
 
-    /// A write of `payload` at block `start`, with the checksums that its blocks were given before.
+    /// A write of `payload` at block `start`, with checksums that were computed earlier.
     pub fn write_of(origin: Origin, start: u64, payload: Payload, crcs: Rc<[u32]>) -> Self {
         assert!(!crcs.is_empty() && crcs.len() <= ENTRY_BLOCKS_MAX);
         assert_eq!(payload.len(), crcs.len() * BLOCK_SIZE);
@@ -134,13 +134,13 @@ impl Command {
     }
 }
 
-/// Bytes that are not an entry of a version that this program reads.
+/// Bytes that are not an entry of a version that this build reads.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum DecodeEntryError {
     /// Fewer bytes than the fields need.
     #[error("entry is cut short")]
     Short,
-    /// A kind that this program does not know.
+    /// A kind that this version does not know.
     #[error("entry has unknown kind {0}")]
     UnknownKind(u8),
     /// Written by a newer version in a way that this one must not skip (hazard 31).
@@ -165,8 +165,8 @@ const KIND_WRITE: u8 = 2;
 const KIND_TRIM: u8 = 3;
 const KIND_CONTROL: u8 = 4;
 
-/// Encodes the header of `entry` at the end of `out`; answers the payload that belongs beside it:
-/// whole blocks, or nothing.
+/// Appends the encoded header of `entry` to `out`. Returns the payload that goes with it, if any,
+/// in whole blocks.
 pub fn encode(entry: &Entry, out: &mut Vec<u8>) -> Option<WriteData> {
     let kind = match &entry.payload {
         EntryPayload::Blank => KIND_BLANK,
@@ -221,7 +221,7 @@ fn encode_body(body: &Body, out: &mut Vec<u8>) -> Option<WriteData> {
     }
 }
 
-/// Length, checksum, then the bytes here if they are few, else padded to blocks as payload.
+/// Encodes length and checksum. Short `bytes` follow inline; long ones become padded payload.
 fn encode_long(bytes: &[u8], out: &mut Vec<u8>) -> Option<WriteData> {
     out.put_u32_le(u32::try_from(bytes.len()).expect("bounded by TRANSFER_BYTES_MAX"));
     out.put_u32_le(crc32(bytes));
@@ -234,7 +234,7 @@ fn encode_long(bytes: &[u8], out: &mut Vec<u8>) -> Option<WriteData> {
     Some(WriteData::Memory(padded.freeze()))
 }
 
-/// What follows from an encoded header alone.
+/// The facts that an encoded header gives without its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Outline {
     /// Blocks of payload that belong beside the header.
@@ -272,7 +272,7 @@ pub fn decode(mut header: &[u8], payload: Option<WriteData>) -> Result<Entry, De
     Ok(Entry { log_id: id, payload })
 }
 
-/// What can be said of an entry from its header without its payload.
+/// Reads an entry's outline from its header alone.
 ///
 /// # Errors
 /// As [`decode`].
@@ -302,7 +302,7 @@ pub fn outline(header: &[u8]) -> Result<Outline, DecodeEntryError> {
 
 /// The id in an encoded header, which needs no payload.
 pub(crate) fn id_of(header: &[u8]) -> Result<LogId, DecodeEntryError> {
-    // Behind kind, a reserved byte and the version.
+    // Skip the kind, a reserved byte and the version.
     let input = &mut header.get(4..).ok_or(DecodeEntryError::Short)?;
     Ok(log_id(u64_of(input)?, u64_of(input)?))
 }
@@ -450,7 +450,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_survives() {
+    fn every_entry_kind_round_trips() {
         let origin = Origin {
             attachment: AttachmentId(1),
             generation: Generation(2),
@@ -476,7 +476,7 @@ mod tests {
     }
 
     #[test]
-    fn cut_anywhere_is_an_error() {
+    fn a_truncated_header_fails_to_decode() {
         let payload = AlignedBuf::zeroed(BLOCK_SIZE).freeze();
         let command = Command::write(Origin::default(), 9, payload);
         let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(command) };

@@ -15,7 +15,7 @@ impl Place {
     /// The block that starts at byte `offset`.
     ///
     /// # Panics
-    /// When `offset` is not on a block border: a bug of the caller.
+    /// When `offset` is not on a block boundary: a bug of the caller.
     pub fn from_offset(offset: u64) -> Self {
         assert!(offset.is_multiple_of(BLOCK_SIZE_U64));
         Self(offset / BLOCK_SIZE_U64)

@@ -1,8 +1,8 @@
-//! A pool that is read for what its replicas hold, without a node and without a change to it.
+//! Salvage: reads the replicas of a pool without a node and without changing the pool.
 //!
-//! Opens as a node does, by the same code, over a disk that keeps writes in memory: what counts of the
-//! log, and what is torn, is decided once. Where a node gives a replica up because of damage, this goes
-//! on with what is left. Never repairs, never talks to a peer.
+//! It runs a node's recovery code over a disk that keeps writes in memory, so both agree on which
+//! log records count and which are torn. Where a node would abandon a damaged replica, salvage
+//! continues with what is left. Never repairs, never talks to a peer.
 
 use std::fmt::Display;
 use std::path::Path;
@@ -20,7 +20,7 @@ use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::saved::ReplicaV1;
 use crate::stream::{Finding, PoolInfo, identify};
 
-/// A pool, opened to be read out. Locked until it is dropped.
+/// A pool opened for salvage. Locked until it is dropped.
 pub struct SalvagedPool<E: Env> {
     shared: Rc<Shared<Overlay<E>>>,
     findings: Vec<Finding>,
@@ -38,12 +38,12 @@ impl<E: Env> SalvagedPool<E> {
         Ok(Self { shared, findings })
     }
 
-    /// What the pool is.
+    /// The pool's identity and layout.
     pub fn info(&self) -> &PoolInfo {
         self.shared.streams.info()
     }
 
-    /// What was not as it was written, of log and superblocks.
+    /// Damage found in the log and the superblocks.
     pub fn findings(&self) -> &[Finding] {
         &self.findings
     }
@@ -60,7 +60,7 @@ impl<E: Env> Drop for SalvagedPool<E> {
     }
 }
 
-/// The map of a replica, from what can be read of it, and the blocks that a node had lost in it before.
+/// Loads the readable part of a replica's map, with the blocks that a node had already marked lost.
 pub(crate) async fn load_map<E: Env>(
     shared: &Shared<E>,
     saved: &ReplicaV1,
@@ -82,7 +82,7 @@ pub(crate) async fn load_map<E: Env>(
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// Goes on without what can't be had, where the pool is only read out.
+    /// When salvaging, records `problem` and continues. Otherwise returns it as an error.
     pub(crate) fn tolerate<P: Display>(&self, problem: P) -> Result<(), P> {
         if !self.shared.salvages {
             return Err(problem);

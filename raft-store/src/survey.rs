@@ -1,5 +1,5 @@
-//! What lies where in a pool that nobody uses now, and whether it is whole: for administrators and
-//! for tests. Reads only; not locked. Never repairs: a node that opens the pool does.
+//! Lists where each structure lies in an idle pool and whether it is intact, for administrators and
+//! tests. Read-only and takes no lock. Repair is left to the node that opens the pool.
 
 use std::cell::RefCell;
 use std::path::Path;
@@ -29,12 +29,12 @@ const CACHE_BYTES: usize = 16 << 20;
 /// Blocks of a map that are looked at in one go.
 const WALK_BLOCKS: usize = 4096;
 
-/// A kind of thing in a pool.
+/// A kind of on-disk structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// One of the two superblocks.
     Superblock,
-    /// Second place of a vote.
+    /// The second copy of a vote.
     VoteSlot,
     /// Header of a batch of the hot stream, since the checkpoint.
     Batch,
@@ -69,14 +69,14 @@ impl Kind {
     }
 }
 
-/// One thing in a pool.
+/// One on-disk structure and its location.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Located {
-    /// What it is.
+    /// The kind of structure.
     pub kind: Kind,
-    /// Whose; 0 = the pool's.
+    /// The owning replica; 0 for the pool's own structures.
     pub replica: ReplicaId,
-    /// Its family; that of the cluster group for what is the pool's.
+    /// The replica's group; the cluster group for the pool's own structures.
     pub group_id: GroupId,
     /// First byte in the pool.
     pub offset: u64,
@@ -84,19 +84,19 @@ pub struct Located {
     pub bytes: u64,
     /// Whether its checksum is right.
     pub whole: bool,
-    /// More, for people.
+    /// Human-readable details.
     pub detail: String,
 }
 
-/// A pool, looked at.
+/// The result of surveying a pool.
 pub struct Survey {
-    /// What opening it would say.
+    /// What recovery would find.
     pub pool: Inspected,
     /// Everything that was found, in no particular order.
     pub places: Vec<Located>,
 }
 
-/// Looks at a pool. `payload`: also at each block that a map refers to, which reads all of them.
+/// Surveys a pool. With `payload`, also reads and verifies every block that a map refers to.
 ///
 /// # Errors
 /// [`OpenPoolError`]: the pool can't be opened either.
@@ -182,7 +182,7 @@ impl<F: File + 'static> Surveyor<F> {
                 let (offset, bytes) =
                     (payload.place.offset(), u64::from(payload.blocks) * BLOCK_SIZE_U64);
                 let whole = match write_of(&record.body) {
-                    // Recovery takes for good what a later write proves.
+                    // Verify a write against its own checksums, whatever recovery concluded.
                     Some((_, _, crcs)) => self.has(payload.place, &crcs).await,
                     None => record.payload_state == PayloadState::Good,
                 };

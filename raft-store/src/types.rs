@@ -26,10 +26,10 @@ pub struct Member {
     pub node: NodeId,
 }
 
-/// What applying an entry answered: the same on every replica.
+/// The result of applying an entry: the same on every replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ApplyReply {
-    /// Applied; the family's write sequence after it.
+    /// Applied; holds the volume's write sequence after the entry.
     Applied(Sequence),
     /// Refused by state that is the same on every replica; nothing changed.
     Rejected(Rejection),
@@ -46,7 +46,7 @@ pub enum Rejection {
     StaleEpoch,
     /// The entry lies outside the volume's size at its place in the log.
     OutsideVolume,
-    /// The request was applied before: a retry of ours.
+    /// The request was already applied: this entry is one of Ballast's own retries.
     Duplicate,
 }
 

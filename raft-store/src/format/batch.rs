@@ -1,8 +1,9 @@
-//! A batch header: one block that holds the heads and bodies of the batch's records; their payload
+//! A batch header: one block that holds the heads and bodies of the batch's records. Their payload
 //! blocks follow it. Write path: step 5 (append).
 //!
-//! Owns the encoding. Never decides what goes into a batch (that is `stream::queue`) nor whether a
-//! batch is believed (that is `stream::scan`).
+//! Owns only the encoding. `raft-store/src/stream/queue.rs` decides what goes into a batch,
+//! `raft-store/src/stream/set.rs` then writes it, and `raft-store/src/stream/scan.rs` decides
+//! whether recovery trusts it.
 
 use ballast_block::limits::{BATCH_REPLICAS_MAX, ENTRY_BLOCKS_MAX, RECORD_BODY_BYTES_MAX};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
@@ -47,9 +48,9 @@ pub struct BatchFields {
     /// Number of the first batch of the same disk write: all before it were durable when this was
     /// written, because a stream has one write in flight.
     pub write_first: u64,
-    /// The block of the segment that this header is.
+    /// This header's block number within the segment.
     pub block: u32,
-    /// Blocks of payload behind the header.
+    /// Blocks of payload after the header.
     pub payload_blocks: u32,
     /// Checksum of the header of the batch before; 0 when this is the first after an open that
     /// found none.
@@ -59,15 +60,15 @@ pub struct BatchFields {
 /// A record of a decoded batch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BatchRecord {
-    /// What it is.
+    /// The kind of record.
     pub kind: RecordKind,
-    /// Whose it is.
+    /// The owning replica.
     pub replica: ReplicaId,
     /// The replica's operation number.
     pub op: u64,
     /// Its body.
     pub body: Bytes,
-    /// First payload block, counted from the block behind the header.
+    /// First payload block, counted from the block after the header.
     pub payload_first: u32,
     /// Blocks of payload.
     pub payload_blocks: u32,
@@ -80,7 +81,7 @@ pub struct BatchRecord {
 pub struct Batch {
     /// Its fixed fields.
     pub fields: BatchFields,
-    /// Its own checksum: what the next batch names.
+    /// The header's checksum, which the next batch repeats.
     pub crc: u32,
     /// Last operation of each replica in the batch before.
     pub previous: Vec<(ReplicaId, u64)>,
@@ -88,10 +89,10 @@ pub struct Batch {
     pub records: Vec<BatchRecord>,
 }
 
-/// A block that is not a batch header that this program can use.
+/// A block that is not a batch header that this version can use.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeBatchError {
-    /// It is something else.
+    /// The block lacks the magic number.
     #[error("no batch header")]
     NotABatch,
     /// The checksum does not hold.
@@ -100,17 +101,17 @@ pub enum DecodeBatchError {
     /// The checksum holds, but a field can't be right.
     #[error("batch header field {0} is out of range")]
     FieldOutOfRange(&'static str),
-    /// Written by a newer program.
+    /// Written by a newer version.
     #[error("batch header has version {0}, this program reads {VERSION}: upgrade this node")]
     NewerVersion(u16),
-    /// Written by a newer program.
+    /// Written by a newer version.
     #[error("record has unknown kind {0}: upgrade this node")]
     UnknownKind(u8),
 }
 
 impl DecodeBatchError {
-    /// Whether the block is a whole batch header that only a newer program understands: to go on
-    /// without it would lose what it says (hazard 31).
+    /// Whether the block is an intact header that only a newer version understands. Skipping it
+    /// would lose its records (hazard 31).
     pub fn needs_newer_program(self) -> bool {
         matches!(self, DecodeBatchError::NewerVersion(_) | DecodeBatchError::UnknownKind(_))
     }
@@ -171,7 +172,7 @@ impl BatchWriter {
         self.records
     }
 
-    /// Fills in the fixed fields and the checksum; answers it.
+    /// Fills in the fixed fields and the checksum; returns it.
     pub fn finish(&self, block: &mut [u8], fields: &BatchFields) -> u32 {
         block[self.at..].fill(0);
         let mut out = Writer::new(block, 0);
@@ -198,8 +199,8 @@ impl BatchWriter {
     }
 }
 
-/// Whether a block that may be of a newer program says that it is a header of this pool, at this place. These fields stay
-/// where they are in every version: what users write into their volumes may look like a header, too.
+/// Whether a block, possibly of a newer version, claims to be a header of this pool at this place.
+/// These fields keep their offsets in every version, because user data may look like a header too.
 pub fn claims(block: &[u8], tag: u64, segment: SegmentNumber, at: u32) -> bool {
     const TAG_AT: usize = 8;
     const SEGMENT_AT: usize = 16;
@@ -210,7 +211,7 @@ pub fn claims(block: &[u8], tag: u64, segment: SegmentNumber, at: u32) -> bool {
 }
 
 impl Batch {
-    /// From a header block; bodies are slices of it.
+    /// Decodes a header block. The record bodies are slices of it.
     ///
     /// # Errors
     /// [`DecodeBatchError`].
@@ -354,7 +355,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_written_is_read() {
+    fn a_batch_header_round_trips() {
         let (block, crc) = sample();
         let batch = Batch::decode(&Bytes::from(block)).unwrap();
         assert_eq!((batch.fields, batch.crc), (fields(), crc));

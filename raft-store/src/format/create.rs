@@ -26,18 +26,18 @@ pub struct FormatOptions {
     /// `Some(bytes)`: create a regular file of that size, which must not exist.
     /// `None`: use an existing file or device as it is.
     pub create: Option<u64>,
-    /// Format although the first MiB holds something that is not a Ballast pool. A Ballast pool is
-    /// never formatted again, whatever this says.
+    /// Format even if the first MiB holds foreign data. A Ballast pool is never reformatted,
+    /// regardless of this flag.
     pub overwrite_foreign: bool,
 }
 
 /// Formatting a pool was refused or failed.
 #[derive(Debug, Error)]
 pub enum FormatPoolError {
-    /// The disk answered with an error.
+    /// The disk returned an error.
     #[error("can't format pool: {0}")]
     Io(#[from] std::io::Error),
-    /// There is, or was, a pool.
+    /// The file holds a pool or the remains of one.
     #[error(
         "{path} holds a Ballast pool: it is never formatted again; `ballastd wipe` frees its disk"
     )]
@@ -45,7 +45,7 @@ pub enum FormatPoolError {
         /// The file or device.
         path: String,
     },
-    /// There is something else.
+    /// The file holds other data.
     #[error("{path} is not empty; `ballastd format --overwrite-foreign` destroys what it holds")]
     HoldsForeignData {
         /// The file or device.
@@ -61,7 +61,7 @@ pub enum FormatPoolError {
     },
 }
 
-/// Makes a pool; answers its id. Durable when it returns.
+/// Makes a pool; returns its id. Durable when it returns.
 ///
 /// # Errors
 /// [`FormatPoolError`].
@@ -86,14 +86,14 @@ pub async fn create<E: Env>(
     if options.create.is_none() {
         clear_vote_slots(&file).await?;
     }
-    // The second copy first: a pool whose format was cut short opens by it, or is blank.
+    // Write the second copy first: after an interrupted format, the pool opens from it or is blank.
     for offset in [SUPERBLOCK_OFFSETS[1], SUPERBLOCK_OFFSETS[0]] {
         file.write_at(offset, vec![encoded(&superblock)]).await?;
     }
     Ok(superblock.pool)
 }
 
-/// What a disk's last user left there can't be told from a vote that has rotted.
+/// Zeroes the vote slots, because leftover data there would look like damaged votes.
 async fn clear_vote_slots<F: File>(file: &F) -> std::io::Result<()> {
     let end = VOTE_SLOTS_OFFSET + POOL_REPLICAS_MAX as u64 * BLOCK_SIZE_U64;
     for offset in (VOTE_SLOTS_OFFSET..end).step_by(TRANSFER_BYTES_MAX) {
@@ -106,7 +106,7 @@ async fn clear_vote_slots<F: File>(file: &F) -> std::io::Result<()> {
     Ok(())
 }
 
-/// Refuses what [`create`] would refuse, but for a file to be created that exists. Writes nothing.
+/// Runs the checks of [`create`], except whether a file to be created exists. Writes nothing.
 ///
 /// # Errors
 /// [`FormatPoolError`].
@@ -129,7 +129,7 @@ fn geometry_for(size: u64) -> Result<PoolGeometry, FormatPoolError> {
     PoolGeometry::for_size(size).ok_or(FormatPoolError::TooSmall { size, least })
 }
 
-/// The geometry for a file that may be formatted, and what stands at its start.
+/// Checks that the file may be formatted. Returns its geometry and its first MiB.
 async fn inspect<F: File>(
     file: &F,
     path: &Path,
@@ -148,7 +148,7 @@ async fn inspect<F: File>(
     Ok((geometry, start))
 }
 
-/// Whether a superblock stands here, or the remains of one.
+/// Whether `block` holds a superblock or the remains of one.
 fn was_superblock(block: &[u8]) -> bool {
     Superblock::decode(&block[..BLOCK_SIZE]) != Err(DecodeSuperblockError::NotASuperblock)
 }
@@ -173,7 +173,7 @@ fn new_superblock<E: Env>(env: &E, options: &FormatOptions, geometry: PoolGeomet
         checkpoint: 0,
         body: CheckpointBody::default(),
         lineage: Lineage::default(),
-        // Only the hot stream's first segment is bespoken; the others take any free one.
+        // Only the hot stream's first segment is reserved; the other streams take any free one.
         starts: [start(0), start(0), start(0)],
         level: Level::FIRST,
     }

@@ -112,16 +112,16 @@ pub(crate) fn check_block(block: &[u8], magic: u32, field: usize) -> Result<u32,
     if block_crc(block, field) == stored { Ok(stored) } else { Err(BlockProblem::Checksum) }
 }
 
-/// Why a block is not what it should be.
+/// Why a block failed its check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum BlockProblem {
-    /// It does not even claim to be one.
+    /// The magic number or the length is wrong.
     Magic,
-    /// It claims, and is damaged.
+    /// The magic number is right, but the checksum fails.
     Checksum,
 }
 
-/// CRC-32 over a list of CRC-32s: the checksum of a payload by those of its blocks.
+/// A payload's checksum: the CRC-32 over the CRC-32s of its blocks.
 pub(crate) fn digest_of(crcs: impl IntoIterator<Item = u32>) -> u32 {
     let mut hasher = crc32fast::Hasher::new();
     crcs.into_iter().for_each(|crc| hasher.update(&crc.to_le_bytes()));

@@ -21,7 +21,7 @@ pub const SEGMENTS_OFFSET: u64 = 32 << 20;
 
 const _: () =
     assert!(VOTE_SLOTS_OFFSET + POOL_REPLICAS_MAX as u64 * BLOCK_SIZE_U64 <= SEGMENTS_OFFSET);
-// Counts of blocks within a segment are held in 16 bits on the way.
+// Some code holds block counts within a segment in 16 bits.
 const _: () = assert!(SEGMENT_BYTES_MAX / BLOCK_SIZE_U64 <= u16::MAX as u64);
 
 /// Number of a segment within its pool, from 0.
@@ -63,7 +63,7 @@ impl PoolGeometry {
         })
     }
 
-    /// Whether the numbers could be a pool's on a file or device of `bytes`.
+    /// Whether this geometry is valid for a file or device of `bytes`.
     pub fn fits(&self, bytes: u64) -> bool {
         let segment = self.segment_bytes();
         self.segment_blocks.is_power_of_two()
@@ -75,7 +75,7 @@ impl PoolGeometry {
                 .is_some_and(|all| all <= bytes.min(BLOCK_SIZE_U64 << PLACE_BITS))
     }
 
-    /// How much of a file or device of `bytes` would be further segments, had the pool been made on it.
+    /// Bytes of additional segments that would fit in a file or device of `bytes`.
     pub fn unused_of(&self, bytes: u64) -> u64 {
         let segments = bytes.saturating_sub(SEGMENTS_OFFSET) / self.segment_bytes();
         segments.saturating_sub(self.segments.into()) * self.segment_bytes()

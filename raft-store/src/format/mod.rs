@@ -1,8 +1,8 @@
-//! What lies on a pool's disk, block by block: superblocks, segment headers, batch headers, vote
-//! slots (docs/disk-format.md).
+//! A pool's on-disk format: superblocks, segment headers, batch headers, vote slots
+//! (docs/disk-format.md).
 //!
-//! Owns the encodings, each with its golden file. Never does I/O, but for [`create`], which makes
-//! a pool, and [`wipe`], which ends one. Write path: step 5 (append) encodes a [`batch`] header.
+//! Owns the encodings, each with its golden file. Does no I/O, except in [`create`], which makes a
+//! pool, and [`wipe`], which destroys one. Write path: step 5 (append) encodes a [`batch`] header.
 
 pub mod batch;
 pub mod create;
@@ -19,8 +19,8 @@ pub use geometry::{PoolGeometry, SegmentNumber};
 /// Number of a segment that stands for "none" on disk.
 pub(crate) const NO_SEGMENT: u32 = u32::MAX;
 
-/// What a pool's blocks carry of its id: its first 8 bytes. Tells apart blocks of a pool that used
-/// the disk before.
+/// The first 8 bytes of a pool's id. Blocks carry it to distinguish them from those of an earlier
+/// pool on the same disk.
 pub fn pool_tag(pool: ballast_block::PoolId) -> u64 {
     let bytes = pool.as_bytes().first_chunk().expect("a UUID has 16 bytes");
     u64::from_le_bytes(*bytes)

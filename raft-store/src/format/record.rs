@@ -10,7 +10,7 @@ use ballast_block::ReplicaId;
 pub enum StreamId {
     /// New data and the log's control records. The only stream that is replayed.
     Hot = 1,
-    /// What the cleaner moves. Without meaning until a checkpoint refers to it.
+    /// Data that the cleaner moves. Meaningless until a checkpoint refers to it.
     Cold = 2,
     /// Pages of the extent maps. Without meaning until a checkpoint refers to it.
     Meta = 3,
@@ -42,7 +42,7 @@ impl fmt::Display for StreamId {
 pub enum RecordKind {
     /// A log entry: header in the body, payload beside it.
     Entry = 1,
-    /// A vote; its second place is the replica's vote slot.
+    /// A vote; its second copy is in the replica's vote slot.
     Vote = 2,
     /// Log entries after an index are void.
     Truncate = 3,
@@ -85,14 +85,14 @@ impl RecordKind {
     }
 }
 
-/// A record as its writer gives it: all but the payload.
+/// A record to append, without its payload.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordHead<'a> {
-    /// What it is.
+    /// The kind of record.
     pub kind: RecordKind,
-    /// Whose it is; 0 for records that belong to no replica (cold and meta streams).
+    /// The owning replica; 0 for records that have none (map pages).
     pub replica: ReplicaId,
-    /// The replica's operation number: gapless in the hot stream, from 1. The writer counts.
+    /// The replica's operation number, assigned by the caller: gapless in the hot stream, from 1.
     pub op: u64,
     /// At most [`ballast_block::limits::RECORD_BODY_BYTES_MAX`] bytes.
     pub body: &'a [u8],

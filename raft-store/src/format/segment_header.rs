@@ -1,4 +1,4 @@
-//! The first block of a segment: whose it is, and how it hangs on the segment before it.
+//! The first block of a segment: its pool and use, and its link to the previous segment.
 
 use ballast_block::limits::BATCH_REPLICAS_MAX;
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
@@ -56,8 +56,8 @@ pub struct SegmentHeader {
     pub generation: u64,
     /// Number of the segment within the stream, or within the checkpoint body.
     pub segment_sequence: u64,
-    /// Number of its first batch; of a checkpoint: the checkpoint's number. All batches with lower
-    /// numbers were durable, or had been given up, when this block was written.
+    /// Number of the segment's first batch, or of the checkpoint that it holds. All earlier batches
+    /// were durable or abandoned when this block was written.
     pub first_sequence: u64,
     /// Blocks of a segment.
     pub segment_blocks: u32,
@@ -71,7 +71,7 @@ pub struct SegmentHeader {
 pub struct NotASegmentHeader;
 
 impl SegmentHeader {
-    /// One block.
+    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.previous.len() <= BATCH_REPLICAS_MAX);
         block.fill(0);
@@ -97,7 +97,7 @@ impl SegmentHeader {
         seal_block(block, CRC_AT);
     }
 
-    /// From one block.
+    /// Decodes one block.
     ///
     /// # Errors
     /// [`NotASegmentHeader`] for anything else, damaged ones too.

@@ -16,21 +16,21 @@ const POSITIONS_AT: usize = 168;
 const LEVEL_AT: usize = 288;
 const SEGMENTS_AT: usize = 512;
 
-/// Version of the layout. Changed only when an older program must not even look at the bits below.
+/// Version of the layout. Changed only when an older version must not even look at the bits below.
 pub const SUPERBLOCK_VERSION: u32 = 1;
 
-/// Incompat feature: the superblock has a [`Lineage`]. A program that does not know it would write
-/// the block without, and the pool would look rolled back ever after.
+/// Incompat feature: the superblock has a [`Lineage`]. A version without this feature would drop
+/// the lineage on rewrite, and the pool would look rolled back from then on.
 pub const INCOMPAT_LINEAGE: u64 = 1;
 
-/// Incompat feature: the superblock says a [`Level`] above the first. What lies on the pool may then be
-/// what a program that knows no levels would misread.
+/// Incompat feature: the superblock records a [`Level`] above the first. The pool may then hold
+/// data that a version without levels would misread.
 pub const INCOMPAT_LEVEL: u64 = 2;
 
-/// Features (incompat) that this program knows; a pool with others is refused.
+/// Features (incompat) that this version knows; a pool with others is refused.
 pub const INCOMPAT_KNOWN: u64 = INCOMPAT_LINEAGE | INCOMPAT_LEVEL;
 
-/// Features (ro-compat) that this program knows; a pool with others may only be read.
+/// Features (ro-compat) that this version knows; a pool with others may only be read.
 pub const RO_COMPAT_KNOWN: u64 = 0;
 
 /// Segments that the body of a checkpoint may span.
@@ -39,11 +39,11 @@ pub const CHECKPOINT_SEGMENTS_MAX: usize = (BLOCK_SIZE - SEGMENTS_AT) / 4;
 /// Feature bits of a pool (hazard 31).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features {
-    /// An older program may ignore these.
+    /// An older version may ignore these.
     pub compat: u64,
-    /// An older program may read, not write.
+    /// An older version may read, not write.
     pub ro_compat: u64,
-    /// An older program must refuse.
+    /// An older version must refuse.
     pub incompat: u64,
 }
 
@@ -75,20 +75,20 @@ pub struct CheckpointBody {
     pub crc: u32,
 }
 
-/// Which past of the pool the cluster has accepted (hazard F5). A pool whose contents went back in
-/// time has the marks of that time: the cluster accepted another one since, and no number of starts
-/// brings the two together again.
+/// Identifies the history of the pool that the cluster has accepted (hazard F5). A rolled-back pool
+/// carries old marks. The cluster has accepted a newer mark since, and no number of restarts makes
+/// the two match again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// Random; the last mark that this pool knows the cluster has accepted. 0 = none yet.
     pub settled: u64,
-    /// The start, by boot counter, that was accepted with it.
+    /// The boot counter of the start that was accepted with `settled`.
     pub settled_boot: u64,
-    /// The mark that this start offers, or an earlier one that was not answered. As `settled` when
-    /// nothing is open.
+    /// The mark offered by this start, or by an earlier one that got no answer. Equals `settled`
+    /// when no offer is pending.
     pub offered: u64,
-    /// By how much the boot counter was raised for new marks, without an opening. Only for people: older
-    /// programs write 0.
+    /// How often the boot counter was raised for a new mark rather than by an open. For display
+    /// only: older versions write 0.
     pub renewed: u64,
 }
 
@@ -101,7 +101,7 @@ pub struct Superblock {
     pub pool: PoolId,
     /// The node that the pool belongs to.
     pub node: NodeId,
-    /// Its division.
+    /// The pool's geometry.
     pub geometry: PoolGeometry,
     /// Its features.
     pub features: Features,
@@ -113,25 +113,25 @@ pub struct Superblock {
     pub checkpoint: u64,
     /// Its body; empty when there is none.
     pub body: CheckpointBody,
-    /// What the cluster knows the pool by.
+    /// The marks by which the cluster recognises the pool.
     pub lineage: Lineage,
-    /// Where each stream stood at the last checkpoint, by stream number - 1. The first is where
-    /// recovery starts; the others only count on.
+    /// Each stream's position at the last checkpoint, indexed by stream number - 1. Recovery starts
+    /// at the first; the others only continue their streams' numbering.
     pub starts: [StreamStart; 3],
-    /// The highest feature level that anything on the pool may be of.
+    /// The highest feature level that data on the pool may use.
     pub level: Level,
 }
 
-/// Bytes that are not a superblock that this program can use.
+/// Bytes that are not a superblock that this version can use.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeSuperblockError {
-    /// Not one of Ballast.
+    /// Not a Ballast superblock.
     #[error("no Ballast superblock")]
     NotASuperblock,
-    /// One of Ballast, damaged.
+    /// A Ballast superblock whose checksum fails.
     #[error("superblock is damaged (checksum)")]
     Damaged,
-    /// Made by a newer program.
+    /// Made by a newer version.
     #[error(
         "superblock has version {0}, this program reads {SUPERBLOCK_VERSION}: upgrade this node"
     )]
@@ -142,7 +142,7 @@ pub enum DecodeSuperblockError {
 }
 
 impl Superblock {
-    /// One block.
+    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.segments.len() <= CHECKPOINT_SEGMENTS_MAX);
         block.fill(0);
@@ -185,7 +185,7 @@ impl Superblock {
         seal_block(block, CRC_AT);
     }
 
-    /// From one block.
+    /// Decodes one block.
     ///
     /// # Errors
     /// [`DecodeSuperblockError`]. Unknown features are not an error here: the opener decides.

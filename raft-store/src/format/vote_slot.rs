@@ -1,5 +1,5 @@
-//! A vote slot: the second place of a replica's vote (hazard F5). Rewritten in place; all that
-//! matters lies in the block's first 512 bytes, which no disk tears.
+//! A vote slot: the second copy of a replica's vote (hazard F5). It is rewritten in place; all its
+//! fields lie in the block's first 512 bytes, which no disk tears.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, VOTE_SLOT_BODY_BYTES_MAX};
@@ -39,7 +39,7 @@ pub struct VoteSlot {
     pub pool_tag: u64,
     /// Its own number.
     pub slot: SlotNumber,
-    /// Whose vote it is.
+    /// The replica that voted.
     pub replica: ReplicaId,
     /// The replica's operation number of the vote record.
     pub op: u64,
@@ -58,7 +58,7 @@ pub enum SlotState {
     Damaged,
 }
 
-/// A block that claims to be a vote slot and is not a whole one.
+/// Why a block is not a valid vote slot.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeVoteSlotError {
     /// Not written yet.
@@ -70,7 +70,7 @@ pub enum DecodeVoteSlotError {
 }
 
 impl VoteSlot {
-    /// One block.
+    /// Encodes into one block.
     pub fn encode(&self, block: &mut [u8]) {
         assert!(block.len() == BLOCK_SIZE && self.body.len() <= VOTE_SLOT_BODY_BYTES_MAX);
         block.fill(0);
@@ -88,7 +88,7 @@ impl VoteSlot {
         seal_block(block, CRC_AT);
     }
 
-    /// From one block.
+    /// Decodes one block.
     ///
     /// # Errors
     /// [`DecodeVoteSlotError`].

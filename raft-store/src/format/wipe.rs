@@ -1,4 +1,4 @@
-//! What a file or disk holds of a pool, and taking that away: the way to use a disk again.
+//! Detects a pool on a file or disk, and wipes it so that the disk can be reused.
 
 use std::io;
 use std::path::Path;
@@ -10,14 +10,14 @@ use ballast_env::disk::{File, OpenMode};
 use super::geometry::{SUPERBLOCK_OFFSETS, VOTE_SLOTS_OFFSET};
 use super::superblock::{DecodeSuperblockError, Superblock};
 
-/// What stands where a pool's superblocks do.
+/// What the superblock area of a file holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Holds {
     /// Nothing at all.
     Nothing,
-    /// Something, and no pool.
+    /// Data that is not a pool.
     Foreign,
-    /// What is left of a pool, or a pool of a newer program: which one can't be read.
+    /// A damaged pool, or one of a newer version. Its identity can't be read.
     Remains,
     /// A pool.
     Pool {
@@ -30,21 +30,21 @@ pub enum Holds {
     },
 }
 
-/// Looks at a file, also while a node has it open. Writes nothing.
+/// Inspects a file, even while a node has it open. Writes nothing.
 ///
 /// # Errors
-/// The system's.
+/// Any I/O error.
 pub async fn look<E: Env>(env: &E, path: &Path) -> io::Result<Holds> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     Ok(what_it_holds(&start_of(&file).await?))
 }
 
-/// Takes away what makes a file a pool, if it still holds `expected`, and nothing else: the disk may have been
-/// partitioned since. What lies on the pool can't be had back. Answers what it holds instead, when that is something
-/// else; then nothing was written.
+/// Zeroes the superblocks if the file still holds `expected`. Touches nothing else, because the
+/// disk may have been partitioned since. The pool's data can't be recovered afterwards. If the file
+/// holds something else, returns that and writes nothing.
 ///
 /// # Errors
-/// The system's; `WouldBlock` while somebody uses it.
+/// Any I/O error; `WouldBlock` while the file is in use.
 pub async fn wipe<E: Env>(env: &E, path: &Path, expected: Holds) -> io::Result<Result<(), Holds>> {
     let file = env.open(path, OpenMode::Exclusive).await?;
     let start = start_of(&file).await?;
@@ -60,7 +60,7 @@ pub async fn wipe<E: Env>(env: &E, path: &Path, expected: Holds) -> io::Result<R
     Ok(Ok(()))
 }
 
-/// All that lies before what a pool's votes and segments are; less of a file that is shorter.
+/// Reads everything before the vote slots, or as much of it as the file has.
 async fn start_of<F: File>(file: &F) -> io::Result<AlignedBuf> {
     let length = file.size().min(VOTE_SLOTS_OFFSET) as usize / BLOCK_SIZE * BLOCK_SIZE;
     let (read, start) = file.read_at(0, AlignedBuf::zeroed(length)).await;
@@ -83,7 +83,7 @@ fn what_it_holds(start: &[u8]) -> Holds {
             Holds::Pool { pool: one.pool, cluster: one.cluster, node: one.node }
         }
         _ if !copies.is_empty() => Holds::Remains,
-        // A file without a whole block is no disk's place.
+        // A file shorter than one block does not count as a blank disk.
         _ if !start.is_empty() && start.iter().all(|&byte| byte == 0) => Holds::Nothing,
         _ => Holds::Foreign,
     }

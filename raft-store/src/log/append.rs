@@ -1,5 +1,9 @@
-//! Append: step 5 of a write. One record per entry, queued for the stream's next disk write; one
-//! push to the index; one reference in the cache. Also the log's control records.
+//! Append: step 5 of a write. Each entry becomes one record, queued for the stream's next disk
+//! write, one slot in the index and one reference in the cache. Also writes the log's control
+//! records.
+//!
+//! Before: `raft-store/src/log/mod.rs`. After: `raft-store/src/replica/core.rs`, which numbers the
+//! record and passes it to `raft-store/src/stream/set.rs`.
 
 use std::io;
 use std::rc::Rc;
@@ -115,8 +119,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok((slot, appended.at))
     }
 
-    /// Sends the commit hint along with what was just queued, if there is a new one. It may be left
-    /// out: then it goes with the next.
+    /// Queues the commit hint after the new entries, if it changed. On failure it goes with the
+    /// next append.
     fn append_committed_hint(&self) {
         if !self.committed_unsaved.get() {
             return;
@@ -128,8 +132,8 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Says that the replica is suspect no more. A record that finds no room is no loss: the next
-    /// checkpoint says it, too.
+    /// Records that the replica is no longer suspect. Running out of space is harmless here: the
+    /// next checkpoint records it too.
     pub fn append_cleared(&self) {
         let point = LogPointV1::of(self.log.borrow().committed);
         let body = LogPointV1 { cleared: true, ..point }.encode_to_vec();
@@ -146,7 +150,7 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Persists the vote in both of its places.
+    /// Persists both copies of the vote.
     pub async fn save_vote(&self, vote: &Vote) -> Result<(), PoolFailure> {
         self.alive()?;
         let before = self.log.borrow().vote.map(|before| before.leader_id.term);
@@ -161,8 +165,8 @@ impl<E: Env> ReplicaInner<E> {
         let slot =
             streams.write_vote_slot(self.vote_slot, self.descriptor.replica, op, body.into());
         if self.durable.get().is_none() {
-            // A vote alone passes for a group that is formed: it must not outlive the group's first entry,
-            // which is in the stream before its record.
+            // A vote alone makes the group look formed, so it must not survive a crash that loses
+            // the group's first entry. That entry precedes the vote record in the stream.
             record.await?;
             return slot.await.map_err(PoolFailure::from);
         }
@@ -170,7 +174,8 @@ impl<E: Env> ReplicaInner<E> {
         record.and(slot).map_err(PoolFailure::from)
     }
 
-    /// Waits until all that is in the log now is durable. Answers whether anything is.
+    /// Waits until the current log is durable. Returns whether the log has any entry, purged or
+    /// not.
     pub async fn settle_log(&self) -> Result<bool, PoolFailure> {
         self.alive()?;
         let streams = &self.shared.streams;
@@ -189,7 +194,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(())
     }
 
-    /// The part of a truncation that is memory.
+    /// The in-memory part of a truncation.
     pub fn truncate_index(&self, last: Option<LogId>) {
         let removed = self.log.borrow_mut().truncate_after(last);
         if self.durable.get() > last {
@@ -198,10 +203,11 @@ impl<E: Env> ReplicaInner<E> {
         self.release(&removed, true);
     }
 
-    /// Forgets the entries up to `upto`. Not waited for: a purge that is lost is made again.
+    /// Purges the entries up to `upto`. Does not wait for the disk: a lost purge is simply
+    /// repeated.
     ///
-    /// What is applied but in no durable checkpoint would be lost with a crash: then a checkpoint is
-    /// made first.
+    /// Makes a checkpoint first if some of them are applied but in no durable checkpoint, because a
+    /// crash would lose them.
     pub async fn purge(&self, upto: LogId) -> Result<(), PurgeError> {
         self.alive()?;
         let applied = self.applied.borrow().id;
@@ -215,8 +221,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(())
     }
 
-    /// The part of a purge that is memory. Entries that were never applied (an installed state
-    /// covers them) leave payload that nothing will refer to.
+    /// The in-memory part of a purge. Also frees the payload of entries that were never applied
+    /// because an installed state covers them.
     pub fn purge_index(&self, upto: LogId) {
         let removed = self.log.borrow_mut().purge(upto);
         let applied = self.applied.borrow().id;
@@ -244,7 +250,7 @@ pub(crate) enum PurgeError {
     Checkpoint(#[from] CheckpointError),
 }
 
-/// Which reserve an entry may use: what frees space must get through when there is none.
+/// The reserve that an entry may use. Entries that free space must succeed on a full pool.
 fn space_class(entry: &Entry) -> SpaceClass {
     match &entry.payload {
         EntryPayload::Blank | EntryPayload::Membership(_) => SpaceClass::Control,

@@ -1,5 +1,5 @@
-//! Recent payload in memory, by its place in the pool: followers and reads of fresh data go without
-//! the disk. Holds references to the very memory that was written; never a copy.
+//! Caches recent payload by its place in the pool, so that replication and reads of fresh data skip
+//! the disk. Holds references to the buffers that were written, never copies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -45,8 +45,8 @@ impl PayloadCache {
 
     /// The `count` blocks at `place`, if one payload holds them all.
     ///
-    /// The space may have been freed and written again since: whoever has a checksum checks it and
-    /// asks the disk when it does not match.
+    /// The place may have been freed and rewritten since. Callers with a checksum verify it, and
+    /// read the disk on a mismatch.
     pub fn get(&self, place: Place, count: u32) -> Option<Payload> {
         let (&start, payload) = self.by_place.range(..=place.0).next_back()?;
         let from = usize::try_from(place.0 - start).ok()?.checked_mul(BLOCK_SIZE)?;

@@ -25,18 +25,18 @@ pub(crate) struct Slot {
     pub blocks: u32,
     /// The payload on this disk is not what was written.
     pub damaged: bool,
-    /// Bytes of the hot stream between the opening of the pool and it, unused ends of segments
-    /// included: its age. 0 = from before.
+    /// The entry's position in the hot stream, in bytes since the pool was opened, unused ends of
+    /// segments included. Used to judge its age. 0 = appended before the open.
     pub born: u64,
 }
 
 impl Slot {
-    /// What it counts against the retention limit: its payload and, at most, a header block.
+    /// Bytes charged against the retention limit: the payload plus one header block.
     fn charge(&self) -> u64 {
         (u64::from(self.blocks) + 1) * BLOCK_SIZE_U64
     }
 
-    /// Whether its payload is data of blocks.
+    /// Whether the entry writes volume blocks.
     pub fn is_write(&self) -> bool {
         matches!(
             &self.entry.payload,
@@ -55,7 +55,7 @@ impl Slot {
     }
 }
 
-/// The retained entries and what else belongs to the log.
+/// The retained entries, with the log's purge point, commit hint and vote.
 #[derive(Debug, Default)]
 pub(crate) struct LogIndex {
     slots: VecDeque<Slot>,
@@ -80,13 +80,13 @@ impl LogIndex {
         retained.or(self.purged.filter(|purged| purged.index == index))
     }
 
-    /// Whether exactly this entry is here: then those before it are its leader's, too.
+    /// Whether the log holds exactly this entry. If so, all earlier entries match its leader's log.
     pub fn holds(&self, id: LogId) -> bool {
         self.id_at(id.index) == Some(id)
     }
 
-    /// Whether what is before `id` here is what its leader had there: an entry of the same leader
-    /// goes before it, or nothing does.
+    /// Whether the log before `id` is known to match that of its leader: the preceding entry is
+    /// from the same leader, or `id` is the first entry.
     pub fn is_followed_by(&self, id: LogId) -> bool {
         let Some(before) = id.index.checked_sub(1) else { return true };
         self.id_at(before).is_some_and(|before| before.leader_id == id.leader_id)
@@ -133,7 +133,7 @@ impl LogIndex {
         self.slots.get_mut(offset)
     }
 
-    /// The retained ones of the entries `start..end`.
+    /// The retained entries in `start..end`.
     pub fn range(&self, start: u64, end: u64) -> impl Iterator<Item = &Slot> {
         let first = self.first_index().unwrap_or(0);
         let to_offset = |index: u64| {
@@ -144,7 +144,7 @@ impl LogIndex {
         self.slots.range(from..to)
     }
 
-    /// Removes the entries after `last` and answers them.
+    /// Removes the entries after `last` and returns them.
     pub fn truncate_after(&mut self, last: Option<LogId>) -> Vec<Slot> {
         let keep = match (last, self.first_index()) {
             (Some(last), Some(first)) => (last.index + 1).saturating_sub(first),
@@ -156,7 +156,7 @@ impl LogIndex {
         removed
     }
 
-    /// Removes the entries up to `upto`, inclusive, and answers them.
+    /// Removes the entries up to `upto`, inclusive, and returns them.
     pub fn purge(&mut self, upto: LogId) -> Vec<Slot> {
         self.purged = self.purged.max(Some(upto));
         let gone = match self.first_index() {
@@ -169,8 +169,8 @@ impl LogIndex {
         removed
     }
 
-    /// The last entry to purge so that what stays is at most `bytes` and none of it was born before
-    /// `horizon`; none above `applied`.
+    /// The last entry to purge so that at most `bytes` remain and no remaining entry was born
+    /// before `horizon`. Never above `applied`.
     pub fn purge_target(&self, bytes: u64, horizon: u64, applied: Option<LogId>) -> Option<LogId> {
         let applied = applied?;
         let mut left = self.bytes;
@@ -203,7 +203,7 @@ impl LogIndex {
     }
 }
 
-/// The number of leading items, of `len`, for which `matches`; all that match come first.
+/// Counts how many of `len` items satisfy `matches`. All matching items must come first.
 fn partition(len: usize, matches: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, len);
     while low < high {

@@ -1,8 +1,11 @@
 //! The Raft log of a replica: openraft's log storage. Step 5 (append) of a write.
 //!
+//! Before, through openraft: `volume/src/group.rs` on the leader, `node/src/groups/raft_server.rs`
+//! on a follower. After: `raft-store/src/log/append.rs`.
+//!
 //! Owns the index of retained entries, vote, truncation, purge. `append` queues and returns;
 //! `IOFlushed` comes from the stream's durable watermark. Never waits for a disk on the append path
-//! and never answers "no space": space is a credit checked before propose (hazard F11).
+//! and never returns "no space": space is reserved before the proposal (hazard F11).
 
 pub(crate) mod append;
 pub(crate) mod cache;
@@ -21,10 +24,10 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 
 /// openraft's log storage and log reader of a replica. A cheap handle: clones share everything.
 ///
-/// As a reader: `entries_stream` and `try_get_log_entries` answer writes as `WriteData::Stored` and
-/// touch no payload; `limited_get_log_entries` (the sender to peers) resolves payloads from memory or
-/// disk, at most [`ballast_block::limits::APPEND_BYTES_MAX`] of them (at least one entry), and
-/// answers nothing, never an error, where the next entry is damaged (hazard 20).
+/// `entries_stream` and `try_get_log_entries` return writes as `WriteData::Stored` and touch no
+/// payload. `limited_get_log_entries`, used for replication, loads up to
+/// [`ballast_block::limits::APPEND_BYTES_MAX`] of payload (at least one entry) from memory or disk.
+/// If the next entry is damaged it returns no entries, never an error (hazard 20).
 pub struct Log<E: Env> {
     replica: Replica<E>,
 }

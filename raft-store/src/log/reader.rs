@@ -1,4 +1,7 @@
-//! Reading the log: entries as the index has them, and with their payload for peers.
+//! Reads log entries: from the index alone, or with their payload for replication.
+//!
+//! Before: `raft-store/src/log/mod.rs`. After, through openraft: `node/src/peers/raft_net.rs`,
+//! which sends the entries, or `volume/src/machine.rs`, which applies them.
 
 use std::io;
 
@@ -16,15 +19,15 @@ use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload};
 
 impl<E: Env> ReplicaInner<E> {
-    /// The retained ones of `start..end`, without payload.
+    /// The retained entries in `start..end`, without payload.
     pub fn entries(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.alive().map_err(io::Error::other)?;
         Ok(self.log.borrow().range(start, end).map(|slot| slot.entry.clone()).collect())
     }
 
-    /// The first of `start..end`, with payload, as many as one message to a peer may carry. Answers
-    /// fewer, or none, where a payload can't be had: the caller tries again, and the layer above
-    /// finds the reason in `damaged_entries`.
+    /// The first entries in `start..end`, with payload, as many as fit one message to a peer. Stops
+    /// at an unreadable payload: the caller retries, and the layer above finds the reason in
+    /// `damaged_entries`.
     pub async fn entries_with_payload(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.alive().map_err(io::Error::other)?;
         let mut slots: Vec<Slot> = Vec::new();
@@ -53,10 +56,10 @@ impl<E: Env> ReplicaInner<E> {
         Ok(entries)
     }
 
-    /// The payload of a write, from memory or disk; `None` when it is damaged, which is noted.
+    /// The payload of a write, from memory or disk. If damaged, marks the entry and returns `None`.
     async fn payload_of(&self, slot: &Slot) -> Option<Payload> {
         let (_, crcs) = slot.write()?;
-        // A retained entry's segment is never reused: what the cache has for its place is its own.
+        // A retained entry's segment is never reused, so the cache can't be stale for its place.
         if let Some(payload) = self.shared.payload_in_memory(slot.place, slot.blocks) {
             return Some(payload);
         }

@@ -1,7 +1,7 @@
-//! What the segments of a pool are for, in numbers: docs/disk-format.md, "Space".
+//! How a pool's segments are budgeted: docs/disk-format.md, "Space".
 //!
-//! All bounds of a pool follow from its size, so that overwriting what fits goes on for ever on the
-//! smallest pool as on the largest, however many families share it. Pure arithmetic.
+//! All limits derive from the pool's size, so that data that fits can be overwritten indefinitely
+//! on a pool of any size, however many volumes share it. Pure arithmetic.
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::{
@@ -18,40 +18,39 @@ use crate::stream::SpaceClass;
 /// The budget of one pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Budget {
-    /// Live blocks that the pool takes, data and map: beyond it the pool is full.
+    /// Live blocks, data and map, at which the pool is full.
     pub capacity_blocks: u64,
-    /// Live blocks up to which differences are put aside; beyond, they replace in place.
+    /// Live blocks up to which a resync is staged beside the old data. Above, it runs in place.
     pub aside_blocks: u64,
-    /// Live blocks up to which a difference may add some: a peer's pool holds what was admitted beyond
-    /// its capacity, and what a follower takes by log is bounded by nothing but space.
+    /// Live blocks up to which a resync may add more. This exceeds the capacity: a peer's pool may
+    /// hold writes admitted beyond it, and only free space limits what a follower appends.
     pub most_blocks: u64,
-    /// Free segments, beyond all reserves, for what was admitted and is not appended yet.
+    /// Free segments, beyond all reserves, for writes that are admitted but not yet appended.
     pub admitted: u32,
-    /// Free segments, beyond the former, that the keeper works hard to have.
+    /// Free segments, beyond `admitted`, that the keeper maintains even at high cost.
     pub working: u32,
-    /// Free segments beyond the reserves below which the keeper starts to clean what costs little.
+    /// Free segments, beyond the reserves, below which the keeper starts cleaning cheap segments.
     pub low: u32,
     /// Log since the last checkpoint that makes the next one due, in bytes of the hot stream.
     pub checkpoint_log: u64,
-    /// Log entries kept, all families together, in bytes of the hot stream.
+    /// Retained log of all replicas together, in bytes of the hot stream.
     pub retention: u64,
-    /// The same while free segments are few.
+    /// Replaces `retention` while free segments are scarce.
     pub retention_pressed: u64,
-    /// Blocks that maps may have changed without having merged it: that much may be dead and still
-    /// count as live.
+    /// Limit on blocks with unmerged map changes. That many dead blocks may still count as live.
     pub unmerged_blocks: u64,
     /// Memory of unmerged changes, in bytes.
     pub delta_bytes: usize,
     /// Map pages that wait for a checkpoint, in bytes on disk.
     pub dirty_bytes: usize,
-    /// Segments of map pages beyond twice what lives in them, before they are compacted.
+    /// Meta segments allowed beyond twice their live data before they are compacted.
     pub meta: u32,
-    /// Replicas.
+    /// Most replicas on the pool.
     pub replicas: usize,
 }
 
 impl Budget {
-    /// Of a pool so divided.
+    /// The budget for a pool with this geometry.
     pub fn new(geometry: PoolGeometry) -> Self {
         let segments = geometry.segments;
         let bytes = geometry.segment_bytes();
@@ -64,8 +63,8 @@ impl Budget {
         let admitted = part(RESERVE_ADMITTED_ONE_IN, 1);
         let working = part(WORKING_ONE_IN, WORKING_SEGMENTS_MIN);
         let meta = part(META_ONE_IN, 1);
-        // Neither cleaned nor freed: what is kept for followers, what recovery would replay, and
-        // what comes while the checkpoint that moves its start is made.
+        // The tail can't be cleaned or freed: log retained for followers, log that recovery would
+        // replay, and log appended during the checkpoint that advances the recovery start.
         let tail = (retention_pressed + 2 * checkpoint_log).div_ceil(bytes) as u32;
         let reserves = Reserves::new(segments).kept_from(SpaceClass::Normal);
         let fixed = reserves + OPEN_SEGMENTS + tail + admitted + working + meta;
@@ -97,21 +96,21 @@ impl Budget {
     }
 }
 
-/// How little is free.
+/// How scarce free segments are.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Pressure {
     /// Enough.
     None,
-    /// A quarter of the pool: what costs little is cleaned.
+    /// Under a quarter of the pool is free: the keeper cleans cheap segments.
     Low,
-    /// Little above what the keeper must have: less log is kept, checkpoints come sooner.
+    /// Close to the keeper's minimum: less log is retained, and checkpoints come sooner.
     Pressed,
-    /// Less than the keeper must have: everything is cleaned that gains something.
+    /// Below the keeper's minimum: it cleans every segment that gains space.
     Tight,
 }
 
 impl Budget {
-    /// For so many free segments beyond the reserves.
+    /// The pressure with `free` free segments beyond the reserves.
     pub(crate) fn pressure(&self, free: u32) -> Pressure {
         if free < self.admitted + self.working {
             Pressure::Tight

@@ -1,9 +1,9 @@
 //! Checkpoints: freezing the pool between two batches, and making the frozen state durable.
 //!
-//! Owns the order of a checkpoint: freeze (memory, no await); wait until all that was appended before
-//! is durable, so that no checkpoint covers an index above the durable watermark (hazard F7); write
-//! what the maps changed; write the body and the superblocks; only then are segments freed (hazard
-//! F3). Not on the path of a write.
+//! Owns the order of a checkpoint: freeze (memory, no await); wait until all that was appended
+//! before is durable, so that no checkpoint covers an index above the durable watermark (hazard
+//! F7); write what the maps changed; write the body and the superblocks; only then are segments
+//! freed (hazard F3). Not on the path of a write.
 
 use std::rc::Rc;
 
@@ -35,13 +35,13 @@ struct Frozen<E: Env> {
 }
 
 impl<E: Env> Shared<E> {
-    /// Makes a checkpoint; durable when it returns. Goes on to its end if the future is dropped:
-    /// half of one would have taken changes out of the maps that nothing has written.
+    /// Makes a durable checkpoint. Runs to completion even if the future is dropped: stopping
+    /// halfway would leave changes taken out of the maps but never written.
     pub async fn checkpoint(self: &Rc<Self>) -> Result<(), CheckpointError> {
         let (send, receive) = oneshot::channel();
         let shared = self.clone();
         self.streams.env().spawn(async move {
-            // Who asked may have gone.
+            // The caller may have stopped waiting.
             let _gone = send.send(shared.make_checkpoint().await);
         });
         receive.await.unwrap_or_else(|_| {
@@ -54,17 +54,18 @@ impl<E: Env> Shared<E> {
     async fn make_checkpoint(&self) -> Result<(), CheckpointError> {
         let _one = self.checkpointing.lock().await;
         self.check()?;
-        // All of them: of one that is dropped meanwhile the checkpoint would have the blocks, and no map.
+        // Loop until none is left. For a replica dropped meanwhile, the checkpoint would otherwise
+        // hold live blocks without a map.
         while self.abandoned.borrow().iter().any(|map| !map.is_pinned()) {
             self.wipe_abandoned().await?;
         }
-        // Not earlier: a checkpoint that was being made may have referred to them.
+        // Free drained maps only now: a checkpoint in progress may have referred to them.
         std::mem::take(&mut *self.drained.borrow_mut()).iter().for_each(|map| map.give_up());
         self.repaired_since.set(None);
         let streams = self.streams.freeze();
         let dropped = self.dropped.borrow().iter().map(|id| id.0).collect();
         let frozen: Vec<Frozen<E>> = self.all().into_iter().map(ReplicaInner::freeze).collect();
-        // Everything that the frozen maps point at: entries, and what was moved.
+        // Wait for everything that the frozen maps point at: entries and moved blocks.
         self.streams.frozen_durable(&streams).await.map_err(PoolFailure::from)?;
         let mut replicas = Vec::with_capacity(frozen.len());
         let mut covered = Vec::with_capacity(frozen.len());
@@ -101,7 +102,8 @@ impl<E: Env> Shared<E> {
         match map.write_frozen(frozen).await {
             Ok(root) => Ok(root.into()),
             Err(error) => {
-                // What was frozen is lost to the map: the log has it, and the next open replays it.
+                // The map has lost the frozen changes. The log has them, and the next open replays
+                // it.
                 self.streams.close();
                 Err(CheckpointError::Map { replica, problem: error.to_string() })
             }

@@ -1,11 +1,12 @@
-//! Cleaning: what lives in the emptiest segments is moved, so that they can be freed. Not on the path
-//! of a write.
+//! The cleaner moves live data out of the emptiest segments, so that they can be freed. Not on the
+//! path of a write.
 //!
-//! The emptiest full segments that hold no retained entry and lie before the recovery start give
-//! their live blocks, checksums checked, to the cold stream; the maps are told; the next checkpoint
-//! makes it durable and frees the segment. A crash before that leaves the segment as it was. Who owns
-//! a block is read from the batch headers of its segment, and believed only if the owner's map
-//! agrees. Never waits for space or for a merge: only the keeper, which runs this, makes any.
+//! Its victims are full segments that hold no retained entry and precede the recovery start. It
+//! verifies their live blocks, copies them to the cold stream and updates the maps. The next
+//! checkpoint makes that durable and frees the segment; an earlier crash leaves it unchanged. A
+//! block's owner comes from the segment's batch headers, and is trusted only if the owner's map
+//! agrees. The cleaner never waits for space or for a merge: it runs in the keeper, which provides
+//! both.
 
 use std::rc::Rc;
 
@@ -32,16 +33,16 @@ use crate::segment::Victim;
 use crate::stream::{AppendError, RecordKind, SpaceClass};
 use crate::types::EntryPayload;
 
-/// A run of moved blocks is at most this part of a segment: what does not fit the rest of one is
-/// left unused.
+/// Limits a run of moved blocks to this fraction of a segment, because the rest of a segment is
+/// wasted when a run does not fit.
 const RUN_ONE_IN: u32 = 16;
 
-/// What became of a victim.
+/// The outcome of cleaning a segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cleaned {
-    /// Nothing lives in it.
+    /// No live data remains.
     Empty,
-    /// Something in it could not be moved.
+    /// Some live data could not be moved.
     Stuck,
     /// There is no segment left to move to.
     NoSpace,
@@ -56,9 +57,9 @@ pub(crate) struct Window {
 }
 
 impl Window {
-    /// For who needs all of a segment.
+    /// For reading a whole segment.
     const WIDE: Self = Self::of((CLEANER_READ_BYTES / BLOCK_SIZE) as u32);
-    /// For who needs the headers only.
+    /// For reading only the headers.
     pub(crate) const NARROW: Self = Self::of(1);
 
     const fn of(blocks: u32) -> Self {
@@ -67,7 +68,7 @@ impl Window {
 }
 
 impl<E: Env> Shared<E> {
-    /// Moves what lives in a segment to the cold stream.
+    /// Moves a segment's live data to the cold stream.
     pub(crate) async fn clean(&self, victim: Victim) -> Result<Cleaned, CheckpointError> {
         let segments = self.streams.segments().clone();
         let first = segments.geometry().place(victim.segment, 1);
@@ -94,8 +95,8 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Whether all that lives in a segment can be found and read. What is damaged is remembered, as when it
-    /// was to be moved.
+    /// Whether all live data in a segment can be found and read. Notes damaged blocks for repair,
+    /// as cleaning does.
     pub(crate) async fn can_be_emptied(&self, victim: Victim) -> bool {
         let segments = self.streams.segments().clone();
         let _pin = self.streams.pin_segment(segments.geometry().place(victim.segment, 1));
@@ -116,7 +117,7 @@ impl<E: Env> Shared<E> {
         found >= segments.live_runs(victim.segment).iter().map(|(_, count)| count).sum()
     }
 
-    /// How many blocks of a record's payload live; `None` if one of them can't be read.
+    /// Counts the live blocks of a record's payload; `None` if one of them can't be read.
     async fn readable(&self, record: &BatchRecord, place: Place) -> Option<u32> {
         let segments = self.streams.segments();
         let is_live = |nth: usize| segments.is_live(place.plus(nth as u64));
@@ -139,7 +140,8 @@ impl<E: Env> Shared<E> {
         bad.is_empty().then_some(live)
     }
 
-    /// The batch whose header is this block of a segment, and its place; none behind the last.
+    /// The batch whose header is at `block` of a segment, and its place; `None` after the last
+    /// batch.
     pub(crate) async fn batch_at(
         &self,
         window: &mut Window,
@@ -157,7 +159,7 @@ impl<E: Env> Shared<E> {
         is_its.then_some((batch, header))
     }
 
-    /// One block of a segment, by way of a larger read; alone where that one fails.
+    /// Reads one block through the read-ahead window, or alone if the larger read fails.
     async fn header_at(&self, window: &mut Window, place: Place, block: u32) -> Option<Bytes> {
         let held = |window: &Window| {
             let at = block.checked_sub(window.first)? as usize * BLOCK_SIZE;
@@ -177,7 +179,7 @@ impl<E: Env> Shared<E> {
         None
     }
 
-    /// Reads what lives of one record's payload.
+    /// Reads the live blocks of one record's payload.
     async fn read_live(
         &self,
         record: &BatchRecord,
@@ -202,8 +204,8 @@ impl<E: Env> Shared<E> {
         Ok(())
     }
 
-    /// Writes what was read to the cold stream, together: one by one each would take a header, which is as
-    /// large as a block. Answers `false` when there is nowhere to move it.
+    /// Appends the runs to the cold stream together: separately, each would cost a header block.
+    /// Returns `false` if there is no space.
     async fn append_all(&self, read: &mut Vec<ReadRun<E>>) -> Result<bool, CheckpointError> {
         for run in read.drain(..) {
             if !run.replica.clone().append_moved(run)? {
@@ -221,7 +223,7 @@ pub(crate) fn map_failed(replica: ReplicaId, error: &MapError) -> CheckpointErro
     CheckpointError::Map { replica, problem: error.to_string() }
 }
 
-/// The first block of the volume that a record's payload is of, and the checksums of its blocks.
+/// The first volume block of a record's payload, and the checksums of its blocks.
 pub(crate) fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
     match record.kind {
         RecordKind::Entry => {
@@ -246,16 +248,16 @@ pub(crate) fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
     .filter(|(_, crcs)| crcs.len() == record.payload_blocks as usize)
 }
 
-/// Damaged blocks that are remembered of a replica: the cleaner comes upon the others again.
+/// Most damaged blocks remembered per replica. The cleaner finds the rest again later.
 const UNMOVED_MAX: usize = 64;
 
-/// Which version a payload is of, and in which map that was found.
+/// The version that a payload belongs to, and the map in which it was found.
 struct Owner<E: Env> {
     branch: BranchId,
     sequence: Sequence,
     /// The replica's map at that time.
     map: Rc<Map<E>>,
-    /// The difference that had it, if it was not that map.
+    /// The resync whose map held the version, if `map` did not.
     resync: Option<Rc<ResyncState<E>>>,
 }
 
@@ -281,9 +283,9 @@ struct ReadRun<E: Env> {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// Remembers the `bad` ones of blocks from `first` on, which have these checksums.
+    /// Remembers the `bad` blocks for repair. `bad` and `crcs` are indexed from block `first`.
     fn note_unmoved(&self, owner: &Owner<E>, first: u64, crcs: &[u32], bad: &[usize]) {
-        // What a difference brought is not in the replica's map yet.
+        // A resync's blocks are not in the replica's map yet.
         if owner.resync.is_some() {
             return;
         }
@@ -299,8 +301,8 @@ impl<E: Env> ReplicaInner<E> {
         unmoved.extend(bad.iter().take(available).map(name));
     }
 
-    /// Reads a run of blocks that one version owns, from the `nth` of a record's payload on. Answers how
-    /// many blocks it got on by, and the run if it can be moved.
+    /// Reads a run of blocks of one version, from the `nth` block of a record's payload. Returns
+    /// how many blocks to advance, and the run if it can be moved.
     async fn read_to_move(
         self: &Rc<Self>,
         start: u64,
@@ -316,7 +318,7 @@ impl<E: Env> ReplicaInner<E> {
             return Ok((blocks, None));
         };
         if !bad.is_empty() {
-            // Not moved: the layer above has them repaired, to another place.
+            // Leave the run: the layer above repairs the damaged blocks, which relocates them.
             count(&self.shared.counters.damaged_blocks, bad.len() as u64);
             self.note_unmoved(&owner, block, crcs, &bad);
             tracing::error!(replica = %self.descriptor.replica, %from, block, count = bad.len(),
@@ -327,7 +329,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok((blocks, Some(ReadRun { replica, owner, from, block, crcs, payload })))
     }
 
-    /// Moves a run that was read. Answers `false` when there is nowhere to move it.
+    /// Moves a run that was read. Returns `false` when there is nowhere to move it.
     fn append_moved(&self, read: ReadRun<E>) -> Result<bool, CheckpointError> {
         let ReadRun { owner, from, block, crcs, payload, .. } = read;
         let body = MovedV1::new(owner.branch, block, owner.sequence, &crcs).encode_to_vec();
@@ -343,7 +345,7 @@ impl<E: Env> ReplicaInner<E> {
         let mut moved = 0;
         for offset in 0..crcs.len() as u64 {
             let (block, from, to) = (block + offset, from.plus(offset), to.plus(offset));
-            // It may have died since it was read.
+            // The block may have died since it was read.
             let map = self.holder(&owner, block).filter(|_| segments.is_live(from));
             let Some(map) = map else {
                 segments.mark_dead(to, 1);
@@ -358,8 +360,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(true)
     }
 
-    /// The map that has a block now whose owner was found some time ago: the changes of a difference may have
-    /// moved into the replica's map since. `None` if that was replaced.
+    /// The map that holds `block` now: since `owner` was found, a resync's changes may have moved
+    /// into the replica's map. `None` if the map was replaced.
     fn holder(&self, owner: &Owner<E>, block: u64) -> Option<Rc<Map<E>>> {
         let own = self.map();
         let resync = owner.resync.as_ref();

@@ -1,8 +1,8 @@
-//! Tells the device what it need not keep: the content of free segments. Not on the path of a write.
+//! Discards free segments on the device. Not on the path of a write.
 //!
-//! Owns which segment is next and the pace. A segment is in nobody's hands while it is discarded, so no
-//! stream can take it. Never on a regular file: that stays allocated, for a write into a hole would wait
-//! for its file system.
+//! Owns the order and the pace. A segment leaves the free list while it is discarded, so no stream
+//! can take it. Regular files are never discarded: a write into a hole would wait for the file
+//! system.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub(crate) async fn discard<E: Env>(shared: Rc<Shared<E>>) {
     let part = segments.geometry().segment_bytes() as f64 / DISCARD_BYTES_PER_SECOND as f64;
     let (pause, idle) = (Duration::from_secs_f64(part), Duration::from_millis(KEEPER_PERIOD_MS));
     while shared.check().is_ok() {
-        // With fewer free ones each is written again soon.
+        // Under more pressure, every free segment is rewritten soon anyway.
         let has_time = shared.pressure() <= Pressure::Low;
         let Some(segment) = has_time.then(|| segments.take_stale()).flatten() else {
             env.sleep(idle).await;

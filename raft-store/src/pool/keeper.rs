@@ -1,10 +1,10 @@
-//! The keeper of a pool: merges map changes, makes checkpoints, has the log purged, cleans segments.
-//! Not on the path of a write.
+//! The keeper of a pool: merges map changes, makes checkpoints, requests log purges, cleans
+//! segments. Not on the path of a write.
 //!
-//! Owns when each is done, by the pool's budget ([`crate::pool::budget`]). In the order of what it
-//! costs: a checkpoint frees segments that are dead already; log that followers may miss is given
-//! up, they catch up by difference; what lives is moved together. It is rung when a segment is taken
-//! and few are left, when changes wait to be merged, and looks by itself once a second.
+//! It schedules this work by the pool's budget ([`crate::pool::budget`]) and frees space the
+//! cheapest way first: a checkpoint frees dead segments; a purge drops log, so lagging followers
+//! must resync; the cleaner compacts live data. It wakes when a segment is taken and few are left,
+//! when changes need merging, and once a second.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -27,9 +27,9 @@ use crate::replica::core::ReplicaInner;
 use crate::segment::Victim;
 use crate::stream::{SpaceClass, StreamId};
 
-/// Victims that could not be emptied, with what lived in them, and when that was seen. One is looked at again
-/// when that changes, or when it is some time ago: what was to mend its damage may have failed, and hears of it
-/// once more.
+/// Victims that could not be emptied, with their live blocks and the time of the attempt. A victim
+/// is retried when that count changes, or after a while: the repair of its damage may have failed,
+/// and the retry reports the damage again.
 type Stuck = BTreeMap<SegmentNumber, (u32, Instant)>;
 
 const STUCK_FOR: Duration = Duration::from_secs(CLEANER_STUCK_SECONDS);
@@ -53,7 +53,7 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
 }
 
 impl<E: Env> Shared<E> {
-    /// Does what is most urgent; answers whether there may be more.
+    /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
         if self.wants_merge() && self.merge_some().await {
             return Ok(true);
@@ -73,22 +73,22 @@ impl<E: Env> Shared<E> {
             return Ok(false);
         }
         let gained = self.make_space(pressure, stuck).await?;
-        // With less pressure it tries only what costs little: that it gains nothing then says nothing.
+        // Under less pressure only cheap segments are tried, so gaining nothing proves nothing.
         let in_vain = !gained && pressure == Pressure::Tight;
         let since = self.useless_since.get().unwrap_or_else(|| self.streams.env().now());
         self.useless_since.set(in_vain.then_some(since));
         Ok(gained)
     }
 
-    /// Whether a checkpoint is due: log or dirty map pages have grown that far, blocks were repaired, or what
-    /// opening went by is to be left behind.
+    /// Whether a checkpoint is due: the log or the dirty map pages reached their limit, blocks were
+    /// repaired, a map was abandoned, or the recovery start should move past the replayed log.
     fn wants_checkpoint(&self, pressure: Pressure) -> bool {
         let log = match pressure >= Pressure::Pressed {
             true => self.budget.checkpoint_log / 2,
             false => self.budget.checkpoint_log,
         };
         let dirty = || self.all().iter().map(|one| one.dirty_bytes()).sum::<usize>();
-        // Damage comes in heaps: the repairs of one period share a checkpoint.
+        // Damage comes in bursts, so the repairs of one period share a checkpoint.
         let period = Duration::from_millis(KEEPER_PERIOD_MS);
         self.finds_again.get()
             || self
@@ -101,13 +101,13 @@ impl<E: Env> Shared<E> {
             || dirty() >= self.budget.dirty_bytes
     }
 
-    /// Near the pool's capacity, and where every segment counts, what is dead has to be known.
+    /// Merges the maps to reveal dead blocks when the pool is full or very short of segments.
     async fn settle_accounts(&self, pressure: Pressure) {
         let live = self.streams.segments().counts().live_blocks;
         let unknown = self.unmerged_blocks.get();
         let full = self.is_full() || live >= self.budget.capacity_blocks;
         let near = full || pressure == Pressure::Tight;
-        // A view that was given up leaves dead versions, although nobody may write any more.
+        // A dropped view leaves dead versions, even if no more writes are allowed.
         let dead = unknown > self.budget.unmerged_blocks / 16 || self.untidy.get();
         if near && dead {
             self.untidy.set(false);
@@ -117,8 +117,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// Frees segments: first by what is dead already, then by moving what lives. Answers whether it
-    /// did.
+    /// Frees dead segments or, failing that, cleans some. Returns whether it made progress.
     async fn make_space(
         self: &Rc<Self>,
         pressure: Pressure,
@@ -144,7 +143,7 @@ impl<E: Env> Shared<E> {
         Ok(emptied)
     }
 
-    /// Empties some segments; answers whether it did.
+    /// Empties some segments; returns whether it did.
     async fn clean_some(
         &self,
         pressure: Pressure,
@@ -162,7 +161,7 @@ impl<E: Env> Shared<E> {
         let looked_at = most + stuck.len();
         let victims = segments.victims(looked_at, live_max);
         let mut available = self.space_to_move();
-        // Of those seen long ago one in a round: each costs reading it.
+        // Retry at most one stuck victim per round: each retry reads the segment.
         let (mut emptied, mut again) = (false, true);
         for victim in victims.into_iter().take(looked_at) {
             let (segment, live) = (victim.segment, victim.live_blocks);
@@ -172,7 +171,7 @@ impl<E: Env> Shared<E> {
             if seen.is_some_and(|seen| !is_old(seen) || !std::mem::take(&mut again)) {
                 continue;
             }
-            // Damage comes in heaps: what is moved out of a segment that stays taken only costs room.
+            // Damage comes in bursts, so check first: partly emptying a segment only wastes space.
             if !stuck.is_empty() && !self.can_be_emptied(victim).await {
                 stuck.insert(segment, (live, env.now()));
                 continue;
@@ -194,8 +193,8 @@ impl<E: Env> Shared<E> {
         Ok(emptied)
     }
 
-    /// Blocks that the cleaner may move. They take headers, too: in the worst case as many again, in a pool
-    /// with more room a segment at most.
+    /// How many blocks the cleaner may move. Allows for their headers: one per block at worst, or
+    /// at most one segment if the pool has more space.
     fn space_to_move(&self) -> u64 {
         let segments = self.streams.segments();
         let segment = u64::from(segments.geometry().segment_blocks);
@@ -204,8 +203,8 @@ impl<E: Env> Shared<E> {
         free.saturating_sub(segment).max((free + open) / 2)
     }
 
-    /// Has the pages in mostly dead segments of the meta stream written anew, when there are many.
-    /// Answers whether it did.
+    /// Rewrites the pages in mostly dead meta segments, if there are many such segments. Returns
+    /// whether that freed any.
     async fn compact_meta(self: &Rc<Self>) -> Result<bool, CheckpointError> {
         let segments = self.streams.segments().clone();
         let geometry = segments.geometry();
@@ -214,7 +213,7 @@ impl<E: Env> Shared<E> {
         if u64::from(taken) <= needed + u64::from(self.budget.meta) {
             return Ok(false);
         }
-        // As much as may be dirty in one checkpoint.
+        // Move no more than one checkpoint's budget of dirty pages.
         let mut available = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE) as u64;
         let victims = segments.meta_victims(taken as usize, geometry.segment_blocks / 2);
         let fits = |victim: &Victim| match available.checked_sub(victim.live_blocks.into()) {
@@ -247,8 +246,8 @@ impl<E: Env> Shared<E> {
         Ok(segments.meta().0 < before)
     }
 
-    /// Merges part of the map with the most unmerged changes that can be merged. Answers whether
-    /// one was.
+    /// Partly merges the map with the largest delta, or the next if that fails. Returns whether any
+    /// map was merged.
     pub(crate) async fn merge_some(&self) -> bool {
         let mut replicas = self.all();
         replicas.retain(|one| one.delta_bytes.get() > 0 || one.unmerged_blocks.get() > 0);
@@ -262,8 +261,7 @@ impl<E: Env> Shared<E> {
         false
     }
 
-    /// Merges every map down to `target` bytes. One that can't be merged does not keep the others
-    /// from it.
+    /// Merges every map down to `target` bytes. A failure in one map does not stop the others.
     pub async fn merge_all(&self, target: usize) -> Result<(), CheckpointError> {
         let mut outcome = Ok(());
         for replica in self.all() {
@@ -272,8 +270,8 @@ impl<E: Env> Shared<E> {
         outcome
     }
 
-    /// Frees all that abandoned maps refer to, but for those of which somebody still has a view. Part
-    /// of a checkpoint, before its freeze: one that knows such a map no more knows its space as free.
+    /// Frees the space of abandoned maps that no view pins. Runs before a checkpoint's freeze, so
+    /// that a checkpoint without the map also records its space as free.
     pub async fn wipe_abandoned(&self) -> Result<(), PoolFailure> {
         let abandoned = std::mem::take(&mut *self.abandoned.borrow_mut());
         for map in abandoned {
@@ -281,7 +279,7 @@ impl<E: Env> Shared<E> {
                 self.abandoned.borrow_mut().push(map);
             } else if let Err(error) = map.wipe().await {
                 self.check()?;
-                // A damaged page: what only it knew of stays taken.
+                // A page is damaged: the blocks that only it referred to stay allocated.
                 tracing::error!(%error, "space of a dropped map is lost");
             }
         }
@@ -290,8 +288,9 @@ impl<E: Env> Shared<E> {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// Merges its map, and that of a difference, each down to `target` of its own unmerged bytes. One target for
-    /// both could be met by each as it is, and the keeper would go round without ever yielding.
+    /// Merges the replica's map and its resync's map, each down to `target` of its own unmerged
+    /// bytes. Each map alone might already meet a joint target, and the keeper would then spin
+    /// without yielding.
     pub(crate) async fn merge(
         &self,
         target: impl Fn(usize) -> usize,

@@ -1,4 +1,4 @@
-//! The first step of opening a pool: its replicas as the last checkpoint has them.
+//! The first step of opening a pool: loads its replicas from the last checkpoint.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,18 +23,18 @@ use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
 use crate::stream::StreamPosition;
 use crate::types::LogId;
 
-/// Why an entry is not there that a checkpoint or a record has.
+/// Why an entry in a checkpoint or record could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unread {
-    /// It was damaged since.
+    /// The payload is damaged.
     #[error("its payload can't be read: {0}")]
     Payload(String),
-    /// It can't be understood.
+    /// The entry can't be decoded.
     #[error(transparent)]
     Entry(DecodeEntryError),
 }
 
-/// Takes over what the checkpoint has.
+/// Loads the replicas from a checkpoint body.
 pub(super) async fn load<E: Env>(
     shared: &Rc<Shared<E>>,
     body: Bytes,
@@ -89,7 +89,7 @@ async fn load_replica<E: Env>(
             id,
             since: Sequence(since),
             from_empty,
-            // Said only while changes come; what of them is here, the map has.
+            // Only needed while changes arrive; those received so far are in the map.
             in_place: Cell::new(None),
             trims: RefCell::default(),
             losses: 0,
@@ -107,13 +107,13 @@ async fn load_replica<E: Env>(
         log.committed = saved.committed.map(Into::into);
     }
     let last = load_log(shared, &mut one, saved.entries).await?;
-    // All that was lost later lies behind it.
+    // Any batch lost since comes after this position.
     let known = saved.suspect.and_then(|suspect| suspect.end).map(LogId::from);
     one.reached = last.max(known).map(|id| (StreamPosition::default(), id));
     Ok(one)
 }
 
-/// Brings the entries back that a checkpoint has. Answers the last of them, whether it can be read or not.
+/// Loads a checkpoint's retained entries. Returns the id of the last one, even if it is unreadable.
 async fn load_log<E: Env>(
     shared: &Rc<Shared<E>>,
     one: &mut Recovering<E>,
@@ -132,12 +132,12 @@ async fn load_log<E: Env>(
                 replica.retain(&slot);
                 replica.log.borrow_mut().push(slot);
             }
-            // What it did is in the checkpoint's state.
+            // The entry's effect is already in the checkpoint's state.
             Err(Unread::Payload(problem)) if Some(id) <= replica.applied.borrow().id => {
                 tracing::warn!(replica = %own, %id, problem, "a damaged entry, and the log before it, is given up");
                 replica.purge_index(id);
             }
-            // As good as lost: the log ends before it.
+            // Treat the entry as lost: the log ends before it.
             Err(Unread::Payload(problem)) if !shared.salvages => {
                 tracing::error!(replica = %own, %id, problem, "the log ends before a damaged entry");
                 one.suspect();
@@ -161,7 +161,7 @@ async fn load_log<E: Env>(
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// The entry, with its payload where it says nothing without.
+    /// Decodes a packed entry, reading its payload if decoding needs it.
     pub(super) async fn unpacked(&self, packed: Packed) -> Result<Slot, Unread> {
         let payload = match packed.needs_payload() {
             true => {

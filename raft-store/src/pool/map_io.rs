@@ -1,4 +1,4 @@
-//! The extent maps' way to the disk, and what they report as free.
+//! Page I/O for the extent maps, and accounting for the blocks that they free.
 //!
 //! A page is a record of the meta stream, padded to whole blocks. Shared by all maps of a pool.
 

@@ -45,8 +45,8 @@ use crate::segment::SegmentTable;
 use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId};
 use shared::Shared;
 
-/// An open pool. A cheap handle: clones share everything; all of them live on one thread. The
-/// pool stops with the last one, as if by a crash: [`Pool::close`] goes before.
+/// An open pool. A cheap handle: clones share everything and stay on one thread. Dropping the last
+/// handle stops the pool as if by a crash, so call [`Pool::close`] first.
 pub struct Pool<E: Env> {
     inner: Rc<PoolInner<E>>,
 }
@@ -59,7 +59,7 @@ impl<E: Env> Clone for Pool<E> {
 
 struct PoolInner<E: Env> {
     shared: Rc<Shared<E>>,
-    /// Makes checkpoints, merges maps, cleans; and discards what is free.
+    /// The keeper task (checkpoints, merges, cleaning) and the discard task.
     _keepers: [OwnedTask; 2],
 }
 
@@ -70,11 +70,11 @@ impl<E: Env> Drop for PoolInner<E> {
 }
 
 impl<E: Env> Pool<E> {
-    /// Makes a pool of a new file, or of an existing file or device. Answers its id.
+    /// Formats a new file, or an existing file or device, as a pool. Returns the pool's id.
     ///
     /// # Errors
-    /// [`FormatPoolError`]; what ever was a Ballast pool is never formatted (guarantee
-    /// **never-format-data**).
+    /// [`FormatPoolError`]; a Ballast pool, even a damaged one, is never formatted
+    /// (guarantee **never-format-data**).
     pub async fn format(
         env: &E,
         path: &Path,
@@ -83,7 +83,7 @@ impl<E: Env> Pool<E> {
         crate::format::create::create(env, path, options).await
     }
 
-    /// Refuses what [`Pool::format`] would refuse, but for a file to be created that exists. Writes
+    /// Runs the checks of [`Pool::format`], except whether a file to be created exists. Writes
     /// nothing.
     ///
     /// # Errors
@@ -99,7 +99,7 @@ impl<E: Env> Pool<E> {
     /// Opens a pool, locks it, recovers every replica on it and raises its boot counter.
     ///
     /// # Errors
-    /// [`OpenPoolError`]; a pool that can't be understood whole is refused, never re-made.
+    /// [`OpenPoolError`]; a pool that can't be fully understood is refused, never re-made.
     pub async fn open(
         env: E,
         path: &Path,
@@ -126,12 +126,12 @@ impl<E: Env> Pool<E> {
         self.shared().streams.openings()
     }
 
-    /// The counter of this opening; peers compare it (hazard F5).
+    /// The boot counter of this open; peers compare it (hazard F5).
     pub fn boot_counter(&self) -> u64 {
         self.shared().streams.info().boot_counter
     }
 
-    /// The marks that tell this pool's past from any other (hazard F5).
+    /// The marks that identify this pool's history (hazard F5).
     pub fn lineage(&self) -> Lineage {
         self.shared().streams.lineage()
     }
@@ -144,7 +144,7 @@ impl<E: Env> Pool<E> {
         self.shared().streams.settle_lineage().await
     }
 
-    /// Offers the cluster a new mark, as a new start would; answers the counter that goes with it.
+    /// Offers the cluster a new mark, as a new start would; returns the counter that goes with it.
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -152,13 +152,13 @@ impl<E: Env> Pool<E> {
         self.shared().streams.offer_mark().await
     }
 
-    /// The feature level that its superblocks say: the highest that anything on it may be of.
+    /// The feature level in the superblocks: the highest that data on the pool may use.
     pub fn level(&self) -> Level {
         self.shared().streams.level()
     }
 
-    /// Notes durably that forms of a level may be written from now on: goes before the first of them. A
-    /// program that does not know the level refuses the pool then.
+    /// Durably raises the feature level. Call it before writing any format of that level. Versions
+    /// that do not know the level then refuse the pool.
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -171,7 +171,7 @@ impl<E: Env> Pool<E> {
         self.shared().all().into_iter().map(|inner| Replica { inner }).collect()
     }
 
-    /// The replica with that id; never made by asking.
+    /// The replica with that id. Never creates one.
     pub fn replica(&self, id: ReplicaId) -> Option<Replica<E>> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
     }
@@ -201,7 +201,7 @@ impl<E: Env> Pool<E> {
         let slot = shared.free_vote_slot().ok_or(CreateReplicaError::TooMany(most))?;
         let body = DescriptorV1::new(&descriptor, slot).encode_to_vec();
         let replica = Rc::new(ReplicaInner::empty(shared.clone(), descriptor, slot));
-        // Known from here on, so that nobody else takes the id or the slot while this waits.
+        // Register it now, so that no other call takes the id or the slot while this one waits.
         shared.replicas.borrow_mut().insert(id, replica.clone());
         let (class, kind) = (SpaceClass::Control, RecordKind::CreateReplica);
         let appended = replica.append_or_wait(class, kind, &body, None, &[]).await?;
@@ -210,7 +210,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Drops a replica: its data is freed, its id stays known. Durable when it returns. Handles to
-    /// it that are still around answer errors.
+    /// it that are still around return errors.
     ///
     /// # Errors
     /// [`DropReplicaError`].
@@ -226,12 +226,12 @@ impl<E: Env> Pool<E> {
         Ok(())
     }
 
-    /// Space, now.
+    /// Current space usage.
     pub fn space(&self) -> Space {
         self.shared().space()
     }
 
-    /// What leaders may count on, now.
+    /// The space that leaders may currently count on.
     pub fn space_report(&self) -> SpaceReport {
         self.shared().space_report()
     }
@@ -241,7 +241,7 @@ impl<E: Env> Pool<E> {
         &self.shared().budget
     }
 
-    /// Returns when log should be purged, or can be that could not before.
+    /// Returns when the log should be purged, or more of it has become purgeable.
     pub fn purge_wanted(&self) -> impl Future<Output = ()> + use<E> {
         let shared = self.shared().clone();
         async move { shared.purge.notified().await }
@@ -261,7 +261,7 @@ impl<E: Env> Pool<E> {
         self.shared().checkpoint().await
     }
 
-    /// Checkpoints and stops. Handles that are still around answer errors.
+    /// Checkpoints and stops. Handles that are still around return errors.
     ///
     /// # Errors
     /// [`CheckpointError`]: the pool is closed all the same; its log has everything.
@@ -280,8 +280,8 @@ impl<E: Env> Pool<E> {
         self.shared().merge_all(0).await
     }
 
-    /// Moves what lives in every segment that can be cleaned, whatever that gains: for tests of what must
-    /// not depend on where things lie.
+    /// Cleans every segment that may be cleaned, however little that gains. For tests of behaviour
+    /// that must not depend on data placement.
     ///
     /// # Errors
     /// [`CheckpointError`].
@@ -347,14 +347,14 @@ impl<E: Env> Shared<E> {
         (number < self.budget.replicas).then_some(SlotNumber(number as u16))
     }
 
-    /// The memory part of a drop.
+    /// The in-memory part of dropping a replica.
     pub(crate) fn forget(&self, replica: &Rc<ReplicaInner<E>>) {
         let id = replica.descriptor.replica;
         self.replicas.borrow_mut().remove(&id);
         self.dropped.borrow_mut().insert(id);
         replica.dropped.set(true);
-        // The payload of what was applied is the map's, and free only with it: a view may keep the
-        // map for long, and its space must not be another's by then.
+        // Applied payload belongs to the map and is freed only with it: a view may keep the map for
+        // a long time, and its space must not be reused meanwhile.
         let applied = replica.applied.borrow().id;
         if let Some(applied) = applied {
             replica.purge_index(applied);
@@ -366,7 +366,7 @@ impl<E: Env> Shared<E> {
         let unmerged = self.unmerged_blocks.get() - replica.unmerged_blocks.replace(0);
         self.unmerged_blocks.set(unmerged);
         self.abandoned.borrow_mut().push(replica.map());
-        // Whoever waits for room in a map has it, or waits for this one.
+        // Wake tasks waiting for map memory: either some is free now, or their replica is gone.
         self.merged.notify_waiters();
     }
 }

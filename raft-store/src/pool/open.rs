@@ -1,9 +1,9 @@
 //! Opens a pool: from the last checkpoint and the records since to replicas that work.
 //!
 //! [`recover`] has the steps in order: load the checkpoint ([`super::load`]), replay the records
-//! ([`super::replay`]), compare the votes with their second copies, finish installs, and record which
-//! replicas are suspect ([`super::recovering`]). Nothing is applied here: openraft applies the
-//! replayed log again.
+//! ([`super::replay`]), compare the votes with their second copies, finish installs, and record
+//! which replicas are suspect ([`super::recovering`]). Nothing is applied here: openraft applies
+//! the replayed log again.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -26,7 +26,7 @@ use crate::replica::{Health, ResyncError};
 use crate::stream::{Finding, Opened, Replayed, StreamId, Suspicion, suspects};
 use crate::types::Vote;
 
-/// Opens a pool and brings its replicas to where their logs end.
+/// Opens a pool and recovers each replica up to the end of its log.
 pub(super) async fn open<E: Env>(
     env: E,
     path: &Path,
@@ -42,7 +42,7 @@ pub(super) async fn open<E: Env>(
             Finding::BatchesLost { count: lost, .. } => count(&counters.damaged_headers, *lost),
             Finding::SegmentHeaderDamaged { .. } => count(&counters.damaged_headers, 1),
             Finding::SuperblockDamaged { .. } => count(&counters.damaged_superblocks, 1),
-            // What of damaged payload still matters the logs say: it may have been void before.
+            // Counted from the logs below instead: a damaged entry may already be void.
             Finding::PayloadDamaged { .. }
             | Finding::PayloadDoubtful { .. }
             | Finding::TornTail { .. } => {}
@@ -58,7 +58,7 @@ pub(super) async fn open<E: Env>(
         suspects: suspects().map(|one| one.replica.descriptor.replica).collect(),
         damaged_entries,
     };
-    // An only copy nobody can bring up: its log stays as it is until somebody decides on it.
+    // No peer can catch up a sole copy, so its log stays as it is pending a decision.
     let is_undecided = suspects().any(|one| one.is_alone());
     shared.finds_again.set(suspects().any(|one| !one.is_alone()));
     shared.has_replayed.set(!replay.is_empty() && !is_undecided);
@@ -68,7 +68,7 @@ pub(super) async fn open<E: Env>(
     Ok((shared, report))
 }
 
-/// The same to read it out: goes on with what is left where a node would give up.
+/// Opens a pool for salvage: continues with what is left where a node would give up.
 pub(crate) async fn salvage<E: Env>(
     env: E,
     path: &Path,
@@ -79,7 +79,7 @@ pub(crate) async fn salvage<E: Env>(
     Ok((shared, recovered.findings))
 }
 
-/// What recovery went by.
+/// The recovered replicas, and the records and findings that they came from.
 struct Recovered<E: Env> {
     replicas: Recoveries<E>,
     replay: Vec<Replayed>,
@@ -123,20 +123,20 @@ async fn recover<E: Env>(
         let installed = replica.resync.borrow().as_ref().map(|resync| resync.installed.get());
         match installed {
             None => {}
-            // Its changes are lost in part: those since the checkpoint.
+            // The resync's changes since the checkpoint are lost.
             Some(false) => replica.abandon_resync(),
             Some(true) => match replica.drain_at_open().await {
                 Ok(()) => {}
                 Err(error) if shared.salvages => {
                     replica.gaps.borrow_mut().lost_anything(format!("install: {error}"));
                 }
-                // Its peers give back what is lost.
+                // Peers restore the lost blocks.
                 Err(ResyncError::Damaged(_)) => {}
                 Err(error) => return Err(refused(&replica, &format!("install: {error}"))),
             },
         }
     }
-    // All in one go: what is written first must say of all of them what is in doubt.
+    // No await in this loop: the first disk write must record the doubts of all replicas.
     for one in all.values() {
         one.know_end(findings);
         one.settle();
@@ -148,8 +148,8 @@ async fn recover<E: Env>(
     Ok(all)
 }
 
-/// Marks the pages of all maps as what lives in the meta stream's segments: what a checkpoint's table
-/// says of them may be more, for pages that the process before gave up after it.
+/// Recomputes the meta stream's live blocks from the pages of all maps. The checkpoint's table may
+/// list more: pages that the previous process released after the checkpoint.
 fn count_pages<E: Env>(shared: &Shared<E>) {
     let segments = shared.streams.segments();
     segments.clear_live(StreamId::Meta);
@@ -164,7 +164,7 @@ fn count_pages<E: Env>(shared: &Shared<E>) {
     }
 }
 
-/// Compares the votes with their second places, and makes suspects.
+/// Compares the votes with their second copies, and marks the suspects.
 async fn read_votes<E: Env>(shared: &Rc<Shared<E>>, suspects: &BTreeMap<ReplicaId, Suspicion>) {
     let replicas = shared.all();
     let last = replicas.iter().map(|one| one.vote_slot).max();
@@ -200,7 +200,7 @@ async fn read_votes<E: Env>(shared: &Rc<Shared<E>>, suspects: &BTreeMap<ReplicaI
             rewrite.push((replica.vote_slot, id, replica.op.get(), body));
         }
     }
-    // What the first place says for certain.
+    // Rewrite damaged slots whose vote is certain from the first copy.
     for (slot, replica, op, body) in rewrite {
         if let Err(error) = shared.streams.write_vote_slot(slot, replica, op, body).await {
             tracing::error!(%replica, %error, "second place of a vote not written anew");

@@ -1,8 +1,8 @@
 //! What is known of a replica only while its pool is opened, and the verdict on it at the end.
 //!
-//! Replay ([`super::replay`]) collects the evidence: gaps among the replica's records, and suspicions
-//! that earlier openings wrote down. From it this file derives whether the replica is suspect, and
-//! where the log ended that it had acknowledged.
+//! Replay ([`super::replay`]) collects the evidence: gaps among the replica's records, and
+//! suspicions that earlier openings wrote down. From it this file derives whether the replica is
+//! suspect, and where the log ended that it had acknowledged.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -54,8 +54,8 @@ impl<E: Env> Recovering<E> {
         *self.replica.health.borrow() != Health::Good
     }
 
-    /// May have lost something that it acknowledged. Where its log ended opening finds out
-    /// ([`Self::know_end`]).
+    /// Marks the replica as suspect: it may have lost something that it acknowledged.
+    /// [`Self::know_end`] later determines where its log ended.
     pub fn suspect(&self) {
         let mut health = self.replica.health.borrow_mut();
         if *health == Health::Good {
@@ -65,15 +65,15 @@ impl<E: Env> Recovering<E> {
         }
     }
 
-    /// Whether it is its family's only voter, and was so since the checkpoint: also by what was read of the log
-    /// and is not kept.
+    /// Whether the replica has been its group's only voter since the checkpoint, also judging by
+    /// entries that were read but not kept.
     pub fn is_alone(&self) -> bool {
         let applied = self.replica.applied.borrow();
         !self.has_others
             && applied.membership.membership().voter_ids().eq([self.replica.descriptor.replica.0])
     }
 
-    /// While records are replayed: an entry was read, whether it is kept or not.
+    /// Notes that replay read an entry, whether it is kept or not.
     pub fn note_read(&mut self, entry: &Entry) {
         self.highest = self.highest.max(Some(entry.log_id));
         if let EntryPayload::Membership(members) = &entry.payload {
@@ -82,12 +82,13 @@ impl<E: Env> Recovering<E> {
         }
     }
 
-    /// What an earlier opening could not read may be readable to this one (a path that was flapping):
-    /// but that one has cut the log, and what the log says is not what was acknowledged.
+    /// Replays a recorded suspicion or its clearing. Records that an earlier recovery could not
+    /// read may be readable now (a flapping path). But that recovery truncated the log, so the log
+    /// still does not show what was acknowledged.
     pub fn replay_suspicion(&mut self, at: StreamPosition, point: &LogPointV1) {
         if let Some(suspect) = point.suspect {
             self.marked = Some(suspect);
-            // Where it knew its end, that stands for all that it had before.
+            // A recorded end covers all earlier records.
             if let Some(end) = suspect.end.map(LogId::from) {
                 let read = self.reached.map(|(_, id)| id);
                 self.reached = Some((at, read.map_or(end, |read| read.max(end))));
@@ -98,10 +99,10 @@ impl<E: Env> Recovering<E> {
         }
     }
 
-    /// A suspicion of an earlier opening that was never cleared, beside what this one has found.
+    /// Merges an earlier, never cleared suspicion with the findings of this recovery.
     pub fn take_marked(&self) {
         if let Health::Suspect { term, .. } = &mut *self.replica.health.borrow_mut() {
-            // It was found while its vote was not read to the end yet.
+            // The suspicion may have been raised before the last vote was replayed.
             let vote = self.replica.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
             let read = self.highest.map_or(0, |id| term_of(&id));
             *term = vote.max(read).max(*term);
@@ -109,7 +110,7 @@ impl<E: Env> Recovering<E> {
         let Some(SuspectV1 { vote_lost, term, .. }) = self.marked else { return };
         let mut health = self.replica.health.borrow_mut();
         match &mut *health {
-            // What it acknowledged since, to leaders of newer terms, is all here.
+            // Everything acknowledged since, to leaders of newer terms, is present.
             Health::Good => *health = Health::Suspect { vote_lost, term, end: None },
             Health::Suspect { vote_lost: lost, term: known, .. } => {
                 *lost |= vote_lost;
@@ -118,8 +119,8 @@ impl<E: Env> Recovering<E> {
         }
     }
 
-    /// After the replay: where the log ended that a suspect had. That is the last entry that could be
-    /// read, if what was lost is all before it; and no earlier than what an earlier opening knew.
+    /// After replay, determines where a suspect's log ended: at the last readable entry, provided
+    /// that all losses precede it, and no earlier than the end known to an earlier recovery.
     pub fn know_end(&self, findings: &[Finding]) {
         let replica = self.replica.descriptor.replica;
         let is_lost_behind = |at: StreamPosition| {
@@ -133,12 +134,12 @@ impl<E: Env> Recovering<E> {
                 _ => false,
             })
         };
-        // A part of what was read may have been sent again since, behind what was lost.
+        // Use the highest entry read: earlier entries may have been resent after the loss.
         let read = self.reached.filter(|(at, _)| !is_lost_behind(*at));
         let read = read.map(|(_, id)| self.highest.map_or(id, |highest| highest.max(id)));
         let known = match self.marked {
             None => read,
-            // A later leader has put an entry of its own there: before it stands all that counts.
+            // A later leader appended its own entry, and all entries that matter precede it.
             Some(before) if read.is_some_and(|read| term_of(&read) > before.term) => read,
             Some(before) => before.end.map(LogId::from).zip(read).map(|(a, b)| a.max(b)),
         };
@@ -147,10 +148,10 @@ impl<E: Env> Recovering<E> {
         }
     }
 
-    /// Says where the log ends now, if records were lost, and that the replica is suspect for it: to
-    /// the next opening, what this one left out must not look as if it were between what is here and
-    /// what comes, nor this log as if it were all that was acknowledged. Where only its last records were
-    /// lost, the next ones bear their numbers, and nothing else would tell. What was known before is not said again.
+    /// If records were lost, records the log's new end and the suspicion. Otherwise the next
+    /// recovery could take the entries left out now for part of the log, or the log for complete.
+    /// If only the last records were lost, new ones reuse their numbers, so nothing else would
+    /// reveal the loss. An unchanged suspicion is not recorded again.
     pub fn mark_end(&self) -> Result<(), OpenPoolError> {
         let suspect = SuspectV1::of(&self.replica.health.borrow()).filter(|_| !self.is_alone());
         if !self.log_gap && (suspect.is_none() || suspect == self.marked) {
@@ -165,12 +166,12 @@ impl<E: Env> Recovering<E> {
             .map_err(|error| refused(&self.replica, &format!("end of the log: {error}")))
     }
 
-    /// The last step: what is in the log is durable, and what was restored is known.
+    /// Finishes recovery: marks the log as durable and sets the restored state.
     pub fn settle(&self) {
         let applied = self.replica.applied.borrow();
         let mut log = self.replica.log.borrow_mut();
         self.replica.durable.set(log.last());
-        // A hint may be ahead of what a suspect still has, or speak of what took its place.
+        // The hint may be ahead of a suspect's log, or name an entry that replaced one in it.
         let committed = log.committed.filter(|id| Some(*id) <= applied.id || log.holds(*id));
         log.committed = committed.or(applied.id);
         self.replica.committed_unsaved.set(false);

@@ -1,7 +1,8 @@
-//! The second step of opening a pool: the records since the checkpoint, replayed into the log indexes.
+//! The second step of opening a pool: the records since the checkpoint, replayed into the log
+//! indexes.
 //!
 //! A replica numbers its records, so a missing number shows that records were lost: a *log gap*. An
-//! entry is judged by [`judge`], where `next` is the index behind the log's last entry:
+//! entry is judged by [`judge`], where `next` is the index after the log's last entry:
 //!
 //! | row | log gap | the entry | what happens |
 //! |---|---|---|---|
@@ -55,7 +56,7 @@ fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
     Verdict::ReplaceAfter(before.map(|slot| slot.entry.log_id).or(log.purged))
 }
 
-/// Does again what a record did.
+/// Replays one record.
 pub(super) async fn replay_one<E: Env>(
     shared: &Rc<Shared<E>>,
     all: &mut Recoveries<E>,
@@ -75,7 +76,7 @@ pub(super) async fn replay_one<E: Env>(
         return Ok(());
     }
     let Some(one) = all.get_mut(&record.replica) else {
-        // Its creation was lost (row R3): it never had anything that another record proves.
+        // The replica's creation record was lost (row R3), so ignore its other records.
         tracing::error!(replica = %record.replica, "record of a replica that is not known");
         return Ok(());
     };
@@ -130,7 +131,7 @@ fn decode<M: Message + Default>(record: &Replayed) -> Result<M, String> {
 }
 
 impl<E: Env> Recovering<E> {
-    /// A record that says something of the log up to `id`.
+    /// Replays a truncation, purge or commit hint at `id`.
     fn replay_point(&mut self, kind: RecordKind, id: Option<LogId>) {
         match kind {
             RecordKind::Truncate => {
@@ -149,8 +150,8 @@ impl<E: Env> Recovering<E> {
             }
             _ => {
                 let mut log = self.replica.log.borrow_mut();
-                // Of an entry that is not here it says nothing, not even of those before it: they
-                // may be another leader's, which were replaced.
+                // A hint for an entry that the log lacks proves nothing, even about earlier
+                // entries: they may be from another leader and have been replaced.
                 if id.is_some_and(|id| log.holds(id)) {
                     log.committed = log.committed.max(id);
                 }
@@ -199,8 +200,8 @@ impl<E: Env> Recovering<E> {
 
     async fn replay_install(&mut self, record: &Replayed) -> Result<(), String> {
         if record.payload_state == PayloadState::Damaged {
-            // Which state it switched to is lost, and so is what came after: this replica is, not
-            // the pool.
+            // The installed state and everything after it are lost. Only this replica is affected,
+            // not the pool.
             tracing::error!(replica = %self.replica.descriptor.replica, "install record is damaged");
             if let Some(payload) = record.payload {
                 self.replica.shared.streams.segments().mark_dead(payload.place, payload.blocks);
@@ -230,7 +231,7 @@ impl<E: Env> Recovering<E> {
         let resync = self.replica.resync.borrow().clone();
         let resync = resync.filter(|resync| resync.id == install.resync);
         let Some(resync) = resync else {
-            // They were lost before it: as with a record that can't be read.
+            // The resync's changes are lost. Treat this like an unreadable install record.
             tracing::error!(replica = %self.replica.descriptor.replica, "changes that were installed are lost");
             self.replica.lose_all();
             self.suspect();

@@ -1,4 +1,4 @@
-//! The inside of a pool: what all its replicas share.
+//! A pool's internal state, shared by all its replicas.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,61 +26,61 @@ use crate::replica::core::{Map, ReplicaInner};
 use crate::segment::SegmentCounts;
 use crate::stream::{PoolFailed, StreamSet};
 
-/// Shared by the pool's handles and its replicas. Borrows end before an await, always.
+/// Shared by the pool's handles and its replicas. No borrow is ever held across an await.
 pub(crate) struct Shared<E: Env> {
-    /// The pool is only read out: what is damaged is left out, and the rest taken.
+    /// The pool is open for salvage: damaged parts are skipped and the rest is loaded.
     pub salvages: bool,
     pub streams: StreamSet<E>,
     pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner<E>>>>,
-    /// Ids that were here once.
+    /// Ids of dropped replicas.
     pub dropped: RefCell<BTreeSet<ReplicaId>>,
     /// Recent payload.
     pub cache: RefCell<PayloadCache>,
     /// Clean map pages.
     pub pages: PageCache,
-    /// The maps' way to disk and accounting.
+    /// Page I/O and space accounting for the maps.
     pub map_io: Rc<MapIo<E>>,
-    /// What the segments are for.
+    /// The pool's space budget.
     pub budget: Budget,
     /// Unmerged changes of all maps.
     pub delta_bytes: Cell<usize>,
-    /// Blocks of them: what they overwrote still counts as live.
+    /// Blocks in unmerged changes. The data that they overwrote still counts as live.
     pub unmerged_blocks: Cell<u64>,
-    /// A view was given up: what only it showed is dead, and known to be with the next merge.
+    /// A view was dropped or a block repaired, leaving dead blocks that the next merge reveals.
     pub untidy: Cell<bool>,
     /// Maps that nothing uses any more and whose blocks are to be freed.
     pub abandoned: RefCell<Vec<Rc<Map<E>>>>,
-    /// Maps that nothing uses any more and whose blocks another map has: their pages are to be freed.
+    /// Unused maps whose blocks another map took over. Only their pages are to be freed.
     pub drained: RefCell<Vec<Rc<Map<E>>>>,
     /// One checkpoint at a time.
     pub checkpointing: Mutex<()>,
-    /// Rung when the keeper has something to look at.
+    /// Notified when the keeper has work.
     pub work: Notify,
-    /// Rung when segments became free.
+    /// Notified when segments became free.
     pub freed: Notify,
-    /// Rung when maps merged changes, or their replica was dropped.
+    /// Notified when maps merged changes, or their replica was dropped.
     pub merged: Notify,
-    /// Rung when log could be purged that could not before, or should be.
+    /// Notified when the log should be purged, or more of it has become purgeable.
     pub purge: Notify,
-    /// Segments opened when the append path last rang the keeper.
+    /// The count of opened segments when the append path last considered waking the keeper.
     pub rung_at: Cell<u64>,
-    /// Since when the keeper can free nothing although it tries everything.
+    /// Since when the keeper has freed nothing despite trying everything.
     pub useless_since: Cell<Option<Instant>>,
-    /// What lives reached the capacity, and did not get well below it since.
+    /// Live data reached the capacity and has not dropped well below it since.
     full: Cell<bool>,
-    /// Opening found replicas suspect, and no checkpoint has been made since: the next opening would find
-    /// the same again, whatever they were given since.
+    /// Recovery found suspects, and no checkpoint was made since. The next recovery would find them
+    /// suspect again, even if they have caught up.
     pub finds_again: Cell<bool>,
-    /// Opening went by more than a checkpoint, and none has been made since: with one damaged block more the next
-    /// opening might see it otherwise.
+    /// Recovery replayed records, and no checkpoint was made since. One more damaged block could
+    /// lead the next recovery to a different result.
     pub has_replayed: Cell<bool>,
-    /// Since when a block is repaired whose new place no checkpoint has: a crash would bring the damage back.
+    /// Time of the first repair that no checkpoint covers yet. A crash would bring the damage back.
     pub repaired_since: Cell<Option<Instant>>,
     /// Where the hot stream stood when the pool was opened.
     opened_at: u64,
     pub failure: watch::Receiver<Option<PoolFailed>>,
     pub counters: Counters,
-    /// Reads of hosts that are being answered.
+    /// Host reads in progress.
     pub reads: Cell<u32>,
     /// Encoded headers are built here, to save an allocation per entry.
     pub scratch: RefCell<Vec<u8>>,
@@ -101,7 +101,7 @@ pub(crate) struct Counters {
     pub torn_applied: Cell<u64>,
 }
 
-/// A read of a host, until it is dropped: what is less urgent gives way to it.
+/// Counts as a host read in progress until dropped. Less urgent I/O yields to it.
 pub(crate) struct Reading<'a>(&'a Cell<u32>);
 
 impl Drop for Reading<'_> {
@@ -164,7 +164,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// A read of a host begins.
+    /// Registers the start of a host read.
     pub fn note_read(&self) -> Reading<'_> {
         self.reads.set(self.reads.get() + 1);
         Reading(&self.reads)
@@ -198,27 +198,27 @@ impl<E: Env> Shared<E> {
         self.budget.pressure(self.streams.segments().counts().free_normal)
     }
 
-    /// What lives for certain: what is not merged may be dead already and does not count; the keeper
-    /// merges until it is little.
+    /// Blocks that are certainly live. Excludes those that unmerged changes may have overwritten;
+    /// the keeper keeps that number small.
     pub fn settled_live(&self) -> u64 {
         let live = self.streams.segments().counts().live_blocks;
         live.saturating_sub(self.unmerged_blocks.get())
     }
 
-    /// Whether a difference finds no room beside what it replaces.
+    /// Whether the pool is too full to stage a resync beside the old data.
     pub fn is_crowded(&self) -> bool {
         self.settled_live() >= self.budget.aside_blocks
     }
 
-    /// Whether more lives than what peers may have admitted: nothing may be added.
+    /// Whether live data exceeds even what peers may have admitted, so that nothing may be added.
     pub fn is_overfull(&self) -> bool {
         self.settled_live() >= self.budget.most_blocks
     }
 
-    /// Whether what lives is as much as the pool takes.
+    /// Whether live data has reached the pool's capacity.
     pub fn is_full(&self) -> bool {
         let capacity = self.budget.capacity_blocks;
-        // Once full, it takes some room to be it no more: writers should not flap at the border.
+        // Hysteresis: a full pool stays full until well below capacity, so writers don't flap.
         let limit =
             if self.full.get() { capacity - capacity / FULL_UNTIL_ONE_IN } else { capacity };
         self.full.set(self.settled_live() >= limit);
@@ -239,8 +239,8 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// What leaders may count on, now. Without credit the keeper is late, and the pool not full: who
-    /// waits gets some.
+    /// The space that leaders may currently count on. Zero credit means that the keeper is behind,
+    /// not that the pool is full: waiting writers will get credit.
     pub fn space_report(&self) -> SpaceReport {
         let segments = self.streams.segments();
         let free = segments.counts().free_normal.saturating_sub(self.budget.admitted);
@@ -260,13 +260,13 @@ impl<E: Env> Shared<E> {
 
     /// Whether the keeper has tried in vain to free segments: waiting for one is of no use.
     pub fn is_stuck(&self) -> bool {
-        // For a while a purge of the log may be on its way.
+        // Allow some time for a log purge that may be under way.
         let now = self.streams.env().now();
         let patience = Duration::from_millis(2 * KEEPER_PERIOD_MS);
         self.useless_since.get().is_some_and(|since| now.since(since) > patience)
     }
 
-    /// Stops the pool, as if by a crash, and lets go of what points back at it.
+    /// Stops the pool, as if by a crash, and drops the references that point back at it.
     pub fn stop(&self) {
         self.streams.close();
         let replicas = std::mem::take(&mut *self.replicas.borrow_mut());
@@ -291,8 +291,8 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// How many bytes of log a replica may retain that would like to retain `bytes`, and the age,
-    /// as of [`Self::log_age`], before which it may retain nothing.
+    /// For a replica that wants to retain `bytes` of log: how many bytes it may retain, and the
+    /// [`Self::log_age`] before which it may retain nothing.
     pub fn retention(&self, bytes: u64) -> (u64, u64) {
         let most = self.retention_now();
         let all: u64 = self.all().iter().map(|one| one.log.borrow().bytes()).sum();
@@ -301,12 +301,13 @@ impl<E: Env> Shared<E> {
                 .expect("less than bytes"),
             false => bytes,
         };
-        // Entries from before the opening have age 0. Each start begins a segment, so few of them may hold many.
+        // Entries from before the open have age 0. Each start begins a new segment, so a few such
+        // entries may hold many segments.
         let horizon_min = u64::from(self.pressure() == Pressure::Tight);
         (share, self.log_age().saturating_sub(most).max(horizon_min))
     }
 
-    /// Rings the keeper when segments become few: once for each that is taken.
+    /// Wakes the keeper if segments are scarce or a checkpoint is due, once per opened segment.
     pub fn note_append(&self) {
         let opened = self.streams.segments().opened();
         if self.rung_at.replace(opened) == opened {

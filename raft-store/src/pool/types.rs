@@ -1,4 +1,4 @@
-//! What a pool takes, answers and complains about.
+//! Argument, result and error types of a pool.
 
 use ballast_block::{GroupId, ReplicaId, VolumeId};
 use bytes::Bytes;
@@ -15,8 +15,8 @@ pub struct RecoveryReport {
     pub replayed_records: u64,
     /// Bytes of log read to replay them.
     pub replayed_bytes: u64,
-    /// The last write was torn. What of it can't be read was dropped, and never acknowledged; entries
-    /// that lack payload only are in doubt: see `Replica::doubtful_entry`.
+    /// The last write was torn. Its unreadable records, never acknowledged, were dropped. Entries
+    /// that lack only their payload are in doubt: see `Replica::doubtful_entry`.
     pub torn_tail: bool,
     /// Replicas that may have lost something that they acknowledged (hazard F6): see
     /// `Replica::health`.
@@ -30,9 +30,9 @@ pub struct RecoveryReport {
 pub struct ReplicaDescriptor {
     /// The replica: also its Raft member id.
     pub replica: ReplicaId,
-    /// Its family; [`GroupId::CLUSTER`] for the cluster group.
+    /// The replica's group; [`GroupId::CLUSTER`] for the cluster group.
     pub group_id: GroupId,
-    /// The volume that founded the family; zero for the cluster group.
+    /// The volume that the group was created for; zero for the cluster group.
     pub volume: VolumeId,
     /// Bytes of the layer above, in its own versioned encoding; at most
     /// [`DESCRIPTOR_BYTES_MAX`].
@@ -47,35 +47,35 @@ pub const DESCRIPTOR_BYTES_MAX: usize = 1024;
 pub struct Space {
     /// All segments of the pool.
     pub total: u64,
-    /// What may live on the pool, data and map: the rest is what makes overwriting it go on for
-    /// ever (docs/disk-format.md, "Space").
+    /// Limit on live data, maps included. The rest of the pool is the headroom that sustains
+    /// overwrites indefinitely (docs/disk-format.md, "Space").
     pub capacity: u64,
-    /// In segments that hold live blocks, retained entries or dead ones not cleaned yet, or are being
-    /// written.
+    /// In segments that hold live blocks, retained entries or dead ones not cleaned yet, or are
+    /// being written.
     pub used: u64,
     /// Live blocks; exact at a quiet point (after the map's delta is merged), an upper bound
     /// otherwise.
     pub live: u64,
-    /// Capacity that nothing lives in: what is shown as free.
+    /// Capacity minus live data: the figure shown as free.
     pub free: u64,
 }
 
 impl Space {
-    /// Capacity that something lives in: what people, placement and schedulers are told as used.
+    /// Capacity taken by live data: the figure reported as used to users, placement and schedulers.
     pub fn taken(&self) -> u64 {
         self.capacity - self.free
     }
 }
 
-/// What leaders may count on (hazard F11).
+/// The space that leaders may count on (hazard F11).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceReport {
     /// Bytes that can be appended at once: in free segments beyond all reserves. 0 = wait for the
     /// keeper.
     pub credit: u64,
-    /// What lives is as much as the pool takes: waiting does not help, trims and deletes do.
+    /// Live data has reached the capacity. Waiting does not help; trims and deletes do.
     pub full: bool,
-    /// Bytes that may still live, when they are few and several volumes need them.
+    /// Remaining capacity in bytes, if it is scarce and several volumes share it.
     pub rest: Option<u64>,
 }
 
@@ -97,7 +97,7 @@ pub enum OpenPoolError {
     /// Its streams could not be recovered, or it is not the pool that was expected.
     #[error(transparent)]
     Store(#[from] OpenStoreError),
-    /// What the checkpoint or the log says can't be understood.
+    /// The checkpoint or the log can't be interpreted.
     #[error("pool refused: {0}")]
     Refused(String),
 }
@@ -142,7 +142,7 @@ pub enum CheckpointError {
     /// A map could not be written or merged.
     #[error("map of {replica}: {problem}")]
     Map {
-        /// Whose map.
+        /// The map's replica.
         replica: ReplicaId,
         /// What failed.
         problem: String,
@@ -163,7 +163,7 @@ impl From<CommitCheckpointError> for CheckpointError {
 pub struct PoolStats {
     /// Space.
     pub space: Space,
-    /// Segments, all and free.
+    /// All segments.
     pub segments: u64,
     /// Free segments.
     pub segments_free: u64,
@@ -181,7 +181,7 @@ pub struct PoolStats {
     pub log_since_checkpoint: u64,
     /// Retained log entries, all replicas, in bytes.
     pub retained_bytes: u64,
-    /// What they may be at most; fewer while free segments are few.
+    /// Limit on `retained_bytes`. A lower one applies while free segments are scarce.
     pub retention_limit: u64,
     /// Segments of map pages.
     pub meta_segments: u64,
@@ -193,7 +193,7 @@ pub struct PoolStats {
     pub map_delta_bytes: u64,
     /// Blocks whose checksum failed.
     pub damaged_blocks: u64,
-    /// Pages of extent maps that failed theirs: what they mapped is refilled from a peer.
+    /// Extent map pages whose checksum failed. Their blocks are restored from a peer.
     pub damaged_pages: u64,
     /// Headers of batches and segments that recovery found damaged.
     pub damaged_headers: u64,

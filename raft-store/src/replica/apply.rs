@@ -1,4 +1,7 @@
-//! Apply: step 7 of a write. Memory only, no await: the map points at payload that lies in the log.
+//! Apply: step 7 of a write. Points the map at payload in the log. Memory only, no await.
+//!
+//! Before: `raft-store/src/replica/mod.rs`, called by `volume/src/machine.rs`. After:
+//! `raft-store/src/map/mod.rs`.
 
 use ballast_block::{BranchId, Sequence};
 use ballast_env::Env;
@@ -98,9 +101,9 @@ impl<E: Env> ReplicaInner<E> {
         self.check();
     }
 
-    /// As [`Self::wait_for_map_memory`] for an entry that changes the map; the others wait for nothing. All maps
-    /// of a pool share their room, and one that can't be merged may have all of it: the entry that has
-    /// it replaced is of another group, the cluster's.
+    /// Calls [`Self::wait_for_map_memory`] only if the entry changes the map. All maps of a pool
+    /// share one memory budget, and a map that can't be merged may use all of it. The cluster group
+    /// must then still be able to apply the entry that replaces that replica.
     pub async fn ready_to_apply(&self, entry: &Entry) -> Result<(), PoolFailure> {
         match &entry.payload {
             EntryPayload::Normal(command) if command.changes_map() => {
@@ -110,10 +113,11 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Returns once the maps' unmerged changes leave room for more. What waited for an entry may find
-    /// the replica gone: then its log and its space are others'.
+    /// Waits until the maps have memory for more unmerged changes. Fails if the replica was dropped
+    /// meanwhile, because its log and space may already be reused.
     pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
-        // Changes of a difference that can't be merged end with it: whoever puts them has to hear of it.
+        // A damaged resync map can't be merged, and holds its memory until the resync ends. Stop
+        // waiting, so that the resync's caller sees the damage.
         let is_broken = || self.resync.borrow().as_ref().is_some_and(|it| it.damaged.get());
         while self.alive().is_ok() && self.shared.delta_is_full() && !is_broken() {
             let mut failure = self.shared.failure.clone();

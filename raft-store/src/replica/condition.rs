@@ -18,14 +18,14 @@ use super::core::ReplicaInner;
 use super::{Health, LostBlocks};
 use crate::types::LogId;
 
-/// The worst that is wrong with a replica.
+/// A replica's most serious problem.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
     /// Nothing is wrong.
     Whole,
     /// A resync in place has made some blocks newer than what is applied.
     PartlyResynced,
-    /// A damaged map page has taken some blocks with it.
+    /// The mapping of some blocks was lost with a damaged map page.
     MapLost,
     /// The log may lack entries that the replica acknowledged.
     Suspect,
@@ -34,8 +34,8 @@ pub enum Condition {
 }
 
 impl Condition {
-    /// Whether the replica may accept a leadership transfer. A partly resynced one may: whoever is
-    /// elected has a log that reaches past the resync.
+    /// Whether the replica may accept a leadership transfer. A partly resynced replica may: it can
+    /// only be elected if its log reaches past the resync.
     pub fn may_take_lead(self) -> bool {
         matches!(self, Self::Whole | Self::PartlyResynced)
     }
@@ -44,11 +44,11 @@ impl Condition {
 /// How far a replica's extent map can be trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum MapState {
-    /// It shows what is applied.
+    /// The map reflects the applied entries.
     Whole,
     /// A resync in place wrote blocks as new as `upto`. Once that is applied, this equals `Whole`.
     ResyncedInPlace { upto: Sequence },
-    /// It no longer knows what `blocks` hold. A resync in place may be bringing them back.
+    /// The mapping of `blocks` is lost. A resync in place may be restoring it.
     Lost { blocks: LostBlocks, resynced_upto: Option<Sequence> },
 }
 
@@ -94,7 +94,7 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Whether the map shows no single moment: some of its blocks are newer than what is applied.
+    /// Whether some blocks of the map are newer than the last applied entry.
     pub fn is_partly_resynced(&self) -> bool {
         self.resynced_upto() > Some(self.applied.borrow().sequence)
     }
@@ -113,13 +113,13 @@ impl<E: Env> ReplicaInner<E> {
         self.check();
     }
 
-    /// Asserts what holds after every append, truncation, purge, apply, install, checkpoint and
-    /// change of the map's state, in constant time.
+    /// Asserts, in constant time, the invariants that hold after every append, truncation, purge,
+    /// apply, install, checkpoint and change of the map's state.
     ///
-    /// `applied <= last` and `purged <= applied` are not among it: recovery may cut a damaged log
+    /// `applied <= last` and `purged <= applied` are not invariants: recovery may cut a damaged log
     /// short of the checkpoint, and openraft may purge for an install that is still under way.
     pub fn check(&self) {
-        // A pool that is only read out may be damaged in any way, and a dropped replica has no log.
+        // A salvaged pool may be damaged in any way, and a dropped replica has no log.
         if self.shared.salvages || self.dropped.get() {
             return;
         }

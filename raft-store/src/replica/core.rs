@@ -1,4 +1,7 @@
-//! The inside of a replica: its parts, and appending its records.
+//! A replica's internal state, and the functions that append its records.
+//!
+//! In step 5 of a write, a record passes through here from `raft-store/src/log/append.rs` to
+//! `raft-store/src/stream/set.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,19 +26,26 @@ use crate::types::{LogId, StoredMembership};
 /// The extent map of a replica.
 pub(crate) type Map<E> = ExtentMap<MapIo<E>>;
 
-/// What the map and the state of the layer above contain.
+/// The point in the log that the map and the state of the layer above reflect.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Applied {
+    /// The last applied entry.
     pub id: Option<LogId>,
+    /// The last applied membership.
     pub membership: StoredMembership,
+    /// The highest sequence applied so far.
     pub sequence: Sequence,
 }
 
-/// What every handle of a replica shares. Borrows end before an await, always.
+/// State shared by all handles of a replica. No borrow is ever held across an await.
 pub(crate) struct ReplicaInner<E: Env> {
+    /// The state of the pool that holds this replica.
     pub shared: Rc<Shared<E>>,
+    /// The replica's identity, fixed at creation.
     pub descriptor: ReplicaDescriptor,
+    /// The slot that holds the second copy of the vote.
     pub vote_slot: SlotNumber,
+    /// The retained entries, with the vote, commit hint and purge point.
     pub log: RefCell<LogIndex>,
     /// The last operation number used.
     pub op: Cell<u64>,
@@ -43,52 +53,60 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub committed_unsaved: Cell<bool>,
     /// The last entry that is durable here.
     pub durable: Cell<Option<LogId>>,
+    /// The extent map. A resync from empty or a total loss replaces it.
     pub map: RefCell<Rc<Map<E>>>,
     /// This replica's part of [`Shared::delta_bytes`].
     pub delta_bytes: Cell<usize>,
     /// This replica's part of [`Shared::unmerged_blocks`].
     pub unmerged_blocks: Cell<u64>,
+    /// How far the log has been applied.
     pub applied: RefCell<Applied>,
+    /// Supplies the state of the layer above to checkpoints. Set before the first apply.
     pub state_source: RefCell<Option<StateSource>>,
+    /// The state loaded by recovery or by the last install, from which apply resumes.
     pub restored: RefCell<Restored>,
-    /// Nothing was applied since: the state is the restored one, whatever the source says.
+    /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
     pub state_is_restored: Cell<bool>,
-    /// These three make up the replica's [`super::Condition`].
+    /// Whether the log is suspect. With the next two fields it makes up the [`super::Condition`].
     pub health: RefCell<Health>,
+    /// Whether the map has lost blocks or was resynced in place.
     pub(super) map_state: Cell<MapState>,
+    /// The replica was removed from its pool; remaining handles return errors.
     pub dropped: Cell<bool>,
-    /// Damaged payload from this entry on may never have been whole; see `doubt`.
+    /// Damaged payload from this entry on may never have been fully written; see `doubt`.
     pub doubtful_since: Cell<Option<LogId>>,
-    /// Up to here a peer has said since the pool was opened that its entries stand.
+    /// A peer confirmed, since the pool was opened, that the log is committed up to this entry.
     pub stands_until: Cell<Option<LogId>>,
     /// Damaged blocks that keep their segments from being cleaned.
     pub unmoved: RefCell<Vec<DamagedBlock>>,
-    /// Blocks of entries that were applied with damaged payload, until they are known to be whole or overwritten.
+    /// Blocks applied with damaged payload, kept until they are known to be intact or overwritten.
     pub torn: RefCell<Vec<DamagedBlock>>,
-    /// What the map lacks, where the pool is only read out.
+    /// The parts of the map that could not be read. Only used when salvaging.
     pub gaps: RefCell<Gaps>,
-    /// What was lost since the payload was looked for that only it knew of.
+    /// Blocks that the map lost since the last complete sweep. Their payload may still count as
+    /// live.
     pub leaked: Cell<Option<Leaked>>,
-    /// Repairs under way: of payload that no map has yet.
+    /// Number of running repairs, whose new payload is not in any map yet.
     pub repairs: Cell<usize>,
-    /// How often it lost some.
+    /// How many times the map has lost blocks.
     pub losses: Cell<u64>,
-    /// Where the log was applied to when a difference found no room; see [`Self::progress`].
+    /// The value of [`Self::progress`] when a resync ran out of space.
     pub resync_out_of_space_at: Cell<Option<u64>>,
-    /// The last entry that the last durable checkpoint has applied.
+    /// The last applied entry in the last durable checkpoint.
     pub checkpointed: Cell<Option<LogId>>,
-    /// The membership as of it.
+    /// The membership as of `checkpointed`.
     pub checkpointed_membership: RefCell<StoredMembership>,
+    /// The incoming resync, until it is abandoned or its changes have moved into `map`.
     pub resync: RefCell<Option<Rc<ResyncState<E>>>>,
     /// Resyncs begun so far.
     pub resyncs: Cell<u64>,
 }
 
-/// Answers the state of the layer above.
+/// Returns the state of the layer above.
 pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 
 impl<E: Env> ReplicaInner<E> {
-    /// A replica with nothing in it.
+    /// An empty replica.
     pub fn empty(
         shared: Rc<Shared<E>>,
         descriptor: ReplicaDescriptor,
@@ -98,7 +116,7 @@ impl<E: Env> ReplicaInner<E> {
         Self::with_map(shared, descriptor, vote_slot, map)
     }
 
-    /// A replica with nothing in it but a map.
+    /// A replica that is empty except for `map`.
     pub fn with_map(
         shared: Rc<Shared<E>>,
         descriptor: ReplicaDescriptor,
@@ -141,17 +159,17 @@ impl<E: Env> ReplicaInner<E> {
         replica
     }
 
-    /// The map, to be used over an await.
+    /// A handle to the map that may be held across an await.
     pub fn map(&self) -> Rc<Map<E>> {
         self.map.borrow().clone()
     }
 
-    /// Index behind the last entry applied.
+    /// The index after the last applied entry.
     pub fn progress(&self) -> u64 {
         self.applied.borrow().id.map_or(0, |id| id.index + 1)
     }
 
-    /// Keeps the pool's sum of unmerged changes right; call after every change of the map.
+    /// Updates the pool's total of unmerged changes. Call it after every change to the map.
     pub fn note_delta(&self) {
         if self.dropped.get() {
             return;
@@ -166,20 +184,20 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Map pages that wait for a checkpoint, a resync's too.
+    /// Bytes of map pages waiting for a checkpoint, including those of a resync.
     pub fn dirty_bytes(&self) -> usize {
         let resync = self.resync.borrow().as_ref().map_or(0, |resync| resync.map.dirty_bytes());
         self.map.borrow().dirty_bytes() + resync
     }
 
-    /// Changes of so many blocks came into the map. Rings the keeper when it should merge.
+    /// Accounts for a change to `blocks` blocks of the map. Wakes the keeper if a merge is due.
     pub fn note_changed(&self, blocks: u64) {
         if self.dropped.get() {
-            // The sum would never lose them again.
+            // Nothing would ever subtract these blocks from the pool's total.
             return;
         }
         self.note_delta();
-        // A trim of everything is one change: it calls for a merge, and blocks nobody.
+        // A trim of the whole volume is one change: it should trigger a merge, not stall apply.
         let blocks = blocks.min(self.shared.budget.unmerged_blocks / 2 + 1);
         self.unmerged_blocks.set(self.unmerged_blocks.get() + blocks);
         let total = &self.shared.unmerged_blocks;
@@ -189,17 +207,17 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Changes were merged, of which there were `before` bytes.
+    /// Accounts for a merge. `before` is the size of the delta before it, in bytes.
     pub fn note_merged(&self, before: usize) {
         self.note_delta();
         let left = self.map.borrow().delta_bytes() as u64;
         let blocks = self.unmerged_blocks.get();
-        // The changes are not told apart by age: as many blocks as bytes went.
+        // Changes are not tracked by age, so reduce the blocks in proportion to the bytes.
         let now = blocks * left.min(before as u64) / (before as u64).max(1);
         self.unmerged_blocks.set(now);
         let total = &self.shared.unmerged_blocks;
         total.set(total.get() - blocks + now);
-        // Whoever has merged: the keeper that an apply has rung may find nothing left to do.
+        // Notify after every merge: the keeper, woken by an apply, may find nothing left to merge.
         self.shared.merged.notify_waiters();
     }
 
@@ -219,9 +237,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(appended)
     }
 
-    /// As [`Self::append`]; where there is no space it waits for some instead: what was proposed is
-    /// never refused (guarantee **nothing-lost-when-full**). A replica that was dropped meanwhile
-    /// appends nothing more.
+    /// Like [`Self::append`], but waits for space: a proposed entry is never refused
+    /// (guarantee **nothing-lost-when-full**). Appends nothing if the replica is dropped meanwhile.
     pub async fn append_or_wait(
         &self,
         class: SpaceClass,

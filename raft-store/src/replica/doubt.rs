@@ -1,9 +1,9 @@
-//! Entries whose payload is damaged, and of which nothing on this disk proves that it ever was whole.
+//! Entries in doubt: their payload is damaged, and this disk can't prove it was ever fully written.
 //!
-//! Either the write was under way when the power went, and was acknowledged to nobody; or it was
-//! acknowledged and has rotted since. They stay in the log, so that no election forgets them, and a
-//! record says which they are: to the next opening, what this one appended would look like the proof
-//! that they were whole. Which of the two they are the layer above finds out, from the peers.
+//! Either a power loss tore the write before it was acknowledged, or it was acknowledged and has
+//! rotted since. The layer above asks the peers which is the case. The entries stay in the log, so
+//! that elections count them. A record marks them as doubtful, because the next recovery would
+//! otherwise take later appends as proof that they were durable.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use crate::stream::{AppendError, RecordKind, SpaceClass};
 use crate::types::{EntryPayload, LogId, Membership};
 
 impl<E: Env> ReplicaInner<E> {
-    /// While the pool is opened: damaged payload from this entry on may never have been whole.
+    /// Notes during recovery that damaged payload from entry `id` on is in doubt.
     pub fn note_doubt(&self, id: LogId) {
         let since = self.doubtful_since.get();
         self.doubtful_since.set(Some(since.map_or(id, |since| since.min(id))));
     }
 
-    /// The first entry in doubt. One that is known to be committed is not.
+    /// The first entry in doubt. An entry known to be committed is not in doubt.
     pub fn doubtful(&self) -> Option<LogId> {
         let since = self.doubtful_since.get()?;
         let log = self.log.borrow();
@@ -36,8 +36,8 @@ impl<E: Env> ReplicaInner<E> {
         damaged.find(|id| Some(*id) > known)
     }
 
-    /// Retained entries whose payload is damaged and was whole for certain. Others, also committed ones that
-    /// were on their way here, tell nothing of the disk.
+    /// Counts retained entries whose payload was certainly durable and is now damaged. Writes that
+    /// may have been torn, even committed ones, are no sign of a bad disk.
     pub fn damaged_for_certain(&self) -> u64 {
         self.doubtful();
         let since = self.doubtful_since.get();
@@ -46,7 +46,7 @@ impl<E: Env> ReplicaInner<E> {
         damaged.filter(|slot| since.is_none_or(|since| slot.entry.log_id < since)).count() as u64
     }
 
-    /// The last step of opening: the next one must know what may never have been whole.
+    /// The last step of recovery: records the doubt for the next recovery.
     pub fn mark_doubt(&self) -> Result<(), AppendError> {
         self.doubtful();
         let Some(id) = self.doubtful_since.get() else { return Ok(()) };
@@ -57,21 +57,21 @@ impl<E: Env> ReplicaInner<E> {
 }
 
 impl<E: Env> Replica<E> {
-    /// The first entry whose payload is damaged here and may never have been whole. While there is one,
-    /// the replica must take no part in its group: what it acknowledged would be missing, or what nobody
-    /// has would count as there.
+    /// The first entry whose payload is damaged here and may never have been fully written. While
+    /// there is one, the replica must stay out of its group: it would either lack an entry that it
+    /// acknowledged, or vouch for a payload that no replica has.
     pub fn doubtful_entry(&self) -> Option<LogId> {
         self.inner.doubtful()
     }
 
-    /// A peer knows that what is at this entry's place in the log is committed. The entry stands, and its
-    /// payload is to be had from a peer.
+    /// Notes that a peer knows the log to be committed at this entry's index. The entry stays, and
+    /// its payload must be fetched from a peer.
     pub fn end_doubt(&self, id: LogId) {
         self.inner.stands_until.set(self.inner.stands_until.get().max(Some(id)));
     }
 
-    /// No replica has the payload of this entry, so it was acknowledged to nobody: the log ends before
-    /// it. Only while the replica takes no part in its group.
+    /// Truncates the log before entry `id`: no replica has its payload, so it was never
+    /// acknowledged. Call it only while the replica takes no part in its group.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -84,8 +84,7 @@ impl<E: Env> Replica<E> {
         self.inner.truncate_after(before).await
     }
 
-    /// The membership of its group that the last entry says which has any, committed or not: the one that
-    /// counts in elections.
+    /// The group's latest membership, committed or not. Elections use this one.
     pub fn last_membership(&self) -> Membership {
         let log = self.inner.log.borrow();
         let in_log = log.slots().filter_map(|slot| match &slot.entry.payload {
@@ -95,7 +94,7 @@ impl<E: Env> Replica<E> {
         in_log.last().unwrap_or_else(|| self.membership().membership().clone())
     }
 
-    /// The members of its group by [`Replica::last_membership`]; with each, whether it votes.
+    /// The members in [`Replica::last_membership`], each with its node and whether it votes.
     pub fn members(&self) -> BTreeMap<ReplicaId, (NodeId, bool)> {
         let last = self.last_membership();
         let voters: Vec<u64> = last.voter_ids().collect();

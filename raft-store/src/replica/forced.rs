@@ -1,8 +1,8 @@
-//! What is left of a group goes on without its majority: entries that nobody proposed.
+//! Forced entries, which let the survivors of a group continue without its majority.
 //!
-//! Owns the term of such entries. Several replicas may be left, each on a node of its own, and none
-//! knows what the others have: each gets the same entries, and the election among them finds the longest
-//! log, as any election does. For that the new terms keep the order of the old ones.
+//! Chooses the term of these entries, which no leader proposed. Several replicas may survive on
+//! different nodes, and none knows the others' logs. Each gets the same entries, and a normal
+//! election then picks the longest log. For that, the new terms preserve the order of the old ones.
 
 use ballast_env::Env;
 use openraft::storage::IOFlushed;
@@ -11,33 +11,34 @@ use super::{Health, Replica};
 use crate::pool::PoolFailure;
 use crate::types::{Entry, EntryPayload, LogId, Vote, log_id, term_of};
 
-/// Terms are skipped in such steps from one entry to the next: far more than there can have been elections
-/// that one of those who are left heard nothing of.
+/// Log2 of the term gap between two forced entries. The gap far exceeds the number of elections
+/// that a survivor can have missed.
 const ENTRY_BITS: u32 = 31;
 
-/// And in such steps from one recovery to the next: most entries that one forces into a group.
+/// Log2 of the term step between two recoveries. It bounds the entries that one recovery may force.
 const STEP_BITS: u32 = ENTRY_BITS + 1;
 const ENTRIES_MAX: usize = 1 << (STEP_BITS - ENTRY_BITS);
 
-/// How many steps it goes on says what was decided. As many bits as leave room for half a million
-/// recoveries.
+/// Bits of the decision's checksum that select the number of steps. Few enough to leave terms for
+/// half a million recoveries.
 const DIGEST_BITS: u32 = 12;
 
-/// The term of the `nth` forced entry, for a log whose last one had term `last`.
+/// The term of the `nth` forced entry, for a log whose last entry has term `last`.
 ///
-/// Of logs that are told the same decision the one that reaches further still does; and one place has two
-/// contents in no two logs, as the same term and index there mean that they ended with the same entry.
-/// Who is told something else on each node is left with whichever log has the higher terms.
+/// Among logs given the same decision, the most up-to-date one stays so. No two logs get different
+/// entries under one log id, because equal ids mean that the logs ended with the same entry. If the
+/// nodes are given different decisions, the log with the higher terms wins.
 fn forced_term(last: u64, decision: u32, nth: usize) -> u64 {
     let steps = 1 + u64::from(decision >> (u32::BITS - DIGEST_BITS));
     last + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
 }
 
 impl<E: Env> Replica<E> {
-    /// Appends entries that a recovery decides on, under a vote for this replica, and makes it good: its
-    /// promises to those that are gone count no more. What may never have been whole at the end of its
-    /// log ends here. Durable when it returns; answers the last entry. Only while the replica takes no
-    /// part in its group. `decision` is a checksum of what was decided, the same on each node that is left.
+    /// Appends the entries that a recovery decided on, under a vote for this replica, and returns
+    /// the last one once it is durable. Clears any suspicion, because promises to the lost members
+    /// no longer count, and truncates entries in doubt. Call it only while the replica takes no
+    /// part in its group. `decision` is a checksum of the decision, the same on every surviving
+    /// node.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -74,13 +75,13 @@ impl<E: Env> Replica<E> {
 mod tests {
     use super::*;
 
-    /// Where a log that ended so has the entries that are forced into it.
+    /// The ids of the entries forced into a log that ends at `(term, index)`.
     fn forced(decision: u32, (term, index): (u64, u64)) -> [LogId; ENTRIES_MAX] {
         [0, 1].map(|nth| log_id(forced_term(term, decision, nth), index + 1 + nth as u64))
     }
 
     #[test]
-    fn the_longest_log_stays_the_longest_and_no_place_has_two_contents() {
+    fn forced_entries_keep_the_order_of_logs_and_never_share_a_log_id() {
         let ends = [(6, 900), (7, 100), (7, 101), (7, 102), (8, 100)];
         let logs = ends.map(|end| forced(7 << 20, end));
         assert!(logs.is_sorted_by(|one, next| one[1] < next[1]), "{logs:?}");
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_recovered_can_be_again() {
+    fn a_recovered_group_can_be_recovered_again() {
         let (first, last) = (forced(u32::MAX, (7, 100))[1], (u64::MAX >> 1, 0));
         assert!(forced(0, (term_of(&first), first.index))[0] > first);
         assert!(forced_term(last.0, u32::MAX, 1) > last.0, "no overflow");

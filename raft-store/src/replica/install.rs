@@ -1,5 +1,5 @@
-//! The switch of an install, by its record or by the replay of it, and what follows: the changes move
-//! into the replica's map.
+//! Installs a resync: switches to the new state when the install record is appended or replayed,
+//! then moves the resync's changes into the replica's map.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -20,20 +20,20 @@ use crate::replica::resync::ResyncState;
 use crate::replica::{InstallState, Restored, ResyncError};
 use crate::stream::{RecordKind, SpaceClass, StreamPosition};
 
-/// Blocks that move into the replica's map before it is asked for room.
+/// Blocks moved into the replica's map between two waits for map memory.
 const DRAIN_BLOCKS: usize = 4096;
 
 /// All changes have moved.
 const ALL: u64 = u64::MAX;
 
 impl<E: Env> ReplicaInner<E> {
-    /// Whether an install can be switched in by a record.
+    /// Whether the encoded install fits in one record.
     pub fn fits_record(&self, encoded: &[u8]) -> bool {
         encoded.len()
             <= self.shared.streams.env().knob(Knob::InstallRecordBytes, TRANSFER_BYTES_MAX)
     }
 
-    /// `encoded`: an [`crate::replica::record::InstallV1`].
+    /// Appends the install record. `encoded` is an [`crate::replica::record::InstallV1`].
     pub async fn append_install(&self, encoded: &[u8]) -> Result<StreamPosition, PoolFailure> {
         assert!(self.fits_record(encoded), "an install of {} bytes", encoded.len());
         let (class, kind) = (SpaceClass::Control, RecordKind::Install);
@@ -46,7 +46,7 @@ impl<E: Env> ReplicaInner<E> {
             let crcs: Vec<u32> = block_crcs(&payload).collect();
             let body = (encoded.len() as u64).to_le_bytes();
             let appended = self.append_or_wait(class, kind, &body, Some(payload), &crcs).await?;
-            // Nothing refers to it once a checkpoint has the state.
+            // Nothing refers to this payload once a checkpoint holds the state.
             self.shared.streams.segments().mark_dead(appended.place, crcs.len() as u32);
             appended
         };
@@ -63,8 +63,9 @@ impl<E: Env> ReplicaInner<E> {
         }
         let held = self.log.borrow().get(state.applied.index).map(|slot| slot.entry.log_id);
         if held != Some(state.applied) {
-            // The log goes another way, or does not reach so far: none of it is kept. The payload of
-            // what was applied is the map's, which a difference leaves as it is where nothing changed.
+            // The log diverges or is too short, so drop all of it. Purge the applied entries
+            // instead of voiding them: the map still uses their payload wherever the resync changed
+            // nothing.
             let applied = self.applied.borrow().id;
             if let Some(applied) = applied {
                 self.purge_index(applied);
@@ -90,12 +91,12 @@ impl<E: Env> ReplicaInner<E> {
         self.check();
     }
 
-    /// Moves the changes of an installed resync into the map, as there is room for them.
+    /// Moves the changes of an installed resync into the map, waiting for map memory as needed.
     pub async fn drain(&self) -> Result<(), ResyncError> {
         self.drain_into_map(true).await
     }
 
-    /// The same while the pool is opened: nobody merges then, so that waiting for room had no end.
+    /// Like `drain`, but never waits for memory: nothing merges during recovery, so it would hang.
     pub async fn drain_at_open(&self) -> Result<(), ResyncError> {
         self.drain_into_map(false).await
     }
@@ -121,7 +122,7 @@ impl<E: Env> ReplicaInner<E> {
             self.shared.work.notify_one();
             return Ok(());
         }
-        // What was put twice is reported as freed, before its record is gone.
+        // Merge first, so that blocks that were put twice are freed before this map is dropped.
         resync.map.merge(0).await.map_err(problem)?;
         let newest = self.applied.borrow().sequence;
         let pin = resync.map.pin(ROOT_BRANCH, newest);
@@ -129,7 +130,7 @@ impl<E: Env> ReplicaInner<E> {
         resync.map.unpin(pin);
         moved?;
         if !self.is_current(&resync) {
-            // Somebody else has found it damaged meanwhile.
+            // Another task found the resync damaged meanwhile.
             return Err(ResyncError::Damaged(self.descriptor.replica));
         }
         *self.resync.borrow_mut() = None;
@@ -146,8 +147,8 @@ impl<E: Env> ReplicaInner<E> {
     ) -> Result<(), ResyncError> {
         let mut blocks = 0;
         while resync.moved.get() != ALL {
-            // One range at a time: the cleaner could move blocks of it while the next one is read from disk,
-            // and the map would get the places that they had before.
+            // Take one range at a time. Otherwise the cleaner could move its blocks while the next
+            // range is read from disk, and the map would get their old places.
             let page = resync.map.diff(pin, Sequence(0), resync.moved.get(), 1).await;
             let page = page.map_err(|error| {
                 self.note_resync_damage(resync, &error);
@@ -164,11 +165,11 @@ impl<E: Env> ReplicaInner<E> {
                     }
                 }
             }
-            // With what it says in the map: a checkpoint has both or neither.
+            // Set together with the map changes, so that a checkpoint has both or neither.
             resync.moved.set(page.next.unwrap_or(ALL));
             self.note_delta();
-            // One without changes waits for nobody's: the cluster group's, behind a map that can't be
-            // merged.
+            // An install without changes never waits: the cluster group's must not be stuck behind
+            // a map that can't be merged.
             let is_due = blocks >= DRAIN_BLOCKS || blocks > 0 && page.next.is_none();
             if in_turn && is_due {
                 blocks = 0;
@@ -186,14 +187,14 @@ impl<E: Env> ReplicaInner<E> {
     pub fn abandon_resync(&self) {
         let Some(resync) = self.resync.borrow_mut().take() else { return };
         self.note_delta();
-        // Of an installed one the replica's map has blocks already, and the cleaner may have moved them since: freed by
-        // both, they could be somebody else's the second time.
+        // After an install, the replica's map already owns some of the blocks, and the cleaner may
+        // have moved them. If both maps freed them, the second could free reused space.
         let unused = match resync.installed.get() {
             true => &self.shared.drained,
             false => &self.shared.abandoned,
         };
         unused.borrow_mut().push(resync.map.clone());
-        // Others may have waited for the room of its changes.
+        // Other tasks may be waiting for the memory that these changes used.
         self.shared.merged.notify_waiters();
         self.shared.work.notify_one();
     }

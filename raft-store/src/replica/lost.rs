@@ -1,9 +1,9 @@
-//! Blocks of which a replica's map does not know any more what they hold.
+//! Blocks whose mapping a replica's extent map has lost.
 //!
-//! A page that can't be read, not even a second time, takes away what it mapped, and nothing else: log
-//! and vote are whole, so the replica votes and acknowledges as before. Reads of these blocks are
-//! refused until a resync in place ([`ResyncBase::Lost`]) has brought them back from a peer. Which
-//! payload was theirs is not known either: it stays taken until a sweep finds it ([`super::sweep`]).
+//! When a page is unreadable even on retry, only its mappings are lost. Log and vote are intact, so
+//! the replica votes and acknowledges as before. Reads of these blocks are refused until a resync
+//! in place ([`ResyncBase::Lost`]) has restored them from a peer. The location of their old payload
+//! is lost too, so it stays allocated until a sweep finds it ([`super::sweep`]).
 //!
 //! [`ResyncBase::Lost`]: super::ResyncBase::Lost
 
@@ -20,18 +20,18 @@ use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::resync::ResyncState;
 use crate::replica::saved::ReplicaV1;
 
-/// Blocks that one page of the map has.
+/// Blocks covered by one page of the map.
 const PAGE_BLOCKS: u64 = 256;
 
-/// Blocks that one leaf of its directory has.
+/// Blocks covered by one leaf of the map's directory.
 const LEAF_BLOCKS: u64 = 256 * PAGE_BLOCKS;
 
-/// A stretch of blocks that has all that is lost, and maybe more.
+/// A range that covers all lost blocks, and possibly others.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LostBlocks {
-    /// The first.
+    /// The first block.
     pub start: u64,
-    /// The first behind it.
+    /// The first block after the range.
     pub end: u64,
 }
 
@@ -39,7 +39,7 @@ impl LostBlocks {
     /// The whole volume.
     pub const ALL: Self = Self { start: 0, end: u64::MAX };
 
-    /// What a page had.
+    /// The blocks that a page covered.
     pub(crate) fn of(what: PageSubject) -> Self {
         match what {
             PageSubject::Blocks(start) => Self { start, end: start + PAGE_BLOCKS },
@@ -48,12 +48,12 @@ impl LostBlocks {
         }
     }
 
-    /// Whether any of `start..end` is among them.
+    /// Whether the range overlaps `start..end`.
     pub fn touches(self, start: u64, end: u64) -> bool {
         start < self.end && self.start < end
     }
 
-    /// With `more`, and what lies between.
+    /// The smallest range that covers both `self` and `more`.
     pub(crate) fn and(self, more: Option<Self>) -> Self {
         match more {
             None => self,
@@ -63,7 +63,7 @@ impl LostBlocks {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// An error of the replica's own map: if a page is damaged, what it mapped is lost.
+    /// Handles an error of the replica's own map: marks the blocks of a damaged page as lost.
     pub(crate) fn note_map_damage(&self, error: &MapError) {
         let (MapError::DamagedPage { what, .. } | MapError::ReadPage { what, .. }) = error else {
             return;
@@ -81,8 +81,8 @@ impl<E: Env> ReplicaInner<E> {
         tracing::error!(replica = %self.descriptor.replica, %error, "part of the extent map is lost");
     }
 
-    /// An error of the map in which a resync's changes are. Without them it takes no more, and is not installed;
-    /// if it is already, the replica's own map is not what it should be.
+    /// Handles an error of a resync's map. A damaged resync accepts no more changes. If it is
+    /// already installed, the replica's own map is incomplete and counts as lost.
     pub(crate) fn note_resync_damage(&self, resync: &Rc<ResyncState<E>>, error: &MapError) {
         let is_damage = matches!(error, MapError::DamagedPage { .. } | MapError::ReadPage { .. });
         let is_known = resync.damaged.get() && !resync.installed.get();
@@ -97,12 +97,12 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Whether that resync is the one that runs.
+    /// Whether `resync` is the replica's current resync.
     pub(crate) fn is_current(&self, resync: &Rc<ResyncState<E>>) -> bool {
         self.resync.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
     }
 
-    /// What its map lacks, and what an earlier process had lost sight of.
+    /// Restores the map state and the leaked blocks from a checkpoint.
     pub(crate) fn recall_lost(&self, lost: Option<LostBlocks>, saved: &ReplicaV1) {
         let upto = (saved.resynced_upto > 0).then_some(Sequence(saved.resynced_upto));
         self.set_map_state(MapState::new(lost, upto));
@@ -117,14 +117,15 @@ impl<E: Env> ReplicaInner<E> {
         self.losses.set(self.losses.get() + 1);
     }
 
-    /// Nothing in the map can be relied on: goes on with an empty one.
+    /// Replaces an untrustworthy map with an empty one, and marks all blocks as lost.
     pub(crate) fn lose_all(&self) {
         let empty = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
         let map = self.map.replace(Rc::new(empty));
         let resync = self.resync.borrow_mut().take();
         if let Some(resync) = resync {
-            // Of an installed one the map may have blocks already: freed by both, they could be somebody
-            // else's the second time. What only the resync had stays taken.
+            // After an install, the map may already own some of the blocks. If both maps freed
+            // them, the second could free reused space. Blocks that only the resync had stay
+            // allocated.
             let unused = match resync.installed.get() {
                 true => &self.shared.drained,
                 false => &self.shared.abandoned,
@@ -140,8 +141,8 @@ impl<E: Env> ReplicaInner<E> {
     }
 }
 
-/// The extent map of a checkpoint, and of which blocks it does not know what they hold. The log and the
-/// vote are whole all the same: the replica stays, and gets back from its peers what is lost.
+/// Loads a checkpoint's extent map, and returns it with the blocks that it has lost. Log and vote
+/// are intact regardless, so the replica stays and fetches the lost blocks from its peers.
 pub(crate) async fn load_map<E: Env>(
     shared: &Rc<Shared<E>>,
     replica: ReplicaId,
@@ -179,13 +180,13 @@ pub(crate) async fn load_map<E: Env>(
     (map, lost, Gaps::default())
 }
 
-/// The newest trim of each block since a resync in place began. A trim leaves no trace in a map that
-/// has nothing there; what the resync brings of before it would come back to life.
+/// The newest trim of each block since a resync in place began. Trimming an unmapped block leaves
+/// no trace in the map, so the resync could otherwise resurrect older data.
 #[derive(Debug, Default)]
 pub(crate) struct Trims(BTreeMap<(BranchId, u64), Sequence>);
 
 impl Trims {
-    /// Blocks `start..end` are trimmed. Sequences rise from call to call.
+    /// Records a trim of blocks `start..end`. `sequence` must rise from call to call.
     pub fn note(&mut self, branch: BranchId, sequence: Sequence, start: u64, end: u64) {
         let behind = self.at(branch, end);
         let within = self.0.range((branch, start)..=(branch, end));

@@ -1,9 +1,12 @@
-//! A replica: one family's log, map and state on one pool. Steps 5 (through [`Log`]) and 7 (apply)
+//! A replica: one group's log, map and state on one pool. Steps 5 (through [`Log`]) and 7 (apply)
 //! of a write, and the disk part of a read.
 //!
-//! Owns what is applied, and which log id it corresponds to. Never decides what an entry means:
-//! the layer above decides, then calls one `apply_*` per entry, in log order. Never talks to a
-//! peer: damaged blocks are reported, and repaired with bytes that the caller fetched.
+//! Apply comes from `volume/src/machine.rs` and continues in `raft-store/src/replica/apply.rs`. A
+//! read comes from `volume/src/read.rs` and continues in `raft-store/src/replica/read.rs`.
+//!
+//! Owns the applied state and its log id. Never decides what an entry means: the layer above
+//! decides, then calls one `apply_*` per entry, in log order. Never talks to a peer: it reports
+//! damaged blocks, and repairs them with bytes that the caller fetched.
 
 mod apply;
 mod condition;
@@ -50,7 +53,7 @@ use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
 
-/// One family's copy on this pool. A cheap handle: clones share everything.
+/// One group's copy on this pool. A cheap handle: clones share everything.
 pub struct Replica<E: Env> {
     pub(crate) inner: Rc<ReplicaInner<E>>,
 }
@@ -67,17 +70,17 @@ impl<E: Env> Replica<E> {
         self.inner.descriptor.replica
     }
 
-    /// Its family.
+    /// The group that the replica belongs to.
     pub fn group_id(&self) -> GroupId {
         self.inner.descriptor.group_id
     }
 
-    /// What it was created with.
+    /// The descriptor that the replica was created with.
     pub fn descriptor(&self) -> ReplicaDescriptor {
         self.inner.descriptor.clone()
     }
 
-    /// The worst that is wrong with it.
+    /// The replica's most serious problem.
     pub fn condition(&self) -> Condition {
         self.inner.condition()
     }
@@ -87,27 +90,27 @@ impl<E: Env> Replica<E> {
         self.inner.health.borrow().clone()
     }
 
-    /// Whether an installed difference still moves into the map: until it has, the map is older than
-    /// what is applied.
+    /// Whether an installed resync is still being moved into the map. Until that ends, the map lags
+    /// behind the applied state.
     pub fn is_draining(&self) -> bool {
         self.inner.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get())
     }
 
-    /// Blocks of which the extent map does not know any more what they hold: reads of them fail, until
-    /// a resync from [`ResyncBase::Lost`] has brought them back. The log and the vote are whole.
+    /// Blocks whose mapping is lost. Reads of them fail until a resync from [`ResyncBase::Lost`]
+    /// has restored them. The log and the vote are intact.
     pub fn lost(&self) -> Option<LostBlocks> {
         self.inner.lost()
     }
 
-    /// Whether a difference has begun to take the place of what it replaces, and neither its install
-    /// nor the log has brought the replica to the end of it: blocks are of different moments, and
-    /// reads are refused. It votes and acknowledges like any other: its log and votes are whole, and
-    /// nobody is elected who has applied less than the difference.
+    /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log
+    /// has brought the replica to its end. The blocks are then from different points in time, so
+    /// reads are refused. The replica votes and acknowledges as usual: its log and vote are intact,
+    /// and no replica is elected that is behind the resync.
     pub fn is_partly_resynced(&self) -> bool {
         self.inner.is_partly_resynced()
     }
 
-    /// Whether it lacks a difference for which its pool has no room.
+    /// Whether the replica needs a resync for which its pool has no space.
     pub fn lacks_space_for_resync(&self) -> bool {
         self.inner.resync_out_of_space_at.get() == Some(self.inner.progress())
     }
@@ -127,7 +130,8 @@ impl<E: Env> Replica<E> {
         self.inner.durable.get()
     }
 
-    /// Waits until all that is in its log now is durable. Answers whether anything is.
+    /// Waits until the current log is durable. Returns whether the log has any entry, purged or
+    /// not.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -135,8 +139,8 @@ impl<E: Env> Replica<E> {
         self.inner.settle_log().await
     }
 
-    /// Writes the entry with which its group begins, unless its log has begun. Durable when it
-    /// returns. Only while the replica takes no part in its group.
+    /// Durably writes the group's first entry, unless the log has already begun. Call it only while
+    /// the replica takes no part in its group.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -153,7 +157,7 @@ impl<E: Env> Replica<E> {
         self.inner.map().mapped_blocks() * BLOCK_SIZE_U64
     }
 
-    /// Brings [`Self::used_bytes`] a small step nearer to the present.
+    /// Does a small part of the work of bringing [`Self::used_bytes`] up to date.
     pub async fn recount(&self) {
         self.inner.map().recount().await;
     }
@@ -163,13 +167,13 @@ impl<E: Env> Replica<E> {
         self.inner.alive().is_ok() && !self.inner.map().is_counted()
     }
 
-    /// What the last checkpoint (or install) had. The log holds the rest.
+    /// The state restored from the checkpoint or the last install. The log holds the rest.
     pub fn restored(&self) -> Restored {
         self.inner.restored.borrow().clone()
     }
 
-    /// Sets where a checkpoint gets the state of the layer above from: called synchronously, it
-    /// answers the state at the last `apply_*` call. Must be set before the first of them.
+    /// Sets the callback from which a checkpoint gets the state of the layer above. It is called
+    /// synchronously and returns the state as of the last `apply_*`. Set it before the first apply.
     pub fn set_state_source(&self, source: Rc<dyn Fn() -> Bytes>) {
         *self.inner.state_source.borrow_mut() = Some(source);
     }
@@ -199,8 +203,8 @@ impl<E: Env> Replica<E> {
         self.inner.apply_rejected(id);
     }
 
-    /// Applies an entry that has no extents: blank, membership, control. `sequence` is the family's
-    /// sequence after it, when it changed.
+    /// Applies an entry that has no extents: blank, membership, control. `sequence` is the volume's
+    /// new sequence, if the entry changed it.
     pub fn apply_other(
         &self,
         id: LogId,
@@ -225,9 +229,9 @@ impl<E: Env> Replica<E> {
         self.inner.applied.borrow().membership.clone()
     }
 
-    /// Returns once there is room for what the entry changes in the map (back-pressure). Call it
-    /// before each entry that is applied, with no await between the two: a replica may be dropped
-    /// while entries that were read from its log wait.
+    /// Waits until the map has memory for the entry's changes (back-pressure). Call it before
+    /// applying each entry, with no await in between: the replica may be dropped while entries read
+    /// from its log are waiting.
     ///
     /// # Errors
     /// [`PoolFailure`]: nothing may be applied any more.
@@ -235,7 +239,7 @@ impl<E: Env> Replica<E> {
         self.inner.ready_to_apply(entry).await
     }
 
-    /// Returns once the maps' unmerged changes leave room for more (back-pressure).
+    /// Waits until the maps have memory for more unmerged changes (back-pressure).
     ///
     /// # Errors
     /// [`PoolFailure`]: nothing may be applied any more.
@@ -271,8 +275,8 @@ impl<E: Env> Replica<E> {
         self.inner.read(branch, Some(sequence), range).await
     }
 
-    /// The bytes of exactly that record, for a peer that repairs its own; `None` if this replica
-    /// has no such record.
+    /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
+    /// `None` if this replica does not have that version.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -281,8 +285,8 @@ impl<E: Env> Replica<E> {
     }
 
     /// Replaces the bytes of a damaged block by `payload` (one block), wherever its record is by
-    /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable; it is durable with the next
-    /// checkpoint, which the keeper makes within seconds.
+    /// now; nothing happens if it was overwritten meanwhile. Returns when it is readable; it is
+    /// durable with the next checkpoint, which the keeper makes within seconds.
     ///
     /// # Errors
     /// [`RepairError`].
@@ -290,8 +294,8 @@ impl<E: Env> Replica<E> {
         self.inner.repair(damaged, payload).await
     }
 
-    /// Damaged blocks that the cleaner came upon since the last call, to be repaired: until then their
-    /// segments can't be freed.
+    /// Takes the damaged blocks that the cleaner found since the last call. Their segments can't be
+    /// freed until they are repaired.
     pub fn take_unmoved(&self) -> Vec<DamagedBlock> {
         self.inner.unmoved.take()
     }
@@ -324,17 +328,17 @@ impl<E: Env> Replica<E> {
     }
 
     /// The log id to purge up to so that at most `bytes` of applied entries stay retained; `None`
-    /// when there is nothing to purge that a durable checkpoint covers. The layer above passes it to openraft's purge trigger, for
-    /// idle groups too: fewer bytes may stay when the pool retains too much or is short of space,
-    /// and nothing that lies too far behind the end of the stream (hazard F3).
+    /// if a durable checkpoint covers nothing to purge. The layer above passes it to openraft's
+    /// purge trigger, for idle groups too. Fewer bytes stay if the pool retains too much or is
+    /// short of space, and entries too far from the end of the stream never stay (hazard F3).
     pub fn purge_target(&self, bytes: u64) -> Option<LogId> {
         let (bytes, horizon) = self.inner.shared.retention(bytes);
         let covered = self.inner.checkpointed.get().min(self.applied());
         self.inner.log.borrow().purge_target(bytes, horizon, covered)
     }
 
-    /// What the last durable checkpoint has of this replica: the last entry applied in it, and the
-    /// membership as of it. `None` before the first that has anything.
+    /// The last applied entry in the last durable checkpoint, and the membership as of that entry.
+    /// `None` until a checkpoint covers an entry of this replica.
     pub fn checkpointed(&self) -> Option<(LogId, StoredMembership)> {
         let id = self.inner.checkpointed.get()?;
         Some((id, self.inner.checkpointed_membership.borrow().clone()))

@@ -1,8 +1,11 @@
 //! The disk part of a read: map look-up, one read per run of blocks, checksums.
 //!
-//! Never returns a byte whose checksum fails (guarantee **checked**): it names the blocks, and the
-//! layer above fetches them from a peer. Payload above the durable watermark comes from memory
-//! (hazard F7); every disk read keeps its segment from being reused.
+//! Before: `raft-store/src/replica/mod.rs`, called by `volume/src/read.rs`. After:
+//! `raft-store/src/map/mod.rs` for the places, then `raft-store/src/stream/set.rs` for the data.
+//!
+//! Never returns a byte whose checksum fails (guarantee **checked**): it reports the blocks, and
+//! the layer above fetches them from a peer. Payload above the durable watermark comes from memory
+//! (hazard F7). Every disk read pins its segment against reuse.
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
@@ -16,7 +19,7 @@ use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};
 
-/// What one block's bytes turned out to be, beside the payload.
+/// The indexes, within a payload, of the blocks that are unreadable or fail their checksum.
 type BadBlocks = Vec<usize>;
 
 impl<E: Env> ReplicaInner<E> {
@@ -53,12 +56,12 @@ impl<E: Env> ReplicaInner<E> {
     ) -> Result<Vec<Run>, ReadError> {
         self.knows(range.start, range.end())?;
         let runs = self.look(branch, at, range).await?;
-        // What was lost meanwhile looks like a hole.
+        // Check again: blocks lost during the look-up would read as a hole.
         self.knows(range.start, range.end())?;
         Ok(runs)
     }
 
-    /// What the map shows: of lost blocks, what came back so far.
+    /// Looks up `range` even if it is lost. Lost blocks show only what has been restored so far.
     pub(crate) async fn look(
         &self,
         branch: BranchId,
@@ -69,7 +72,7 @@ impl<E: Env> ReplicaInner<E> {
         lookup_in(&map, branch, at, range).await.map_err(|error| self.map_error(&error))
     }
 
-    /// Whether the map can say what blocks `start..end` hold.
+    /// Fails unless the map can serve blocks `start..end`.
     pub(crate) fn knows(&self, start: u64, end: u64) -> Result<(), ReadError> {
         self.shared.check()?;
         let id = self.descriptor.replica;
@@ -81,7 +84,7 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Whether what the map shows is of one moment.
+    /// Fails if the replica is partly resynced.
     pub(crate) fn whole(&self) -> Result<(), ReadError> {
         match self.is_partly_resynced() {
             true => Err(ReadError::PartlyResynced(self.descriptor.replica)),
@@ -145,7 +148,7 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// A read of several blocks failed: finds out which of them the disk can't give.
+    /// Retries a failed read block by block, to find the bad blocks.
     pub(crate) async fn read_singly(
         &self,
         place: Place,

@@ -13,7 +13,7 @@ use crate::pool::ReplicaDescriptor;
 use crate::replica::saved::SuspectV1;
 use crate::types::{LogId, StoredMembership, Vote, log_id, term_of};
 
-/// A log id, or none: an index alone can't say "none".
+/// A log id. It is a message of its own, because a bare index can't express "none".
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LogIdV1 {
     #[prost(uint64, tag = "1")]
@@ -39,14 +39,14 @@ impl From<LogIdV1> for LogId {
 pub(crate) struct LogPointV1 {
     #[prost(message, optional, tag = "1")]
     pub id: Option<LogIdV1>,
-    /// Of a truncation that opening wrote, because it could not read all that was in the log: the
-    /// replica is suspect, also when the next opening can read it again.
+    /// Marks the replica as suspect, as when recovery truncates a log that it could not fully read.
+    /// The replica stays suspect even if the next recovery can read everything.
     #[prost(message, optional, tag = "2")]
     pub suspect: Option<SuspectV1>,
-    /// A leader of a newer term has brought the log up since: it is suspect no more.
+    /// The replica is no longer suspect: a leader of a newer term has caught its log up.
     #[prost(bool, tag = "3")]
     pub cleared: bool,
-    /// Of a hint that opening wrote: damaged payload from this entry on may never have been whole.
+    /// In a commit hint written by recovery: damaged payload from this entry on is in doubt.
     #[prost(message, optional, tag = "4")]
     pub doubtful: Option<LogIdV1>,
 }
@@ -120,7 +120,7 @@ impl DescriptorV1 {
         }
     }
 
-    /// The descriptor and the vote slot; `None` when a field can't be.
+    /// The descriptor and the vote slot; `None` if a field is invalid.
     pub fn split(&self) -> Option<(ReplicaDescriptor, SlotNumber)> {
         let descriptor = ReplicaDescriptor {
             replica: ReplicaId(self.replica),
@@ -133,7 +133,7 @@ impl DescriptorV1 {
     }
 }
 
-/// Body of `MovedEntry`: the payload beside it is that of this retained entry, a write.
+/// Body of `MovedEntry`: identifies the retained write that the record's payload belongs to.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MovedEntryV1 {
     #[prost(message, optional, tag = "1")]
@@ -146,7 +146,7 @@ pub(crate) struct MovedEntryV1 {
     pub crcs: Vec<u32>,
 }
 
-/// Body of `Moved`: whose payload lies beside it in the cold stream.
+/// Body of `Moved`: identifies the blocks that the record's payload in the cold stream belongs to.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MovedV1 {
     #[prost(uint32, tag = "1")]
@@ -167,7 +167,7 @@ impl MovedV1 {
     }
 }
 
-/// Body of `Install`; where it is long it is the payload, and the body its length (8 bytes).
+/// Body of `Install`. If long, it is stored as payload, and the body holds its length (8 bytes).
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct InstallV1 {
     /// The resync whose changes become visible.
@@ -215,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn votes_survive_and_order() {
+    fn votes_round_trip_and_the_later_one_wins() {
         let old = Vote::new(3, 7);
         let won = Vote::new_committed(3, 7);
         let next = Vote::new(4, 9);

@@ -1,4 +1,4 @@
-//! Damaged payload: finding a record by name for a peer, and replacing bytes with a peer's.
+//! Repair of damaged payload: reads a block version for a peer, and stores bytes fetched from one.
 
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
@@ -20,10 +20,10 @@ use crate::stream::{
 use crate::types::LogId;
 
 impl<E: Env> ReplicaInner<E> {
-    /// Where the bytes of exactly that record lie.
+    /// The place of exactly the block version `wanted`.
     async fn place_of(&self, wanted: &DamagedBlock) -> Result<Option<Place>, ReadError> {
         let range = BlockRange::new(wanted.block, 1);
-        // The newest version, else what was the newest at that time.
+        // Try the newest version, then the version as of the wanted sequence.
         for at in [None, Some(wanted.sequence)] {
             let runs = match self.lookup(wanted.branch, at, range).await {
                 Err(_) if at.is_some() => continue,
@@ -41,7 +41,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(None)
     }
 
-    /// The bytes of exactly that record.
+    /// Reads exactly the block version `wanted`.
     pub async fn read_record(&self, wanted: DamagedBlock) -> Result<Option<Payload>, ReadError> {
         let Some(place) = self.place_of(&wanted).await? else { return Ok(None) };
         let (payload, bad) = self.read_payload(place, &[wanted.crc]).await?;
@@ -51,7 +51,7 @@ impl<E: Env> ReplicaInner<E> {
         Err(ReadError::Damaged { replica: self.descriptor.replica, blocks: vec![wanted] })
     }
 
-    /// Puts `payload` in the place of a damaged block's bytes.
+    /// Replaces a damaged block's bytes with `payload`.
     pub async fn repair(&self, damaged: DamagedBlock, payload: Payload) -> Result<(), RepairError> {
         if payload.len() != BLOCK_SIZE || crc32(&payload) != damaged.crc {
             return Err(RepairError::WrongBytes { block: damaged.block });
@@ -71,7 +71,8 @@ impl<E: Env> ReplicaInner<E> {
                 self.map.borrow().relocate(&[Move { block, branch, sequence, from, to }]);
                 self.note_damaged_entry(from);
                 self.note_delta();
-                // Where it was is taken until the map is merged, and the cleaner has given that segment up.
+                // Ask for a merge: until then the old place counts as live, and the cleaner has
+                // given up on its segment.
                 self.shared.untidy.set(true);
                 let since = &self.shared.repaired_since;
                 since.set(since.get().or(Some(self.shared.streams.env().now())));
@@ -82,7 +83,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(())
     }
 
-    /// A retained entry with payload at `place` is to be mended as well: a follower may want it.
+    /// Marks the retained entry with payload at `place` for repair too: a follower may need it.
     fn note_damaged_entry(&self, place: Place) {
         let mut log = self.log.borrow_mut();
         let holds =
@@ -94,7 +95,7 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Gives a damaged retained entry its payload back: it moves to the end of the log.
+    /// Repairs a damaged retained entry by appending its payload to the hot stream again.
     pub async fn repair_entry(&self, id: LogId, payload: Payload) -> Result<(), RepairError> {
         let (block, crcs) = {
             let log = self.log.borrow();
@@ -121,7 +122,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(())
     }
 
-    /// The payload of a retained entry lies at `to` now. Where the map refers to it, it follows.
+    /// Points a retained entry at its new payload at `to`. Does not change the map.
     pub fn move_entry(&self, id: LogId, to: Place) {
         let segments = self.shared.streams.segments();
         let mut log = self.log.borrow_mut();
@@ -138,8 +139,8 @@ impl<E: Env> ReplicaInner<E> {
             segments.mark_dead(from, blocks);
             return;
         }
-        // The map goes on with the old place: its damaged blocks are repaired one by one when they
-        // are read, and most may be overwritten by then.
+        // The map keeps the old place. Its damaged blocks are repaired one by one as they are read,
+        // and most may be overwritten by then.
         segments.mark_dead(to, blocks);
     }
 
@@ -161,7 +162,8 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// As [`Self::append_cold`], without waiting for space: for the keeper, which makes it.
+    /// Like [`Self::append_cold`], but never waits for space. For the keeper, which frees space
+    /// itself.
     pub fn try_append_cold(
         &self,
         class: SpaceClass,

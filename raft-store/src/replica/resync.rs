@@ -1,14 +1,15 @@
-//! Bringing a replica to a peer's state: changes are collected in a map of their own, which
-//! checkpoints keep, and one record switches them in (hazard F9).
+//! Resync brings a replica to a peer's state. The changes are collected in a separate map, which
+//! checkpoints include, and one record switches them in (hazard F9).
 //!
-//! Order of an install: checkpoint (the changes are durable), Install record (the switch), then the
-//! changes move into the replica's map, where the higher sequence wins whatever the order. A crash
-//! before the record leaves the replica as it was; after it, opening the pool finishes the move. A
-//! state that no record can hold is switched in by a second checkpoint instead.
+//! An install first makes the changes durable with a checkpoint, then appends the Install record
+//! (the switch), then moves the changes into the replica's map, where the higher sequence always
+//! wins. A crash before the record leaves the replica unchanged; after it, recovery finishes the
+//! move. A state too large for a record is switched in by a second checkpoint instead.
 //!
-//! Where the pool has no room for both, each change takes the place of what it replaces as it comes:
-//! docs/decisions/0004-resync-in-place.md says why that is safe. Then the install has nothing to
-//! move, and a crash before it leaves a mixed replica, which the log or another difference completes.
+//! If the pool has no space for both old and new data, each change overwrites the old data on
+//! arrival; docs/decisions/0004-resync-in-place.md explains why that is safe. The install then has
+//! nothing to move. A crash before it leaves the replica partly resynced, until the log or another
+//! resync completes it.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -34,24 +35,25 @@ pub(crate) struct ResyncState<E: Env> {
     pub id: u64,
     pub since: Sequence,
     pub from_empty: bool,
-    /// Changes go into the replica's map at once; none is later than this. `map` stays empty.
+    /// For a resync in place, the highest sequence allowed. Changes then go straight into the
+    /// replica's map, and `map` stays empty.
     pub in_place: Cell<Option<Sequence>>,
-    /// What the log trimmed since it began, for changes in place.
+    /// Trims applied from the log since a resync in place began.
     pub trims: RefCell<Trims>,
-    /// How often the replica's map had lost something when it began.
+    /// The replica's `losses` when the resync began.
     pub losses: u64,
     pub map: Rc<Map<E>>,
     /// A page of `map` can't be read: the changes are not complete.
     pub damaged: Cell<bool>,
     /// The install record is appended.
     pub installed: Cell<bool>,
-    /// Changes of blocks below have moved into the replica's map. What the cleaner does with them since,
-    /// only that one knows.
+    /// Changes below this block have moved into the replica's map. From then on, only that map
+    /// tracks where the cleaner moves them.
     pub moved: Cell<u64>,
 }
 
-/// A resync on its way into a replica: built aside, switched in by one record (hazard F9). Dropped
-/// without [`Resync::install`] it leaves nothing, or, in place, a mixed replica.
+/// An incoming resync: staged in a separate map, switched in by one record (hazard F9). Dropping it
+/// without [`Resync::install`] leaves the replica unchanged or, if in place, partly resynced.
 pub struct Resync<E: Env> {
     replica: Replica<E>,
     state: Rc<ResyncState<E>>,
@@ -63,21 +65,20 @@ impl<E: Env> Resync<E> {
         self.state.since
     }
 
-    /// Whether changes take the place of what they replace. What was trimmed should come first then:
-    /// it makes room.
+    /// Whether changes overwrite the old data directly. If so, put trims first: they free space.
     pub fn is_in_place(&self) -> bool {
         self.state.in_place.get().is_some()
     }
 
-    /// For a resync in place: what is put now is of a state at this sequence, which has all that the
-    /// replica had applied when the resync began.
+    /// For a resync in place: declares that the next changes come from a state at sequence `upto`.
+    /// That state must include everything the replica had applied when the resync began.
     pub fn reach(&self, upto: Sequence) {
         assert!(self.is_in_place() && upto >= self.state.since, "an older state lacks changes");
         self.state.in_place.set(Some(upto));
     }
 
-    /// For a resync in place: of what the map had lost, all that lies below `block` was put. Answers
-    /// whether that counts: not if more was lost since it began, for it may be what was put.
+    /// For a resync in place: marks the lost blocks below `block` as restored. Returns `false`
+    /// instead if the map lost more since the resync began, which may include those blocks.
     pub fn found(&self, block: u64) -> bool {
         let inner = &self.replica.inner;
         let counts = self.is_in_place() && inner.losses.get() == self.state.losses;
@@ -88,8 +89,8 @@ impl<E: Env> Resync<E> {
         counts
     }
 
-    /// Takes some changes, checks their bytes and stores them. Returns when the pool has room for the
-    /// next (back-pressure). Later changes of a block replace earlier ones.
+    /// Verifies and stores some changes. Returns when the pool can take more (back-pressure). Later
+    /// changes of a block replace earlier ones.
     ///
     /// # Errors
     /// [`ResyncError`].
@@ -150,7 +151,8 @@ impl<E: Env> Resync<E> {
             let (install, applied) = (state.applied.index, applied.index);
             return Err(ResyncError::Backwards { install, applied });
         }
-        // What turns out damaged from here on is had from peers afterwards: an error here would end the group's member.
+        // Damage found from here on is repaired from peers afterwards, because returning an error
+        // would stop this member of the group.
         inner.shared.checkpoint().await?;
         let record = InstallV1 {
             resync: self.state.id,
@@ -167,13 +169,13 @@ impl<E: Env> Resync<E> {
             let durable = inner.shared.streams.durable(StreamId::Hot, at).await;
             durable.map_err(PoolFailure::from)?;
         } else {
-            // Longer than a record may be, and a checkpoint has the state anyway: it is the switch.
-            // Nothing is appended or acknowledged on the new state before this returns.
+            // The state is too long for a record. A checkpoint holds it anyway, so use one as the
+            // switch. Nothing is appended or acknowledged on the new state before this returns.
             inner.switch(&state, &self.state);
             inner.shared.checkpoint().await?;
         }
         match inner.drain().await {
-            // What the map lacks now its peers give back, as after an opening that finds it so.
+            // Peers restore the blocks that the map now lacks, as when recovery finds such damage.
             Ok(()) | Err(ResyncError::Damaged(_)) => {}
             Err(error) => return Err(error),
         }
@@ -189,8 +191,8 @@ impl<E: Env> Resync<E> {
         }
     }
 
-    /// In place: from here on the replica is mixed. Set before the first change, in memory as they
-    /// are: a checkpoint has both or neither.
+    /// For a resync in place: marks the replica as partly resynced before the first change. Flag
+    /// and changes are both in memory, so no checkpoint has the changes without the flag.
     fn mix(&self, block: u64, sequence: Sequence) -> Result<(), ResyncError> {
         let Some(upto) = self.state.in_place.get() else { return Ok(()) };
         if sequence > upto {
@@ -231,7 +233,7 @@ impl<E: Env> Resync<E> {
         Ok(Some(at))
     }
 
-    /// What of a write the replica's map does not have.
+    /// How much of a write the replica's map lacks.
     async fn lacks(
         &self,
         branch: BranchId,
@@ -281,7 +283,7 @@ impl<E: Env> Resync<E> {
         }
     }
 
-    /// Put aside, it is to be tried in place first.
+    /// Notes that the resync ran out of space, unless it can still be retried in place.
     fn note_out_of_space(&self, error: &ResyncError) {
         let inner = &self.replica.inner;
         let last_resort = self.is_in_place() || self.state.from_empty;
@@ -291,14 +293,14 @@ impl<E: Env> Resync<E> {
     }
 }
 
-/// How much of a write a replica lacks, in ascending order of what it needs.
+/// How much of a write a replica lacks, in ascending order of the space needed.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Lacks {
-    /// It has it, or what came later.
+    /// The replica has this version or a later one.
     Nothing,
-    /// It has older blocks, which give their room.
+    /// The replica has older versions, whose space the write frees.
     Version,
-    /// It has nothing there.
+    /// At least one block is unmapped.
     Block,
 }
 
@@ -323,7 +325,7 @@ impl<E: Env> Replica<E> {
             return Err(ResyncError::Running(self.id()));
         }
         if matches!(base, ResyncBase::InPlace(_) | ResyncBase::Lost) {
-            // What was put aside before gives its room.
+            // Free the space of changes that an earlier resync staged.
             inner.shared.checkpoint().await?;
             if inner.resync.borrow().is_some() {
                 return Err(ResyncError::Running(self.id()));

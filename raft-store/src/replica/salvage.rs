@@ -1,6 +1,7 @@
-//! What is left of a replica on a damaged pool: block by block, whatever else is lost.
+//! Reads what remains of a replica on a damaged pool, block by block.
 //!
-//! Only for reading a pool out (`crate::salvage`). No byte whose checksum fails is returned here either.
+//! Only for salvage (`crate::salvage`). Like a normal read, it returns no byte whose checksum
+//! fails.
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload};
@@ -9,14 +10,14 @@ use ballast_env::Env;
 use crate::map::{Certainty, ROOT_BRANCH, Run, RunContent};
 use crate::replica::{ReadContent, Replica};
 
-/// A stretch of blocks, as far as it can be had.
+/// The outcome of salvaging a run of blocks.
 #[derive(Clone, Debug)]
 pub struct Salvaged {
-    /// What they hold; `None` = not known, or damaged.
+    /// Their content; `None` if unknown or damaged.
     pub content: Option<ReadContent>,
-    /// How many.
+    /// Number of blocks.
     pub count: u32,
-    /// What is wrong: with content, why it may be older than it should be.
+    /// Why the content is missing or, if present, why it may be stale.
     pub problem: Option<String>,
 }
 

@@ -17,7 +17,7 @@ use crate::types::{Entry, EntryPayload, LogId};
 pub(crate) struct PoolV1 {
     #[prost(message, repeated, tag = "1")]
     pub replicas: Vec<ReplicaV1>,
-    /// Ids that were here once (hazard 28).
+    /// Ids of dropped replicas (hazard 28).
     #[prost(uint64, repeated, tag = "2")]
     pub dropped: Vec<u64>,
 }
@@ -58,24 +58,24 @@ pub(crate) struct ReplicaV1 {
     /// Resyncs begun so far.
     #[prost(uint64, tag = "14")]
     pub resyncs: u64,
-    /// The extent map does not know any more what some blocks hold.
+    /// The extent map has lost the mapping of some blocks.
     #[prost(bool, tag = "15")]
     pub map_lost: bool,
-    /// Blocks of the map are as late as this sequence, which may be above that of `applied`: a
-    /// difference was taking the place of what it replaces. 0 = never.
+    /// The highest sequence that a resync in place may have written into the map. It may be above
+    /// that of `applied`. 0 = none.
     #[prost(uint64, tag = "16")]
     pub resynced_upto: u64,
-    /// With `map_lost`: all other blocks are known. The end is 0 where a program wrote this that does
-    /// not tell them apart; its map may show what was trimmed since.
+    /// With `map_lost`: the range of lost blocks. The end is 0 if written by a version that did not
+    /// track the range; its map may still show blocks that were trimmed since.
     #[prost(uint64, tag = "17")]
     pub lost_from: u64,
     #[prost(uint64, tag = "18")]
     pub lost_end: u64,
-    /// Damaged payload from this retained entry on may never have been whole.
+    /// Damaged payload from this retained entry on may never have been fully written.
     #[prost(message, optional, tag = "19")]
     pub doubtful: Option<LogIdV1>,
-    /// Payload of these blocks may be marked as live of which no map knows; the end is 0 where none is.
-    /// An older program forgets it, and the room stays taken.
+    /// Blocks whose old payload may be marked live although no map refers to it; the end is 0 if
+    /// there are none. Older versions drop this range, and the space stays allocated.
     #[prost(uint64, tag = "20")]
     pub leaked_from: u64,
     #[prost(uint64, tag = "21")]
@@ -89,13 +89,13 @@ pub(crate) struct SuspectV1 {
     pub vote_lost: bool,
     #[prost(uint64, tag = "2")]
     pub term: u64,
-    /// Where the log ended that it had, or a later entry; none = not known. Older programs don't
-    /// know it, and have a suspect abstain from every vote.
+    /// An upper bound on where the log ended before the loss; `None` if unknown. Older versions
+    /// ignore this field and make a suspect abstain from every vote.
     #[prost(message, optional, tag = "3")]
     pub end: Option<LogIdV1>,
 }
 
-/// A resync on its way: its changes lie in a map of their own.
+/// A resync in progress, with the separate map that holds its changes.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ResyncV1 {
     #[prost(uint64, tag = "1")]
@@ -109,7 +109,7 @@ pub(crate) struct ResyncV1 {
     pub map: Bytes,
     #[prost(bool, tag = "5")]
     pub from_empty: bool,
-    /// Changes of blocks below have moved into the replica's map; all of them: the largest number.
+    /// Changes below this block have moved into the replica's map; `u64::MAX` once all have.
     #[prost(uint64, tag = "7")]
     pub moved: u64,
 }
@@ -139,7 +139,7 @@ pub(crate) fn pack(slot: &Slot, out: &mut Vec<u8>) {
     out.put_u8(if slot.damaged { FLAG_DAMAGED } else { 0 });
 }
 
-/// A packed entry before its payload, if it needs that, was read.
+/// A packed entry that is not decoded yet, because decoding may need its payload.
 pub(crate) struct Packed {
     pub header: Bytes,
     pub place: Place,
@@ -158,7 +158,7 @@ impl Packed {
         self.blocks > 0 && !entry::is_write(&self.header)
     }
 
-    /// The slot, with the payload where it is needed.
+    /// Decodes the entry into a slot. `payload` must be given if `needs_payload` is true.
     pub fn into_slot(self, payload: Option<Bytes>) -> Result<Slot, DecodeEntryError> {
         let data = match payload {
             Some(bytes) => Some(WriteData::Memory(bytes)),

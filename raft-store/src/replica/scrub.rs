@@ -1,10 +1,10 @@
-//! Reading what nobody asks for, so that rot is found while a peer still has the bytes.
+//! Scrub reads data that no host asks for, to find rot while a peer still has a good copy.
 //!
-//! Goes by the map and the log, not by what the disk says of itself: a block that holds an older write,
-//! whole, is damaged too. Reads the disk, never a cache; a read that failed is repeated before it
-//! counts. Owns no pace but that of a single read, and mends nothing: it names what is damaged. What
-//! only a start reads (superblocks, the last checkpoint, headers of the log since) is not looked at
-//! here: each checkpoint writes it anew.
+//! It checks against the map and the log, not against headers on disk, so a block holding an intact
+//! but older write counts as damaged. It reads the disk, never a cache, and retries a failed read
+//! before reporting it. It paces only single reads, and leaves the repair of payload to the caller.
+//! It skips what only recovery reads (superblocks, the last checkpoint, later batch headers),
+//! because each checkpoint replaces those.
 
 use std::time::Duration;
 
@@ -21,10 +21,10 @@ use crate::replica::read::bad_blocks;
 use crate::replica::{DamagedBlock, ReadError, Replica};
 use crate::types::LogId;
 
-/// How often it is looked whether hosts' requests are still on the disk.
+/// How often the scrub checks whether host I/O is still in flight.
 const GIVE_WAY: Duration = Duration::from_millis(5);
 
-/// Between a read that failed and the next try: a disk that stalls or resets is no damage.
+/// Delay before a failed read is retried, so that a disk stall or reset does not count as damage.
 const TRY_AGAIN: Duration = Duration::from_secs(1);
 
 const READ_BLOCKS: usize = SCRUB_READ_BYTES / BLOCK_SIZE;
@@ -36,7 +36,7 @@ pub struct Written {
     pub branch: BranchId,
     /// The first of them.
     pub start: u64,
-    /// The write, by its place in the family's order.
+    /// The write's sequence in the volume.
     pub sequence: Sequence,
     /// One checksum per block.
     pub crcs: Vec<u32>,
@@ -45,18 +45,18 @@ pub struct Written {
 /// What a stretch of a volume holds on one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Stretch {
-    /// The first block behind it.
+    /// The first block after the stretch.
     pub next: u64,
-    /// What was applied when the map was looked at; `None` while the map shows no single moment.
+    /// The applied sequence at the look-up; `None` while the map reflects no single point in time.
     pub applied: Option<Sequence>,
-    /// What it holds, by block; the rest is holes.
+    /// The written runs, in block order. All other blocks are holes.
     pub written: Vec<Written>,
 }
 
-/// What was read of a stretch.
+/// The result of scrubbing a stretch.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Scrubbed {
-    /// What it holds.
+    /// The stretch and its contents.
     pub stretch: Stretch,
     /// Bytes read from the disk, map pages included.
     pub bytes: u64,
@@ -66,31 +66,31 @@ pub struct Scrubbed {
     pub renewed_pages: u64,
 }
 
-/// What was read of a log.
+/// The result of scrubbing part of a log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ScrubbedLog {
     /// Bytes read.
     pub bytes: u64,
     /// Entries found damaged: [`Replica::damaged_entries`] names them.
     pub damaged: u64,
-    /// Index to go on at; `None` at the end of the log.
+    /// The index to continue at; `None` at the end of the log.
     pub next: Option<u64>,
 }
 
-/// Blocks that lie back to back, by their checksums.
+/// Contiguous blocks on disk, with their checksums.
 struct Chunk {
     first: Place,
     crcs: Vec<u32>,
 }
 
 impl<E: Env> Replica<E> {
-    /// The first block behind all that may be written.
+    /// A block number from which on nothing is mapped.
     pub fn mapped_end(&self) -> u64 {
         self.inner.map().end()
     }
 
-    /// What the replica has between two blocks, or of the first part of that: never more than one page
-    /// of the map has. Reads no payload.
+    /// Lists the written blocks in `from..end`, or in a prefix of it: one call covers at most one
+    /// map page. Reads no payload.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -99,8 +99,8 @@ impl<E: Env> Replica<E> {
         Ok(stretch)
     }
 
-    /// As [`Self::written`], and reads all of it from the disk, and the pages of the map that say so.
-    /// Before each read it waits for those of hosts, up to `patience`.
+    /// Like [`Self::written`], but also verifies the blocks and their map pages on disk. Before
+    /// each read it waits up to `patience` for host I/O to finish.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -113,8 +113,8 @@ impl<E: Env> Replica<E> {
         self.inner.scrub(from, end, patience).await
     }
 
-    /// Reads the payload of some retained log entries, from index `from` on. A damaged one is known as
-    /// such from then on.
+    /// Verifies the payload of some retained log entries, from index `from` on, and marks the
+    /// damaged ones.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -124,7 +124,7 @@ impl<E: Env> Replica<E> {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// With where it lies. There is no await between the look at the map and the return.
+    /// The next stretch and the places of its blocks. Does not await between look-up and return.
     async fn stretch(&self, from: u64, end: u64) -> Result<(Stretch, Vec<DiffRun>), ReadError> {
         self.knows(0, 0)?;
         let map = self.map();
@@ -132,7 +132,7 @@ impl<E: Env> ReplicaInner<E> {
         let found = found.map_err(|error| self.map_error(&error))?;
         let (next, mut runs) = found.unwrap_or((u64::MAX, Vec::new()));
         let next = next.min(end);
-        // What is lost looks like a hole.
+        // Lost blocks would look like a hole.
         self.knows(from, next)?;
         runs.retain(|run| run.start < next);
         let installs = self.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get());
@@ -175,8 +175,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
     }
 
-    /// Which blocks of which chunks fail their checksum on the disk, and do so again after a moment.
-    /// Between the look-up of the places and the pins taken here there must be no await.
+    /// Which blocks of which chunks fail their checksum on the disk, and do so again after a
+    /// moment. Between the look-up of the places and the pins taken here there must be no await.
     async fn damaged_on_disk(
         &self,
         chunks: Vec<Chunk>,
@@ -216,7 +216,7 @@ impl<E: Env> ReplicaInner<E> {
         for number in bad.into_iter().map(|(number, _)| number) {
             let id = entries[number];
             let slot = log.get_mut(id.index).filter(|slot| slot.entry.log_id == id);
-            // It may have been purged, or moved, since.
+            // The entry may have been purged or moved meanwhile.
             if let Some(slot) = slot.filter(|slot| !slot.damaged && slot.place == places[number]) {
                 slot.damaged = true;
                 seen.damaged += 1;
@@ -226,8 +226,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(seen)
     }
 
-    /// Writes in the log from index `from` on that are not known to be damaged, as many as make a read;
-    /// where they lie, and where to go on.
+    /// Collects one read's worth of writes from index `from` on, skipping those known to be
+    /// damaged. Returns their ids, their places and the index to continue at.
     fn some_entries(&self, from: u64) -> (Vec<LogId>, Vec<Chunk>, Option<u64>) {
         let log = self.log.borrow();
         let (mut entries, mut chunks, mut blocks) = (Vec::new(), Vec::new(), 0);
@@ -249,7 +249,7 @@ fn bytes_of(chunks: &[Chunk]) -> u64 {
     chunks.iter().map(|chunk| chunk.crcs.len() as u64 * BLOCK_SIZE_U64).sum()
 }
 
-/// What is read in one go, and which blocks that is.
+/// Groups `runs` into chunks of one disk read each, and lists the blocks of each chunk.
 fn chunks_of(runs: &[DiffRun]) -> (Vec<Chunk>, Vec<Vec<DamagedBlock>>) {
     let (mut chunks, mut blocks): (Vec<Chunk>, Vec<Vec<DamagedBlock>>) = (Vec::new(), Vec::new());
     for run in runs {

@@ -1,8 +1,8 @@
-//! Suspects: replicas that may have forgotten what they acknowledged (hazard F6), what such a one may
-//! still do, and how it becomes good again.
+//! Suspects: replicas that may have lost entries they acknowledged (hazard F6). Defines what a
+//! suspect may still do and how it is cleared.
 //!
-//! Owns what a suspect knows of the end of the log that it had. Opening finds most of them
-//! (`pool::open`); one that is told by its leader is made here.
+//! Tracks where a suspect's log ended before the loss. Recovery finds most suspects (`pool::open`);
+//! this file marks those whose leader reports the loss.
 
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
@@ -17,14 +17,14 @@ use crate::stream::{AppendError, Appended, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, log_id, term_of};
 
 impl Health {
-    /// Whether a replica of that health may vote for a candidate whose log ends at `last`. The
-    /// library demands besides that its own log, or what is left of it, ends no later.
+    /// Whether a replica with this health may vote for a candidate whose log ends at `last`.
+    /// openraft also requires that the replica's remaining log ends no later.
     ///
-    /// A suspect has its vote, which is in two places, so it still votes once in a term. With its whole
-    /// log it would be free to vote for any log that ends no earlier, and by Raft's proof whoever wins
-    /// so has all that was ever committed. `end` is where that log ended, or a later entry: asking
-    /// for it is the same rule, by what the replica remembers instead of by what it can read. Who
-    /// does not know its end could help a log to win that lacks what only it had acknowledged.
+    /// A suspect still has its vote, which is stored twice, so it votes once per term. With its
+    /// full log it could vote for any log that ends no earlier, and Raft proves that such a winner
+    /// has every committed entry. `end` is an upper bound on the end of that full log, so comparing
+    /// with it applies the same rule. A suspect that does not know `end` must abstain: it could
+    /// help elect a candidate that lacks entries which only the suspect had acknowledged.
     pub fn may_vote_for(&self, last: Option<LogId>) -> bool {
         match self {
             Health::Good => true,
@@ -34,7 +34,7 @@ impl Health {
 }
 
 impl SuspectV1 {
-    /// What is kept of a health; nothing of a good one.
+    /// The stored form of `health`; `None` if it is good.
     pub fn of(health: &Health) -> Option<Self> {
         match *health {
             Health::Good => None,
@@ -46,8 +46,9 @@ impl SuspectV1 {
 }
 
 impl<E: Env> Replica<E> {
-    /// Whether it may vote for a candidate whose log ends at `last`, by its health. A suspect that has an entry of a
-    /// term after those that it may have forgotten goes by its own log: before such an entry stands all that counts.
+    /// Whether the replica's health lets it vote for a candidate whose log ends at `last`. A
+    /// suspect holding an entry of a later term than any it may have lost compares with its own
+    /// log, because every entry that matters precedes that one.
     pub fn may_vote_for(&self, last: Option<LogId>) -> bool {
         let own = self.durable();
         match self.health() {
@@ -60,21 +61,22 @@ impl<E: Env> Replica<E> {
         }
     }
 
-    /// Whether an entry that its leader saw acknowledged by it is missing here, with all that could have
-    /// taken its place: a newer leader puts only later ones there.
+    /// Whether the log lacks an entry that the leader saw this replica acknowledge, and also
+    /// anything that could have replaced it: a newer leader only writes higher log ids.
     pub fn lacks(&self, acknowledged: LogId) -> bool {
         let last = self.last().max(self.applied());
         last < Some(acknowledged)
     }
 
-    /// Whether a restart would leave a suspect good that is cleared now: not before a checkpoint has left
-    /// behind what opening found lost.
+    /// Whether clearing the suspicion now would survive a restart. It would not until a checkpoint
+    /// has moved the recovery start past the loss.
     pub fn may_be_cleared(&self) -> bool {
         !self.inner.shared.finds_again.get()
     }
 
-    /// Makes it a suspect, because it lacks what it acknowledged to the leader of `term`: up to
-    /// `acknowledged`, as far as that leader knows. At once in memory; durable when it returns.
+    /// Marks the replica as suspect because it lacks entries that it acknowledged to the leader of
+    /// `term`, up to `acknowledged` as far as that leader knows. Takes effect at once, and is
+    /// durable on return.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -85,20 +87,20 @@ impl<E: Env> Replica<E> {
     ) -> Result<(), PoolFailure> {
         let inner = &self.inner;
         let vote = inner.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
-        // What it acknowledged to earlier leaders is in the log of this one, before its own first entry.
-        // To a later one, of whom only the vote tells, it may have acknowledged more.
+        // Entries acknowledged to earlier leaders precede this leader's first entry. If the vote
+        // shows a later leader, the replica may have acknowledged more, so the end is unknown.
         let end = (vote == term).then(|| acknowledged.max(log_id(term, 0)));
-        // It wrote that vote before it acknowledged anything in the term.
+        // A replica saves a term's vote before it acknowledges anything in that term.
         let found = Health::Suspect { vote_lost: vote < term, term: term.max(vote), end };
         let both = found.and(&inner.health.borrow());
         inner.health.replace(both);
         inner.keep_suspicion().await
     }
 
-    /// Hears from the leader of `term` that the leader's log ends at `last`. What a suspect acknowledged that
-    /// does not know where its own ended, and what counts of it, is in there, unless it followed a later
-    /// leader: who has as much may have its vote. Answers whether the replica votes for somebody; what that rests on
-    /// is durable when it returns.
+    /// Notes that the log of the leader of `term` ends at `last`. A suspect that does not know its
+    /// own end adopts this one, unless it followed a later leader: the leader's log holds every
+    /// acknowledged entry that still matters. Returns whether the replica can vote at all; the
+    /// state behind that result is durable on return.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -121,13 +123,13 @@ impl<E: Env> Replica<E> {
         Ok(true)
     }
 
-    /// Makes a suspect good again: the leader of `term` has brought its log up, and has committed up
-    /// to `commit`. That must be an entry of its own term: a new leader does not know yet what of
-    /// the log before is committed, and of what it says so far the replica may lack the rest.
-    /// A record says that it is good; without it, after a crash, the replica is suspect again.
+    /// Clears the suspicion once the leader of `term` has caught the log up and committed up to
+    /// `commit`. That entry must be of the leader's own term: until then a new leader does not know
+    /// how much is committed, so the replica may still lack committed entries. Appends a record of
+    /// the change; if a crash loses it, the replica is suspect again.
     ///
     /// # Errors
-    /// [`ClearSuspectError`]; it stays suspect.
+    /// [`ClearSuspectError`]; the replica stays suspect.
     pub fn clear_suspect(&self, term: u64, commit: LogId) -> Result<(), ClearSuspectError> {
         let mut health = self.inner.health.borrow_mut();
         let Health::Suspect { vote_lost, term: known, .. } = *health else { return Ok(()) };
@@ -152,7 +154,7 @@ impl<E: Env> Replica<E> {
 }
 
 impl Health {
-    /// What two suspicions say together.
+    /// Combines two suspicions.
     fn and(self, other: &Self) -> Self {
         let Self::Suspect { vote_lost, term, end } = *other else { return self };
         let Self::Suspect { vote_lost: lost, term: known, end: known_end } = self else {
@@ -164,7 +166,7 @@ impl Health {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// Writes down that it is suspect, and what it knows of its end; durable when it returns.
+    /// Durably records the suspicion and the log's former end, if known.
     async fn keep_suspicion(&self) -> Result<(), PoolFailure> {
         let appended = loop {
             self.alive()?;
@@ -178,8 +180,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(())
     }
 
-    /// The next opening takes a known end for that of all records before this one. So it is no earlier than
-    /// what the log has now: what was acknowledged since its leader named it, too.
+    /// Appends the suspicion. Recovery takes its `end` to cover all earlier records, so `end` is
+    /// first raised to include the entries acknowledged since the leader reported it.
     fn append_suspicion(&self) -> Result<Appended, AppendError> {
         let log = self.log.borrow();
         let last = log.last().max(self.applied.borrow().id);

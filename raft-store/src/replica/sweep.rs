@@ -1,9 +1,9 @@
-//! Gives back the room of payload that only a lost part of a map knew of.
+//! Frees leaked payload: blocks that only a lost part of a map referred to.
 //!
-//! What such a part mapped stays marked as live, on the disk as well, and nobody frees it. Whose a block was
-//! the batch headers of its segment say, as the cleaner reads them; that nothing refers to it any more, the
-//! replica's map. Nobody else may be left who would free it, too: by then it could be somebody else's. So it
-//! is done only while the replica has one map, and no checkpoint ends others.
+//! Such payload stays marked live, on disk too, and nothing else frees it. Like the cleaner, the
+//! sweep finds a block's owner in the segment's batch headers, then checks that the replica's map
+//! no longer refers to it. A second free could hit reused space, so the sweep runs only while the
+//! replica has a single map and no checkpoint is disposing of others.
 
 use ballast_env::Env;
 
@@ -16,20 +16,21 @@ use crate::replica::Replica;
 use crate::replica::core::ReplicaInner;
 use crate::replica::lost::LostBlocks;
 
-/// Blocks whose payload may lie in segments that no map knows of.
+/// Blocks whose old payload may be marked live although no map refers to it.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Leaked {
     pub(crate) blocks: LostBlocks,
-    /// It lies in none that was opened after this one: what lives there and is in no map may be on its way.
+    /// The newest segment generation that can hold leaked payload. In later segments, live but
+    /// unmapped payload may just not be applied yet.
     before: u64,
 }
 
-/// What came of sweeping one segment.
+/// The result of sweeping one segment.
 #[derive(Default)]
 struct Swept {
-    /// Blocks.
+    /// Blocks freed.
     freed: u64,
-    /// Something lives behind a header that could not be read: a later sweep has to look again.
+    /// Live blocks follow an unreadable header, so a later sweep must try again.
     has_more: bool,
 }
 
@@ -48,8 +49,8 @@ impl<E: Env> Replica<E> {
         self.inner.leaked.get().is_some()
     }
 
-    /// Frees such payload, as far as it lies at rest, and answers how many blocks it was. Whatever was lost
-    /// must have been brought back, or a peer have it: it can't be read out of this pool afterwards.
+    /// Frees leaked payload in the segments that may be cleaned, and returns the number of blocks.
+    /// The lost blocks must be restored or exist on a peer: they can't be salvaged afterwards.
     ///
     /// # Errors
     /// [`CheckpointError`].
@@ -57,7 +58,7 @@ impl<E: Env> Replica<E> {
         let inner = &self.inner;
         let Some(leaked) = inner.leaked.get() else { return Ok(0) };
         let losses = inner.losses.get();
-        // The last one may still have the page that was lost.
+        // The last checkpoint may still refer to the lost page.
         inner.shared.checkpoint().await?;
         let (segments, mut has_more) = inner.shared.streams.segments().used_before(leaked.before);
         let mut freed = 0;
@@ -79,7 +80,7 @@ impl<E: Env> Replica<E> {
 }
 
 impl<E: Env> ReplicaInner<E> {
-    /// Payload of these blocks may have been lost sight of.
+    /// Notes that the payload of these blocks may have leaked.
     pub(crate) fn note_leak(&self, more: LostBlocks) {
         let blocks = more.and(self.leaked.get().map(|leaked| leaked.blocks));
         let before = self.shared.streams.segments().generation();
@@ -91,7 +92,7 @@ impl<E: Env> ReplicaInner<E> {
         UnderWay(self)
     }
 
-    /// Whether whatever refers to the replica's payload is in its one map.
+    /// Whether only the replica's own map can refer to its payload.
     fn has_one_map(&self) -> bool {
         self.resync.borrow().is_none()
             && self.repairs.get() == 0
@@ -100,7 +101,7 @@ impl<E: Env> ReplicaInner<E> {
             && self.shared.drained.borrow().is_empty()
     }
 
-    /// `None` when nothing can be decided now.
+    /// Sweeps one segment. Returns `None` if that is not safe right now.
     async fn sweep_segment(
         &self,
         segment: SegmentNumber,
@@ -108,7 +109,7 @@ impl<E: Env> ReplicaInner<E> {
     ) -> Result<Option<Swept>, CheckpointError> {
         let segments = self.shared.streams.segments();
         let _pin = self.shared.streams.pin_segment(segments.geometry().place(segment, 1));
-        // It may have been cleaned, and be in use again, since the list was made.
+        // The segment may have been cleaned and reused since the list was made.
         let at_rest = || segments.generation_at_rest(segment).filter(|it| *it <= before);
         let Some(generation) = at_rest() else { return Ok(Some(Swept::default())) };
         let (mut window, mut block, mut records) = (Window::NARROW, 1, Vec::new());
@@ -134,7 +135,7 @@ impl<E: Env> ReplicaInner<E> {
         if unheld.is_empty() {
             return Ok(Some(Swept { freed: 0, has_more }));
         }
-        // What the map has not merged yet it may free itself: that it does now, and not a second time.
+        // Unmerged changes may free some of these blocks. Merge now, so that none is freed twice.
         self.merge(|_| 0).await?;
         if !self.has_one_map() {
             return Ok(None);
@@ -144,7 +145,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(Some(Swept { freed: unheld.len() as u64, has_more }))
     }
 
-    /// Adds the blocks of a record's payload that are live, and that the map has no version at.
+    /// Adds to `unheld` the live blocks of a record's payload that the map does not refer to.
     async fn find_unheld(
         &self,
         record: &BatchRecord,

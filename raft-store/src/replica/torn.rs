@@ -1,8 +1,8 @@
-//! Blocks of writes that were applied with damaged payload: mostly a crash tore them here, and a majority
-//! committed them elsewhere.
+//! Blocks of writes that were applied with damaged payload. Usually a crash tore the write here
+//! while a majority committed it elsewhere.
 //!
-//! Nobody reads on a follower, so until its next scrub such a block would have one copy less than it
-//! seems. The list is in memory only: what a second crash takes from it is left to the scrub.
+//! Followers serve no reads, so without this list such a block would silently lack a copy until the
+//! next scrub. The list is in memory only; after a second crash, the scrub has to find the blocks.
 
 use ballast_block::limits::TORN_BLOCKS_MAX;
 use ballast_block::{BlockRange, BranchId, Sequence};
@@ -14,7 +14,7 @@ use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadError, Replica};
 
 impl<E: Env> ReplicaInner<E> {
-    /// Some of these blocks, from `start` on, are damaged.
+    /// Remembers the blocks of a write at `start`, some of which are damaged.
     #[cold]
     pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
         count(&self.shared.counters.torn_applied, 1);
@@ -42,7 +42,7 @@ impl<E: Env> ReplicaInner<E> {
 impl<E: Env> Replica<E> {
     /// Blocks that were applied with damaged payload and still have it, to be repaired.
     pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
-        // Another one comes first each time: a repair ends at the first that no peer can give.
+        // Rotate the list, because a repair stops at the first block that no peer can supply.
         let shift = self.inner.torn.borrow().len().min(1);
         self.inner.torn.borrow_mut().rotate_left(shift);
         let (listed, mut torn) = (self.inner.torn.borrow().clone(), Vec::new());
@@ -50,7 +50,7 @@ impl<E: Env> Replica<E> {
             match self.inner.is_torn(block).await {
                 Ok(true) => torn.push(block),
                 Ok(false) => self.inner.torn.borrow_mut().retain(|other| *other != block),
-                // The map is being mended; the next call looks again.
+                // The map is being repaired; the next call tries again.
                 Err(_) => break,
             }
         }

@@ -1,4 +1,4 @@
-//! Frozen views and differences: what a peer is resynced from.
+//! The sending side of a resync: frozen views of the map, and the changes read from them.
 
 use std::rc::Rc;
 
@@ -19,17 +19,17 @@ use crate::types::LogId;
 /// A frozen view of the map: what it shows is not freed until it is dropped.
 pub struct Pin<E: Env> {
     replica: Replica<E>,
-    /// The map may be replaced by an install; the pin is of this one.
+    /// The pinned map. An install may give the replica a different one.
     map: Rc<Map<E>>,
     id: PinId,
     applied: Option<LogId>,
     sequence: Sequence,
-    /// The replica was not mixed: the view is of one moment.
+    /// The replica was not partly resynced, so the view reflects a single point in time.
     whole: bool,
-    /// What the map did not know then, and how often it had lost something.
+    /// The map's lost blocks and its count of losses when the view was taken.
     lost: Option<LostBlocks>,
     losses: u64,
-    /// Live blocks of the pool then.
+    /// The pool's live blocks when the view was taken.
     live_blocks: u64,
 }
 
@@ -49,7 +49,8 @@ impl<E: Env> Pin<E> {
         self.sequence
     }
 
-    /// About the most payload that a difference since `since` can have in `blocks`, in bytes. Reads no page.
+    /// An approximate upper bound on the payload bytes of a resync of `blocks` since `since`. Reads
+    /// no page.
     pub fn resync_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
         self.map.mapped_in_changed(since, blocks) * BLOCK_SIZE as u64
     }
@@ -69,8 +70,8 @@ impl<E: Env> Drop for Pin<E> {
         self.map.unpin(self.id);
         let inner = &self.replica.inner;
         inner.note_delta();
-        // Of what nobody has written since it kept nothing. To ring for such a one would go round in
-        // a circle: the keeper has log purged, and for each purge openraft is shown a view.
+        // Without later writes the view kept nothing alive. Waking the keeper then would cause a
+        // loop: the keeper requests a log purge, and each purge takes a view for openraft.
         if inner.applied.borrow().sequence > self.sequence {
             inner.shared.untidy.set(true);
             inner.shared.work.notify_one();
@@ -125,7 +126,7 @@ impl<E: Env> Replica<E> {
         Err(ReadError::Damaged { replica: self.id(), blocks: damaged })
     }
 
-    /// As [`Self::diff`], but only what was trimmed: cheap, and it makes room for the rest.
+    /// Like [`Self::diff`], but returns only trims. They are cheap and free space for the rest.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -165,7 +166,7 @@ impl<E: Env> ReplicaInner<E> {
             MapError::DiffTooOld { floor, .. } => ReadError::DiffTooOld { since, floor },
             other => self.map_error(&other),
         })?;
-        // What the map has lost looks like a hole, in this view also after it was found again.
+        // Lost blocks look like a hole in this view, even after they were restored.
         if self.losses.get() != pin.losses {
             return Err(ReadError::MapLost(id));
         }

@@ -1,4 +1,4 @@
-//! What a replica takes, answers and complains about.
+//! Argument, result and error types of a replica.
 
 use std::rc::Rc;
 
@@ -14,20 +14,20 @@ use crate::types::{LogId, StoredMembership};
 pub enum Health {
     /// It holds everything that it ever acknowledged.
     Good,
-    /// It may have lost acknowledged entries: it must not campaign or have its acks counted until
-    /// `Replica::clear_suspect` succeeds, and votes for logs that have them only.
+    /// It may have lost acknowledged entries. Until `Replica::clear_suspect` succeeds it must not
+    /// campaign or have its acks counted, and it votes only for logs that contain those entries.
     Suspect {
         /// Its vote may be lost too: it never becomes good again; replace it under a new id.
         vote_lost: bool,
         /// The highest term that it knows of: only a leader of a newer one can clear it.
         term: u64,
-        /// Where the log ended that it had, or a later entry; `None` where that is not known. See
+        /// An upper bound on where the log ended before the loss; `None` if unknown. See
         /// [`Health::may_vote_for`].
         end: Option<LogId>,
     },
 }
 
-/// What the checkpoint had: where apply resumes.
+/// The checkpointed state, from which apply resumes.
 #[derive(Clone, Debug, Default)]
 pub struct Restored {
     /// The last entry that map and state contain.
@@ -60,7 +60,7 @@ pub enum ReadContent {
     Data(Payload),
 }
 
-/// A block whose bytes on this disk fail their checksum, named so that a peer can give it.
+/// Identifies a block that fails its checksum on this disk, so that a peer can supply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DamagedBlock {
     /// The branch whose record it is (an ancestor of the branch read, maybe).
@@ -80,34 +80,34 @@ pub enum ReadError {
     /// `Replica::repair` and read again.
     #[error("{} blocks of {replica} are damaged on this disk", blocks.len())]
     Damaged {
-        /// Whose.
+        /// The replica.
         replica: ReplicaId,
-        /// Which, all that the range has.
+        /// All damaged blocks in the range.
         blocks: Vec<DamagedBlock>,
     },
-    /// The disk answered with an error that names no block.
+    /// The disk returned an error that is not tied to a block.
     #[error("can't read {replica}: {problem}")]
     Disk {
-        /// Whose.
+        /// The replica.
         replica: ReplicaId,
-        /// What the disk said.
+        /// The disk's error.
         problem: String,
     },
     /// The replica was dropped.
     #[error("{0} was dropped")]
     Dropped(ReplicaId),
-    /// The extent map does not know any more what these blocks hold: a peer has to say it.
+    /// The extent map has lost the mapping of these blocks; a peer must supply them.
     #[error("what the blocks hold is not known to {0} any more: its extent map was damaged")]
     MapLost(ReplicaId),
-    /// A difference takes the place of what it replaces, and is not whole yet.
+    /// A resync in place has begun and is not complete.
     #[error("{0} is being brought up in place: its blocks are of different moments")]
     PartlyResynced(ReplicaId),
-    /// The difference reaches too far back: what was trimmed since is forgotten.
+    /// The resync reaches too far back: the map no longer has all trims since then.
     #[error("no difference since {since} any more, only since {floor}: resync from nothing")]
     DiffTooOld {
-        /// What was asked for.
+        /// The requested sequence.
         since: Sequence,
-        /// The oldest that can be answered.
+        /// The oldest sequence that can be served.
         floor: Sequence,
     },
     /// The pool stopped.
@@ -138,7 +138,7 @@ pub enum RepairError {
     Pool(#[from] PoolFailure),
 }
 
-/// Why a suspect stays one.
+/// Why a suspect was not cleared.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum ClearSuspectError {
     /// Its vote may be lost.
@@ -149,7 +149,7 @@ pub enum ClearSuspectError {
     OldTerm {
         /// The leader's term.
         term: u64,
-        /// The replica's.
+        /// The highest term that the replica knew.
         known: u64,
     },
     /// The leader has committed nothing of its own term yet.
@@ -157,15 +157,15 @@ pub enum ClearSuspectError {
     OldCommit {
         /// The leader's term.
         term: u64,
-        /// Up to where it has committed.
+        /// The leader's last committed entry.
         commit: LogId,
     },
-    /// Its durable log does not have yet what the leader has committed.
+    /// The replica's durable log does not reach the leader's last committed entry yet.
     #[error("the durable log reaches {durable:?}, not yet the leader's commit {commit}")]
     Behind {
         /// The last durable entry.
         durable: Option<LogId>,
-        /// The last that the leader has committed.
+        /// The leader's last committed entry.
         commit: LogId,
     },
 }
@@ -181,11 +181,11 @@ pub struct DiffRecord {
     pub count: u64,
     /// The write or trim that made it.
     pub sequence: Sequence,
-    /// What the blocks hold since.
+    /// The blocks' new content.
     pub change: DiffChange,
 }
 
-/// What blocks hold since a change.
+/// The content of blocks after a change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DiffChange {
     /// Trimmed.
@@ -199,7 +199,7 @@ pub enum DiffChange {
     },
 }
 
-/// Some of a difference, ordered by block.
+/// One page of a resync's changes, ordered by block.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiffPage {
     /// The changes.
@@ -215,16 +215,17 @@ pub enum ResyncBase {
     Applied,
     /// Nothing: everything is put.
     Empty,
-    /// What the replica has, but for the blocks that its map has lost: only these are put, at once, as
-    /// of any moment from now on ([`Resync::reach`]), while the log goes on. There is no install.
+    /// The replica's current state. Only the blocks that its map has lost are put, in place, as of
+    /// any moment from now on ([`Resync::reach`]), while apply continues. There is no install.
     ///
     /// [`Resync::reach`]: crate::replica::Resync::reach
     Lost,
-    /// As `Applied`, but each change takes the place of what it replaces at once, because the pool has
-    /// no room for both. From the first change on the replica is mixed ([`Replica::is_partly_resynced`]) until
-    /// it has applied this sequence, that of the state which is put; crash or not.
+    /// Like `Applied`, but each change overwrites the old data at once, because the pool has no
+    /// space for both. From the first change on, even across a crash, the replica is partly
+    /// resynced ([`Replica::is_partly_resynced`]) until it has applied this sequence, that of the
+    /// source state.
     ///
-    /// [`Replica::is_partly_resynced`]: crate::replica::Replica::is_mixed
+    /// [`Replica::is_partly_resynced`]: crate::replica::Replica::is_partly_resynced
     InPlace(Sequence),
 }
 
@@ -238,14 +239,14 @@ pub struct InstallState {
     pub membership: StoredMembership,
     /// State of the layer above at `applied`.
     pub state: Bytes,
-    /// The family's sequence at `applied`.
+    /// The volume's sequence at `applied`.
     pub sequence: Sequence,
 }
 
 /// A resync failed; what was put is dropped.
 #[derive(Clone, Debug, Error)]
 pub enum ResyncError {
-    /// Another one runs on the replica.
+    /// Another resync is running on the replica.
     #[error("{0} is being resynced already")]
     Running(ReplicaId),
     /// The bytes of a record do not have its checksum.
@@ -254,28 +255,28 @@ pub enum ResyncError {
         /// The block.
         block: u64,
     },
-    /// The pool has no room for it; put aside, it may have some in place.
+    /// The pool has no space for the changes. A staged resync may still fit if retried in place.
     #[error("the pool has no room for what {0} lacks")]
     Full(ReplicaId),
-    /// A page of what was put aside can't be read.
+    /// A map page of the staged changes can't be read.
     #[error("what {0} was given of a difference is damaged on its disk")]
     Damaged(ReplicaId),
-    /// A change is later than the state that is put.
+    /// A change is newer than the announced source state.
     #[error("resync record at block {block} is of {sequence}, behind the {upto} announced")]
     TooLate {
         /// The block.
         block: u64,
-        /// The change's.
+        /// The change's sequence.
         sequence: Sequence,
-        /// The state's.
+        /// The source state's sequence.
         upto: Sequence,
     },
     /// The new state would be older than what is applied.
     #[error("install at index {install} is behind what is applied, {applied}")]
     Backwards {
-        /// Asked for.
+        /// The index to install.
         install: u64,
-        /// Applied.
+        /// The applied index.
         applied: u64,
     },
     /// The changes could not be made durable.

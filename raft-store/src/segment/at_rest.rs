@@ -1,10 +1,10 @@
-//! Which segments may be cleaned: nobody needs what lives in them to stay where it is.
+//! Selects the segments that may be cleaned: those whose live data is free to move.
 
 use super::table::{Segment, SegmentState, SegmentTable, Victim};
 use crate::format::SegmentNumber;
 use crate::format::record::StreamId;
 
-/// Whether nobody needs the payload of a segment to stay where it is.
+/// Whether a segment's payload may be moved.
 fn may_be_cleaned(segment: &Segment, replayed_from: u64) -> bool {
     segment.retained == 0
         && match segment.state {
@@ -15,15 +15,15 @@ fn may_be_cleaned(segment: &Segment, replayed_from: u64) -> bool {
 }
 
 impl SegmentTable {
-    /// The emptiest segments of the hot and cold streams that may be cleaned: with something live,
-    /// at most so many blocks, without retained entries, before the recovery start of the last
-    /// durable checkpoint.
+    /// The emptiest hot and cold segments that may be cleaned. They have 1 to `live_max` live
+    /// blocks and no retained entries, and precede the recovery start of the last durable
+    /// checkpoint.
     pub fn victims(&self, most: usize, live_max: u32) -> Vec<Victim> {
         self.victims_of(most, live_max, may_be_cleaned)
     }
 
-    /// Of the segments in which payload lives, and that were in use before `generation`: those that may be
-    /// cleaned, and whether there are others.
+    /// Among the segments up to `generation` with live payload, returns those that may be cleaned,
+    /// and whether there are others.
     pub fn used_before(&self, generation: u64) -> (Vec<SegmentNumber>, bool) {
         let at_rest = self.victims(usize::MAX, u32::MAX).into_iter().map(|victim| victim.segment);
         let inner = self.inner.borrow();

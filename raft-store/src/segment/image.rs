@@ -12,7 +12,7 @@ const VERSION: u32 = 1;
 /// Bytes that are not a table of segments of this pool.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum DecodeTableError {
-    /// Written by a newer program.
+    /// Written by a newer version.
     #[error("segment table has version {0}, this program reads {VERSION}: upgrade this node")]
     NewerVersion(u32),
     /// Cut short, or a field can't be right.
@@ -42,7 +42,7 @@ impl FrozenTable {
         out.extend(VERSION.to_le_bytes());
         let stream_of = |segment: &Segment| match segment.state.used_for() {
             Some(SegmentUse::Stream(stream)) => Some(stream as u8),
-            // The superblock lists those of checkpoints.
+            // The superblock lists the checkpoint's own segments.
             Some(SegmentUse::Checkpoint) | None => None,
         };
         let used = self.segments.iter().enumerate().filter_map(|(number, segment)| {
@@ -69,8 +69,8 @@ fn is_meta(segment: &Segment) -> bool {
 }
 
 impl SegmentTable {
-    /// Takes over what a checkpoint's table says. Every segment in it counts as full: streams go
-    /// on in fresh ones.
+    /// Loads a checkpoint's table. Every segment in it counts as full, because streams continue in
+    /// fresh segments.
     pub(crate) fn load(&self, bytes: &[u8]) -> Result<(), DecodeTableError> {
         let mut input = Input { bytes, at: 0 };
         let version = input.u32()?;
@@ -175,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_encoded_is_loaded() {
+    fn a_segment_table_round_trips() {
         let table = SegmentTable::new(GEOMETRY, 3);
         table.load(&encoded(&sample())).unwrap();
         assert_eq!(encoded(&table), encoded(&sample()));
@@ -195,7 +195,7 @@ mod tests {
             for bit in 0..8 {
                 let mut bytes = good.clone();
                 bytes[byte] ^= 1 << bit;
-                // Some flips make another table; none may do harm.
+                // Some flips yield another valid table; none may panic.
                 let _may_be_right = SegmentTable::new(GEOMETRY, 3).load(&bytes);
             }
         }

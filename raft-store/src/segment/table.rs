@@ -1,7 +1,7 @@
 //! The table of segments: use, live blocks, retained entries, pins.
 //!
-//! Owns which segment is free and when a used one becomes free. Never does I/O, never knows whose
-//! a block is.
+//! Tracks which segments are free and decides when a used one becomes free. Does no I/O and does
+//! not know which replica owns a block.
 
 use std::cell::RefCell;
 use std::collections::BTreeSet;
@@ -14,16 +14,16 @@ use crate::format::{PoolGeometry, SegmentNumber};
 use crate::place::Place;
 use crate::segment::SpaceClass;
 
-/// What a segment is doing.
+/// A segment's current use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SegmentState {
-    /// Nothing.
+    /// Unused.
     Free,
-    /// Bespoken as the next segment of a stream.
+    /// Reserved as the next segment of a stream.
     Reserved(StreamId),
     /// Being appended to.
     Open(StreamId),
-    /// Appended to no more.
+    /// No longer appended to.
     Full(StreamId),
     /// Holds a part of a checkpoint's body.
     Checkpoint,
@@ -49,14 +49,14 @@ pub(super) struct Segment {
     pub(super) generation: u64,
     /// Its number within its stream.
     pub(super) sequence: u64,
-    /// A bit per block; empty while nothing ever lived here.
+    /// One bit per block; empty until a block first becomes live.
     pub(super) live: Vec<u64>,
     pub(super) live_blocks: u32,
     /// Retained log entries that lie here.
     pub(super) retained: u32,
-    /// Readers and transfers that need it to stay.
+    /// Readers and transfers that keep the segment from being reused.
     pins: u32,
-    /// Nothing durable refers to it any more: freed with its last pin.
+    /// Nothing durable refers to the segment any more. It is freed when its last pin is dropped.
     doomed: bool,
 }
 
@@ -89,7 +89,7 @@ impl Segment {
     }
 }
 
-/// Numbers of a table.
+/// Totals over the segment table.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SegmentCounts {
     /// All segments.
@@ -105,7 +105,7 @@ pub struct SegmentCounts {
 /// A segment worth cleaning.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Victim {
-    /// Which.
+    /// The segment.
     pub segment: SegmentNumber,
     /// Its live blocks.
     pub live_blocks: u32,
@@ -114,13 +114,13 @@ pub struct Victim {
 pub(super) struct Inner {
     pub(super) segments: Vec<Segment>,
     free: BTreeSet<SegmentNumber>,
-    /// Of the free ones those whose old content the disk may still keep.
+    /// Free segments that have not been discarded yet.
     stale: BTreeSet<SegmentNumber>,
     /// Where to look for the next free segment: reuse comes as late as it can.
     cursor: SegmentNumber,
     pub(super) generation: u64,
     live_blocks: u64,
-    /// Given up since the last freeze, by the checkpoint that is being made.
+    /// Blocks that the checkpoint in progress has replaced since its freeze.
     superseded: Vec<(Place, u32)>,
     /// Hot segments from this sequence on are replayed by recovery: never freed, never cleaned.
     pub(super) replayed_from: u64,
@@ -188,8 +188,8 @@ impl Inner {
 }
 
 impl SegmentTable {
-    /// All free. Generations count on from `boot_counter`, so that no two uses of a segment ever
-    /// have the same.
+    /// A table with all segments free. Generations derive from `boot_counter`, so that no two uses
+    /// of a segment share one.
     pub(crate) fn new(geometry: PoolGeometry, boot_counter: u64) -> Self {
         let inner = Inner {
             segments: vec![Segment::FREE; geometry.segments as usize],
@@ -206,7 +206,7 @@ impl SegmentTable {
         Self { geometry, reserves, inner: RefCell::new(inner) }
     }
 
-    /// The division of the pool.
+    /// The pool's geometry.
     pub fn geometry(&self) -> PoolGeometry {
         self.geometry
     }
@@ -226,20 +226,19 @@ impl SegmentTable {
         inner.live_blocks = inner.live_blocks + after - before;
     }
 
-    /// Something refers to these blocks. Appending and replaying payload does it by itself.
-    /// Already live blocks stay live.
+    /// Marks blocks as live. Append and replay do this for their payload. Idempotent.
     pub fn mark_live(&self, place: Place, count: u32) {
         self.set_live(place, count, true);
     }
 
-    /// Nothing refers to these blocks any more. Already dead blocks stay dead.
+    /// Marks blocks as dead: nothing refers to them any more. Idempotent.
     pub fn mark_dead(&self, place: Place, count: u32) {
         self.set_live(place, count, false);
     }
 
-    /// As [`SegmentTable::mark_dead`], for blocks that the checkpoint being made has already
-    /// replaced: it does not refer to them. What dies otherwise between its freeze and its commit
-    /// counts as live in it, because a crash may bring it back.
+    /// Like [`SegmentTable::mark_dead`], for blocks that the checkpoint in progress has replaced
+    /// and does not refer to. Other blocks that die between its freeze and its commit stay live in
+    /// the checkpoint, because a crash may bring them back.
     pub fn mark_superseded(&self, place: Place, count: u32) {
         self.set_live(place, count, false);
         self.inner.borrow_mut().superseded.push((place, count));
@@ -253,7 +252,7 @@ impl SegmentTable {
         live.get((block / 64) as usize).is_some_and(|word| word & (1 << (block % 64)) != 0)
     }
 
-    /// Forgets what lives in all segments of a stream, for an owner that marks it anew.
+    /// Clears the live bits in all segments of a stream, so that the caller can set them afresh.
     pub fn clear_live(&self, stream: StreamId) {
         let mut inner = self.inner.borrow_mut();
         let inner = &mut *inner;
@@ -266,8 +265,8 @@ impl SegmentTable {
         }
     }
 
-    /// A log entry that may still be read by a follower lies at this place (its payload, or its
-    /// header block when it has none). Counts.
+    /// Counts a retained log entry, which a follower may still need, against the segment of
+    /// `place`.
     pub fn retain(&self, place: Place) {
         let (number, _) = self.locate(place);
         self.inner.borrow_mut().segment(number).retained += 1;
@@ -291,12 +290,12 @@ impl SegmentTable {
         SegmentPin { table: self.clone(), segment }
     }
 
-    /// What a segment is doing.
+    /// A segment's current use.
     pub fn state(&self, segment: SegmentNumber) -> SegmentState {
         self.inner.borrow().segments[segment.0 as usize].state
     }
 
-    /// Numbers, now.
+    /// The current totals.
     pub fn counts(&self) -> SegmentCounts {
         let inner = self.inner.borrow();
         let free = inner.free.len() as u32;
@@ -331,7 +330,7 @@ impl SegmentTable {
         inner.segments.iter().filter(dead).count() as u32
     }
 
-    /// Full segments of map pages, and what lives in them, in blocks.
+    /// The number of full meta segments, and their live blocks.
     pub fn meta(&self) -> (u32, u64) {
         let inner = self.inner.borrow();
         let meta = |segment: &&Segment| segment.state == SegmentState::Full(StreamId::Meta);
@@ -370,7 +369,7 @@ impl SegmentTable {
         Some(number)
     }
 
-    /// Takes the free segment that will be used last of those whose old content the disk may still keep.
+    /// Takes the free, not yet discarded segment that would be reused last.
     pub(crate) fn take_stale(&self) -> Option<SegmentNumber> {
         let mut inner = self.inner.borrow_mut();
         let before = inner.stale.range(..inner.cursor).next_back().copied();
@@ -379,7 +378,7 @@ impl SegmentTable {
         Some(number)
     }
 
-    /// Gives back what [`SegmentTable::take_stale`] gave: the disk keeps nothing of it any more.
+    /// Puts a segment from [`SegmentTable::take_stale`] back on the free list, as discarded.
     pub(crate) fn put_back(&self, number: SegmentNumber) {
         self.inner.borrow_mut().free.insert(number);
     }
@@ -389,7 +388,7 @@ impl SegmentTable {
         self.inner.borrow_mut().free(number);
     }
 
-    /// Whether recovery may take a segment for this use: nothing lives there under another one.
+    /// Whether recovery may claim a segment for `generation`: it holds no live data of another use.
     pub(crate) fn may_claim(&self, number: SegmentNumber, generation: u64) -> bool {
         let inner = self.inner.borrow();
         let segment = &inner.segments[number.0 as usize];
@@ -410,7 +409,7 @@ impl SegmentTable {
     ) {
         let mut inner = self.inner.borrow_mut();
         if inner.segments[number.0 as usize].generation != generation {
-            // What a checkpoint says of an earlier use: it was freed since.
+            // The checkpoint describes an earlier use of the segment, which was freed since.
             let live = u64::from(inner.segments[number.0 as usize].live_blocks);
             inner.live_blocks -= live;
             *inner.segment(number) = Segment::FREE;
@@ -422,7 +421,7 @@ impl SegmentTable {
         segment.sequence = sequence;
     }
 
-    /// What lives in a segment that was just claimed.
+    /// Sets the live blocks of a segment that was just claimed.
     pub(super) fn set_image(&self, number: SegmentNumber, live: Vec<u64>, live_blocks: u32) {
         let mut inner = self.inner.borrow_mut();
         let segment = inner.segment(number);
@@ -431,7 +430,7 @@ impl SegmentTable {
         inner.live_blocks += u64::from(live_blocks);
     }
 
-    /// Opens an allocated or reserved segment; answers its generation.
+    /// Opens an allocated or reserved segment; returns its generation.
     pub(crate) fn open(&self, number: SegmentNumber, stream: StreamId, sequence: u64) -> u64 {
         let mut inner = self.inner.borrow_mut();
         inner.generation += 1;
@@ -444,7 +443,7 @@ impl SegmentTable {
         generation
     }
 
-    /// The stream is through with a segment.
+    /// Marks a stream's open segment as full.
     pub(crate) fn close(&self, number: SegmentNumber, stream: StreamId) {
         let mut inner = self.inner.borrow_mut();
         let segment = inner.segment(number);
@@ -452,7 +451,7 @@ impl SegmentTable {
         segment.state = SegmentState::Full(stream);
     }
 
-    /// A generation for a segment that is no stream's.
+    /// A new generation for a segment that belongs to no stream.
     pub(crate) fn next_generation(&self) -> u64 {
         let mut inner = self.inner.borrow_mut();
         inner.generation += 1;
@@ -470,7 +469,7 @@ impl SegmentTable {
         self.freeze()
     }
 
-    /// Takes what a checkpoint that ends has to know beyond its freeze.
+    /// Updates `frozen` with the map pages written and superseded since the freeze.
     pub(crate) fn renew_meta(&self, frozen: &mut FrozenTable) {
         let superseded = std::mem::take(&mut self.inner.borrow_mut().superseded);
         for (place, count) in superseded {
@@ -494,9 +493,9 @@ impl SegmentTable {
         FrozenTable { segments }
     }
 
-    /// Frees what no durable state refers to any more: what [`FrozenTable::drop_unreferenced`]
-    /// left out of the checkpoint that has just become durable. Pinned ones follow with their last
-    /// pin. Answers how many segments are free now that were not.
+    /// Frees the segments that [`FrozenTable::drop_unreferenced`] left out of the checkpoint that
+    /// has just become durable. A pinned segment is freed when its last pin is dropped. Returns how
+    /// many were freed now.
     pub(crate) fn free_all(&self, unreferenced: &[Unreferenced], replayed_from: u64) -> usize {
         let mut inner = self.inner.borrow_mut();
         inner.replayed_from = replayed_from;
@@ -520,9 +519,9 @@ impl SegmentTable {
 }
 
 impl FrozenTable {
-    /// Takes out the segments that nothing refers to and recovery would not replay, and answers
-    /// them: full, without a live block or retained entry, before hot segment `replayed_from`.
-    /// They must not be in the checkpoint: after a crash they are as free as they were before it.
+    /// Removes and returns the segments that nothing refers to and recovery would not replay: full,
+    /// without a live block or retained entry, and before hot segment `replayed_from`. The
+    /// checkpoint must omit them, so that they are still free after a crash.
     pub(crate) fn drop_unreferenced(&mut self, replayed_from: u64) -> Vec<Unreferenced> {
         let mut dropped = Vec::new();
         for (number, slot) in self.segments.iter_mut().enumerate() {

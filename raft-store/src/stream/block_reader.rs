@@ -1,4 +1,4 @@
-//! The blocks of segments as recovery reads them: many at a time, and one by one where the disk refuses that.
+//! Reads segment blocks for recovery: many at a time, or one by one if the large read fails.
 
 use ballast_block::limits::{RECOVERY_READ_ATTEMPTS, RECOVERY_READ_BYTES};
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
@@ -13,7 +13,7 @@ pub(super) struct BlockReader<'a, F: File> {
     segment: SegmentNumber,
     first: u32,
     window: AlignedBuf,
-    /// By block of the window: whether the disk gave it.
+    /// For each block of the window, whether it could be read.
     readable: Vec<bool>,
     pub(super) blocks_read: u64,
 }
@@ -38,7 +38,7 @@ impl<'a, F: File> BlockReader<'a, F> {
     }
 
     async fn fill(&mut self, segment: SegmentNumber, block: u32) {
-        // A look at a header alone does not need the rest.
+        // Do not read ahead for a segment header.
         let most = if block == 0 { 1 } else { RECOVERY_READ_BYTES / BLOCK_SIZE };
         let blocks = (self.geometry.segment_blocks - block).min(most as u32);
         let place = self.geometry.place(segment, block);
@@ -57,8 +57,8 @@ impl<'a, F: File> BlockReader<'a, F> {
         }
     }
 
-    /// Reads a block again and again while the disk refuses, for the next [`Self::block`]. For those on which the end
-    /// of the stream depends: an error that passes must not look like a torn write.
+    /// Retries an unreadable block ahead of the next [`Self::block`]. Used for blocks that decide
+    /// where the stream ends: a transient error must not look like a torn write.
     pub(super) async fn insist(&mut self, segment: SegmentNumber, block: u32) {
         for _ in 1..RECOVERY_READ_ATTEMPTS {
             if block >= self.geometry.segment_blocks || self.block(segment, block).await.is_some() {

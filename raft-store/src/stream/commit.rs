@@ -56,7 +56,7 @@ pub enum CommitCheckpointError {
     PoolFailed(#[from] PoolFailed),
 }
 
-/// What a checkpoint did.
+/// The result of a checkpoint.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Committed {
     /// Its number.
@@ -68,8 +68,8 @@ pub struct Committed {
 }
 
 impl<E: Env> StreamSet<E> {
-    /// Captures the streams and segments at this moment. The caller captures its own state in the
-    /// same breath, without an await in between.
+    /// Captures the streams and segments at this moment. The caller must capture its own state with
+    /// no await in between.
     pub fn freeze(&self) -> FrozenSegments {
         let shared = self.shared();
         let starts = StreamId::ALL.map(|stream| shared.queue(stream).borrow_mut().freeze());
@@ -94,7 +94,7 @@ impl<E: Env> StreamSet<E> {
 
     /// Makes a checkpoint of `frozen` with `body`, which describes the caller's state at the same
     /// moment and may refer to pages appended to the meta stream until now. Then frees what
-    /// nothing durable refers to any more. Goes on to its end if the future is dropped.
+    /// nothing durable refers to any more. Completes even if the future is dropped.
     ///
     /// # Errors
     /// [`CommitCheckpointError`]; the checkpoint before stays valid.
@@ -114,7 +114,7 @@ impl<E: Env> StreamSet<E> {
         shared.env.spawn(async move {
             let result = streams.commit(frozen, body).await;
             streams.shared().committing.set(false);
-            // Who asked may have gone.
+            // The caller may have stopped waiting.
             let _gone = send.send(result);
         });
         receive.await.unwrap_or_else(|_| Err(closed().into()))
@@ -162,7 +162,7 @@ impl<E: Env> StreamSet<E> {
         Ok(Committed { checkpoint: committed, bytes: length, freed })
     }
 
-    /// Changes both superblocks, durably; answers what was there before. One change at a time.
+    /// Durably changes both superblocks, one change at a time. Returns the previous superblock.
     async fn rewrite_superblocks(
         &self,
         change: impl FnOnce(&mut Superblock),
@@ -177,8 +177,8 @@ impl<E: Env> StreamSet<E> {
         Ok(shared.superblock.replace(superblock))
     }
 
-    /// Fails the pool if somebody else has written its superblocks: a process on another machine that has
-    /// the same disk, where no lock holds it off. What can't be read proves nothing.
+    /// Fails the pool if another process has written its superblocks. No lock keeps out a process
+    /// on another machine that shares the disk. An unreadable copy proves nothing.
     async fn check_own(&self) -> Result<(), PoolFailed> {
         let shared = self.shared();
         for offset in SUPERBLOCK_OFFSETS {
@@ -203,7 +203,7 @@ impl<E: Env> StreamSet<E> {
         shared.check_failed()
     }
 
-    /// The marks that tell this pool's past from any other (hazard F5).
+    /// The marks that identify this pool's history (hazard F5).
     pub fn lineage(&self) -> Lineage {
         self.shared().superblock.borrow().lineage
     }
@@ -226,8 +226,8 @@ impl<E: Env> StreamSet<E> {
         self.rewrite_superblocks(settle).await.map(drop)
     }
 
-    /// Offers a new mark, durably, and answers the boot counter that goes with it: a higher one, as if
-    /// the pool had been opened anew. One that is on offer already stays.
+    /// Durably offers a new mark, and returns its boot counter, which is raised as if the pool had
+    /// been reopened. If an offer is already pending, keeps that one.
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -245,13 +245,13 @@ impl<E: Env> StreamSet<E> {
         Ok(self.shared().superblock.borrow().boot_counter)
     }
 
-    /// The feature level that both superblocks say.
+    /// The feature level recorded in both superblocks.
     pub fn level(&self) -> Level {
         self.shared().superblock.borrow().level
     }
 
-    /// Makes both superblocks say a level, so that programs that do not know it refuse the pool. Never
-    /// lowers it.
+    /// Raises the level in both superblocks, so that versions that do not know it refuse the pool.
+    /// Never lowers it.
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -315,7 +315,7 @@ fn allocate<E: Env>(
     Ok(segments)
 }
 
-/// Writes the pieces back to back; answers their length and checksum.
+/// Writes the pieces back to back; returns their length and checksum.
 async fn write_body<E: Env>(
     shared: &Shared<E>,
     checkpoint: u64,
@@ -358,7 +358,7 @@ impl Pieces<'_> {
         self.pieces.iter().map(Bytes::len).sum::<usize>() == self.at
     }
 
-    /// Fills the buffer from its start; answers how much there was.
+    /// Fills the buffer from its start. Returns the number of bytes copied.
     fn fill(&mut self, buffer: &mut [u8]) -> usize {
         let mut used = 0;
         while used < buffer.len() {
@@ -376,7 +376,7 @@ impl Pieces<'_> {
     }
 }
 
-/// Tells what the segment is to whoever looks at the bare disk.
+/// The header of a checkpoint segment, which identifies it to readers of the raw disk.
 fn body_header<E: Env>(
     shared: &Shared<E>,
     checkpoint: u64,
@@ -400,13 +400,13 @@ fn body_header<E: Env>(
     block.freeze()
 }
 
-/// Both copies, one after the other: only then is the older checkpoint given up.
+/// Writes both copies, one after the other. Only then may the older checkpoint be dropped.
 async fn write_superblocks<E: Env>(
     shared: &Shared<E>,
     superblock: &Superblock,
 ) -> Result<(), PoolFailed> {
     let block = encoded(superblock);
-    // Which one goes first alternates: both are equally good before.
+    // Alternate which copy goes first: both are equally valid beforehand.
     let first = (superblock.generation % 2) as usize;
     for copy in [first, 1 - first] {
         let place = Place::from_offset(SUPERBLOCK_OFFSETS[copy]);

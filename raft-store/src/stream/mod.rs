@@ -1,8 +1,9 @@
 //! The streams of a pool: append, group commit, durable watermark, reads, checkpoints, recovery.
 //! Write path: step 5 (append).
 //!
-//! Owns what lies between the log and the disk. Of what a record means it knows only whether that can
-//! be read without the payload.
+//! This is the layer between the log (`raft-store/src/log/append.rs`) and the disk
+//! (`env/src/linux/disk.rs`). All it knows about a record's meaning is whether the record can be
+//! interpreted without its payload.
 
 mod block_reader;
 mod commit;

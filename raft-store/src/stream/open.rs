@@ -28,7 +28,7 @@ use crate::format::superblock::{DecodeSuperblockError, Features, Superblock};
 use crate::format::{PoolGeometry, SegmentNumber};
 use crate::segment::{DecodeTableError, SegmentState, SegmentTable};
 
-/// What an open pool is.
+/// The identity and layout of an open pool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoolInfo {
     /// The cluster that it belongs to.
@@ -37,10 +37,10 @@ pub struct PoolInfo {
     pub pool: PoolId,
     /// The node that it belongs to.
     pub node: NodeId,
-    /// How often it was opened, this time included. Peers compare it: one that is not newer than
-    /// they know means that the disk was rolled back (hazard F5).
+    /// Raised at every open and with every new mark. If it is not above the value that peers know,
+    /// the disk was rolled back (hazard F5).
     pub boot_counter: u64,
-    /// Its division.
+    /// The pool's geometry.
     pub geometry: PoolGeometry,
     /// Its features.
     pub features: Features,
@@ -54,24 +54,25 @@ pub struct Opened<E: Env> {
     pub checkpoint_body: Option<Bytes>,
     /// The records since, in order.
     pub replay: Vec<Replayed>,
-    /// What was not as it was written.
+    /// The damage found.
     pub findings: Vec<Finding>,
     /// Bytes of the hot stream that were read.
     pub bytes_read: u64,
 }
 
-/// Opening a pool was refused or failed. Nothing was changed, but for `Io`.
+/// Opening a pool was refused or failed. The pool is unchanged, except possibly after `Io`.
 #[derive(Debug, Error)]
 pub enum OpenStoreError {
-    /// The disk answered with an error.
+    /// The disk returned an error.
     #[error("can't open pool: {0}")]
     Io(#[from] std::io::Error),
-    /// It is no pool.
+    /// The file is not a pool.
     #[error(
         "no Ballast superblock: another disk, one that was never formatted, or a pool whose beginning is damaged; format it only if nothing on it is needed"
     )]
     NotAPool,
-    /// It was a pool. It is never made anew: its replicas must be replaced (hazard F5).
+    /// Both superblocks are damaged. The pool is never recreated: its replicas must be replaced
+    /// (hazard F5).
     #[error(
         "both superblocks are damaged ({first}; {second}): give this pool up with `ballastctl pool replace`; its replicas are brought back from the other nodes"
     )]
@@ -81,13 +82,13 @@ pub enum OpenStoreError {
         /// What is wrong with the second.
         second: DecodeSuperblockError,
     },
-    /// Made by a newer program.
+    /// Made by a newer version.
     #[error("pool needs a newer program ({0}): upgrade this node")]
     NewerProgram(String),
     /// The two superblocks are of different pools.
     #[error("the superblocks are of two pools, {0} and {1}: find out how before you touch it")]
     TwoPools(PoolId, PoolId),
-    /// Another cluster's.
+    /// The pool belongs to another cluster.
     #[error("pool is of cluster {found}, not of {expected}")]
     WrongCluster {
         /// Its cluster.
@@ -95,7 +96,7 @@ pub enum OpenStoreError {
         /// The cluster expected.
         expected: ClusterId,
     },
-    /// Another node's.
+    /// The pool belongs to another node.
     #[error("pool is of {found}, not of {expected}: a disk moves with its node's number")]
     WrongNode {
         /// Its node.
@@ -130,15 +131,15 @@ pub enum OpenStoreError {
     /// The checkpoint's table of segments is not one of this pool.
     #[error(transparent)]
     Table(#[from] DecodeTableError),
-    /// The hot stream goes on in a segment that the checkpoint needs.
+    /// The hot stream continues in a segment that the checkpoint needs.
     #[error(
         "{segment} is claimed by the hot stream and by the checkpoint: report this, touch nothing"
     )]
     SegmentInUse {
-        /// Which.
+        /// The segment.
         segment: SegmentNumber,
     },
-    /// The hot stream can't be judged.
+    /// Recovery can't interpret the hot stream.
     #[error("hot stream: {0}")]
     Stream(#[from] ScanError),
 }
@@ -146,7 +147,7 @@ pub enum OpenStoreError {
 /// Opens a pool, locks it, recovers its streams and raises its boot counter.
 ///
 /// # Errors
-/// [`OpenStoreError`]; a pool that can't be understood whole is refused, never re-made.
+/// [`OpenStoreError`]; a pool that can't be fully understood is refused, never re-made.
 pub async fn open<E: Env>(
     env: E,
     path: &Path,
@@ -172,7 +173,7 @@ pub async fn open<E: Env>(
     Ok(Opened { streams, checkpoint_body: body, replay, findings, bytes_read })
 }
 
-/// Whose pool it is, to open it as what it says to be.
+/// Reads a pool's identity, so that the caller can open it without knowing that beforehand.
 ///
 /// # Errors
 /// [`OpenStoreError`].
@@ -185,7 +186,7 @@ pub async fn identify<E: Env>(env: &E, path: &Path) -> Result<PoolExpectation, O
 
 /// What a pool holds, read without changing it.
 pub struct Inspected {
-    /// What it is; the boot counter is that of the last open.
+    /// The pool's identity and layout; the boot counter is that of the last open.
     pub info: PoolInfo,
     /// Number of the last checkpoint; 0 = none yet.
     pub checkpoint: u64,
@@ -199,7 +200,7 @@ pub struct Inspected {
     pub segments: SegmentTable,
     /// The records since the checkpoint.
     pub replay: Vec<Replayed>,
-    /// What is not as it was written.
+    /// The damage found.
     pub findings: Vec<Finding>,
 }
 
@@ -241,8 +242,7 @@ impl PoolInfo {
     }
 }
 
-/// All that can be learnt of a pool without writing to it; the superblock has the next boot
-/// counter.
+/// The result of the read-only part of recovery. The superblock already has the next boot counter.
 struct Recovered {
     superblock: Superblock,
     table: SegmentTable,
@@ -306,7 +306,7 @@ async fn read_body<F: File>(
     Ok(Some(Bytes::from(body)))
 }
 
-/// Takes over the table of segments; answers what the layer above put into the body.
+/// Loads the segment table. Returns the part of the body that belongs to the layer above.
 fn load_body(
     table: &SegmentTable,
     superblock: &Superblock,
@@ -329,9 +329,8 @@ fn load_body(
     Ok(Some(above))
 }
 
-/// Writes the batches that are not proven once more, byte by byte the same: they may have been
-/// read from a cache of the disk that a power loss would still empty, and count from now on. Payload
-/// that can't be read stays as it is.
+/// Rewrites, unchanged, the batches not proven durable. They count from now on, but may have been
+/// read from a volatile disk cache. Unreadable payload is left as it is.
 async fn make_tail_durable<F: File>(
     file: &F,
     scan: &Scan,
@@ -361,7 +360,7 @@ async fn make_tail_durable<F: File>(
                 most = 1;
                 continue;
             }
-            // Its record says so already.
+            // The record is already marked as damaged.
             Err(_) if is_damaged_payload(scan, block) => {}
             Err(error) => return Err(error.into()),
         }
@@ -384,8 +383,8 @@ fn is_damaged_payload(scan: &Scan, block: u32) -> bool {
     })
 }
 
-/// Enters the segments of the replayed stream into the table. What lives in them by the
-/// checkpoint's word under another use would be lost: refused.
+/// Enters the segments of the replayed stream into the table. Refuses a segment in which the
+/// checkpoint has live data of another use, because that data would be lost.
 fn claim_walked(
     table: &SegmentTable,
     scan: &Scan,
@@ -451,7 +450,7 @@ fn queue_starts(superblock: &Superblock, scan: &Scan) -> [QueueStart; 3] {
         last_crc: before.map_or(0, |batch| batch.crc),
         in_doubt: scan.is_in_doubt(),
     };
-    // Nobody follows the other two: what came after the checkpoint is given up.
+    // The cold and meta streams are not replayed: their data after the checkpoint is dropped.
     let other = |index: usize| QueueStart {
         planned: None,
         segment_sequence: superblock.starts[index].segment_sequence + 1,

@@ -1,7 +1,9 @@
 //! The batches of one stream that are not durable yet. Write path: step 5 (append).
 //!
-//! Owns where the next record goes, and the payloads above the durable watermark. Never does I/O:
-//! the writer takes what is waiting and says when it is durable.
+//! Decides where the next record goes, and holds the payloads above the durable watermark. Does no
+//! I/O: records come from `raft-store/src/stream/set.rs`, are encoded by
+//! `raft-store/src/format/batch.rs`, and go back to the stream's writer, which reports when they
+//! are durable.
 
 use std::collections::VecDeque;
 
@@ -57,7 +59,7 @@ struct Batch {
 
 impl Batch {
     /// Completes the header, now that its disk write is known, and adds the batch to that write.
-    /// Answers the header's checksum.
+    /// Returns the header's checksum.
     fn seal(
         &mut self,
         stream: StreamId,
@@ -100,9 +102,9 @@ pub(super) struct DiskWrite {
     pub(super) last: u64,
     /// It consists of one empty batch.
     pub(super) is_seal: bool,
-    /// Its first part is the header of a segment, which must not be there before all else is.
+    /// The first part is a segment header that must reach the disk after all other parts.
     pub(super) header_last: bool,
-    /// Parts of its first batch, with such a header.
+    /// Number of parts in the first batch, including any segment header.
     pub(super) first_parts: usize,
 }
 
@@ -125,7 +127,7 @@ pub(super) struct Queue {
     pool: PoolId,
     segment_blocks: u32,
     cursor: Option<Cursor>,
-    /// The segment to open next: bespoken, its number known to recovery.
+    /// The segment to open next. It is reserved, and recovery knows its number.
     planned: Option<SegmentNumber>,
     next_segment_sequence: u64,
     next_sequence: u64,
@@ -147,8 +149,8 @@ pub(super) struct QueueStart {
     pub(super) sequence: u64,
     pub(super) last_ops: Vec<(ReplicaId, u64)>,
     pub(super) last_crc: u32,
-    /// Whether payload before it may never have been whole. The batches that come first say so; the header
-    /// of their segment alone would prove the contrary.
+    /// Whether earlier payload may never have been fully written. The first new batches record that
+    /// doubt; their segment's header alone would wrongly prove the payload durable.
     pub(super) in_doubt: bool,
 }
 
@@ -176,7 +178,7 @@ impl Queue {
         }
     }
 
-    /// Queues a record; answers where it will lie. On an error nothing is queued.
+    /// Queues a record; returns where it will lie. On an error nothing is queued.
     pub(super) fn append(
         &mut self,
         table: &SegmentTable,
@@ -219,10 +221,10 @@ impl Queue {
         Ok(Appended { place, header, at })
     }
 
-    /// Queues an empty batch behind the last write: proof that it was durable.
+    /// Queues a seal: an empty batch that proves the previous write durable.
     pub(super) fn append_seal(&mut self, table: &SegmentTable, buffers: &BufferPool) {
         assert!(self.batches.is_empty());
-        // Without room for it there is no proof; that is a lesser evil than to use the reserve.
+        // Without space, skip the seal: lacking the proof is better than using the reserve.
         if self.evict(table, SpaceClass::Normal, 0).is_ok() {
             self.open_batch(buffers);
         }
@@ -240,7 +242,7 @@ impl Queue {
             && batch.at.block + 1 + payload <= self.segment_blocks
     }
 
-    /// Nothing more is added to the last batch.
+    /// Closes the last batch to further records.
     fn close_batch(&mut self) {
         let Some(batch) = self.batches.back_mut().filter(|batch| !batch.closed) else { return };
         batch.closed = true;
@@ -261,7 +263,7 @@ impl Queue {
         }
         let out_of_space = AppendError::OutOfSpace { class };
         let reserve = || table.allocate(class, SegmentState::Reserved(self.stream));
-        // Only the hot stream is followed by recovery, so only it bespeaks segments.
+        // Recovery follows only the hot stream, so only that stream reserves its next segment.
         let is_hot = self.stream == StreamId::Hot;
         let planned = match self.planned {
             Some(planned) => planned,
@@ -324,12 +326,12 @@ impl Queue {
         Some(block.freeze())
     }
 
-    /// Blocks behind the last record in its segment.
+    /// Blocks left in the current segment after the last closed batch.
     pub(super) fn left_in_segment(&self) -> u32 {
         self.cursor.map_or(0, |cursor| self.segment_blocks - cursor.block)
     }
 
-    /// Takes what is waiting as one disk write. They stay in the queue until it is durable.
+    /// Takes waiting batches as one disk write. They stay in the queue until it is durable.
     pub(super) fn take_write(&mut self, table: &SegmentTable) -> Option<DiskWrite> {
         self.close_batch();
         let first = self.batches.front()?;
@@ -364,7 +366,7 @@ impl Queue {
         Some(write)
     }
 
-    /// All batches up to `last` are durable: answers who wanted to know.
+    /// Marks all batches up to `last` as durable, and returns their callbacks.
     pub(super) fn written(&mut self, last: u64) -> Vec<DurableCallback> {
         self.durable = last;
         let mut callbacks = Vec::new();
@@ -375,7 +377,7 @@ impl Queue {
         callbacks
     }
 
-    /// The pool failed: forgets what waits, answers who waits. Payloads stay readable.
+    /// Takes all waiting callbacks after the pool has failed. Payloads stay readable.
     pub(super) fn fail(&mut self) -> Vec<DurableCallback> {
         self.batches.iter_mut().flat_map(|batch| batch.callbacks.drain(..)).collect()
     }
@@ -393,7 +395,7 @@ impl Queue {
         at.0 <= self.durable
     }
 
-    /// Calls back when `at` is durable. `Err` gives the callback back: it is.
+    /// Registers `callback` for when `at` is durable. Returns it as `Err` if `at` already is.
     pub(super) fn on_durable(
         &mut self,
         at: StreamPosition,
@@ -408,7 +410,7 @@ impl Queue {
         Ok(())
     }
 
-    /// Ends the open batch, so that a checkpoint can lie between two. Answers where the next
+    /// Ends the open batch, so that a checkpoint can lie between two. Returns where the next
     /// batch will start.
     pub(super) fn freeze(&mut self) -> StreamStart {
         self.close_batch();

@@ -1,4 +1,4 @@
-//! What is appended to a stream, and what comes back of it.
+//! Types for appending records to a stream and for replaying them.
 
 use ballast_block::ReplicaId;
 use bytes::Bytes;
@@ -49,7 +49,7 @@ pub enum AppendError {
 pub struct PoolFailed {
     /// What was being written, and where.
     pub operation: String,
-    /// The disk's answer.
+    /// The disk's error.
     pub problem: String,
 }
 
@@ -74,7 +74,7 @@ pub enum PayloadState {
     /// Damaged, and a later write proves that it was durable once: the record stands, the payload
     /// is to be fetched from a peer (row R2 of the decision table).
     Damaged,
-    /// Damaged, and nothing proves that it ever was whole: the write was torn by a crash, or was
+    /// Damaged, with no proof that it was ever durable: either a crash tore the write, or it was
     /// acknowledged and has rotted since (row R5).
     Doubtful,
 }
@@ -82,9 +82,9 @@ pub enum PayloadState {
 /// A record read back from a stream.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Replayed {
-    /// What it is.
+    /// The kind of record.
     pub kind: RecordKind,
-    /// Whose it is.
+    /// The owning replica.
     pub replica: ReplicaId,
     /// The replica's operation number.
     pub op: u64,

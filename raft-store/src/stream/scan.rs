@@ -1,15 +1,15 @@
 //! Reading the hot stream back when a pool is opened.
 //!
-//! Owns the decision what of the stream counts. Never writes. One write is in flight at a time, so
+//! Decides which batches count. Never writes. One write is in flight at a time, so
 //! a batch whose `write_first` is above *n* proves that batch *n* was durable, and so does the
 //! header of a later segment.
 //!
-//! | row | found in place of batch *n* | behind it | decision |
+//! | row | found in place of batch *n* | after it | decision |
 //! |---|---|---|---|
 //! | R1 | whole | - | replayed |
 //! | R2 | header whole, payload damaged | proof that *n* was durable | replayed; the payload is damaged and must come from a peer |
 //! | R3 | no whole header | proof that *n* was durable | lost: the replicas that the next header lists, or all that can't be shown to be whole, are suspect |
-//! | R4 | header damaged, or payload without which a record says nothing | no such proof | torn, never acknowledged: it and all behind it are dropped, the stream goes on in a fresh segment |
+//! | R4 | header damaged, or payload that a record needs for decoding | no such proof | torn, never acknowledged: it and all after it are dropped, the stream continues in a fresh segment |
 //! | R5 | header whole, payload of writes damaged | no such proof | replayed; torn, or acknowledged and rotten since: the peers know |
 
 use ballast_block::limits::BATCH_WRITE_BYTES_MAX;
@@ -29,15 +29,15 @@ use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};
 use crate::place::Place;
 
-/// The stream holds what this program can't judge.
+/// Why recovery can't interpret the stream.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ScanError {
-    /// Written by a newer program.
+    /// Written by a newer version.
     #[error("{place}: {error}")]
     NewerProgram {
         /// The block.
         place: Place,
-        /// What it needs.
+        /// The unknown version or record kind.
         error: DecodeBatchError,
     },
     /// More of the stream's end can't be read than one write could have torn: the disk is failing,
@@ -46,9 +46,9 @@ pub enum ScanError {
         "{blocks} blocks at the end of the stream, from {place} on, can't be read: check the disk"
     )]
     Unreadable {
-        /// The first.
+        /// The first block.
         place: Place,
-        /// How many.
+        /// Number of unreadable blocks.
         blocks: usize,
     },
     /// No record names the segment that follows: the stream could not be followed again.
@@ -69,20 +69,20 @@ pub enum ScanError {
     },
 }
 
-/// So few unreadable blocks may always be what a power loss left of a write.
+/// Up to this many unreadable blocks are always accepted as the result of a torn write.
 const UNREADABLE_MIN: usize = 64;
 
-/// A batch that counts.
+/// A batch that recovery accepts.
 #[derive(Clone, Debug)]
 pub(crate) struct ScannedBatch {
     pub(crate) batch: Batch,
-    /// By record: whether its payload is whole.
+    /// For each record, whether its payload is intact.
     pub(crate) payload_good: Vec<bool>,
 }
 
 impl ScannedBatch {
-    /// Whether all that it says can be read without the payload that is damaged. A write's terms and
-    /// checksums are in the header.
+    /// Whether every record can be interpreted without its damaged payload. A write can, because
+    /// its terms and checksums are in the header.
     fn can_stand(&self) -> bool {
         let mut records = self.batch.records.iter().zip(&self.payload_good);
         records.all(|(record, good)| *good || can_stand(record))
@@ -103,7 +103,7 @@ pub(crate) struct WalkedSegment {
     pub(crate) next: Option<SegmentNumber>,
 }
 
-/// What was found.
+/// The result of a scan.
 #[derive(Debug, Default)]
 pub(crate) struct Scan {
     pub(crate) batches: Vec<ScannedBatch>,
@@ -111,16 +111,16 @@ pub(crate) struct Scan {
     pub(crate) findings: Vec<Finding>,
     /// Number of the next batch.
     pub(crate) sequence: u64,
-    /// The segment to go on in, and its number in the stream.
+    /// The segment in which the stream continues, and its number in the stream.
     pub(crate) planned: SegmentNumber,
     pub(crate) segment_sequence: u64,
-    /// Batches below were durable before the last write began.
+    /// Batches below this number were durable before the last write began.
     pub(crate) proven: u64,
     pub(crate) blocks_read: u64,
 }
 
 impl Scan {
-    /// Whether the last write lacks payload that may never have been whole (row R5).
+    /// Whether the last write has damaged payload that may never have been fully written (row R5).
     pub(crate) fn is_in_doubt(&self) -> bool {
         let mut last = self.batches.iter().filter(|it| it.batch.fields.sequence >= self.proven);
         last.any(|scanned| scanned.payload_good.contains(&false))
@@ -132,10 +132,10 @@ struct Successor {
     walked: WalkedSegment,
     /// Its first batch; unknown when both the header and that batch are lost.
     first: Option<u64>,
-    /// Where to go on reading.
+    /// The block at which reading continues.
     block: u32,
     sequence: u64,
-    /// Batches below it are proven by it.
+    /// This segment proves that batches below this number were durable.
     proven: u64,
     previous: Vec<(ReplicaId, u64)>,
     header_lost: bool,
@@ -148,15 +148,15 @@ pub(crate) struct Scanner<'a, F: File> {
     scan: Scan,
     /// The next batch expected.
     expected: u64,
-    /// Checksum of the header before it, where that was read.
+    /// Checksum of the previous batch header, if that was read.
     previous_crc: Option<u32>,
 }
 
 /// How the walk through one segment ended.
 enum SegmentEnd {
-    /// The next one goes on.
+    /// The stream continues in the next segment.
     Continues,
-    /// Here ends the stream.
+    /// The stream ends here.
     Tail,
 }
 
@@ -217,7 +217,7 @@ impl<'a, F: File> Scanner<'a, F> {
         }
     }
 
-    /// Goes on in a segment, if that is where the next batch must be. Notes what was lost before.
+    /// Enters a segment if the stream continues there, and notes any batches lost before it.
     fn enter(&mut self, entered: &Successor) -> Result<bool, ScanError> {
         let segment = entered.walked.segment;
         if entered.sequence < self.expected {
@@ -297,8 +297,8 @@ impl<'a, F: File> Scanner<'a, F> {
         }
     }
 
-    /// A torn write leaves a limited trace. A disk that reads nothing any more must not pass for
-    /// one: all that was acknowledged would be forgotten.
+    /// Fails if more blocks are unreadable than a torn write can explain. Mistaking a failing disk
+    /// for a torn write would drop acknowledged data.
     async fn check_readable(
         &mut self,
         walked: &WalkedSegment,
@@ -318,7 +318,7 @@ impl<'a, F: File> Scanner<'a, F> {
         Ok(())
     }
 
-    /// Row R1, or R2: its payload is looked at.
+    /// Accepts a batch and verifies its payload (row R1 or R2). Returns the block after it.
     async fn accept(&mut self, walked: &WalkedSegment, block: u32, batch: Batch) -> u32 {
         let mut payload_good = Vec::with_capacity(batch.records.len());
         for record in &batch.records {
@@ -370,7 +370,7 @@ impl<'a, F: File> Scanner<'a, F> {
         Ok(belongs.then_some(batch))
     }
 
-    /// The later batches of this segment behind a block that is not the expected one.
+    /// Searches the rest of the segment for later batches, when `block` is not the expected one.
     async fn behind(
         &mut self,
         walked: &WalkedSegment,
@@ -389,8 +389,8 @@ impl<'a, F: File> Scanner<'a, F> {
         Ok(found)
     }
 
-    /// Whether a write of this use of the segment left anything at `block`, or behind it: tells a
-    /// torn tail from a clean end.
+    /// Whether this use of the segment left anything at `block`. That distinguishes a torn tail
+    /// from a clean end.
     async fn holds_something(&mut self, walked: &WalkedSegment, block: u32) -> bool {
         if block >= self.geometry.segment_blocks {
             return false;
@@ -464,10 +464,11 @@ impl<'a, F: File> Scanner<'a, F> {
             });
             successor.proven = successor.proven.max(fields.write_first);
         }
-        // Its header is written with the first batch: where that block can be read, and is none, nothing was.
+        // The header is written with the first batch. If its block is readable and holds no header,
+        // nothing was written here.
         let is_open = found.is_none() && self.reader.block(segment, 0).await.is_none();
         if is_open && unread > UNREADABLE_MIN {
-            // Whether the stream went on there can't be told, and all behind it would be forgotten.
+            // The stream may have continued here, and stopping would drop everything after it.
             let place = self.geometry.place(segment, 1);
             return Err(ScanError::Unreadable { place, blocks: unread });
         }
@@ -526,13 +527,14 @@ fn last_sequence(batch: &Batch) -> u64 {
     batch.fields.sequence
 }
 
-/// A whole batch header, `None` for anything else, an error for what only a newer program knows.
+/// Decodes an intact batch header. Returns `None` for other blocks, and an error for a header of a
+/// newer version.
 fn decode_batch(
     bytes: &[u8],
     place: Place,
     (tag, segment, block): (u64, SegmentNumber, u32),
 ) -> Result<Option<Batch>, ScanError> {
-    // Most blocks are payload: no copy of those.
+    // Most blocks are payload; avoid copying them.
     if !may_be_header(bytes) {
         return Ok(None);
     }

@@ -1,4 +1,8 @@
-//! The streams of an open pool. Write path: step 5 (append).
+//! The streams of an open pool. Write path: step 5 (append). Also the disk access of a read.
+//!
+//! A record comes from `raft-store/src/replica/core.rs` and waits in
+//! `raft-store/src/stream/queue.rs`. A read comes from `raft-store/src/replica/read.rs`. Both
+//! continue in `env/src/linux/disk.rs`.
 //!
 //! Owns the writers (one write in flight per stream), the durable watermark, reads of blocks, and
 //! the pool's failure. Never decides what a record means; never retries a write (hazard 22).
@@ -33,14 +37,14 @@ use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 /// A block could not be read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ReadError {
-    /// The disk answered with an error. The data may be fetched from a peer.
+    /// The disk returned an error. The data may be fetched from a peer.
     #[error("can't read {count} blocks at {place}: {problem}")]
     Disk {
         /// First block.
         place: Place,
         /// Number of blocks.
         count: u32,
-        /// The disk's answer.
+        /// The disk's error.
         problem: String,
     },
     /// The pool has failed and these blocks were not durable.
@@ -48,8 +52,8 @@ pub enum ReadError {
     PoolFailed(#[from] PoolFailed),
 }
 
-/// The streams of an open pool. A cheap handle: clones share everything. The writers end with the
-/// last one.
+/// The streams of an open pool. A cheap handle: clones share everything. The writers stop when the
+/// last handle is dropped.
 pub struct StreamSet<E: Env> {
     shared: Rc<Shared<E>>,
     _writers: Rc<Vec<OwnedTask>>,
@@ -70,7 +74,7 @@ pub(super) struct Shared<E: Env> {
     pub(super) table: Rc<SegmentTable>,
     streams: [Stream; 3],
     failed: watch::Sender<Option<PoolFailed>>,
-    /// As both copies on disk stand.
+    /// The current content of both copies on disk.
     pub(super) superblock: RefCell<Superblock>,
     /// One change of the superblocks at a time.
     pub(super) superblock_writes: tokio::sync::Mutex<()>,
@@ -122,7 +126,7 @@ impl<E: Env> StreamSet<E> {
         &self.shared
     }
 
-    /// What the pool is.
+    /// The pool's identity and layout.
     pub fn info(&self) -> &PoolInfo {
         &self.shared.info
     }
@@ -142,9 +146,9 @@ impl<E: Env> StreamSet<E> {
         &self.shared.table
     }
 
-    /// Queues a record and answers where it will lie. The payload, whole blocks, is not copied if
+    /// Queues a record and returns where it will lie. The payload, whole blocks, is not copied if
     /// it is block-aligned in memory; its blocks are live from now on. `crcs`: one CRC-32 per
-    /// block of payload, or empty to have them taken here.
+    /// block of payload, or empty to compute them here.
     ///
     /// # Errors
     /// [`AppendError`]; nothing was queued.
@@ -190,7 +194,7 @@ impl<E: Env> StreamSet<E> {
     pub async fn durable(&self, stream: StreamId, at: StreamPosition) -> Result<(), PoolFailed> {
         let (send, receive) = oneshot::channel();
         let callback = move |result| {
-            // Who waits may have gone.
+            // The caller may have stopped waiting.
             let _gone = send.send(result);
         };
         self.on_durable(stream, at, Box::new(callback));
@@ -226,7 +230,7 @@ impl<E: Env> StreamSet<E> {
     }
 
     /// Fills `buffer` with `count` blocks from `place`: from the disk, and above the durable
-    /// watermark from memory. Checks no checksum. The segment stays until it is done.
+    /// watermark from memory. Checks no checksum. Pins the segment meanwhile.
     ///
     /// # Errors
     /// [`ReadError`].
@@ -270,12 +274,12 @@ impl<E: Env> StreamSet<E> {
         self.shared.table.pin(place)
     }
 
-    /// Whether the disk is to hear what is free.
+    /// Whether free segments should be discarded on this disk.
     pub(crate) fn wants_discards(&self) -> bool {
         self.shared.file.wants_discards()
     }
 
-    /// Lets the disk forget what a segment holds, which nobody may take meanwhile.
+    /// Discards a segment. The caller must keep it from being allocated meanwhile.
     pub(crate) async fn discard_segment(&self, segment: SegmentNumber) -> std::io::Result<()> {
         let geometry = self.shared.table.geometry();
         let start = geometry.place(segment, 0).offset();
@@ -309,8 +313,8 @@ impl<E: Env> StreamSet<E> {
         Ok(())
     }
 
-    /// Stops the pool: appends and waiters answer an error from now on. What is not durable may
-    /// be lost; [`StreamSet::flush`] goes before.
+    /// Stops the pool: appends and waiters get an error from now on. Data that is not durable may
+    /// be lost, so call [`StreamSet::flush`] first.
     pub fn close(&self) {
         self.shared.fail(closed());
     }
@@ -342,7 +346,7 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// The pool takes no more writes; everyone who waits hears it, in order.
+    /// Fails the pool: it takes no more writes, and all waiters get the error, in order.
     pub(super) fn fail(&self, failed: PoolFailed) {
         if self.check_failed().is_err() {
             return;
@@ -377,9 +381,9 @@ impl<E: Env> Shared<E> {
         self.check_failed()
     }
 
-    /// Writes batches that open a segment from the back: first all but the first one, then that, then the
-    /// segment's header. The first batch says that all before it is durable, and what the others say of
-    /// that has to be there with it.
+    /// Writes the batches that open a segment back to front: the later batches, then the first,
+    /// then the segment header. The first batch implies that everything before it is durable, so
+    /// the doubts recorded in the later ones must be on disk by then.
     async fn write_backwards(
         &self,
         what: &str,
@@ -399,9 +403,9 @@ impl<E: Env> Shared<E> {
 }
 
 impl<E: Env> Shared<E> {
-    /// Returns when a write begun now has had its time. Only time in which this process ran
-    /// counts: it may have been stopped (SIGSTOP, a paused machine) while the disk answered, and
-    /// one stop costs one step at most.
+    /// Returns when a write begun now is overdue. Counts only time in which this process ran: it
+    /// may have been stopped (SIGSTOP, a paused machine) while the disk completed the write. Each
+    /// stop costs at most one step.
     async fn overdue(&self) {
         for _ in 0..DISK_WRITE_OVERDUE_MS / DISK_WRITE_OVERDUE_STEP_MS {
             self.env.sleep(Duration::from_millis(DISK_WRITE_OVERDUE_STEP_MS)).await;
@@ -414,7 +418,7 @@ async fn write_all<E: Env>(shared: Rc<Shared<E>>, id: StreamId) {
     let stream = shared.stream(id);
     let took = (id == StreamId::Hot)
         .then(|| metrics::histogram!("ballast_stage_seconds", "stage" => "disk"));
-    // A proof for what recovery accepted, too: the first write after an open names it.
+    // The batches that recovery accepted are proven by the first write after the open.
     let mut unproven = false;
     while shared.check_failed().is_ok() {
         let write = stream.queue.borrow_mut().take_write(&shared.table);

@@ -1,6 +1,7 @@
 //! The two superblocks of a pool that is being opened.
 //!
-//! Owns which of them counts, and what is refused by them alone. Never makes one anew.
+//! Picks the copy to use, and makes the checks that need only the superblock. Never creates a
+//! superblock from scratch.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
@@ -28,7 +29,7 @@ pub struct PoolExpectation {
 
 pub(super) type Copies = [Option<Superblock>; 2];
 
-/// Both copies, as far as they can be read; one at least.
+/// Reads both copies. Fails unless at least one is valid.
 pub(super) async fn read_superblocks<F: File>(
     file: &F,
 ) -> Result<(Copies, Vec<Finding>), OpenStoreError> {
@@ -69,7 +70,7 @@ pub(super) async fn read_superblocks<F: File>(
     Ok((copies.map(Result::ok), findings))
 }
 
-/// Whether this program can use the pool at all.
+/// Whether this version can use the pool at all.
 pub(super) fn check_usable(superblock: &Superblock, size: u64) -> Result<(), OpenStoreError> {
     let Features { ro_compat, incompat, .. } = superblock.features;
     let unknown = (incompat & !INCOMPAT_KNOWN, ro_compat & !RO_COMPAT_KNOWN);
@@ -107,25 +108,25 @@ pub(super) fn check_expected(
     Ok(())
 }
 
-/// The superblock that counts.
+/// The newer of the valid copies.
 pub(super) fn newest(copies: &Copies) -> Superblock {
     let one_at_least = "one copy at least was read";
     let newest = copies.iter().flatten().max_by_key(|copy| copy.generation);
     let mut superblock = newest.expect(one_at_least).clone();
-    // A counter that never reached both copies may have been used for nothing.
+    // Take the higher counter, although one that never reached both copies may be unused.
     let boots = copies.iter().flatten().map(|copy| copy.boot_counter);
     superblock.boot_counter = boots.max().expect(one_at_least);
     superblock
 }
 
-/// A mark that is neither none nor the last one.
+/// A random mark other than 0 and the settled mark.
 pub(super) fn fresh_mark(lineage: Lineage, random: u64) -> u64 {
     let candidates = [random, !random, random ^ 1];
     let fresh = candidates.into_iter().find(|&mark| mark != 0 && mark != lineage.settled);
     fresh.expect("of three different numbers at most two are taken")
 }
 
-/// Writes both copies, first the one whose loss costs nothing.
+/// Writes both copies, starting with the older or damaged one, whose loss costs nothing.
 pub(super) async fn raise_boot_counter<F: File>(
     file: &F,
     superblock: &mut Superblock,
@@ -138,7 +139,7 @@ pub(super) async fn raise_boot_counter<F: File>(
     superblock.features.incompat |= INCOMPAT_LINEAGE;
     let lineage = &mut superblock.lineage;
     if lineage.offered == lineage.settled {
-        // Never the mark of another start. One that is open stays: the cluster may have it.
+        // Each start offers its own mark, but a pending offer stays: the cluster may have it.
         lineage.offered = fresh_mark(*lineage, random);
     }
     for copy in [first, 1 - first] {

@@ -8,7 +8,7 @@ use super::record::Replayed;
 use crate::format::SegmentNumber;
 use crate::place::Place;
 
-/// Something that was not as it was written.
+/// Damage found by recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Finding {
     /// Row R4 of the decision table: a torn write, never acknowledged, was dropped.
@@ -22,17 +22,17 @@ pub enum Finding {
     PayloadDamaged {
         /// First block of the payload.
         place: Place,
-        /// Whose it is.
+        /// The owning replica.
         replica: ReplicaId,
         /// The record's operation number.
         op: u64,
     },
-    /// Row R5: the record is known; whether its payload ever was whole, its family's other replicas
-    /// know.
+    /// Row R5: the record is known; only the group's other replicas know whether its payload was
+    /// ever fully written.
     PayloadDoubtful {
         /// First block of the payload.
         place: Place,
-        /// Whose it is.
+        /// The owning replica.
         replica: ReplicaId,
         /// The record's operation number.
         op: u64,
@@ -46,9 +46,9 @@ pub enum Finding {
         /// Last operation of every replica in the lost batch: known when it was a single one.
         last_ops: Option<Vec<(ReplicaId, u64)>>,
     },
-    /// The header of a segment is damaged; its batches told what it said.
+    /// A segment's header is damaged; its contents were derived from the segment's batches.
     SegmentHeaderDamaged {
-        /// Which.
+        /// The segment.
         segment: SegmentNumber,
     },
     /// One of the two superblocks is damaged; it was written anew.
@@ -59,7 +59,7 @@ pub enum Finding {
 }
 
 impl Finding {
-    /// Whether it is what a power loss leaves of a write that was under way.
+    /// Whether a power loss during a write can explain this finding.
     pub fn is_torn(&self) -> bool {
         matches!(self, Finding::TornTail { .. } | Finding::PayloadDoubtful { .. })
     }
@@ -73,7 +73,7 @@ pub enum Suspicion {
         /// The last operation known to be lost.
         up_to: u64,
     },
-    /// Lost batches may have held records of it; nothing shows that they did not.
+    /// Lost batches may have held records of the replica; nothing proves otherwise.
     Unproven,
 }
 
@@ -105,7 +105,7 @@ pub fn suspects(
     suspects
 }
 
-/// Replicas whose operations do not run without a gap across the hole before batch `first`.
+/// Replicas whose operation numbers are not continuous across the batches lost from `first` on.
 fn unproven(first: u64, replay: &[Replayed], known: &BTreeMap<ReplicaId, u64>) -> Vec<ReplicaId> {
     let mut before = known.clone();
     let mut after: BTreeMap<ReplicaId, u64> = BTreeMap::new();

@@ -1,7 +1,7 @@
-//! Vote slots: the second place of every vote.
+//! Vote slots: the second copy of every vote.
 //!
-//! Owns the order of writes to one slot: a later vote never loses to an earlier one, also when the
-//! future that asked for the earlier one was dropped.
+//! Orders the writes to each slot: an earlier vote never overwrites a later one, even if the future
+//! that requested it was dropped.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -20,7 +20,7 @@ use crate::format::pool_tag;
 use crate::format::vote_slot::{DecodeVoteSlotError, SlotNumber, SlotState, VoteSlot};
 use crate::place::Place;
 
-/// Writes of vote slots that wait, by slot. A slot that is here has a task that writes it.
+/// Pending writes by vote slot. Every slot in the map has a writer task.
 #[derive(Default)]
 pub(super) struct VoteWriter {
     waiting: RefCell<BTreeMap<SlotNumber, VecDeque<Waiting>>>,
@@ -32,7 +32,7 @@ struct Waiting {
 }
 
 impl VoteWriter {
-    /// Answers whether nobody writes this slot yet.
+    /// Queues a write. Returns whether the slot has no writer task yet.
     fn queue(&self, waiting: Waiting) -> bool {
         let mut all = self.waiting.borrow_mut();
         let slot = waiting.slot.slot;
@@ -43,7 +43,7 @@ impl VoteWriter {
 }
 
 impl<E: Env> StreamSet<E> {
-    /// Writes a vote to its slot; durable when it returns. Goes on if the future is dropped.
+    /// Writes a vote to its slot; durable when it returns. Completes even if the future is dropped.
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -109,13 +109,13 @@ fn state_of(block: &[u8], pool: ballast_block::PoolId, slot: SlotNumber) -> Slot
         Err(DecodeVoteSlotError::NotASlot) if block.iter().all(|&byte| byte == 0) => {
             SlotState::Empty
         }
-        // What another user of the disk left, or a vote whose first bytes rotted: can't be told
-        // apart, and a slot that was never written is nobody's.
+        // Leftover data can't be distinguished from a vote whose first bytes rotted. A slot that
+        // was never written belongs to no replica.
         Err(_) => SlotState::Damaged,
     }
 }
 
-/// Writes what waits for a slot, one after the other.
+/// Performs a slot's pending writes in order.
 async fn write_slot<E: Env>(shared: Rc<Shared<E>>, slot: SlotNumber) {
     loop {
         let next = {
@@ -132,7 +132,7 @@ async fn write_slot<E: Env>(shared: Rc<Shared<E>>, slot: SlotNumber) {
         vote.encode(&mut block);
         let place = Place::from_offset(slot.offset());
         let result = shared.write("vote slot", place, vec![block.freeze()]).await;
-        // Who asked may have gone.
+        // The caller may have stopped waiting.
         let _gone = done.send(result);
     }
 }
