@@ -59,7 +59,7 @@ pub const PEER_PORT: u16 = 7700;
 /// How long a node that can't start waits before it tries again, as its supervisor would.
 const RESTART_PAUSE: Duration = Duration::from_secs(1);
 
-/// How often an empty disk is formatted, a second apart: longer than any fault of a disk lasts.
+/// Attempts to format an empty disk, a second apart: enough to outlast any disk fault.
 const FORMAT_TRIES: u32 = 30;
 
 /// The product.
@@ -70,15 +70,16 @@ struct Inner {
     sizes: Sizes,
     cluster: ClusterId,
     running: RefCell<BTreeMap<(NodeId, ShardId), Node<SimEnv>>>,
-    /// Further shards that have ended in a process that goes on.
+    /// Shards other than 0 that have exited while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
-    /// Pools that have applied a write which a crash tore: a read may meet it before it is repaired.
+    /// Pools that have applied a write which a crash tore: a read may meet it before it is
+    /// repaired.
     torn: RefCell<BTreeSet<(NodeId, ShardId)>>,
-    /// Pools that were made.
+    /// Pools that have been formatted.
     formatted: RefCell<BTreeSet<(NodeId, ShardId)>>,
-    /// Members of the cluster group to make the next first pools of nodes with.
+    /// The cluster group member id to use when a node's first pool is next formatted.
     replacements: RefCell<BTreeMap<NodeId, ReplicaId>>,
-    /// Checkpoints that were asked for: the shards take turns.
+    /// Number of checkpoints requested; used to rotate through the shards.
     checkpoints: Cell<u32>,
 }
 
@@ -128,12 +129,12 @@ impl Ballast {
         config
     }
 
-    /// The node that runs on machine `id` now, or its shard 0, if it got that far.
+    /// Shard 0 of the node on machine `id`, if it has finished starting.
     pub fn running(&self, id: NodeId) -> Option<Node<SimEnv>> {
         self.shard(id, ShardId(0))
     }
 
-    /// One shard of the node that runs on machine `id` now, if it got that far and has not ended.
+    /// One shard of the node on machine `id`, if it has finished starting and has not exited.
     pub fn shard(&self, id: NodeId, shard: ShardId) -> Option<Node<SimEnv>> {
         self.0.running.borrow().get(&(id, shard)).cloned()
     }
@@ -156,21 +157,21 @@ impl Ballast {
         Some(shard)
     }
 
-    /// The volume's member on machine `id`, if its shard got that far.
+    /// The volume's group member on machine `id`, if its shard has started it.
     pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup<SimEnv>> {
         let node = self.shard(id, self.shard_of(id, volume)?)?;
         let group_id = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.group_id;
         node.volume_group(group_id)
     }
 
-    /// The pool of a shard is gone from its machine, whose next start formats it anew; a first pool
-    /// with the member of the cluster group that the cluster gave to the node's next one.
+    /// Makes the machine's next start format a new pool for `shard`. For shard 0, `replacement` is
+    /// the cluster group member id that the cluster assigned to the new pool.
     pub fn reformat(&self, id: NodeId, shard: ShardId, replacement: Option<ReplicaId>) {
         self.0.formatted.borrow_mut().remove(&(id, shard));
         self.0.replacements.borrow_mut().extend(replacement.map(|member| (id, member)));
     }
 
-    /// Formats the pools at the machine's first start only: it is an act of an administrator.
+    /// Formats each pool once, as an administrator would, not at every start.
     async fn format(&self, env: &SimEnv) {
         let id = env.node();
         for shard in self.shards() {
@@ -179,9 +180,9 @@ impl Ballast {
             }
             let (config, bytes) = (self.config(id, shard), Some(self.0.sizes.pool_bytes));
             let replacement = self.0.replacements.borrow().get(&id).copied();
-            // A disk that fails writes at that moment is tried again, as people do.
+            // Retry if the disk happens to be failing writes, as an administrator would.
             for tries in 1.. {
-                // What an attempt left that a crash or the disk ended.
+                // Remove the remains of an attempt that a crash or disk error interrupted.
                 env.world().disk(id).restore_file(&pool_of(shard), None);
                 let made = match shard {
                     ShardId(0) => format::format(env, &config, bytes, false, replacement).await,
@@ -197,8 +198,8 @@ impl Ballast {
         }
     }
 
-    /// Takes the cluster up again on a machine whose node is stopped, without nodes that are lost: what
-    /// `ballastd recover` does.
+    /// Runs the equivalent of `ballastd recover` on a machine whose node is stopped: recovers the
+    /// cluster without the `lost` nodes.
     ///
     /// # Errors
     /// [`RecoverError`].
@@ -211,8 +212,8 @@ impl Ballast {
         Ok(plan)
     }
 
-    /// A further shard: in the product a thread, which takes all its tasks along when it ends, and
-    /// is missing until the process is started again.
+    /// Starts a shard other than 0. Like a thread in production, it drops all its tasks when it
+    /// exits and stays down until the process restarts.
     fn start_further(&self, env: SimEnv, wiring: ShardWiring<SimEnv>) {
         let (this, key) = (self.clone(), (env.node(), wiring.shard()));
         let ended = env.clone();
@@ -249,7 +250,7 @@ pub fn pool_of(shard: ShardId) -> PathBuf {
     }
 }
 
-/// The name of a volume, by its place in the system's list; behind those, of a claim.
+/// The name of the volume with this index. Claims are numbered after the system's volumes.
 pub fn volume_name(index: usize) -> String {
     format!("vol-{index}")
 }
@@ -341,12 +342,12 @@ impl System for Ballast {
     }
 
     fn survives_rot(&self) -> bool {
-        // What a single replica has lost nobody can repair.
+        // A single replica has no copy to repair from.
         self.0.sizes.replicas > 1
     }
 
     fn tells_who_has_all(&self) -> bool {
-        // Else no node has all volumes.
+        // Otherwise no node holds every volume.
         self.0.sizes.replicas == self.0.sizes.nodes && self.0.sizes.replicas > 1
     }
 
@@ -476,7 +477,7 @@ impl System for Ballast {
 }
 
 impl Ballast {
-    /// Takes a volume's lease through one node, and answers its epoch when it is in force.
+    /// Takes a volume's lease through one node, and returns its epoch once it is in force.
     pub async fn lease(
         self,
         world: World,
@@ -492,8 +493,8 @@ impl Ballast {
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
 
-    /// Runs a call on a shard of a node, as an administrator's; nothing when it does not run, or dies
-    /// meanwhile. Goes on there when nobody waits any more.
+    /// Runs an admin call on a shard of a node. Returns `None` if the shard is down or dies
+    /// meanwhile. The call keeps running on the node if the caller stops waiting.
     pub async fn call<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         world: &World,
@@ -507,7 +508,7 @@ impl Ballast {
         machine.inject(async move {
             let _ = answer.send(called.await);
         });
-        // A node that dies meanwhile drops what would answer.
+        // A node that dies meanwhile drops the sender.
         answered.await.ok()
     }
 
@@ -517,14 +518,14 @@ impl Ballast {
         node.admin().cluster_state().volume(volume).cloned()
     }
 
-    /// Any of the nodes.
+    /// A random node.
     pub fn any_node(&self, rng: &Rng) -> NodeId {
         NodeId(rng.between(1, u64::from(self.0.sizes.nodes)) as u32)
     }
 
     async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
         let member = self.member(id, volume)?;
-        // A node that lags may know the name as that of a deleted volume.
+        // A lagging node may still resolve the name to a deleted volume.
         let of_name = self.nodes().filter_map(|node| self.member(node, volume));
         let newest = of_name.map(|member| member.group().replica().group_id()).max();
         let own = member.group().replica();
@@ -536,11 +537,11 @@ impl Ballast {
         let blocks = if is_claimed { claim::USED_BLOCKS } else { self.0.sizes.volume_blocks };
         let digest = match digest(&member, blocks).await {
             Ok(digest) => Some(digest),
-            // It is brought back when somebody needs it.
+            // Damaged blocks are repaired on demand.
             Err(ReadError::Damaged { .. }) => None,
             Err(_) => return None,
         };
-        // What was applied while the blocks were read would make the digest one of no position.
+        // If entries were applied during the read, the digest matches no log position.
         (member.group().applied_id()?.1 == applied).then_some(ReplicaView {
             volume,
             applied,
@@ -549,8 +550,7 @@ impl Ballast {
     }
 }
 
-/// A digest of all blocks. Blocks of zeros add nothing to it: whether a place was never written or
-/// holds zeros is no difference to a host.
+/// A digest of all blocks. Skips zero blocks, because a host cannot tell them from unwritten ones.
 async fn digest(member: &VolumeGroup<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
     const STEP: u32 = 256;
     let mut digest = 0_u64;

@@ -1,11 +1,13 @@
-//! One run: a cluster of a [`System`], hosts that use it, faults, and the judgement.
+//! One run: a cluster of a [`System`], hosts that use it, faults, and the checks. Its phases:
 //!
-//! Phases: *start* (form the cluster), *safety* (hosts work while the nemesis rages), *liveness*
-//! (everything is mended, but for a node that is away for good in some of the runs; every host must
-//! get answers again within a bounded time, and all must finish), *read back* (every block that was
-//! ever written), *power loss* (all nodes at once; a random majority comes back, and every block is
-//! read again), *compare* (replicas at one log position have one content), *copies* (of a node, which
-//! must not be let in).
+//! - *start*: the cluster forms.
+//! - *safety*: hosts work while the nemesis injects faults.
+//! - *liveness*: all faults are healed, though in some runs one node stays down. Every host must
+//!   get replies again within a bounded time, and finish.
+//! - *read back*: every block that was ever written is read.
+//! - *power loss*: all nodes lose power, a random majority returns, and every block is read again.
+//! - *compare*: replicas at the same log position must have the same content.
+//! - *copies*: the cluster must refuse copies of a node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,10 +34,10 @@ const HOSTS: u32 = 1_000;
 /// First machine number of hosts of claims.
 const CLAIMANTS: u32 = 2_000;
 
-/// How long replicas are compared before a rotten one is left out, in milliseconds of virtual time.
+/// How long the comparison waits for a rotten replica before skipping it, in virtual milliseconds.
 const ROTTEN_MS: u64 = 15_000;
 
-/// In the second half of their steps hosts work at full speed only from so long before each fault, in milliseconds.
+/// In the second half of a run, hosts idle until this many milliseconds before each fault.
 const RUN_UP_MS: u64 = 40;
 
 /// How long the first start may take, in milliseconds of virtual time.
@@ -47,15 +49,15 @@ pub enum Failure {
     /// A guarantee was broken.
     #[error("{0}")]
     Violated(#[from] Violation),
-    /// Something did not come to its end in time although nothing was broken any more.
+    /// A step did not finish in time although no fault was active.
     #[error("no progress within {limit_ms} ms of virtual time: {what}")]
     Stuck {
         /// What should have happened.
         what: String,
-        /// How long was waited.
+        /// The time limit.
         limit_ms: u64,
     },
-    /// A node found damage on a disk that nothing had harmed.
+    /// A node found damage on a disk that no fault had damaged.
     #[error("{node} has damage although no disk was harmed: {what}")]
     Damaged {
         /// The node.
@@ -63,7 +65,7 @@ pub enum Failure {
         /// What it counted.
         what: String,
     },
-    /// Guarantee **never-forgets**, before any host could notice.
+    /// Guarantee **never-forgets** was violated inside a node, before any host could notice.
     #[error("never-forgets: {0}")]
     Forgets(String),
     /// An assertion of the program failed.
@@ -74,13 +76,13 @@ pub enum Failure {
     OverLimit {
         /// The node.
         node: NodeId,
-        /// What, and how far.
+        /// Which limit was exceeded, and by how much.
         what: String,
     },
     /// Two replicas at one log position have different contents.
     #[error("volume {volume} at index {applied}: {a} and {b} differ")]
     Diverged {
-        /// The volume's place in the system's list.
+        /// The volume's index in the system's list.
         volume: usize,
         /// The log position.
         applied: u64,
@@ -91,7 +93,7 @@ pub enum Failure {
     },
 }
 
-/// What a run was.
+/// The result of a run.
 #[derive(Clone, Debug)]
 pub struct Report {
     /// The seed.
@@ -166,9 +168,9 @@ struct Cluster<S> {
     oracle: Rc<Oracle>,
     hosts: RefCell<Vec<(NodeId, Rc<Host>)>>,
     claims: Vec<Rc<Claim>>,
-    /// Machines of their hosts.
+    /// Machines of the claims' hosts.
     claimants: RefCell<Vec<NodeId>>,
-    /// No disk was harmed so far: damage would be our own.
+    /// No fault has damaged a disk so far, so any damage is a bug.
     unharmed: Cell<bool>,
 }
 
@@ -214,7 +216,7 @@ impl<S: System> Cluster<S> {
         self.read_back("read back").await?;
         self.set_gone(away, false);
         if whole.is_some() {
-            // Each replica may lack something else until then.
+            // Wait for repairs before the power loss: each replica may be missing different data.
             self.start_all();
             self.compare(rotten).await?;
             self.until("every node has all again", || {
@@ -269,8 +271,8 @@ impl<S: System> Cluster<S> {
         }
     }
 
-    /// Hosts that read what lives under claims at the end. Each takes the lease: whoever goes by the name
-    /// alone may be shown, by a node that is behind, what had it before.
+    /// Adds a host per claim to read back its last volume. Each takes the lease, because a lagging
+    /// node might resolve the bare name to an earlier volume.
     fn add_claim_readers(&self) {
         let first = self.claimants.borrow().len() as u32;
         for (claim, nth) in self.claims.iter().zip(first..) {
@@ -306,7 +308,7 @@ impl<S: System> Cluster<S> {
         }
     }
 
-    /// What no host sees: damage that nobody made, limits.
+    /// Checks what hosts cannot see: panics, exceeded limits, and damage that no fault caused.
     fn check_nodes(&self, calm: bool) -> Result<(), Failure> {
         if let Some(panic) = panics::first() {
             return Err(Failure::Panicked(panic));
@@ -369,7 +371,7 @@ impl<S: System> Cluster<S> {
         self.world.note(phase);
         let longest = self.system.request_blocks_max();
         let mut hosts = self.hosts.borrow().clone();
-        // The first of each volume: one attachment writes.
+        // Keep the first host of each volume, since only one can attach as its writer.
         hosts.dedup_by_key(|(_, host)| host.volume());
         for (id, host) in &hosts {
             let machine = self.world.machine(*id).expect("a host of the run");
@@ -380,7 +382,7 @@ impl<S: System> Cluster<S> {
             self.world.machine(*id).is_some_and(|host| host.is_running())
         };
         let what = format!("{phase}: every written block can be read");
-        // A volume that fills its pools takes its time.
+        // Allow more time for a volume that fills its pools.
         let reads: usize = hosts.iter().map(|(_, host)| host.to_read_back(longest).len()).sum();
         let limit = self.plan.liveness_ms + 200 * reads as u64;
         self.until_within(limit, &what, || !hosts.iter().any(running)).await?;
@@ -391,9 +393,9 @@ impl<S: System> Cluster<S> {
 
     /// Guarantees **recoverable** and **durable-on-majority**.
     ///
-    /// A majority must be enough; the node left off is the rotten one, if there is one: two
-    /// replicas may be away or damaged only where five were kept.
-    /// Where damage was spread, the one that has a whole copy for certain is not left off.
+    /// A majority must be enough. The rotten node, if any, stays off, because only a volume with
+    /// five replicas tolerates two that are down or damaged. If several nodes were damaged, the one
+    /// known to be intact always comes back.
     async fn power_loss(
         &self,
         rotten: Option<NodeId>,
@@ -424,7 +426,7 @@ impl<S: System> Cluster<S> {
         }
     }
 
-    /// Enough nodes for every volume, the rotten one not among them if there is one, and a whole one.
+    /// Picks nodes that give every volume a majority, excluding `rotten` and including `whole`.
     fn majority(&self, rotten: Option<NodeId>, whole: Option<NodeId>) -> Vec<NodeId> {
         let rng = self.world.rng("majority", 0);
         let mut left = self.nodes.clone();
@@ -441,7 +443,7 @@ impl<S: System> Cluster<S> {
         left
     }
 
-    /// Replicas at one log position have one content.
+    /// Checks that replicas at the same log position have the same content.
     async fn compare(&self, rotten: Option<NodeId>) -> Result<(), Failure> {
         let what = "all replicas apply the same entries";
         let views = self.within(self.plan.liveness_ms, what, self.level_replicas(rotten)).await?;
@@ -461,9 +463,9 @@ impl<S: System> Cluster<S> {
         Ok(())
     }
 
-    /// The replicas of all volumes on all nodes, once those of a volume stand at one position.
+    /// Waits until each volume's replicas have applied the same entries, and returns them all.
     ///
-    /// A rotten node may be unable to open its pool or to read all of it: after a while it need not.
+    /// A rotten node may be unable to open or read its pool, so after a while it is not required.
     async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaView)> {
         let volumes = self.system.volumes();
         let claimed = self.claims.iter().filter(|claim| claim.last().is_some());

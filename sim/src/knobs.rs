@@ -6,7 +6,7 @@ use ballast_env::knobs::Knob;
 
 use crate::rng::Rng;
 
-/// Knobs that differ from the product's.
+/// Knobs that differ from their production values.
 pub type Knobs = BTreeMap<Knob, u64>;
 
 const CHOICES: [(Knob, &[u64]); 10] = [
@@ -22,7 +22,8 @@ const CHOICES: [(Knob, &[u64]); 10] = [
     (Knob::RenewalMs, &[1_000, 4_000]),
 ];
 
-/// A third of the seeds run the product's values; in the others each knob is turned with a chance of a half.
+/// A third of the seeds use the production values. The others override each knob with probability
+/// 1/2.
 pub fn of(seed: u64) -> Knobs {
     let rng = Rng::named(seed, "knobs", 0);
     let rate = *rng.pick(&[0, 500_000, 500_000]);

@@ -1,8 +1,8 @@
 //! The whole cluster in one thread from one seed: time, network, disks, crashes, histories.
 //!
-//! Owns the simulated world and the judgement of what happens in it. Runs the production code of
-//! `node` and below as it is, through [`env::SimEnv`]; never patches it and never looks at its
-//! private state where its bytes on a wire or a disk can be looked at instead.
+//! Owns the simulated world and the checks on what happens in it. Runs the production code of
+//! `node` and below unmodified, through [`env::SimEnv`]. Never inspects its private state where the
+//! bytes on a wire or a disk will do.
 
 pub mod ballast;
 pub mod claim;

@@ -1,9 +1,9 @@
 //! A machine of the simulated world, and the process that runs on it.
 //!
-//! Owns the life of a process: start, stop (SIGSTOP), crash, exit. A process is a `LocalSet` of its
-//! own, polled as one future: dropping it is a crash, every task of it ends at the await where it
-//! is. What the process did to the outside before that moment stays (see the fault models of
-//! [`crate::env::disk`] and [`crate::env::network`]). Never reads what the process thinks.
+//! Owns the process life cycle: start, stop (SIGSTOP), crash, exit. Each process is a `LocalSet`
+//! polled as one future. Dropping it is a crash: every task ends at its current await, and earlier
+//! external effects remain (see the fault models of [`crate::env::disk`] and
+//! [`crate::env::network`]). Never inspects the process's state.
 
 use std::cell::{Cell, RefCell};
 use std::future::Future;
@@ -34,12 +34,12 @@ pub struct MachineOptions {
     pub wall_start_ms: u64,
 }
 
-/// How a process ends against its will.
+/// How a process crashes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
     /// kill -9: the kernel lives on, closes its sockets and refuses new connections.
     Kill,
-    /// The machine loses power: peers hear nothing any more.
+    /// The machine loses power and goes silent.
     PowerLoss,
 }
 
@@ -56,27 +56,27 @@ struct Inner {
     powered: Cell<bool>,
     starts: Cell<u64>,
     exited: Cell<bool>,
-    /// Nobody switches it on again.
+    /// The machine must not be restarted.
     gone: Cell<bool>,
     process: RefCell<Option<Rc<Process>>>,
-    /// For how long its clocks have stood still, and since when they do now.
+    /// Total time that its clocks have been frozen, and when the current freeze began.
     stood: Cell<Duration>,
     stands_since: Cell<Option<Duration>>,
 }
 
-/// One life of the program on a machine.
+/// One run of the program on a machine.
 pub(crate) struct Process {
     number: u64,
     alive: Cell<bool>,
     stopped: Cell<bool>,
-    /// Effects on the outside world that it may still have before it dies, and how it dies then.
+    /// External effects left before the process crashes, and the kind of crash.
     doom: Cell<Option<(u64, Crash)>>,
     tasks: RefCell<Option<LocalSet>>,
     waker: RefCell<Option<Waker>>,
 }
 
 impl Process {
-    /// Whether what it does still has an effect.
+    /// Whether the process can still have external effects.
     pub(crate) fn is_alive(&self) -> bool {
         self.alive.get()
     }
@@ -86,7 +86,7 @@ impl Process {
         self.number
     }
 
-    /// Counts an effect on the outside world; at the chosen one the process is dead.
+    /// Counts an external effect, and kills the process at the chosen one.
     pub(crate) fn count_effect(&self) {
         match self.doom.get() {
             Some((0, _)) => self.alive.set(false),
@@ -154,7 +154,7 @@ impl Machine {
         self.0.exited.get() && !self.is_running()
     }
 
-    /// Takes its power, and nobody starts it again; or allows that.
+    /// Powers the machine off and prevents restarts; `false` allows them again.
     pub fn set_gone(&self, gone: bool) {
         self.0.gone.set(gone);
         if gone {
@@ -162,7 +162,7 @@ impl Machine {
         }
     }
 
-    /// Whether nobody starts it again.
+    /// Whether restarts are prevented.
     pub fn is_gone(&self) -> bool {
         self.0.gone.get()
     }
@@ -192,7 +192,7 @@ impl Machine {
         let env = SimEnv::new(self.0.world.clone(), self.clone(), process.clone());
         let tasks = LocalSet::new();
         let machine = self.clone();
-        // Rate and tasks of the node also while its first future is built.
+        // The node's clock rate and task set must already apply while its first future is built.
         let _rate = RateScope::enter(self.0.options.drift_ppm, self.stood());
         let main = {
             let _tasks = tasks.enter();
@@ -236,15 +236,15 @@ impl Machine {
         self.bury(&process, crash);
     }
 
-    /// Lets the process die at its `effects`-th effect on the outside world from now (a disk
-    /// write, bytes sent): a crash between two tasks that no virtual time separates.
+    /// Crashes the process after `effects` more external effects (disk writes, sends). This can
+    /// place a crash between two tasks that run at the same virtual time.
     pub fn crash_after_effects(&self, effects: u64, crash: Crash) {
         if let Some(process) = self.0.process.borrow().as_ref() {
             process.doom.set(Some((effects, crash)));
         }
     }
 
-    /// Takes [`Machine::crash_after_effects`] back.
+    /// Cancels [`Machine::crash_after_effects`].
     pub fn cancel_doom(&self) {
         if let Some(process) = self.0.process.borrow().as_ref() {
             process.doom.set(None);
@@ -259,14 +259,14 @@ impl Machine {
         }
     }
 
-    /// The whole machine is paused from outside, as a virtual one is while it is moved or copied: as
-    /// [`Machine::stop`], and its clocks stand still until [`Machine::resume`].
+    /// Pauses the whole machine, like a virtual machine being migrated or copied: as
+    /// [`Machine::stop`], but its clocks also freeze until [`Machine::resume`].
     pub fn pause(&self) {
         self.stop();
         self.0.stands_since.set(self.0.stands_since.get().or(Some(self.0.world.now())));
     }
 
-    /// For how much of true time its clocks have stood still.
+    /// Total true time that its clocks have been frozen.
     pub(crate) fn stood(&self) -> Duration {
         let now = self.0.world.now();
         self.0.stood.get() + self.0.stands_since.get().map_or(Duration::ZERO, |since| now - since)
@@ -286,7 +286,7 @@ impl Machine {
         }
     }
 
-    /// End of the run: no trace, no consequences.
+    /// Drops the process at the end of a run, without a trace event or crash effects.
     pub(crate) fn stop_quietly(&self) {
         let Some(process) = self.0.process.borrow_mut().take() else { return };
         process.alive.set(false);
@@ -304,7 +304,7 @@ impl Machine {
         }
     }
 
-    /// The process died by its own doing or at its chosen effect.
+    /// Cleans up after a process that exited or died at its chosen effect.
     fn died(&self, process: &Rc<Process>) {
         let crash = process.doom.get().map_or(Crash::Kill, |(_, crash)| crash);
         let mut current = self.0.process.borrow_mut();

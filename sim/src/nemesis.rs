@@ -1,8 +1,8 @@
-//! Who makes things go wrong during the safety phase, and who mends everything afterwards.
+//! The nemesis injects faults during the safety phase and heals them afterwards.
 //!
-//! Faults stay within what the product promises to survive: any number of nodes may be down or cut
-//! off at once (then nothing is served, and nothing may be lost), and damage hits at most one node
-//! of a run, so that one copy of everything stays whole; or several, as `atlas` allows it.
+//! Faults stay within what the product promises to survive. Any number of nodes may be down or cut
+//! off at once, which may stop service but must lose nothing. Damage always leaves one intact copy
+//! of everything: it hits one node per run, or several under the rules of `atlas`.
 
 mod atlas;
 mod faults;
@@ -26,44 +26,44 @@ use crate::rng::Rng;
 use crate::system::System;
 use crate::world::World;
 
-/// The shortest block that a host knows, in bytes.
+/// The smallest block size that a host uses, in bytes.
 const SECTOR: usize = 512;
 
-/// Longest that a node stays down while faults happen, in milliseconds: what [`Nemesis`] starts later
-/// itself is up before.
+/// Longest that a node stays down while faults happen, in milliseconds. Exceeds every restart delay
+/// that [`Nemesis`] schedules itself.
 const DOWN_MS_MAX: u64 = 31_000;
 
-/// How long a process of which a part has ended is left alone, in milliseconds: a while in which
-/// that part is missed.
+/// How long a process runs with a failed shard before it is restarted, in milliseconds: long enough
+/// for the shard's absence to matter.
 const MAIMED_MS_MAX: u64 = 20_000;
-/// The same when there are no more faults.
+/// The same delay once faults are healed.
 const MAIMED_CALM_MS: u64 = 2_000;
 
-/// Makes things go wrong.
+/// Injects faults.
 pub struct Nemesis<S> {
     system: S,
     world: World,
     nodes: Vec<NodeId>,
-    /// Machines that are no storage nodes.
+    /// Machines other than storage nodes.
     hosts: Vec<NodeId>,
     faults: Faults,
     rng: Rng,
-    /// For nodes with several pools only.
+    /// Picks the pool to hit; used only if nodes have several.
     pool_rng: Rng,
     /// The one node of the run whose disk may rot.
     rotten: NodeId,
-    /// Whether it did.
+    /// Whether that disk has been damaged.
     has_rotted: Cell<bool>,
-    /// Where damage is spread over several nodes.
+    /// Handles damage that is spread over several nodes.
     atlas: Rc<Atlas<S>>,
     calm: Rc<Cell<bool>>,
     made: Cell<u64>,
     next_ms: Cell<u64>,
     /// Faults that were begun and have not ended.
     running: Rc<Cell<u32>>,
-    /// Answers that hosts got so far.
+    /// Returns how many replies hosts have received so far.
     answered: Rc<dyn Fn() -> u64>,
-    /// Whether a node stays away when everything else is mended.
+    /// Whether one node stays down after everything else is healed.
     loses_one: bool,
 }
 
@@ -158,7 +158,7 @@ impl<S: System> Nemesis<S> {
                 match self.faults.clocks_stop {
                     true => {
                         machine.pause();
-                        // A machine that has moved is found again by some sooner than by others.
+                        // After a migration, hosts may reach the machine before the other nodes do.
                         self.cut_from_nodes(node, duration + self.rng.below(500));
                     }
                     false => machine.stop(),
@@ -204,7 +204,7 @@ impl<S: System> Nemesis<S> {
         }
     }
 
-    /// Begins a fault that takes its time.
+    /// Spawns a long-running fault.
     fn begin(&self, fault: impl Future<Output = ()> + 'static) {
         let running = self.running.clone();
         running.set(running.get() + 1);
@@ -214,7 +214,7 @@ impl<S: System> Nemesis<S> {
         });
     }
 
-    /// Whether all such faults have ended.
+    /// Whether all long-running faults have ended.
     pub fn is_idle(&self) -> bool {
         self.running.get() == 0
     }
@@ -224,7 +224,7 @@ impl<S: System> Nemesis<S> {
         Sequences { system, world, nodes: self.nodes.clone(), calm: self.calm.clone() }
     }
 
-    /// The one of a node's pools that a fault is to hit; `None`: all of them.
+    /// Picks which of a node's pools a fault hits; `None`: all of them.
     fn one_pool(&self) -> Option<PathBuf> {
         let pools = self.system.pools();
         let one = pools.len() > 1 && self.pool_rng.chance(600_000);
@@ -249,7 +249,7 @@ impl<S: System> Nemesis<S> {
                 faults.write_error_rate = *self.rng.pick(&[100_000, 1_000_000]);
                 duration = duration.min(500);
             }
-            // A read that fails is damage to the node: only one may have any.
+            // Read errors count as damage, so only the rotten node may have them.
             _ if !self.system.survives_rot() => return,
             _ => {
                 node = self.rotten;
@@ -262,8 +262,8 @@ impl<S: System> Nemesis<S> {
         self.world.after_ms(duration, move |_| disk.set_faults(DiskFaults::default()));
     }
 
-    /// Loses the power of a node when its checkpoint is durable, mostly while a few writes hang: then
-    /// the checkpoint must not cover them.
+    /// Cuts a node's power as soon as its checkpoint is durable, usually while a few writes hang.
+    /// The checkpoint must not cover those writes.
     fn crash_after_checkpoint(&self, node: NodeId) {
         let disk = self.world.disk(node);
         if self.rng.chance(700_000) {
@@ -283,8 +283,8 @@ impl<S: System> Nemesis<S> {
         });
     }
 
-    /// Loses the power of all nodes at the moment of an answer, while all disks are slow: what was
-    /// answered and is not yet on a majority's disks is lost.
+    /// Slows all disks, then cuts power to all nodes just as a host gets a reply. This loses any
+    /// write acknowledged before it was durable on a majority.
     fn lose_power_after_answer(&self) {
         let nodes: Vec<_> = self.nodes.iter().filter_map(|id| self.world.machine(*id)).collect();
         let faults = DiskFaults { latency_max_ms: self.rng.between(5, 100), ..Default::default() };
@@ -306,8 +306,8 @@ impl<S: System> Nemesis<S> {
         });
     }
 
-    /// Restarts what ended by itself, as a supervisor does, for as long as the run lasts; and what
-    /// died so late that nothing else will start it.
+    /// Restarts exited processes throughout the run, as a supervisor does. Also restarts those that
+    /// crashed too late for their scheduled restart.
     pub async fn supervise(&self) {
         let mut down = vec![0_u64; self.nodes.len()];
         let mut maimed = vec![Maimed::default(); self.nodes.len()];
@@ -329,8 +329,8 @@ impl<S: System> Nemesis<S> {
         }
     }
 
-    /// A direction from `node` to another machine; or all from it to the other nodes, or all to it,
-    /// while hosts hear it and are heard.
+    /// Picks links to cut: one from `node` to another machine, all from it to other nodes, or all
+    /// from other nodes to it. The last two leave hosts connected.
     fn one_way(&self, node: NodeId) -> Vec<(NodeId, NodeId)> {
         let others = self.nodes.iter().copied().filter(|other| *other != node);
         match self.rng.below(3) {
@@ -340,7 +340,7 @@ impl<S: System> Nemesis<S> {
         }
     }
 
-    /// Another machine than `node`: a node or a host.
+    /// A random node or host other than `node`.
     fn other(&self, node: NodeId) -> NodeId {
         let others: Vec<NodeId> =
             self.nodes.iter().chain(&self.hosts).copied().filter(|other| *other != node).collect();
@@ -383,15 +383,14 @@ impl<S: System> Nemesis<S> {
         self.has_rotted.get().then_some(self.rotten)
     }
 
-    /// The node that never comes back, if one does not: whoever is left must do. One that was damaged,
-    /// where one was; where several were, they need each other.
+    /// The node that stays down after healing, if any. It is the one that may be damaged. If
+    /// several were damaged none stays down, because they need each other.
     pub fn away(&self) -> Option<NodeId> {
         let may = self.loses_one && self.whole().is_none();
         may.then_some(self.rotten)
     }
 
-    /// The node that alone has a whole copy of everything for certain, if damage was spread over the
-    /// others.
+    /// The only node certain to have an intact copy of everything, if damage was spread.
     pub fn whole(&self) -> Option<NodeId> {
         self.atlas.whole()
     }
@@ -406,7 +405,7 @@ impl<S: System> Nemesis<S> {
         let hit = match self.rng.chance(500_000) {
             true => disk.rot_any(&pool),
             false => {
-                // What is written when the power goes suffers first: by itself, or with all nodes.
+                // A power loss, of this node or of all, damages the most recent write.
                 let alone = self.rng.chance(500_000);
                 for node in self.nodes.iter().filter(|node| !alone || **node == self.rotten) {
                     self.world.machine(*node).expect("a node").crash(Crash::PowerLoss);
@@ -443,7 +442,7 @@ impl<S: System> Nemesis<S> {
     }
 }
 
-/// A process of which a part has ended: somebody looks after it and restarts it some time.
+/// Tracks a process with a failed shard, which an operator eventually restarts.
 #[derive(Clone, Default)]
 struct Maimed {
     for_ms: u64,
@@ -451,11 +450,11 @@ struct Maimed {
 }
 
 impl Maimed {
-    /// Whether to restart it now; asked twice a second.
+    /// Whether to restart the process now. Called twice a second.
     fn is_due(&mut self, wants: bool, calm: bool) -> bool {
         self.for_ms = if wants { self.for_ms + 500 } else { 0 };
         let limit = if calm { MAIMED_CALM_MS } else { MAIMED_MS_MAX };
-        // Without faults once is enough: what ends again then, rotten, would end each time.
+        // After healing, restart only once: a shard that fails again is rotten and always would.
         let due = self.for_ms > limit && !(calm && self.restarted_in_calm);
         if due {
             self.for_ms = 0;
@@ -465,7 +464,7 @@ impl Maimed {
     }
 }
 
-/// Starts again, each after a while of its own, the nodes that are down then.
+/// Schedules a restart for each node, after a random delay, in case it is down by then.
 fn restart_later<S: System>(system: &S, world: &World, nodes: &[NodeId], rng: &Rng) {
     for node in nodes.iter().copied() {
         let delay = *rng.pick(&[1, 50, 500, 3_000, 15_000]);

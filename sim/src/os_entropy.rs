@@ -10,7 +10,8 @@ thread_local! {
     static STATE: Cell<u64> = const { Cell::new(0) };
 }
 
-/// From now on this thread's numbers are those of `seed`. What it drew before stays drawn.
+/// Derives this thread's random numbers from `seed` from now on. State built from earlier draws is
+/// unaffected.
 pub(crate) fn seed(seed: u64) {
     STATE.set(seed);
 }

@@ -14,10 +14,10 @@ use crate::nemesis::Faults;
 use crate::rng::Rng;
 use crate::system::System;
 
-/// Blocks of the largest volume that leaves room on every pool.
+/// Size in blocks of the largest volume that leaves free space on every pool.
 const ROOMY_BLOCKS: u64 = 8 << 10;
 
-/// Requests of a run whose hosts make the largest ones: the oracle follows each of their sectors.
+/// Requests in a run with maximum-size requests. Few, because the oracle tracks every sector.
 const WIDEST_STEPS: u64 = 30;
 
 /// The options of one run.
@@ -25,7 +25,7 @@ const WIDEST_STEPS: u64 = 30;
 pub struct Plan {
     /// Storage nodes.
     pub nodes: u32,
-    /// A bug that the programs are to have.
+    /// A bug to plant in the nodes.
     pub planted: Option<PlantedBug>,
     /// Sizes and times that differ from the product's.
     pub knobs: Knobs,
@@ -39,22 +39,22 @@ pub struct Plan {
     pub faults: Faults,
     /// Pieces of data between nodes in which a bit flips, per million.
     pub flip_rate: u64,
-    /// Whether a node does not come back when everything else is mended.
+    /// Whether one node stays down after everything else is healed.
     pub loses_one: bool,
     /// Largest rate difference of two clocks, in parts per million.
     pub drift_ppm: u64,
     /// Answered requests that end the safety phase, once there were enough faults.
     pub steps: u64,
-    /// Faults that are enough.
+    /// Number of faults that the safety phase waits for.
     pub fault_count: u64,
-    /// Virtual time that ends it in any case, in milliseconds.
+    /// Time limit of the safety phase, in virtual milliseconds.
     pub safety_ms: u64,
     /// Virtual time in which everything must work again afterwards, in milliseconds.
     pub liveness_ms: u64,
 }
 
 impl Plan {
-    /// The plan of `seed`; `steps` replaces its own.
+    /// The plan of `seed`; `steps` overrides its number of requests.
     pub fn of(seed: u64, steps: Option<u64>, system: &impl System) -> Self {
         let rng = Rng::named(seed, "plan", 0);
         let some = |low, high| rng.between(low, high);
@@ -67,16 +67,17 @@ impl Plan {
         let writers = if attaches { *shape.pick(&[1, 1, 2]) } else { 1 };
         let readers = if attaches { *shape.pick(&[0, 0, 1]) } else { 0 };
         let leave_after = if writers > 1 { shape.between(5, 100) } else { 0 };
-        // Who waits for another to leave by itself waits too long where each write waits for room.
+        // Without leases a writer waits for the other to leave, which takes too long on full pools.
         let writers = if has_space || leased { writers } else { 1 };
         mix.leave_after = leave_after;
         mix.leased = leased;
         let conns = Rng::named(seed, "host lanes", 0);
-        // Who takes the volume from another without a lease may take it from one that asks again.
+        // Without leases, a second writer could take the volume from a host that is still retrying.
         let alone = writers == 1 || mix.leased;
         mix.conns = if attaches && alone { *conns.pick(&[0, 0, 2, 4]) } else { 0 };
         if attaches && !has_space {
-            // A full pool refuses a write only after a while: who asks again sooner is never answered.
+            // A full pool refuses a write only after a delay; a host that retries sooner gets no
+            // reply.
             mix.patience_ms = mix.patience_ms.max(15_000);
         }
         if attaches && has_space && !mix.scattered {
@@ -85,7 +86,7 @@ impl Plan {
         let own_steps = if mix.request_blocks_min > 1 { WIDEST_STEPS } else { some(300, 2_000) };
         let mut faults = Faults::of(&rng);
         let spread = Rng::named(seed, "spread damage", 0);
-        // On a full pool there is no room for what its map has lost.
+        // A full pool has no space to restore the blocks that a damaged map has lost.
         if spread.below(4) == 0 && has_space && system.tells_who_has_all() {
             faults.spread(&spread);
         }
@@ -114,7 +115,7 @@ impl Plan {
     }
 }
 
-/// In a fifth of the seeds hosts write sectors; in some of those, as many at once as are atomic.
+/// In a fifth of the seeds hosts write sectors; in some of those, in the largest atomic writes.
 fn draw_sectors(mix: &mut Mix, rng: &Rng, system: &impl System) {
     if rng.below(5) > 0 {
         return;
@@ -127,10 +128,10 @@ fn draw_sectors(mix: &mut Mix, rng: &Rng, system: &impl System) {
     }
 }
 
-/// What each host does, as far as the run's own stream says it.
+/// Draws the workload settings that come from the plan's main random stream.
 fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
     let scattered = volume_blocks == islands::VOLUME_BLOCKS;
-    // Of a scattered range only trims take more than one island.
+    // On a scattered volume only trims span more than one island.
     let longest = if scattered { islands::HOST_BLOCKS / 6 } else { system.request_blocks_max() };
     Mix {
         depth: *rng.pick(&[1, 2, 4, 8, 16]),
@@ -139,7 +140,7 @@ fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
         blocks: if scattered {
             islands::HOST_BLOCKS
         } else if volume_blocks > ROOMY_BLOCKS {
-            // All of a volume that does not fit the pools.
+            // Use the whole volume if it does not fit the pools.
             volume_blocks
         } else {
             *rng.pick(&[2, 8, 32, 64])

@@ -1,7 +1,7 @@
-//! Scripted scenarios: a whole cluster of the product, and hosts that do what a script says.
+//! Scripted scenarios: a whole Ballast cluster, and hosts driven by a script.
 //!
-//! Owns the cluster's life and the oracle that judges what the hosts see; faults are the script's,
-//! which makes them by the world. Never part of a seed's random run.
+//! Owns the cluster's life cycle and the oracle that checks what the hosts see. The script injects
+//! its own faults through the world. Never part of a seed's random run.
 
 mod host;
 
@@ -35,8 +35,7 @@ pub use crate::scene::host::ScriptHost;
 /// First machine number of hosts.
 const HOSTS: u32 = 1_000;
 
-/// How long what must happen may take, in milliseconds of virtual time: failovers, detours and
-/// reconnections together.
+/// Default timeout in virtual milliseconds: covers failovers, detours and reconnections together.
 const PATIENCE_MS: u64 = 60_000;
 
 /// Longer than any script, in milliseconds.
@@ -56,19 +55,20 @@ pub fn play<F: Future<Output = ()>>(
     run(seed, |world| async move {
         world.plant(planted);
         let scene = Scene::start(world, sizes).await;
-        // What it panics with is raised again when the world has ended in order.
+        // A panic is raised again after the world has shut down cleanly.
         let _panic = AssertUnwindSafe(script(scene)).catch_unwind().await;
     });
 }
 
-/// Whether `script` fails, with a bug planted or with these sizes alone, and how: the proof that it can.
+/// Runs `script` with these sizes and an optional planted bug, and returns its failure message, if
+/// any. Tests use this to prove that a script can fail.
 pub fn failure<F: Future<Output = ()>>(
     seed: u64,
     sizes: Sizes,
     planted: impl Into<Option<PlantedBug>>,
     script: impl FnOnce(Scene) -> F + Send + 'static,
 ) -> Option<String> {
-    // On a thread of its own: a panic is kept per thread.
+    // Use a separate thread, because panics are recorded per thread.
     let planted = planted.into();
     let playing = std::thread::spawn(move || play(seed, sizes, planted, script));
     let panic = playing.join().err()?;
@@ -87,9 +87,9 @@ pub struct Scene {
     pub ballast: Ballast,
     judge: Rc<Judge>,
     hosts: Cell<u32>,
-    /// The volume that the script is about: the first one, unless it chose another.
+    /// The current volume: the first one, unless the script selects another.
     volume: Cell<u64>,
-    /// Bytes that hosts take for a block.
+    /// The hosts' block size in bytes.
     unit: Cell<u64>,
 }
 
@@ -108,7 +108,7 @@ impl Judge {
 }
 
 impl Scene {
-    /// Starts a cluster in which all is well.
+    /// Starts a healthy cluster.
     pub async fn start(world: World, sizes: Sizes) -> Self {
         let ballast = Ballast::new(world.seed(), sizes);
         for node in (1..=sizes.nodes).map(NodeId) {
@@ -127,19 +127,20 @@ impl Scene {
         }
     }
 
-    /// From now on a block is a sector to hosts that are made, also in the ranges that they are given.
+    /// Makes hosts created from now on use sectors as blocks, including in the ranges passed to
+    /// them.
     pub fn use_sectors(&self) {
         self.unit.set(512);
     }
 
-    /// From now on all is about a volume on that shard: hosts that are made, members, leaders.
+    /// Selects a volume on that shard for new hosts and for queries about members and leaders.
     pub fn use_shard(&self, shard: ShardId) {
         let on_shard = |volume: &usize| self.ballast.shard_of(NodeId(1), *volume) == Some(shard);
         let found = (0..self.ballast.volumes().len()).find(on_shard);
         self.volume.set(found.expect("each shard has a volume") as u64);
     }
 
-    /// The volume that all is about now.
+    /// The index of the current volume.
     pub fn volume(&self) -> usize {
         self.volume.get() as usize
     }
@@ -149,28 +150,28 @@ impl Scene {
         (1..=System::nodes(&self.ballast)).map(NodeId).collect()
     }
 
-    /// The node that runs there, which must be up.
+    /// The node on machine `id`, which must be up.
     pub fn node(&self, id: NodeId) -> Node<SimEnv> {
         self.ballast.running(id).expect("the node is up")
     }
 
-    /// The shard of the node there, which must be up.
+    /// A shard on machine `id`, which must be up.
     pub fn shard(&self, id: NodeId, shard: ShardId) -> Node<SimEnv> {
         self.ballast.shard(id, shard).expect("the shard is up")
     }
 
-    /// Whether all shards of the node say that they serve.
+    /// Whether all shards of the node report ready.
     pub fn is_ready(&self, id: NodeId) -> bool {
         self.ballast.shards().all(|shard| self.serves(id, shard))
     }
 
-    /// Whether a shard of the node says that it serves.
+    /// Whether a shard of the node reports ready.
     pub fn serves(&self, id: NodeId, shard: ShardId) -> bool {
         let ready = |node: Node<SimEnv>| node.admin().is_ready();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(ready)
     }
 
-    /// Whether a shard of the node says that the cluster does not take its pool.
+    /// Whether a shard of the node reports that the cluster refuses its pool.
     pub fn is_refused(&self, id: NodeId, shard: ShardId) -> bool {
         let refused = |node: Node<SimEnv>| node.admin().refused().is_some();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(refused)
@@ -209,7 +210,7 @@ impl Scene {
         self.member(id).group().replica().id()
     }
 
-    /// The voters of the volume's group, as its leader has them; none during a change.
+    /// The voters of the volume's group according to its leader; empty during a membership change.
     pub fn voters(&self) -> Vec<ReplicaId> {
         let Some(leader) = self.leader() else { return Vec::new() };
         let metrics = self.member(leader).group().raft().metrics();
@@ -220,7 +221,7 @@ impl Scene {
         }
     }
 
-    /// A host that is switched on and uses nothing yet.
+    /// Starts a new host that is not attached yet.
     pub fn host(&self) -> ScriptHost {
         let id = NodeId(self.hosts.replace(self.hosts.get() + 1) + 1);
         let machine = self.world.add_machine(id, MachineOptions::default());
@@ -243,7 +244,7 @@ impl Scene {
         }
     }
 
-    /// Waits until `done`, as long as anything may take.
+    /// Waits until `done`, with the default timeout.
     pub async fn until(&self, what: &str, done: impl FnMut() -> bool) {
         self.until_within(PATIENCE_MS, what, done).await;
     }
@@ -271,13 +272,13 @@ impl Scene {
         answer.within(PATIENCE_MS).await.expect("a call ends")
     }
 
-    /// Gives the pool of a node's shard up, which must be down, and puts an empty disk in its place:
-    /// the node's next start formats it.
+    /// Replaces the pool of a shard, which must be down, with an empty disk. The node's next start
+    /// formats it.
     pub async fn replace_pool(&self, id: NodeId, shard: ShardId, pool: PoolId) {
         self.give_pool_up(id, shard, pool, false).await;
     }
 
-    /// As [`Scene::replace_pool`]; by force also one that holds a majority.
+    /// As [`Scene::replace_pool`]. With `force`, even if a majority depends on the pool.
     pub async fn give_pool_up(&self, id: NodeId, shard: ShardId, pool: PoolId, force: bool) {
         let other = self.nodes().into_iter().find(|other| self.is_ready(*other));
         let other = other.expect("a node that serves");
@@ -292,7 +293,7 @@ impl Scene {
         self.ballast.reformat(id, shard, member);
     }
 
-    /// Takes the cluster up again on a node that is down, without those that are lost, and leaves it down.
+    /// Runs offline recovery without the `lost` nodes on a node that is down, and leaves it down.
     ///
     /// # Errors
     /// [`RecoverError`].
@@ -309,8 +310,8 @@ impl Scene {
         done
     }
 
-    /// Puts empty disks in the place of a node's, which must be down and given up: its next start formats
-    /// them, the first one with the number that a recovery named.
+    /// Gives empty disks to a node that is down and was declared lost. Its next start formats them,
+    /// the first with the member id from the recovery plan.
     pub fn give_new_disks(&self, id: NodeId, plan: &Plan) {
         let name = format!("n{}", id.0);
         let member = plan.replacements.iter().find(|(node, _)| *node == name).map(|it| it.1);
@@ -320,7 +321,7 @@ impl Scene {
         }
     }
 
-    /// Hands the volume's lead to a node, while all is well.
+    /// Moves the volume's leader to a node. The cluster must be healthy.
     pub async fn move_leader(&self, to: NodeId) {
         let shard = self.ballast.shard_of(to, self.volume()).expect("the node is up");
         let (node, name) = (self.shard(to, shard), volume_name(self.volume()));
@@ -329,7 +330,7 @@ impl Scene {
         self.until("the leader moved", || self.leader() == Some(to)).await;
     }
 
-    /// Cuts or mends these directions.
+    /// Cuts or heals these one-way links.
     pub fn set_cut(&self, links: &[(u32, u32)], cut: bool) {
         let net = self.world.net();
         for (from, to) in links.iter().map(|&(from, to)| (NodeId(from), NodeId(to))) {
@@ -337,7 +338,7 @@ impl Scene {
         }
     }
 
-    /// Cuts or mends both directions between a node and all other nodes; hosts reach it.
+    /// Cuts or heals both directions between a node and all other nodes. Hosts still reach it.
     pub fn set_isolated(&self, node: NodeId, cut: bool) {
         for other in self.nodes().into_iter().filter(|other| *other != node) {
             self.world.net().set_cut(&self.world, node, other, cut);
@@ -356,15 +357,14 @@ impl Scene {
         self.world.disk(id).stall_until(0);
     }
 
-    /// The disk answers nothing any more, and what was given to it from now on is not there after a
-    /// crash.
+    /// Hangs the disk: new operations never complete, and a crash loses them.
     pub fn hang_disk(&self, id: NodeId) {
         let faults = DiskFaults { lose_in_flight: true, ..DiskFaults::default() };
         self.world.disk(id).set_faults(faults);
         self.world.disk(id).stall_until(self.world.now_ms() + FOR_EVER_MS);
     }
 
-    /// A guarantee was broken so far.
+    /// Panics if a guarantee has been violated so far.
     pub fn check(&self) {
         if let Some(violation) = self.judge.violation.borrow().clone() {
             panic!("{violation}");
@@ -374,7 +374,7 @@ impl Scene {
         }
     }
 
-    /// Mends links and disks, starts what is down.
+    /// Heals links and disks, and starts the nodes that are down.
     pub fn heal(&self) {
         let machines = self.world.machines();
         for from in &machines {
@@ -389,8 +389,8 @@ impl Scene {
         }
     }
 
-    /// The end of a script: mends everything, demands that all replicas have one content, and reads
-    /// back all that was ever written.
+    /// Ends a script: heals everything, checks that all replicas have the same content, and reads
+    /// back every written block.
     pub async fn end(self) {
         self.heal();
         self.level().await;
@@ -400,7 +400,7 @@ impl Scene {
         }
     }
 
-    /// Waits until all replicas stand at one position; they must have one content there.
+    /// Waits until all replicas reach the same log position, and checks that their contents match.
     pub async fn level(&self) {
         let end = self.world.now_ms() + PATIENCE_MS;
         loop {
@@ -425,8 +425,8 @@ impl Scene {
         }
     }
 
-    /// Waits until a node has installed a difference, and so has not caught up by the log alone. What is installed is
-    /// applied, and level, a moment before it is counted.
+    /// Waits until a node has installed a resync, which shows that the log alone did not catch it
+    /// up. The counter rises shortly after the replica appears caught up.
     pub async fn until_installed(&self, id: NodeId) {
         self.until("it gets a difference", || self.node(id).admin().resyncs().installed > 0).await;
     }
@@ -451,7 +451,7 @@ impl Scene {
     }
 }
 
-/// Something that a script began and that may have an answer.
+/// An operation that a script started, and its result once there is one.
 pub struct Asked<T> {
     world: World,
     state: Rc<RefCell<Option<T>>>,

@@ -1,4 +1,4 @@
-//! How large a simulated cluster is: what a seed makes of it.
+//! The sizes of a simulated cluster, and how a seed chooses them.
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub struct Sizes {
     pub pool_bytes: u64,
     /// Replicas of each volume: 1, 3 or 5, at most one per node.
     pub replicas: u32,
-    /// Log kept per family, in bytes.
+    /// Log retained per volume, in bytes.
     pub retention_bytes: u64,
     /// Volumes.
     pub volumes: usize,
@@ -37,13 +37,13 @@ pub struct Sizes {
     pub no_space_patience: Duration,
     /// How long all nodes must have run before the feature level rises, in milliseconds.
     pub level_after_ms: u64,
-    /// What reads rest on.
+    /// How the leader confirms that a read is current.
     pub reads: Reads,
-    /// In which time everything on a pool is read once.
+    /// Time in which a scrub reads a whole pool.
     pub scrub_period: Option<Duration>,
-    /// How long nobody uses a volume before it sleeps.
+    /// How long a volume is idle before it sleeps.
     pub sleep_after: Duration,
-    /// A node that listens elsewhere than the others' configurations say.
+    /// A node whose address differs from the one in the other nodes' configurations.
     pub moved: Option<NodeId>,
 }
 
@@ -72,8 +72,8 @@ impl Default for Sizes {
 }
 
 impl Sizes {
-    /// What `seed` makes of it: mostly three nodes; pools from ones that hosts fill, or that must be
-    /// cleaned all the time, to ones that they never fill.
+    /// The sizes for `seed`: usually three nodes. Pools range from ones that fill up or need
+    /// constant cleaning to ones that never fill.
     pub fn of(seed: u64) -> Self {
         let rng = Rng::named(seed, "sizes", 0);
         let (nodes, replicas) = *rng.pick(&[
@@ -100,15 +100,15 @@ impl Sizes {
             retention_bytes: *rng.pick(&[GROUP_RETENTION_BYTES_MAX, 8 << 20, 1 << 20]),
             // One on each shard at least.
             volumes: (*rng.pick(&[1, 1, 1, 2, 3])).max(shards as usize),
-            // More than a small pool holds. With several replicas only where each pool has all: else a
-            // pool may have to hold what two others took meanwhile, each as much as it could.
+            // Larger than a small pool. With several replicas, only if every node holds every
+            // volume; otherwise one pool might have to hold the data that filled two others.
             volume_blocks: if small && rng.chance(300_000) && (replicas == 1 || replicas == nodes) {
                 16 << 10
             } else {
                 *rng.pick(&[1 << 10, 1 << 10, islands::VOLUME_BLOCKS])
             },
             claims: *Rng::named(seed, "claims", 0).pick(&[0, 0, 1]),
-            // Hosts are to see refusals, too, and their runs are short.
+            // Short, so that hosts see refusals within a run.
             no_space_patience: Duration::from_secs(3),
             // Before the run, in its midst, or never.
             level_after_ms: *rng.pick(&[LEVEL_AT_ONCE_MS, LEVEL_AT_ONCE_MS, 4_000, LEVEL_AFTER_MS]),
@@ -118,7 +118,7 @@ impl Sizes {
                 1 => Reads::Lease,
                 _ => Reads::Auto,
             },
-            // Hosts of seeds never rest as long as those of the product.
+            // Simulated hosts never rest long enough for the production value.
             sleep_after: match Rng::named(seed, "sleep", 0).below(5) {
                 0 => Duration::from_millis(300),
                 _ => SLEEP_AFTER,

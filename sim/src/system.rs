@@ -19,7 +19,7 @@ pub trait System: Clone + 'static {
     /// start, so what must survive lies on the simulated disk.
     fn node(&self, env: SimEnv) -> impl Future<Output = ()>;
 
-    /// What ran on `node` is dead: nothing of it may be used in the process that starts there now.
+    /// Drops all handles to the dead process on `node`, before a new one starts there.
     fn forget_dead(&self, node: NodeId) {
         let _ = node;
     }
@@ -39,84 +39,87 @@ pub trait System: Clone + 'static {
     /// The files that a node keeps everything in; each stands for a disk.
     fn pools(&self) -> Vec<PathBuf>;
 
-    /// Whether rot in them is to be survived.
+    /// Whether the system must survive bit rot in its pools.
     fn survives_rot(&self) -> bool;
 
-    /// Whether [`System::has_all`] ever answers yes.
+    /// Whether [`System::has_all`] can ever return true.
     fn tells_who_has_all(&self) -> bool {
         false
     }
 
-    /// Whether `node`, which runs, has all that may have been answered, whole and on its disk; `and_more`: all
-    /// that any of those has that run, or is writing.
+    /// Whether `node` is running and holds, intact and durable, every write that may have been
+    /// acknowledged. With `and_more`, also everything that any running node has or is writing.
     fn has_all(&self, world: &World, node: NodeId, and_more: bool) -> bool {
         let _ = (world, node, and_more);
         false
     }
 
-    /// Somebody gives up the pool of `node` that is the `nth` of [`System::pools`], and puts an empty disk in its
-    /// place. Answers whether that was done.
+    /// Replaces the `nth` of [`System::pools`] on `node` with an empty disk. Returns whether it
+    /// did.
     fn replace_disk(&self, world: &World, node: NodeId, nth: usize) -> impl Future<Output = bool> {
         let _ = (world, node, nth);
         std::future::ready(false)
     }
 
-    /// Whether `node` says that the `nth` of its pools takes part in the cluster.
+    /// Whether `node` reports that its `nth` pool takes part in the cluster.
     fn serves(&self, node: NodeId, nth: usize) -> bool {
         let _ = (node, nth);
         true
     }
 
-    /// Somebody does this to `node`, whatever else goes wrong meanwhile.
+    /// Performs `act` on `node`, regardless of other faults.
     fn act(&self, world: &World, node: NodeId, act: Act) -> impl Future<Output = ()> {
         let _ = (world, node, act);
         std::future::ready(())
     }
 
-    /// Guarantee **never-forgets**, as far as no host sees it: watches the nodes, and returns when one breaks it.
+    /// Watches the nodes for violations of guarantee **never-forgets** that hosts cannot see, and
+    /// returns the first.
     fn watch(&self, world: &World) -> impl Future<Output = String> {
         let _ = world;
         std::future::pending()
     }
 
-    /// The last phase of a run, in a cluster where all is well: starts copies of a node. Answers which of
-    /// them was let in although it must not be.
+    /// The last phase of a run: starts copies of a node in a healthy cluster. Returns a description
+    /// if one was wrongly admitted.
     fn try_copies(&self, world: &World) -> impl Future<Output = Option<String>> {
         let _ = world;
         std::future::ready(None)
     }
 
-    /// Whether the largest write is atomic on any border of a sector.
+    /// Whether a maximum-size write is atomic at any sector offset.
     fn takes_widest_writes(&self) -> bool {
         false
     }
 
-    /// What lies where in one of [`System::pools`].
+    /// Locates the structures in one of [`System::pools`].
     fn parts(&self, disk: &DiskState, pool: &Path) -> Parts {
         let _ = (disk, pool);
         Parts::default()
     }
 
-    /// Whether a part of the node's process has ended that only a new process brings back.
+    /// Whether part of the node's process has failed and needs a process restart.
     fn wants_restart(&self, node: NodeId) -> bool {
         let _ = node;
         false
     }
 
-    /// What the node has applied, for comparing replicas; nothing of those that can't be read now.
+    /// The applied state of the node's replicas, for comparison. Omits those that can't be read
+    /// now.
     fn replicas(&self, world: &World, node: NodeId) -> impl Future<Output = Vec<ReplicaView>>;
 
     /// Whether a new attachment fences the writes of the one before, one attachment writes, and
     /// `NAME@ro` is for readers.
     fn fences(&self) -> bool;
 
-    /// Who gives leases of a volume, by its place in [`System::volumes`], where there are leases.
+    /// The source of leases for a volume (an index into [`System::volumes`]), if the system has
+    /// leases.
     fn lessor(&self, world: &World, volume: usize) -> Option<Lessor> {
         let _ = (world, volume);
         None
     }
 
-    /// What is made, formatted, deleted and made again beside the volumes.
+    /// The claims: additional volumes that are repeatedly created, formatted and deleted.
     fn claims(&self, world: &World) -> Vec<Rc<Claim>> {
         let _ = world;
         Vec::new()
@@ -130,58 +133,59 @@ pub trait System: Clone + 'static {
         let _ = (world, node, done);
     }
 
-    /// Whether what rests for a moment is put to sleep.
+    /// Whether volumes sleep after a short idle time.
     fn sleeps_soon(&self) -> bool {
         false
     }
 
-    /// Whether hosts are answered right although the clocks of machines stand still now and then, with so many
-    /// writers that take a volume from one another.
+    /// Whether replies stay correct when clocks freeze, given this many writers competing for a
+    /// volume.
     fn needs_no_clock(&self, writers: u32) -> bool {
         let _ = writers;
         false
     }
 
-    /// What `node` found damaged on its disk since its process started; nothing may be while no
-    /// disk was harmed.
+    /// Damage that `node` has found since its process started. Must be `None` unless a fault
+    /// damaged a disk.
     fn damage(&self, node: NodeId) -> Option<String> {
         let _ = node;
         None
     }
 
-    /// Guarantee **bounded**: what on `node` is over its named limit. `calm`: for long enough that
-    /// what may exceed its bound for a moment must be back.
+    /// Guarantee **bounded**: describes a limit that `node` exceeds. `calm` means that the cluster
+    /// has been quiet long enough for temporary excesses to be gone.
     fn over_limit(&self, node: NodeId, calm: bool) -> Option<String> {
         let _ = (node, calm);
         None
     }
 }
 
-/// What is done to a node through its program.
+/// An administrative action on a node.
 #[derive(Clone, Copy, Debug)]
 pub enum Act {
-    /// Raises the feature level where a volume needs that to get a lost replica back, as `status` advises.
+    /// Raises the feature level where a volume needs that to get a lost replica back, as `status`
+    /// advises.
     RaiseLevel,
-    /// An administrator moves the leaders of all volumes to it.
+    /// Moves the leaders of all volumes to the node.
     TakeLeads,
-    /// It stops in order, as on SIGTERM.
+    /// Stops the node cleanly, as SIGTERM does.
     Stop,
-    /// It gives up all log that it can: who is behind needs a difference.
+    /// Purges as much log as possible, so that lagging replicas need a resync.
     PurgeLogs,
-    /// It cleans its pool and makes a checkpoint as soon as it is installing a difference, if that is soon.
+    /// Waits briefly for a resync install to begin, then cleans the pool and writes a checkpoint.
     CleanInInstall,
 }
 
-/// Where the blocks of each kind lie in a pool's file, those written first before others.
+/// Offsets of each kind of block in a pool file, oldest first.
 #[derive(Clone, Debug, Default)]
 pub struct Parts {
-    /// What says which entries of logs there are, if a later write proves that it was durable.
+    /// Log batch headers that a later write proves durable.
     pub heads: Vec<u64>,
-    /// Second places of votes.
+    /// Vote slots, which hold the second copy of each vote.
     pub votes: Vec<u64>,
     /// Pages of maps.
     pub pages: Vec<u64>,
-    /// What entries carry: mostly hosts' data.
+    /// Entry payloads: mostly host data.
     pub payload: Vec<u64>,
 }
 
@@ -199,7 +203,7 @@ pub struct VolumeView {
 /// A replica as the harness sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReplicaView {
-    /// The volume's place in [`System::volumes`], or behind them that of a claim.
+    /// The volume's index in [`System::volumes`]; claims are numbered after those.
     pub volume: usize,
     /// The log position that is applied.
     pub applied: u64,

@@ -17,7 +17,7 @@ pub struct Order<'a> {
     pub claims: Option<usize>,
     /// Print every event to standard error.
     pub verbose: bool,
-    /// What is to be other than the seed has it.
+    /// Overrides parts of the seed's plan.
     pub adjust: &'a dyn Fn(&mut Plan),
 }
 
@@ -36,7 +36,7 @@ pub fn run_node(order: &Order<'_>) -> Report {
     order.run(Ballast::new(order.seed, sizes))
 }
 
-/// Runs the small replicated store that the simulator is proved with.
+/// Runs the toy, the small replicated store used to test the simulator.
 pub fn run_toy(order: &Order<'_>, planted: Planted) -> Report {
     order.run(Toy::new(planted))
 }

@@ -1,8 +1,8 @@
-//! The simulated world: virtual time, the queue of what is to happen, machines, and the trace.
+//! The simulated world: virtual time, the event queue, machines, and the trace.
 //!
 //! One thread, one current-thread runtime with a paused clock, one seed. Everything that takes time
-//! outside of a node (a disk write, bytes on a wire) is an event of the queue in here, so it goes
-//! on when the node that began it is gone. Never looks inside a node.
+//! outside a node (a disk write, bytes on a wire) is a queued event, so it outlives the process
+//! that started it. Never looks inside a node.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -128,12 +128,12 @@ impl World {
         self.0.planted.get()
     }
 
-    /// Turns knobs in every program of the world.
+    /// Overrides knobs in every process of the world.
     pub fn set_knobs(&self, knobs: Knobs) {
         self.0.knobs.replace(knobs);
     }
 
-    /// The value of a knob that is turned.
+    /// The value of a knob, if it is overridden.
     pub fn turned(&self, knob: Knob) -> Option<u64> {
         self.0.knobs.borrow().get(&knob).copied()
     }
@@ -173,8 +173,8 @@ impl World {
         tokio::time::sleep(Duration::from_millis(ms))
     }
 
-    /// Runs `action` in `delay_ms` milliseconds; actions of one point in time run in the order in
-    /// which they were asked for.
+    /// Runs `action` in `delay_ms` milliseconds. Actions due at the same time run in the order
+    /// scheduled.
     pub fn after_ms(&self, delay_ms: u64, action: impl FnOnce(&World) + 'static) {
         let at = Instant::now() + Duration::from_millis(delay_ms);
         let number = self.0.queued.replace(self.0.queued.get() + 1);

@@ -1,5 +1,5 @@
-//! Volumes that nobody uses sleep, without ticks or heartbeats (hazards 13 to 16); and parts of one block
-//! that are written at once (hazard 24). As scripts on the production node.
+//! Scripts for idle volumes, which sleep without ticks or heartbeats, and for concurrent writes to
+//! parts of one block.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ const SEEDS: u64 = 3;
 
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-/// Longest that a host may wait for what a wake or an election decides, in milliseconds.
+/// Longest that a host may wait for a wake-up or an election, in milliseconds.
 const SOON_MS: u64 = 10_000;
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
@@ -33,7 +33,7 @@ fn is_asleep(scene: &Scene) -> bool {
     scene.nodes().into_iter().all(|node| scene.member(node).group().is_asleep())
 }
 
-/// A writer at node 2, which leads, once the volume sleeps on all nodes.
+/// Attaches a writer at node 2, which leads, and waits until the volume sleeps on all nodes.
 async fn asleep_under_2(scene: &Scene) -> ScriptHost {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -43,7 +43,8 @@ async fn asleep_under_2(scene: &Scene) -> ScriptHost {
     writer
 }
 
-/// The leader's node dies and is back at once: nobody may take the sleep that it left for its own.
+/// The leader's node restarts at once. Its followers must not keep sleeping as if it still led
+/// (hazard **unnoticed-restart**).
 async fn a_sleeping_leader_restarts(scene: Scene) {
     asleep_under_2(&scene).await;
     scene.machine(N2).crash(Crash::Kill);
@@ -55,11 +56,11 @@ async fn a_sleeping_leader_restarts(scene: Scene) {
 }
 
 #[test]
-fn h13_a_leader_that_restarts_while_its_volume_sleeps_leaves_nobody_asleep() {
+fn a_sleeping_volume_accepts_writes_after_its_leader_restarts() {
     holds(a_sleeping_leader_restarts);
 }
 
-/// Whoever wakes a volume finds it as it was: the same leader, in the same term.
+/// A volume wakes with the same leader in the same term (hazard **election-on-wake**).
 async fn a_volume_wakes(scene: Scene) {
     let writer = asleep_under_2(&scene).await;
     let term = scene.member(N2).group().leading_term();
@@ -73,12 +74,12 @@ async fn a_volume_wakes(scene: Scene) {
 }
 
 #[test]
-fn h14_a_wake_moves_no_leader_and_refuses_no_write() {
+fn a_wake_moves_no_leader_and_refuses_no_write() {
     holds(a_volume_wakes);
 }
 
-/// A node dies that leads several sleeping volumes. Only those wake, and not all at one moment: their
-/// elections would be one burst on who is left.
+/// A node that leads several sleeping volumes dies. Only those wake, and not all at once, which
+/// would flood the survivors with elections (hazard **election-storm**).
 async fn a_leader_of_many_dies(scene: Scene) {
     const MANY: usize = 9;
     let member = |node, volume| scene.ballast.member(node, volume).expect("all have all");
@@ -113,14 +114,14 @@ async fn a_leader_of_many_dies(scene: Scene) {
 }
 
 #[test]
-fn h15_of_many_sleeping_volumes_only_those_wake_whose_leader_died_and_not_at_once() {
+fn only_volumes_whose_leader_died_wake_and_their_elections_are_staggered() {
     for seed in 0..SEEDS {
         play(seed, Sizes { volumes: 9, ..Sizes::default() }, None, a_leader_of_many_dies);
     }
 }
 
-/// A sleeping leader is cut off from the others and hears nobody, as before. They elect another one, which
-/// takes a write; then somebody reads through the old one.
+/// A sleeping leader expects no messages, so it does not notice being cut off. A new leader accepts
+/// a write, then a host reads through the old one (hazard **lease-while-asleep**).
 async fn a_sleeping_leader_is_cut_off(scene: Scene) {
     asleep_under_2(&scene).await;
     let reader = scene.host();
@@ -140,11 +141,11 @@ async fn a_sleeping_leader_is_cut_off(scene: Scene) {
 }
 
 #[test]
-fn h16_a_leader_that_wakes_hears_a_majority_before_it_answers() {
+fn a_waking_leader_confirms_its_majority_before_serving_reads() {
     holds(a_sleeping_leader_is_cut_off);
 }
 
-/// All sectors of two blocks are written at once, again and again.
+/// All sectors of two blocks are written concurrently, many times (hazard **partial-block-race**).
 async fn sectors_are_written_side_by_side(scene: Scene) {
     scene.use_sectors();
     let writer = scene.host();
@@ -160,11 +161,12 @@ async fn sectors_are_written_side_by_side(scene: Scene) {
 }
 
 #[test]
-fn h24_merges_of_one_block_wait_for_one_another() {
+fn merges_of_one_block_wait_for_one_another() {
     holds(sectors_are_written_side_by_side);
 }
 
-/// While the leader reads the block that a sector is merged into, another leader writes the sector beside it.
+/// While the leader reads a block to merge a sector into it, another leader writes the next sector
+/// (hazard **partial-block-race**).
 async fn the_lead_comes_back_during_a_merge(scene: Scene) {
     scene.world.set_knobs([(Knob::LogCacheBytes, 0)].into());
     scene.machine(N2).crash(Crash::Kill);
@@ -180,7 +182,8 @@ async fn the_lead_comes_back_during_a_merge(scene: Scene) {
     let first = writer.write(BlockRange::new(0, 1));
     scene.world.sleep_ms(100).await;
     scene.move_leader(N1).await;
-    // From this one the serving node learns who leads: the next would wait behind the merge's lock.
+    // This write makes the serving node find the new leader. Without it, the next write would wait
+    // for the merge's lock.
     writer.must_write(BlockRange::new(8, 8)).await;
     writer.must_write(BlockRange::new(1, 1)).await;
     scene.move_leader(N2).await;
@@ -190,7 +193,7 @@ async fn the_lead_comes_back_during_a_merge(scene: Scene) {
 }
 
 #[test]
-fn h24_a_merge_is_proposed_in_the_term_in_which_it_read() {
+fn a_merge_is_proposed_in_the_term_in_which_it_read() {
     play(0, Sizes::default(), None, the_lead_comes_back_during_a_merge);
 }
 

@@ -1,5 +1,5 @@
-//! The oracle of **never-format-data** and **one-writer** against histories made by hand: what must pass,
-//! and what must be found.
+//! Tests the oracle's **never-format-data** and **one-writer** checks on fixed histories, both
+//! valid and invalid.
 
 use ballast_block::BlockRange;
 use ballast_sim::oracle::Outcome::{Done, Unknown};
@@ -35,7 +35,7 @@ fn a_volume_that_is_formatted_and_then_used_passes() {
     let oracle = Oracle::default();
     ask(&oracle, true).unwrap();
     write(&oracle, 7, true, Done);
-    // It broke off, and the next host begins again.
+    // Formatting was interrupted, and the next host starts over.
     ask(&oracle, false).unwrap();
     let late = begin(&oracle, 9, true, OTHER);
     write(&oracle, 9, true, Done);
@@ -45,7 +45,7 @@ fn a_volume_that_is_formatted_and_then_used_passes() {
 }
 
 #[test]
-fn leave_to_format_data_is_found() {
+fn permission_to_format_over_data_is_found() {
     let oracle = Oracle::default();
     let early = oracle.formatting_asked();
     let data = write(&oracle, 0, false, Done);
@@ -53,9 +53,10 @@ fn leave_to_format_data_is_found() {
     assert_eq!(ask(&oracle, false), Err(Violation::MayFormat { volume: VOLUME, data }));
 }
 
-/// That it was there before shows only afterwards: whoever wrote it was fenced before.
+/// Only a later read reveals the data. It must predate the grant, because its writer was fenced by
+/// then.
 #[test]
-fn leave_to_format_data_that_nobody_acknowledged_is_found() {
+fn permission_to_format_over_unacknowledged_data_is_found() {
     let oracle = Oracle::default();
     let data = write(&oracle, 7, false, Unknown);
     oracle.epoch_in_force(VOLUME, 9);
@@ -65,7 +66,7 @@ fn leave_to_format_data_that_nobody_acknowledged_is_found() {
 }
 
 #[test]
-fn leave_to_take_a_written_volume_for_zeroes_is_found() {
+fn a_written_volume_reported_as_blank_is_found() {
     let oracle = Oracle::default();
     let write = write(&oracle, 7, true, Done);
     assert_eq!(ask(&oracle, true), Err(Violation::NotBlank { volume: VOLUME, write }));
@@ -92,7 +93,7 @@ fn a_file_system_made_over_data_is_found() {
 fn a_write_under_an_older_epoch_is_found() {
     let oracle = Oracle::default();
     let floating = begin(&oracle, 7, false, BLOCK);
-    // Nobody said that the lease is in force: that it writes says so.
+    // The oracle was not notified of epoch 9, but a successful write proves it is in force.
     let newer = begin(&oracle, 9, false, OTHER);
     oracle.write_ends(newer, Done).unwrap();
     let late = begin(&oracle, 7, false, OTHER);
@@ -107,7 +108,7 @@ fn a_write_under_an_older_epoch_is_found() {
 }
 
 #[test]
-fn what_was_written_to_the_volume_before_is_found() {
+fn data_from_an_earlier_volume_is_found() {
     let oracle = Oracle::default();
     let token = oracle.read_begins(VOLUME, BLOCK);
     let found = oracle.read_ends(token, &stamp::stamp(1999, BLOCK.start, WriteId(4)));

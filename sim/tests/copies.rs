@@ -1,5 +1,5 @@
-//! Copies of a running node's pool: a cloned machine, a disk that was put back. As scripts on the
-//! production node: whoever has forgotten something must not speak for the node.
+//! Scripts for copies of a running node's pool: a cloned machine, a rolled-back disk. A copy that
+//! lacks acknowledged state must not act as the node.
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -57,7 +57,7 @@ fn pool_state(scene: &Scene) -> Option<PoolState> {
     state.pools_of(N1, ShardId(0)).next().map(|pool| pool.state)
 }
 
-/// The original serves, and alone has what was acknowledged since.
+/// The original keeps serving; the clone lacks the writes acknowledged since it was made.
 async fn a_clone_starts_beside_the_original(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -72,7 +72,7 @@ async fn a_clone_starts_beside_the_original(scene: Scene) {
     let reason =
         copy.borrow().as_ref().and_then(|copy| copy.admin().refused()).expect("it has given up");
     assert!(reason.contains("this is a copy"), "{reason}");
-    // It does not step in when the original restarts.
+    // The clone must not take over when the original restarts.
     scene.machine(N1).crash(Crash::Kill);
     scene.world.sleep_ms(5_000).await;
     scene.start_node(N1);
@@ -83,11 +83,11 @@ async fn a_clone_starts_beside_the_original(scene: Scene) {
 }
 
 #[test]
-fn a_clone_is_not_let_in_while_the_original_is_heard() {
+fn a_clone_is_refused_while_the_original_is_reachable() {
     holds(a_clone_starts_beside_the_original);
 }
 
-/// The original is cut off when the clone starts: nobody can tell that it lives.
+/// The original is cut off when the clone starts, so its peers cannot tell that it is alive.
 async fn a_clone_takes_the_place_of_the_original(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -95,7 +95,7 @@ async fn a_clone_takes_the_place_of_the_original(scene: Scene) {
     scene.set_isolated(N1, true);
     scene.world.sleep_ms(3_000).await;
     let (_machine, _copy) = clone_node_1(&scene).await;
-    // It greets the others.
+    // Let the clone greet its peers.
     scene.world.sleep_ms(3_000).await;
     assert!(!scene.is_refused(N1, ShardId(0)));
     scene.set_isolated(N1, false);
@@ -108,11 +108,11 @@ async fn a_clone_takes_the_place_of_the_original(scene: Scene) {
 }
 
 #[test]
-fn an_original_whose_place_a_clone_took_stops_and_says_so() {
+fn an_original_displaced_by_a_clone_stops_and_reports_why() {
     holds(a_clone_takes_the_place_of_the_original);
 }
 
-/// What a node answers to a greeting.
+/// Sends a greeting to node 1, and returns its refusal, if any.
 async fn greet(env: &SimEnv, greeting: &Identity) -> Option<Refusal> {
     let node = Address::Tcp(SocketAddr::new(ip_of(N1), PEER_PORT));
     let mut stream = env.connect(&node).await.expect("it listens");
@@ -122,7 +122,7 @@ async fn greet(env: &SimEnv, greeting: &Identity) -> Option<Refusal> {
     Identity::decode(reply.body).expect("a greeting").1
 }
 
-/// The network may bring what a process said after its end, when the next one is known already.
+/// The network delivers a dead process's greeting after the cluster knows its successor.
 async fn a_greeting_arrives_late(scene: Scene) {
     let early = scene.node(N2).identity();
     let pool = early.pool;
@@ -139,9 +139,9 @@ async fn a_greeting_arrives_late(scene: Scene) {
     });
     scene.until("it is refused", || answer.borrow().is_some()).await;
     let refusal = answer.take().expect("an answer");
-    // For ever as far as that process goes; the pool goes on.
+    // The refusal is final for that process, but the pool stays in use.
     assert!(refusal.lost && refusal.text.contains("later start"), "{refusal:?}");
-    // Behind whatever the node may have proposed because of it.
+    // This command commits after anything that the node proposed because of the greeting.
     let made =
         scene.ask(N1, |node| async move { node.admin().create_volume("late", 64 << 20, 3).await });
     made.await.expect("all is well");
@@ -156,8 +156,8 @@ fn a_greeting_that_arrives_late_loses_no_pool() {
     holds(a_greeting_arrives_late);
 }
 
-/// A copy of node 1's pool is put back that was made since its last start. Node 3 missed what nodes 1
-/// and 2 acknowledged: with the copy it would be a majority without that.
+/// Node 1's pool is rolled back to a copy made since its last start. Node 3 missed a write that
+/// nodes 1 and 2 acknowledged, so node 3 and the copy would form a majority without it.
 async fn a_pool_goes_back_to_its_running_self(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;

@@ -71,7 +71,7 @@ fn load(scene: &Scene, host: NodeId, through: u32) -> Rc<Load> {
     load
 }
 
-/// Cuts these links for a while under load; answers the longest stalls during it and afterwards.
+/// Cuts these links under load, and returns the longest stalls during and after the cut.
 fn stalls(seed: u64, links: &'static [(u32, u32)]) -> (u64, u64) {
     run(seed, |world| async move {
         let scene = Scene::start(world.clone(), Sizes::default()).await;
@@ -104,7 +104,7 @@ fn a_follower_that_cannot_send_stalls_nobody() {
 }
 
 #[test]
-fn a_follower_that_cannot_hear_stalls_nobody() {
+fn a_follower_that_cannot_receive_stalls_nobody() {
     check(&[(1, 3), (2, 3)], 500);
 }
 
@@ -114,18 +114,18 @@ fn a_leader_that_cannot_send_is_replaced() {
 }
 
 #[test]
-fn a_leader_that_cannot_hear_is_replaced() {
+fn a_leader_that_cannot_receive_is_replaced() {
     check(&[(1, 2), (3, 2)], 6_000);
 }
 
 /// The leader keeps its majority: only the node that serves the host can tell that it must move.
 #[test]
-fn a_leader_that_the_serving_node_cannot_hear_moves() {
+fn a_leader_that_cannot_send_to_the_serving_node_moves() {
     check(&[(2, 1)], 8_000);
 }
 
 #[test]
-fn a_leader_that_cannot_hear_the_serving_node_moves() {
+fn a_leader_that_cannot_receive_from_the_serving_node_moves() {
     check(&[(1, 2)], 8_000);
 }
 
@@ -139,7 +139,7 @@ fn a_cut_between_followers_is_not_noticed() {
     check(&[(1, 3), (3, 1)], 500);
 }
 
-/// A host that lost its power says nothing for ever: another one gets the volume all the same.
+/// A host that loses power never closes its connection. Another must still get the volume.
 #[test]
 fn a_dead_host_keeps_nobody_out_for_long() {
     for seed in 0..SEEDS {
@@ -160,7 +160,7 @@ fn a_dead_host_keeps_nobody_out_for_long() {
     }
 }
 
-/// Node 1 starts with the old address of node 3 in its configuration, and has no majority without it.
+/// Node 1 starts with an outdated address for node 3, which it needs for a majority.
 #[test]
 fn a_node_that_has_moved_is_followed_without_a_majority() {
     let sizes = Sizes { moved: Some(NodeId(3)), ..Sizes::default() };

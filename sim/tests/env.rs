@@ -132,10 +132,11 @@ fn locks_end_with_the_process_and_rot_is_seen() {
     });
 }
 
-/// Longer than any connection lives that nobody answers.
+/// Longer than any silent connection survives.
 const LONG_MS: u64 = 200_000;
 
-/// Sends bytes from A to B and returns what B got within `wait_ms` after the fault and how it ended.
+/// Sends bytes from A to B. Returns what B has received `wait_ms` after the fault, and how the
+/// connection ended.
 fn echo_run(seed: u64, wait_ms: u64, fault: impl AsyncFn(World) + 'static) -> (Vec<u8>, String) {
     run(seed, |world| async move {
         two_machines(&world);
@@ -197,7 +198,7 @@ fn bytes_arrive_in_order_and_wait_out_a_cut() {
         assert!(end != "end" || bytes.len() == 800_000);
         *ends.entry(end).or_insert(0) += 1;
     }
-    // Both fates of a connection: it goes on, or it is reset, by a machine or by its own silence.
+    // Both outcomes must occur: the connection survives, or it is reset (actively or by timeout).
     assert_eq!(ends.len(), 2, "{ends:?}");
 }
 

@@ -1,5 +1,5 @@
-//! Replicas that lost what they had acknowledged, while one whole copy is left: as scripts on the
-//! production node. Nothing that was answered may be lost, and the volume comes back by itself.
+//! Scripts in which replicas lose acknowledged writes while one intact copy remains. No
+//! acknowledged write may be lost, and the volume must recover by itself.
 
 use std::path::Path;
 
@@ -39,7 +39,7 @@ async fn writer_at_2(scene: &Scene) -> ScriptHost {
 /// Node 1 acknowledges a write, loses power, and its disk does not have it any more.
 async fn node_1_forgets(scene: &Scene, writer: &ScriptHost) {
     scene.until("node 1 has all", || scene.last_index(N1) == scene.last_index(N2)).await;
-    // The seal of what was written before would be the last write else.
+    // Let the previous write be sealed, or its seal would be the write that is lost.
     scene.world.sleep_ms(500).await;
     let forgets = Some(Forgets { writes: 1, from: SEGMENTS_OFFSET });
     scene.world.disk(N1).set_faults(DiskFaults { forgets, ..DiskFaults::default() });
@@ -60,8 +60,8 @@ async fn until_in_sync(scene: &Scene, node: NodeId) {
     scene.until("it is in sync", is_in_sync).await;
 }
 
-/// The leader lives on and knows that node 1 had the write. It offered the next one for ever; then
-/// node 3 went, and with it the majority.
+/// The leader stays up and believes that node 1 has the write. If it kept offering only the next
+/// entry, losing node 3 would cost the majority.
 async fn a_follower_forgets(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     node_1_forgets(&scene, &writer).await;
@@ -77,12 +77,12 @@ async fn a_follower_forgets(scene: Scene) {
 }
 
 #[test]
-fn a_follower_that_forgot_an_acknowledged_write_is_brought_up() {
+fn a_follower_that_forgot_an_acknowledged_write_catches_up() {
     holds(a_follower_forgets);
 }
 
-/// The disk has lost the record that made a replica. Under its id it is never made anew, as it may have
-/// voted and acknowledged.
+/// The disk loses the record that created a replica. The replica must not be recreated under the
+/// same id, because it may have voted and acknowledged writes.
 async fn a_pool_does_not_know_a_replica(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let lost = scene.replica(N1);
@@ -103,8 +103,8 @@ fn a_replica_that_its_pool_has_lost_gets_a_successor() {
     holds(a_pool_does_not_know_a_replica);
 }
 
-/// The same while node 3 is down: the leader has no majority without node 1, which takes nothing of it
-/// any more, and there is nobody to hand the lead to.
+/// Node 1 forgets a write while node 3 is down. The leader needs node 1 for a majority, but node 1
+/// rejects its entries, and no other node can take over.
 async fn a_follower_forgets_while_another_is_down(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).crash(Crash::PowerLoss);
@@ -114,11 +114,11 @@ async fn a_follower_forgets_while_another_is_down(scene: Scene) {
 }
 
 #[test]
-fn a_follower_that_forgot_is_brought_up_by_the_only_other_node() {
+fn a_follower_that_forgot_catches_up_from_the_only_other_node() {
     holds(a_follower_forgets_while_another_is_down);
 }
 
-/// Writes, and answers where node `at` has the header of that write's batch.
+/// Writes, and returns the offset of that write's batch header on node `at`.
 async fn header_at(scene: &Scene, writer: &ScriptHost, at: NodeId) -> u64 {
     scene.until("it has all", || scene.last_index(at) == scene.last_index(N2)).await;
     scene.world.sleep_ms(500).await;
@@ -138,8 +138,8 @@ fn is_suspect(scene: &Scene, node: NodeId) -> bool {
     !scene.node(node).recovery().suspects.is_empty()
 }
 
-/// After a power loss of all, a header of an older write is damaged on node 1, another one on node 3.
-/// Node 2 has everything. Two suspects that abstain, and the whole one is no majority.
+/// After all nodes lose power, nodes 1 and 3 each have a damaged header of a different older write.
+/// Node 2 is intact, but cannot be elected if both suspects abstain.
 async fn two_of_three_are_suspect(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let first = header_at(&scene, &writer, N1).await;
@@ -171,8 +171,8 @@ fn two_suspects_and_one_whole_replica_come_back() {
     holds(two_of_three_are_suspect);
 }
 
-/// The last write of node 1 is behind what can be read: it does not know what it had acknowledged. Node 3 is
-/// gone for good, and node 2, which leads, has everything.
+/// Node 1's last write lies past the readable end of its log, so it does not know what it
+/// acknowledged. Node 3 is gone for good; node 2, the leader, has everything.
 async fn the_only_other_one_has_lost_its_end(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let header = header_at(&scene, &writer, N1).await;
@@ -188,12 +188,12 @@ async fn the_only_other_one_has_lost_its_end(scene: Scene) {
 }
 
 #[test]
-fn a_suspect_hears_from_its_leader_what_it_had() {
+fn a_suspect_learns_its_lost_log_end_from_the_leader() {
     holds(the_only_other_one_has_lost_its_end);
 }
 
-/// Of five, some have lost the end of their log, and others are `down`. Whoever leads next may need the votes of
-/// the suspects; and they need a next one.
+/// Of five nodes, `suspects` have lost their log tail and others are `down`. The suspects need a
+/// new leader, whose election may need their votes.
 async fn of_five_some_have_lost_their_end(scene: Scene, suspects: &[NodeId], down: &[NodeId]) {
     let writer = writer_at_2(&scene).await;
     let mut headers = Vec::new();
@@ -224,7 +224,7 @@ async fn of_five_some_have_lost_their_end(scene: Scene, suspects: &[NodeId], dow
 }
 
 #[test]
-fn of_five_one_or_two_suspects_hear_what_they_had_before_the_lead_changes() {
+fn suspects_among_five_nodes_learn_their_log_end_before_the_leader_changes() {
     let sizes = Sizes { nodes: 5, replicas: 5, ..Sizes::default() };
     let (n4, n5) = (NodeId(4), NodeId(5));
     for (suspects, down) in [(&[N1][..], &[n4, n5][..]), (&[N1, N3], &[n4, n5]), (&[N1, N3], &[])] {
@@ -235,8 +235,8 @@ fn of_five_one_or_two_suspects_hear_what_they_had_before_the_lead_changes() {
     }
 }
 
-/// Node 1 had a hole in its log, and was brought up. Then node 3 goes for good, and the power fails: the
-/// hole is still on the disk, and node 1 must not be a suspect again, whom nobody is left to clear.
+/// Node 1 catches up after a hole in its log. Then node 3 is lost and the power fails. The hole is
+/// still on disk, but node 1 must not become a suspect again: too few nodes are left to clear it.
 async fn one_that_was_brought_up_is_needed_after_a_power_loss(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let header = header_at(&scene, &writer, N1).await;
@@ -264,12 +264,12 @@ async fn one_that_was_brought_up_is_needed_after_a_power_loss(scene: Scene) {
 }
 
 #[test]
-fn what_was_brought_up_is_no_suspect_after_the_next_power_loss() {
+fn a_cleared_suspect_stays_cleared_after_a_power_loss() {
     holds(one_that_was_brought_up_is_needed_after_a_power_loss);
 }
 
-/// Node 1 has a hole in its log, and can read behind it that it acknowledged what node 3 missed. Of the
-/// two node 3 has the longer log that is left: elected, it would lose what was answered.
+/// Node 1 has a hole in its log; records after the hole show that it acknowledged writes that node
+/// 3 missed. Node 3 has the longer usable log, but electing it would lose those writes.
 async fn a_suspect_is_asked_by_one_that_missed_writes(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let header = header_at(&scene, &writer, N1).await;

@@ -1,5 +1,5 @@
-//! How a volume's group forms while something is missing: the first replica loses power in the midst of it, or a node
-//! is away. Whoever was told that the volume is there can use it.
+//! A volume's group forms despite faults: the first replica loses power midway, or a node is down.
+//! A volume whose creation was acknowledged must be usable.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -37,7 +37,8 @@ async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
     host
 }
 
-/// The disk of the one that forms it answers nothing from `after_ms` on; then its power is gone.
+/// The disk of the node that forms the group hangs after `after_ms`, then the node loses power.
+/// Found by seed 128 with `--claims 2`.
 async fn is_usable(scene: Scene, after_ms: u64) {
     let name = volume_name(scene.volume());
     let asked = NodeId(2);
@@ -69,7 +70,7 @@ async fn is_usable(scene: Scene, after_ms: u64) {
 }
 
 #[test]
-fn a_volume_is_there_when_its_first_entry_is_durable() {
+fn a_volume_is_ready_only_when_its_first_entry_is_durable() {
     for seed in 0..2 {
         for after_ms in 0..FORMED_MS {
             play(seed, Sizes::default(), None, |scene| is_usable(scene, after_ms));
@@ -77,7 +78,8 @@ fn a_volume_is_there_when_its_first_entry_is_durable() {
     }
 }
 
-/// The lowest replica's node dies for good at some moment of the first election, or only its disk hangs.
+/// During the first election the first replica's node dies for good, or the last replica's disk
+/// hangs.
 async fn is_made_by_the_others(scene: Scene, after_ms: u64, dies: bool) {
     let name = volume_name(scene.volume());
     let deleted = name.clone();
@@ -109,7 +111,8 @@ fn a_new_volume_depends_on_no_single_node() {
     play(0, Sizes::default(), None, |scene| is_made_by_the_others(scene, 0, false));
 }
 
-/// A node is away while the volume is made; when it is back it has its part, and another one may go.
+/// A node is down while the volume is created. It gets its replica when it returns, after which
+/// another node may fail.
 async fn is_made_without(scene: Scene, away: NodeId) {
     let nodes = scene.nodes();
     let others: Vec<NodeId> = nodes.into_iter().filter(|&node| node != away).collect();
@@ -142,7 +145,7 @@ fn a_volume_is_made_while_a_node_is_away() {
     }
 }
 
-/// The replicas of the volume of that name, as a node has heard.
+/// The replicas of the named volume, according to node `asked`.
 fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
     let node = scene.node(asked);
     let state = node.admin().cluster_state();
@@ -150,8 +153,8 @@ fn replicas(scene: &Scene, asked: NodeId, name: &str) -> Vec<Replica> {
     state.replicas_of(volume.group_id).copied().collect()
 }
 
-/// A node dies before it has made its replica, and then a disk is lost. Too few replicas are there to give that one a
-/// successor at once.
+/// A node dies before creating its replica, then another loses its disk. Too few replicas remain to
+/// give the lost one a successor at once.
 async fn loses_a_disk_too(scene: Scene) {
     let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
     scene.until("the level has risen", is_up).await;

@@ -1,11 +1,11 @@
-//! One test per guarantee that the simulator judges, named after it (docs/testing.md), each
-//! under the faults that would break it; and the planted bugs, each found.
+//! One test per guarantee that the simulator checks, named after it (`docs/testing.md`) and run
+//! under the faults that threaten it; and one test per planted bug.
 //!
-//! What decides is in `sim/src/oracle/` and `sim/src/cluster.rs`: every run checks all of them.
+//! The checks are in `sim/src/oracle/` and `sim/src/cluster.rs`. Every run applies all of them.
 
 use std::process::Command;
 
-/// Whether the seeds pass, and what was said.
+/// Returns whether the seeds pass, and the output.
 fn simulate(arguments: &[&str]) -> (bool, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
     let output = command.args(arguments).output().expect("the program was built for this test");
@@ -59,7 +59,7 @@ fn never_forgets() {
     holds("1014..1016", "fail-writes,power-loss,checkpoint-and-crash");
 }
 
-/// With names under which volumes are made, formatted, deleted and made again.
+/// Like `holds`, with claims: volumes that are repeatedly created, formatted and deleted.
 #[track_caller]
 fn holds_claimed(seeds: &str, faults: &str) {
     let (seeds, faults) = (format!("--seeds={seeds}"), format!("--faults={faults}"));
@@ -86,8 +86,8 @@ fn nothing_lost_when_full() {
     }
 }
 
-/// A seed fails with the bug and passes without it. `first` is the one that found it last: a change of the
-/// product changes the seeds' histories, and then those behind it are tried.
+/// Asserts that some seed fails with the bug and passes without it. `first` is the seed that last
+/// found it. Product changes alter what seeds do, so later seeds are tried too.
 #[track_caller]
 fn is_found(bug: &str, first: u64, options: &str) {
     let options: Vec<&str> = options.split_whitespace().collect();

@@ -1,6 +1,6 @@
-//! The hazards of the design's review (ARCHITECTURE.md, "Rules that hold everywhere"), each as a
-//! script on the production node: the moment that a careless implementation would not survive, made
-//! on purpose. Random runs meet them too, but seldom and unseen.
+//! One script per design hazard (`ARCHITECTURE.md`, "Rules that hold everywhere"). Each sets up the
+//! situation that a careless implementation would not survive. Random runs reach these too, but
+//! rarely and without showing it.
 //!
 //! Where the mistake can be planted, the same script must fail with it.
 
@@ -22,7 +22,7 @@ const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-/// Seeds of each script: delays and elections differ, the story does not.
+/// Seeds per script. They vary delays and elections, not the script's steps.
 const SEEDS: u64 = 3;
 
 /// What most scripts write and read.
@@ -88,9 +88,9 @@ impl Watch {
     }
 }
 
-/// F1. A leader sends an entry, dies before its own flush, and is back at once. If it went on in its
-/// old term it would give the entry's log id to another write; the follower that has the first
-/// counts as having the second, which was answered: lost when that follower leads.
+/// A leader sends an entry, dies before its own flush, and restarts at once (hazard
+/// **restarted-leader**). If it resumed its term, it would reuse the log id for another write. A
+/// follower with the first write would count as having the second, and lose it on becoming leader.
 async fn a_leader_dies_before_its_own_flush(scene: Scene) {
     let first = writer_at_2(&scene).await;
     // Only node 1 gets the next entry, and node 2's disk never does.
@@ -102,7 +102,7 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
     scene.world.sleep_ms(20).await;
     assert!(!unanswered.is_answered(), "one disk of three has it");
     scene.machine(N2).crash(Crash::Kill);
-    // It is back before anyone noticed, with the node that never heard of that entry.
+    // Node 2 restarts unnoticed and reaches only node 3, which never received the entry.
     scene.set_isolated(N1, true);
     scene.set_cut(&[(2, 3), (3, 2)], false);
     scene.start_node(N2);
@@ -116,13 +116,13 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
 }
 
 #[test]
-fn f1_a_leader_that_dies_before_its_own_flush_never_resumes_its_term() {
+fn a_leader_that_dies_before_its_own_flush_never_resumes_its_term() {
     holds(a_leader_dies_before_its_own_flush);
     finds(PlantedBug::LeaderRestore, a_leader_dies_before_its_own_flush);
 }
 
-/// Guarantee **durable-on-majority**: two of three have the write in memory, none on its disk. Answered
-/// now, it would be lost with the power.
+/// Guarantee **durable-on-majority**: two of three nodes have the write in memory, none on disk. If
+/// it were acknowledged now, a power loss would lose it.
 async fn disks_hang(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.set_isolated(N1, true);
@@ -144,7 +144,7 @@ fn an_answer_needs_a_majority_of_disks() {
     finds(PlantedBug::EarlyAck, disks_hang);
 }
 
-/// F4, as plain as it gets: the leader is cut off from the others and still reached by hosts.
+/// The leader is cut off from its peers but not from hosts (hazard **stale-lease-read**).
 async fn a_leader_is_cut_off(scene: Scene) {
     let _first = writer_at_2(&scene).await;
     let watch = Watch::start(&scene, N2).await;
@@ -160,13 +160,13 @@ async fn a_leader_is_cut_off(scene: Scene) {
 }
 
 #[test]
-fn f4_a_leader_that_was_cut_off_answers_no_read() {
+fn a_leader_that_was_cut_off_serves_no_read() {
     holds(a_leader_is_cut_off);
     finds(PlantedBug::SkippedReadGate, a_leader_is_cut_off);
 }
 
-/// F4a. The leader's lease rests on node 3, which restarts: if it forgot that and voted at once, node
-/// 1 would commit a write while node 2 still reads on its lease.
+/// The leader's lease depends on node 3, which restarts. If node 3 voted at once, node 1 would
+/// commit a write while node 2 still serves lease reads (hazard **stale-lease-read**).
 async fn a_voter_restarts(scene: Scene) {
     let writer = writer_at_1_leader_2(&scene).await;
     let watch = Watch::start(&scene, N2).await;
@@ -195,12 +195,12 @@ async fn a_voter_restarts(scene: Scene) {
 }
 
 #[test]
-fn f4_a_restarted_voter_waits_out_the_lease_it_may_have_granted() {
+fn a_restarted_voter_waits_out_the_lease_it_may_have_granted() {
     holds(a_voter_restarts);
 }
 
-/// F4b. A transfer asks for votes without regard to leases, and the old leader, which hears nothing
-/// any more, has acknowledgements that are fresh.
+/// A leadership transfer requests votes regardless of leases. The old leader receives nothing more,
+/// but its last acknowledgements are still fresh (hazard **stale-lease-read**).
 async fn a_leader_hands_over_unheard(scene: Scene) {
     let writer = writer_at_1_leader_2(&scene).await;
     let watch = Watch::start(&scene, N2).await;
@@ -211,9 +211,9 @@ async fn a_leader_hands_over_unheard(scene: Scene) {
     scene.machine(N2).inject(async move {
         leader.transfer(heir).await.expect("it leads");
     });
-    // Mostly node 1 at once; where the network forgot its connection, whoever is elected later.
+    // Usually node 1 wins at once. If the network dropped its connection, a later election decides.
     scene.until("another one leads", || scene.leader().is_some_and(|id| id != N2)).await;
-    // The first write of a leader that no majority has heard yet is sent elsewhere and waits there.
+    // Until a majority has acknowledged the new leader, a write would be sent elsewhere and wait.
     scene.world.sleep_ms(30).await;
     writer.must_write(BLOCKS).await;
     scene.world.sleep_ms(1_000).await;
@@ -223,12 +223,13 @@ async fn a_leader_hands_over_unheard(scene: Scene) {
 }
 
 #[test]
-fn f4_a_leader_that_hands_over_reads_no_more() {
+fn a_leader_that_hands_over_stops_serving_reads() {
     holds(a_leader_hands_over_unheard);
 }
 
-/// F4c. What the old leader answered is in the new one's log, but it does not know yet that it is
-/// committed: until the first entry of its own term is, its state may be older.
+/// The new leader has the last acknowledged write in its log but does not know that it is
+/// committed. Its state may be stale until it commits an entry of its own term
+/// (hazard **stale-lease-read**).
 async fn a_leader_dies_with_its_answer(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let watches = [Watch::start(&scene, N1).await, Watch::start(&scene, N3).await];
@@ -249,11 +250,12 @@ async fn a_leader_dies_with_its_answer(scene: Scene) {
 }
 
 #[test]
-fn f4_a_new_leader_reads_only_after_its_first_entry() {
+fn a_new_leader_reads_only_after_its_first_entry() {
     holds(a_leader_dies_with_its_answer);
 }
 
-/// F4, a process that is stopped: when it goes on, a read that waited in its socket comes first.
+/// A stopped leader resumes and first handles a read waiting in its socket
+/// (hazard **stale-lease-read**).
 async fn a_leader_is_stopped(scene: Scene) {
     let writer = writer_at_1_leader_2(&scene).await;
     let reader = scene.host();
@@ -270,13 +272,13 @@ async fn a_leader_is_stopped(scene: Scene) {
 }
 
 #[test]
-fn f4_a_leader_that_was_stopped_does_not_go_on_reading() {
+fn a_stopped_leader_serves_no_stale_read_when_it_resumes() {
     holds(a_leader_is_stopped);
     finds(PlantedBug::SkippedReadGate, a_leader_is_stopped);
 }
 
-/// F4d. A machine is paused from outside, and its clocks stand still with it: when it goes on, its lease
-/// is as fresh as before, and a read that waited in its socket comes first.
+/// The leader's machine is paused with its clocks frozen. On resuming, its lease still looks valid,
+/// and it first handles a read waiting in its socket (hazard **stale-lease-read**).
 async fn the_leaders_machine_is_paused(scene: Scene) {
     let writer = writer_at_1_leader_2(&scene).await;
     let reader = scene.host();
@@ -293,13 +295,13 @@ async fn the_leaders_machine_is_paused(scene: Scene) {
 }
 
 #[test]
-fn f4_a_read_that_asks_a_majority_needs_no_clock() {
+fn a_read_that_asks_a_majority_needs_no_clock() {
     for seed in 0..SEEDS {
         let sizes = Sizes { reads: Reads::ReadIndex, ..Sizes::default() };
         play(seed, sizes, None, the_leaders_machine_is_paused);
         play(seed, Sizes::default(), None, the_leaders_machine_is_paused);
     }
-    // What the guide says of leases.
+    // Lease reads do fail here, as the guide warns.
     let found = failure(
         0,
         Sizes { reads: Reads::Lease, ..Sizes::default() },
@@ -309,8 +311,9 @@ fn f4_a_read_that_asks_a_majority_needs_no_clock() {
     assert!(found.is_some_and(|said| said.contains("was seen")), "a lease needs a clock that runs");
 }
 
-/// F4 and F1. A volume with one replica: its leader is killed at the moment of an answer. Back again it
-/// finds its own vote, and nobody to ask; until it leads a new term its state may lack the last answer.
+/// A volume's only replica is killed just as it acknowledges a write. After the restart it finds
+/// its own vote and has no peer to ask, but its state may lack that write until it leads a new term
+/// (hazards **stale-lease-read**, **restarted-leader**). Found by seeds 261 and 267.
 async fn a_lone_leader_is_killed_with_its_answer(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -327,15 +330,16 @@ async fn a_lone_leader_is_killed_with_its_answer(scene: Scene) {
 }
 
 #[test]
-fn f4_a_lone_leader_that_restarts_reads_only_in_a_new_term() {
+fn a_lone_leader_that_restarts_reads_only_in_a_new_term() {
     for seed in 0..SEEDS {
         let sizes = Sizes { nodes: 1, replicas: 1, ..Sizes::default() };
         play(seed, sizes, None, a_lone_leader_is_killed_with_its_answer);
     }
 }
 
-/// F5. A copy of a pool comes back, all checksums right: what its replicas acknowledged since is
-/// forgotten, and with it and a node that missed those writes there would be a majority without them.
+/// A pool is restored from an old copy with valid checksums, so its replicas forget acknowledged
+/// writes. With a node that missed those writes, it would form a majority that lacks them
+/// (hazard **amnesia**).
 async fn a_pool_goes_back(scene: Scene, shard: ShardId) {
     scene.use_shard(shard);
     let writer = writer_at_2(&scene).await;
@@ -353,7 +357,7 @@ async fn a_pool_goes_back(scene: Scene, shard: ShardId) {
     scene.machine(N2).crash(Crash::PowerLoss);
     scene.world.disk(N1).restore_file(&pool_of(shard), Some(&copy));
     scene.set_isolated(N3, false);
-    // However often it starts: its boot counter passes the one that is known.
+    // Node 1 stays refused even once restarts push its boot counter past the recorded one.
     for _ in 0..4 {
         scene.start_node(N1);
         scene.until("node 1 is refused", || scene.is_refused(N1, shard)).await;
@@ -375,27 +379,27 @@ async fn a_pool_goes_back(scene: Scene, shard: ShardId) {
     scene.level().await;
     let votes = || scene.voters().len() == 3 && scene.voters().contains(&scene.replica(N1));
     scene.until("the replacement votes", votes).await;
-    // It counts: without it there is no majority now.
+    // Prove that the replacement counts: the majority now depends on it.
     scene.machine(N2).crash(Crash::Kill);
     writer.must_write(BlockRange::new(16, 4)).await;
     scene.end().await;
 }
 
 #[test]
-fn f5_a_pool_that_went_back_in_time_is_refused_and_replaced() {
+fn a_rolled_back_pool_is_refused_and_replaced() {
     holds(|scene| a_pool_goes_back(scene, ShardId(0)));
 }
 
 #[test]
-fn f5_of_a_further_shard() {
+fn a_rolled_back_pool_of_a_further_shard_is_refused_and_replaced() {
     for seed in 0..SEEDS {
         let sizes = Sizes { shards: 2, volumes: 2, ..Sizes::default() };
         play(seed, sizes, None, |scene| a_pool_goes_back(scene, ShardId(1)));
     }
 }
 
-/// F6. The last batch of node 1 rots while it is down. Taken for a torn write, which was never
-/// acknowledged, it would be dropped; node 3 missed it, and the two are a majority.
+/// Node 1's last batch rots while it is down. Treating it as an unacknowledged torn write would
+/// lose it, because node 3 missed it and the two form a majority (hazard **lost-log-tail**).
 async fn a_tail_rots(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).crash(Crash::PowerLoss);
@@ -427,12 +431,13 @@ async fn a_tail_rots(scene: Scene) {
 }
 
 #[test]
-fn f6_a_rotten_tail_is_not_taken_for_a_torn_one() {
+fn a_rotten_tail_is_not_taken_for_a_torn_one() {
     holds(a_tail_rots);
 }
 
-/// F7. The followers commit while the leader's own write hangs: what was applied is readable from
-/// memory, and a checkpoint that covered it would point to nothing after a crash.
+/// The followers commit an entry while the leader's own disk write hangs. The leader serves it from
+/// memory; a checkpoint covering it would point at nothing after a crash
+/// (hazard **apply-before-flush**).
 async fn an_answer_comes_before_the_own_flush(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.world.sleep_ms(300).await;
@@ -456,19 +461,19 @@ async fn an_answer_comes_before_the_own_flush(scene: Scene) {
 }
 
 #[test]
-fn f7_a_checkpoint_waits_for_what_it_covers() {
+fn a_checkpoint_waits_until_the_entries_it_covers_are_durable() {
     holds(an_answer_comes_before_the_own_flush);
     finds(PlantedBug::EarlyCheckpoint, an_answer_comes_before_the_own_flush);
 }
 
-/// Log kept per family in F8, in bytes.
+/// Log retained per volume in `a_follower_hangs`, in bytes.
 const RETENTION: u64 = 1 << 20;
-/// Log that may be kept above it until the peer counts as gone and the next checkpoint is made: what
-/// the script writes in two seconds.
+/// Extra log allowed until the peer counts as gone and the next checkpoint is written: two seconds
+/// of the script's writes.
 const RETAINED_BEYOND: u64 = 4 << 20;
 
-/// F8. A follower hangs with its connections open. Nothing is purged while the consensus library
-/// streams to it: the log would grow without bound.
+/// A follower hangs with its connections open. The consensus library purges nothing while it
+/// streams to a follower, so the log could grow without bound (hazard **unbounded-log**).
 async fn a_follower_hangs(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).stop();
@@ -478,13 +483,13 @@ async fn a_follower_hangs(scene: Scene) {
         writer.must_write(BlockRange::new(round % 16 * 32, 32)).await;
         slowest = slowest.max(scene.world.now_ms() - from);
         scene.world.sleep_ms(100).await;
-        // A checkpoint covers what is purged.
+        // Only log that a checkpoint covers can be purged.
         for id in [N1, N2] {
             if round % 10 == 0 {
                 scene.ballast.checkpoint(&scene.world, id, || {});
             }
         }
-        // Until it counts as hanging its log is kept.
+        // The log is retained until the follower counts as hung.
         if round > 50 {
             for id in [N1, N2] {
                 most = most.max(scene.node(id).pool().stats().retained_bytes);
@@ -502,15 +507,15 @@ async fn a_follower_hangs(scene: Scene) {
 }
 
 #[test]
-fn f8_a_follower_that_hangs_pins_no_log() {
+fn a_follower_that_hangs_pins_no_log() {
     for seed in 0..SEEDS {
         let sizes = Sizes { retention_bytes: RETENTION, ..Sizes::default() };
         play(seed, sizes, None, a_follower_hangs);
     }
 }
 
-/// F4d. The only writer reads without a message on its leader's node; one that shares the volume, and so may
-/// miss another's write, does not.
+/// A sole writer on the leader's node reads without contacting peers. A writer that shares the
+/// volume must not, because it could miss another's write (hazard **stale-lease-read**).
 async fn a_writer_reads_after_a_pause(scene: Scene, mode: LeaseMode) {
     let writer = scene.host();
     assert!(writer.take_lease(N2, mode, false, 10_000).await);
@@ -528,7 +533,7 @@ async fn a_writer_reads_after_a_pause(scene: Scene, mode: LeaseMode) {
 }
 
 #[test]
-fn f4_only_a_sole_writer_reads_by_the_lease() {
+fn only_a_sole_writer_reads_by_the_lease() {
     for mode in [LeaseMode::SingleNodeWriter, LeaseMode::Writers] {
         play(0, Sizes::default(), None, |scene| a_writer_reads_after_a_pause(scene, mode));
     }

@@ -1,6 +1,6 @@
-//! The last write of a node lacks its payload when power comes back: torn, or acknowledged and rotten
-//! since. Scripts on the production node; what must hold is that nothing acknowledged is lost, and that
-//! the volume comes back by itself.
+//! Scripts in which a node's last write has a bad payload after a power loss: it was either torn,
+//! or acknowledged and corrupted later. No acknowledged write may be lost, and the volume must
+//! recover by itself.
 
 use std::path::Path;
 
@@ -21,7 +21,7 @@ const SEEDS: u64 = 3;
 
 const BLOCK: usize = 4096;
 
-/// What the last write is to.
+/// The range of the last write.
 const LAST: BlockRange = BlockRange { start: 100, count: 4 };
 const OTHER: BlockRange = BlockRange { start: 0, count: 4 };
 
@@ -33,7 +33,7 @@ async fn writer_at_2(scene: &Scene) -> ScriptHost {
     writer.must_write(LAST).await;
     writer.must_write(OTHER).await;
     scene.level().await;
-    // The streams are sealed.
+    // Let the streams be sealed.
     scene.world.sleep_ms(300).await;
     writer
 }
@@ -42,7 +42,7 @@ fn image(scene: &Scene, node: NodeId) -> DiskImage {
     scene.world.disk(node).image()
 }
 
-/// Where a node's pool has the payload that came after `before`.
+/// Offsets of the payload blocks written to a node's pool since `before`.
 fn payload(scene: &Scene, node: NodeId, before: &DiskImage) -> Vec<u64> {
     let (pool, disk) = (Path::new(POOL), scene.world.disk(node));
     let is_payload = |at: &u64| origin(&disk.peek(pool, *at, BLOCK).expect("a pool")).is_some();
@@ -61,8 +61,8 @@ fn lose_power(scene: &Scene, nodes: &[NodeId]) {
     }
 }
 
-/// Nodes 1 and 2 have acknowledged a write when power goes; a block of it rots at node 2. It starts
-/// beside node 3, which never had the write, and long before node 1.
+/// Nodes 1 and 2 acknowledge a write and lose power; one block of it rots on node 2. Node 2
+/// restarts with node 3, which never had the write, long before node 1.
 async fn one_whole_copy_comes_late(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).crash(Crash::Kill);
@@ -87,7 +87,7 @@ fn an_acknowledged_write_is_not_outvoted_by_those_who_lack_its_payload() {
     }
 }
 
-/// A follower's last write rots while it restarts. The leader goes on in its term, and knows that the
+/// A follower's last write rots while it restarts. The leader keeps its term and believes that the
 /// follower has the entry.
 async fn a_follower_restarts(scene: Scene) {
     let writer = writer_at_2(&scene).await;
@@ -111,14 +111,14 @@ fn a_follower_that_lacks_its_last_payload_goes_on_under_the_same_leader() {
     }
 }
 
-/// Power goes everywhere while a write is under way, and each node has its header and not its payload.
+/// All nodes lose power during a write. Each keeps the header but not the payload.
 async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
     let writer = writer_at_2(&scene).await;
     let before = [N1, N2, N3].map(|id| (id, image(&scene, id)));
     let (host, index) = (writer.id().0, scene.last_index(N2));
     let unanswered = writer.write(LAST);
     scene.until("it is under way", || scene.last_index(N2) > index).await;
-    // Nobody hears that it is done, so it may be lost.
+    // The host never receives the acknowledgement, so the write may be lost.
     scene.set_cut(&[(N2.0, host)], true);
     let everywhere = || {
         let mut nodes = before.iter();
@@ -126,7 +126,7 @@ async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
     };
     scene.until("all have it", everywhere).await;
     assert!(!unanswered.is_answered());
-    // The answer is on its way, and would come when the link is mended.
+    // Kill the host, or the reply would arrive once the link is healed.
     scene.machine(writer.id()).crash(Crash::Kill);
     lose_power(&scene, &[N1, N2, N3]);
     for (id, before) in &before {
@@ -151,7 +151,8 @@ fn a_write_that_was_torn_everywhere_keeps_nobody_from_serving() {
     }
 }
 
-/// The others have committed the write and given up its entry when the follower is back: it applies what it has.
+/// By the time the follower returns, the others have committed the write and purged its entry, so
+/// the follower applies its torn copy.
 async fn a_torn_write_is_applied(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let before = image(&scene, N3);
@@ -177,9 +178,9 @@ fn a_torn_write_that_others_committed_is_repaired_without_a_read() {
     play(0, Sizes::default(), None, a_torn_write_is_applied);
 }
 
-/// One disk is dead. Node 2 is elected with an entry that has rotted and that it has not applied; node 1 has it
-/// applied, in its map alone, and its log is the shorter one from that election on.
-/// With `elector` 3 that node elects it while node 1 is away, and dies later.
+/// One disk is dead. Node 2 is elected with a rotten entry that it has not applied. Node 1 has that
+/// write only in its map, and has the shorter log from then on. If `elector` is node 3, it elects
+/// node 2 while node 1 is cut off, and dies later.
 async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeId) {
     let writer = writer_at_2(&scene).await;
     scene.machine(N3).crash(Crash::PowerLoss);
@@ -192,7 +193,7 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeI
     scene.member(N1).group().raft().runtime_config().tick(false);
     scene.start_node(N2);
     if elector == N3 {
-        // Node 2 has to hear from node 1 that its last write counts.
+        // Node 2 must first learn from node 1 that its last write counts.
         let group_id = scene.member(N1).group().replica().group_id();
         let runs =
             || scene.ballast.running(N2).is_some_and(|it| it.volume_group(group_id).is_some());

@@ -1,5 +1,5 @@
-//! Leases that move while the one who had them writes on (hazard F10): what he still sends is refused,
-//! wherever he is and whenever it arrives.
+//! Leases move while the old holder keeps writing (hazard **late-write**). Its writes must be
+//! refused, wherever and whenever they arrive.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -22,7 +22,7 @@ const SEEDS: u64 = 4;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 const OTHERS: BlockRange = BlockRange { start: 8, count: 4 };
 
-/// A new holder writes within so many milliseconds of being forced in.
+/// A new holder must write within this many milliseconds of forcing the lease.
 const FORCED_MS_MAX: u64 = 10_000;
 /// Longer than anything takes.
 const PATIENCE_MS: u64 = 60_000;
@@ -58,7 +58,7 @@ async fn force(scene: &Scene) -> ScriptHost {
     next
 }
 
-/// The holder's node is cut off from the others and alive; the holder reaches it and writes on.
+/// The holder's node is alive but cut off from its peers. The holder keeps writing to it.
 async fn holder_is_cut_off(scene: Scene, leader: NodeId) {
     let holder = holder_at_1(&scene).await;
     scene.move_leader(leader).await;
@@ -71,7 +71,7 @@ async fn holder_is_cut_off(scene: Scene, leader: NodeId) {
     next.must_write(BLOCKS).await;
     scene.set_isolated(N1, false);
     for write in [floating, late] {
-        // Its node ends the connection when it hears of the end of the lease.
+        // The holder's node closes the connection when it learns that the lease has ended.
         assert_ne!(write.within(PATIENCE_MS).await, Some(Outcome::Done));
     }
     assert!(!holder.can_attach(N1).await, "its lease has ended");
@@ -89,9 +89,9 @@ fn a_holder_that_is_cut_off_from_the_leader_never_writes_again() {
     holds(|scene| holder_is_cut_off(scene, N3));
 }
 
-/// Nothing is cut: the holder writes all the while, and is out from one entry to the next.
+/// With no link cut, a holder that keeps writing is fenced from one log entry to the next.
 #[test]
-fn a_holder_that_writes_all_the_while_is_out_at_once() {
+fn a_holder_that_keeps_writing_is_fenced_at_once() {
     holds(|scene| async move {
         let holder = holder_at_1(&scene).await;
         let next = scene.host();
@@ -112,9 +112,9 @@ fn a_holder_that_writes_all_the_while_is_out_at_once() {
     });
 }
 
-/// The one who forces the lease over dies with the node that he asked, half-way.
+/// The node that handles a forced takeover dies halfway through.
 #[test]
-fn a_forced_move_that_breaks_off_is_whole_or_can_be_made_again() {
+fn an_interrupted_forced_takeover_completes_or_can_be_retried() {
     holds(|scene| async move {
         let holder = holder_at_1(&scene).await;
         let other = scene.host();
@@ -125,7 +125,7 @@ fn a_forced_move_that_breaks_off_is_whole_or_can_be_made_again() {
         };
         let take = other.take_lease(N3, LeaseMode::SingleNodeWriter, true, 2_000);
         let (_, taken) = tokio::join!(crash, take);
-        // Whoever has it now: the others have to agree on one.
+        // Either host may hold the lease now, but not both.
         let write = holder.write(OTHERS).within(PATIENCE_MS).await;
         assert!(!(taken && write == Some(Outcome::Done)), "both have it");
         scene.start_node(N3);
@@ -137,12 +137,12 @@ fn a_forced_move_that_breaks_off_is_whole_or_can_be_made_again() {
     });
 }
 
-/// Whether a host that forces the lease over is told that it has it, asked once.
+/// Tries once to force the lease, and returns whether it was granted.
 async fn is_forced_in(host: &ScriptHost, through: NodeId) -> bool {
     host.take_lease(through, LeaseMode::SingleNodeWriter, true, FORCED_MS_MAX).await
 }
 
-/// The newest lease of the volume that a node has heard of, and its holder.
+/// The volume's newest lease known to a node, and its holder.
 fn newest(scene: &Scene, at: NodeId) -> Option<(Epoch, String)> {
     let node = scene.node(at);
     let state = node.admin().cluster_state();
@@ -160,12 +160,13 @@ async fn cluster_leader(scene: &Scene) -> NodeId {
     reports.keys().find(leads).copied().expect("the cluster group has a leader")
 }
 
-/// Two force the lease over at the same moment: the one whom the cluster group lets in first has lost
-/// it again when the volume's group hears of either, and is not told that he has it.
+/// Two hosts force the lease at once. The cluster group's first grant is superseded before the
+/// volume's group learns of either, so that host's request must fail.
 async fn two_force_at_once(scene: Scene, first_asks: NodeId, second_asks: NodeId) {
     let holder = holder_at_1(&scene).await;
     let (first, second) = (scene.host(), scene.host());
-    // Nobody is let in before the volume has another leader, and the cluster group decides meanwhile.
+    // No lease takes effect until the volume elects a new leader; the cluster group decides
+    // meanwhile.
     scene.move_leader(N3).await;
     scene.set_isolated(N3, true);
     let began = newest(&scene, first_asks).expect("the holder has it").0;
@@ -206,7 +207,7 @@ fn of_two_that_force_a_lease_at_once_the_last_one_has_it() {
     }
 }
 
-/// The same, where the first one's node has heard of his lease and not of its end.
+/// Two hosts force the lease. The first host's node learns of its grant but not of its revocation.
 #[test]
 fn a_node_that_is_behind_does_not_tell_a_host_that_it_has_a_lease() {
     holds(|scene| async move {
@@ -219,7 +220,7 @@ fn a_node_that_is_behind_does_not_tell_a_host_that_it_has_a_lease() {
         let (first, second) = (scene.host(), scene.host());
         let net = scene.world.net();
         let cut = |a, b, cut| net.set_cut(&scene.world, a, b, cut);
-        // Decided, and not taken over by the volume's group yet.
+        // The cluster group can grant the lease, but the volume's group does not adopt it yet.
         cut(asked, leader, true);
         let first_force = is_forced_in(&first, asked);
         let script = async {
@@ -242,8 +243,8 @@ fn a_node_that_is_behind_does_not_tell_a_host_that_it_has_a_lease() {
     });
 }
 
-/// The holder's link is cut, and when it is back its volume is gone and another one has the name: what
-/// the holder still has to write does not land there.
+/// While the holder is cut off, its volume is deleted and another is created with the same name.
+/// The holder's pending writes must not land in the new volume.
 #[test]
 fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
     holds(|scene| async move {
@@ -280,7 +281,7 @@ fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
     });
 }
 
-/// What a caller gives up, and asks of another node.
+/// The request that a caller abandons before turning to another node.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum GivenUp {
     Acquire,
@@ -318,8 +319,8 @@ async fn release(scene: &Scene, through: NodeId, seen: Option<u64>) -> bool {
     asked.await.is_ok()
 }
 
-/// Whether what was asked of a node that was cut off is carried out when it is back, after the caller
-/// had asked another node, and was answered. `named`: it says which leases it goes by.
+/// Returns whether a request stuck on a cut-off node is executed later, after the caller has been
+/// served by another node. With `named`, requests carry the lease revision that the caller saw.
 async fn is_done_late(scene: Scene, what: GivenUp, named: bool) -> bool {
     if what != GivenUp::Acquire {
         assert!(acquire(&scene, N1, "h1", false, None).await);
@@ -355,9 +356,9 @@ async fn is_done_late(scene: Scene, what: GivenUp, named: bool) -> bool {
     done
 }
 
-/// A node goes on with what it was asked for seconds after its caller has gone.
+/// A node keeps working on a request for seconds after its caller has gone.
 #[test]
-fn what_a_caller_gave_up_is_not_done_when_others_were_there_since() {
+fn an_abandoned_lease_request_is_rejected_once_the_revision_has_changed() {
     for what in [GivenUp::Acquire, GivenUp::Force, GivenUp::Release] {
         for named in [true, false] {
             let late = Rc::new(Cell::new(0));
@@ -368,15 +369,16 @@ fn what_a_caller_gave_up_is_not_done_when_others_were_there_since() {
                     late.set(late.get() + u64::from(done));
                 }
             });
-            // Without the revision it is: the proof that the script can fail.
+            // Without the revision the request does run late, which proves that the script can
+            // fail.
             assert_eq!(late.get() > 0, !named, "{what:?}, {named}: {}", late.get());
         }
     }
 }
 
-/// Many writers, for raw devices: none is in another's way, and one that leaves is out alone.
+/// Shared writers of a raw device do not fence each other, and a release fences only that holder.
 #[test]
-fn holders_of_a_shared_lease_come_and_go_alone() {
+fn holders_of_a_shared_lease_do_not_fence_each_other() {
     holds(|scene| async move {
         let (first, second) = (scene.host(), scene.host());
         for (host, node) in [(&first, N1), (&second, N2)] {
@@ -395,8 +397,8 @@ fn holders_of_a_shared_lease_come_and_go_alone() {
     });
 }
 
-/// A volume grows while its holder writes: what lies beyond the old end can be written when the
-/// administrator has his answer, on the connection that was there before.
+/// A volume grows while its holder writes. Once the resize returns, the existing connection can
+/// write past the old end.
 #[test]
 fn a_volume_grows_under_its_writer() {
     holds(|scene| async move {
@@ -416,10 +418,10 @@ fn a_volume_grows_under_its_writer() {
     });
 }
 
-/// A leader that does not hear the cluster group, although its own group hears it, as behind a single
-/// link that is down: it can't take over what was decided, and makes room for one that can.
+/// One dead link cuts the volume's leader off from the cluster group but not from its own majority.
+/// It cannot adopt new leases, so it hands over to a member that can. Found by seed 1766000162.
 #[test]
-fn a_leader_that_does_not_hear_the_cluster_group_makes_space() {
+fn a_leader_cut_off_from_the_cluster_group_hands_over() {
     let nodes = [N1, N2, N3];
     let roles = nodes.iter().flat_map(|leader| nodes.map(|other| (*leader, other)));
     for (seed, (leader, cut_off)) in roles.filter(|(leader, other)| leader != other).enumerate() {

@@ -1,5 +1,5 @@
-//! The feature level rises while nodes crash: all members decide alike, and no pool is below the
-//! cluster that its node knows.
+//! The feature level rises while nodes crash. All members must agree, and no pool's level may be
+//! below the cluster level that its node knows.
 
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
 use ballast_sim::ballast::Sizes;
@@ -10,7 +10,7 @@ use ballast_sim::scene::{Scene, play};
 const SEEDS: u64 = 4;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-/// The level on every node that runs. Nothing may lie on a pool that is above its own.
+/// The cluster level on every running shard. Asserts that no pool holds state above its own level.
 fn levels(scene: &Scene) -> Vec<Level> {
     let mut levels = Vec::new();
     for id in scene.nodes().into_iter().filter(|id| scene.machine(*id).is_running()) {
@@ -54,7 +54,7 @@ async fn crashes_while_it_rises(scene: Scene) {
     scene.end().await;
 }
 
-/// So short that it rises between two crashes, or in the middle of one.
+/// The delay is so short that the level rises between two crashes, or during one.
 #[test]
 fn all_members_decide_alike() {
     for seed in 0..SEEDS {
@@ -63,8 +63,8 @@ fn all_members_decide_alike() {
     }
 }
 
-/// 1 MiB that begins in the middle of a block touches a block more than such a write on a border: one entry
-/// all the same, and one answer for who reads it meanwhile.
+/// An unaligned 1 MiB write touches one more block than an aligned one. It must still be a single
+/// entry, and atomic to concurrent readers.
 async fn largest_writes_begin_anywhere(scene: Scene) {
     const LARGEST: BlockRange = BlockRange { start: 1, count: 2048 };
     let is_up = || levels(&scene).iter().all(|&it| it == Level::NEWEST);
@@ -84,16 +84,16 @@ async fn largest_writes_begin_anywhere(scene: Scene) {
 }
 
 #[test]
-fn a_largest_write_is_one_on_any_border() {
+fn a_maximum_size_write_is_atomic_at_any_sector_offset() {
     for seed in 0..SEEDS {
         let sizes = Sizes { level_after_ms: 240, ..Sizes::default() };
         play(seed, sizes, None, largest_writes_begin_anywhere);
     }
 }
 
-/// A pool that is made when the level has risen knows nothing of it at first.
+/// A pool formatted after the level has risen does not know the new level at first.
 #[test]
-fn a_new_pool_rises_before_it_takes_part() {
+fn a_new_pool_reaches_the_feature_level_before_it_serves() {
     let sizes = Sizes { level_after_ms: 240, ..Sizes::default() };
     play(1, sizes, None, |scene| async move {
         let (third, first) = (NodeId(3), ShardId(0));

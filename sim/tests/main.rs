@@ -1,6 +1,6 @@
-//! Whole clusters in a simulated world: one fault or one promise a file.
+//! Tests of whole simulated clusters, one fault or guarantee per file.
 //!
-//! One program: each further one would build and link all that is tested again.
+//! They share one binary, because each extra binary would build and link the tested code again.
 
 mod asleep;
 mod claims;

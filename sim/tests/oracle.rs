@@ -1,4 +1,4 @@
-//! The oracle against histories made by hand: what must pass, and what must be found.
+//! Tests the oracle on constructed histories, both valid and invalid.
 
 use ballast_block::BlockRange;
 use ballast_sim::oracle::Outcome::{Done, Refused, Unknown};
@@ -87,7 +87,7 @@ fn an_unknown_write_may_show_late_or_never_but_not_come_back() {
     oracle.write_ends(never, Unknown).unwrap();
     let second = write(&oracle, 5, 1);
     read(&oracle, 5, &[Some(second)]).unwrap();
-    // It may be proposed before and applied after the second: late, but once.
+    // The unanswered write may take effect after the second one, but only once.
     read(&oracle, 5, &[Some(never)]).unwrap();
     let found = read(&oracle, 5, &[Some(second)]);
     assert!(matches!(found, Err(Violation::Stale { .. })), "resurrected: {found:?}");
@@ -237,12 +237,13 @@ fn true_histories_pass() {
 }
 
 #[test]
-fn of_two_attachments_at_once_nobody_knows_the_newer() {
+fn overlapping_attachments_may_be_admitted_in_either_order() {
     let oracle = Oracle::default();
     let first = oracle.fence(VOLUME);
     let slow = oracle.attach_begins();
     let second = oracle.fence(VOLUME);
-    // Admitted before the second, told after it: its host is fenced without knowing it.
+    // Admitted before the second but confirmed after it: its host is fenced without knowing. Found
+    // by seed 351.
     let late = oracle.attached(VOLUME, slow);
     let range = BlockRange::new(0, 1);
     let under_second = oracle.write_begins_under(second, VOLUME, range, false);

@@ -32,7 +32,8 @@ pub async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
     writer
 }
 
-/// The disk of `node` fails one write and works again: the pool must not.
+/// Waits until a failed write stops the pool on `node`, then heals the disk. The pool must stay
+/// stopped.
 async fn fail_one_write(scene: &Scene, node: NodeId) {
     let running = scene.node(node);
     let failure = running.failure();
@@ -46,7 +47,7 @@ fn failing() -> DiskFaults {
     DiskFaults { write_error_rate: 1_000_000, ..Default::default() }
 }
 
-/// Node 3's acknowledgement would complete a majority: its log was not written.
+/// Node 3's acknowledgement would complete a majority, but its log write fails.
 async fn a_follower_fails(scene: Scene) {
     let writer = writer(&scene, N2).await;
     scene.set_isolated(N1, true);
@@ -119,10 +120,10 @@ fn a_checkpoint_that_fails_stops_the_pool() {
     }
 }
 
-/// Blocks of one write that fills a pool: the largest there is.
+/// Blocks per write when filling a pool: the maximum write size.
 const LARGE: u32 = 256;
 
-/// Fills all pools until a write is held; answers how many blocks are written, and that write.
+/// Fills all pools until a write is held. Returns the number of blocks written, and the held write.
 async fn fill(scene: &Scene, writer: &ScriptHost) -> (u64, Asked<Outcome>) {
     let mut end = 0;
     loop {
@@ -135,8 +136,8 @@ async fn fill(scene: &Scene, writer: &ScriptHost) -> (u64, Asked<Outcome>) {
     }
 }
 
-/// Guarantee **nothing-lost-when-full**: what is full holds what adds blocks; reads, overwrites and trims go
-/// on, and then all does, by itself.
+/// Guarantee **nothing-lost-when-full**: a full pool holds back writes that add blocks but serves
+/// reads, overwrites and trims. Held writes resume once trims free space.
 async fn pools_fill_and_are_trimmed(scene: Scene) {
     let writer = writer(&scene, N2).await;
     let (end, held) = fill(&scene, &writer).await;
@@ -194,13 +195,13 @@ async fn pools_stay_full(scene: Scene) {
 }
 
 #[test]
-fn what_no_pool_has_space_for_is_refused_after_a_while() {
+fn a_write_to_full_pools_is_refused_after_a_timeout() {
     let sizes = Sizes { no_space_patience: NO_SPACE, ..small_pools() };
     play(0, sizes, None, pools_stay_full);
 }
 
-/// A file system takes any error for one of its disk. A client that asks again hears of none that room, or a
-/// majority, would mend.
+/// A file system treats every error as a disk failure. So a client that retries never gets an error
+/// for a temporary lack of space or of a majority.
 async fn a_client_holds_its_writes(scene: Scene) {
     let writer = writer(&scene, N2).await;
     writer.attach_holding(N2).await;
@@ -217,12 +218,12 @@ async fn a_client_holds_its_writes(scene: Scene) {
 }
 
 #[test]
-fn who_asks_again_is_not_told_of_a_full_pool() {
+fn a_client_that_retries_gets_no_error_from_a_full_pool() {
     let sizes = Sizes { no_space_patience: NO_SPACE, ..small_pools() };
     play(0, sizes, None, a_client_holds_its_writes);
 }
 
-/// Who has rested asks a node that has not looked at its own pool for a while.
+/// After an idle period, a write reaches a node whose view of its own pool's space is stale.
 async fn a_lone_pool_stays_full(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -237,12 +238,12 @@ async fn a_lone_pool_stays_full(scene: Scene) {
 }
 
 #[test]
-fn what_overwrites_after_a_rest_does_not_wait_for_a_full_pool() {
+fn an_overwrite_after_an_idle_period_does_not_wait_for_a_full_pool() {
     let sizes = Sizes { nodes: 1, replicas: 1, no_space_patience: NO_SPACE, ..small_pools() };
     play(0, sizes, None, a_lone_pool_stays_full);
 }
 
-/// What a full pool has held up, and another host has fenced since, is in nobody's log.
+/// Writes that are fenced while a full pool holds them back must not be logged.
 async fn held_writes_are_fenced(scene: Scene) {
     let (first, second) = (scene.host(), scene.host());
     assert!(first.take_lease(N2, LeaseMode::SingleNodeWriter, false, 10_000).await);
@@ -268,17 +269,17 @@ async fn held_writes_are_fenced(scene: Scene) {
 }
 
 #[test]
-fn what_was_fenced_while_it_was_held_is_not_logged() {
+fn a_write_fenced_while_held_is_not_logged() {
     play(0, small_pools(), None, held_writes_are_fenced);
 }
 
-/// What the script of the difference writes, in blocks.
+/// Blocks that `a_resync_breaks` writes.
 const CHANGED: u64 = 4096;
 
-/// A difference breaks half-way: what has arrived need not travel again.
+/// A resync is interrupted halfway. Data already received must not be sent again.
 async fn a_resync_breaks(scene: Scene) {
     let writer = writer(&scene, N2).await;
-    // What its log brought when it is back would have it begin anew: it knows that all is applied.
+    // Apply and checkpoint everything: entries applied after the restart would restart the resync.
     scene.level().await;
     let kept = scene.ask(N3, |node| async move { node.pool().checkpoint().await });
     kept.await.expect("its disk is whole");
@@ -286,7 +287,7 @@ async fn a_resync_breaks(scene: Scene) {
     for start in (0..CHANGED).step_by(LARGE as usize) {
         writer.must_write(BlockRange::new(start, LARGE)).await;
     }
-    // Until the log is gone.
+    // Wait until the log is purged.
     scene.world.sleep_ms(10_000).await;
     let slow = Link { bytes_per_ms: 1_000, ..Link::default() };
     for other in [N1, N2] {
@@ -313,7 +314,7 @@ async fn a_resync_breaks(scene: Scene) {
 }
 
 #[test]
-fn a_broken_resync_goes_on_where_it_was() {
+fn an_interrupted_resync_resumes_where_it_stopped() {
     for seed in 0..SEEDS {
         let volume_blocks = CHANGED;
         let sizes = Sizes { retention_bytes: 1 << 20, volume_blocks, ..Sizes::default() };
@@ -321,11 +322,11 @@ fn a_broken_resync_goes_on_where_it_was() {
     }
 }
 
-/// Writes of the largest size while a disk hangs: more than may wait for it, there and here.
+/// Maximum-size writes issued while a disk hangs: more than follower and leader may queue.
 const WAITING: u64 = 120;
 
-/// A follower appends what it gets before it is durable: what waits for its disk must have a bound,
-/// and so must what waits on the leader.
+/// A follower appends entries before they are durable. Its disk queue must be bounded, and so must
+/// the leader's send queue.
 async fn a_follower_is_stuck(scene: Scene) {
     let writer = writer(&scene, N2).await;
     scene.world.disk(N3).stall_until(scene.world.now_ms() + 8_000);
@@ -344,11 +345,12 @@ async fn a_follower_is_stuck(scene: Scene) {
 }
 
 #[test]
-fn what_waits_for_a_disk_that_hangs_is_bounded() {
+fn queues_for_a_hung_disk_are_bounded() {
     play(0, Sizes::default(), None, a_follower_is_stuck);
 }
 
-/// A host that keeps 32 MiB in flight on disks of that speed: answers never stop, and nothing is written twice.
+/// A host that keeps 32 MiB in flight on disks of that speed: answers never stop, and nothing is
+/// written twice.
 async fn all_pools_are_slow(scene: Scene, write_bytes_per_ms: u64) {
     const MIB: u64 = 96;
     let writer = writer(&scene, N2).await;

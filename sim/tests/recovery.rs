@@ -1,4 +1,4 @@
-//! Most disks are lost for good, and the cluster is taken up again from those that are left.
+//! Most disks are lost for good, and the cluster is recovered from the remaining ones.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -31,7 +31,7 @@ fn power_loss(scene: &Scene) {
     scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::PowerLoss));
 }
 
-/// Everything is there, on new disks, too, which can then be relied on.
+/// Checks that the new disks get all data and can serve without the survivor `left`.
 async fn all_is_well_again(scene: Scene, lost: &[NodeId], left: NodeId) {
     scene.until("replicas on new disks", || scene.voters().len() == scene.nodes().len()).await;
     scene.level().await;
@@ -65,7 +65,7 @@ async fn one_disk_of_three(scene: Scene) {
 }
 
 #[test]
-fn a_cluster_goes_on_from_one_disk_of_three() {
+fn a_cluster_is_recovered_from_one_disk_of_three() {
     holds(Sizes::default(), one_disk_of_three);
 }
 
@@ -86,7 +86,7 @@ async fn two_are_left(scene: Scene) {
     all_is_well_again(scene, &lost, N5).await;
 }
 
-/// Of two that are left one is behind: the other one decides what there is.
+/// One of the two survivors is behind, so the other's state must win.
 async fn two_of_five(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -98,12 +98,12 @@ async fn two_of_five(scene: Scene) {
 }
 
 #[test]
-fn of_two_disks_that_are_left_the_one_that_has_more_counts() {
+fn the_more_recent_of_two_surviving_disks_wins() {
     holds(Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, two_of_five);
 }
 
-/// The one that is behind has not heard either that a disk was replaced: it would give up another pool and
-/// name other members.
+/// The lagging survivor also missed a disk replacement, so its plan would drop a different pool and
+/// name different members.
 async fn one_missed_a_replacement(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -120,11 +120,11 @@ async fn one_missed_a_replacement(scene: Scene) {
 }
 
 #[test]
-fn who_missed_a_replacement_decides_nothing() {
+fn a_survivor_that_missed_a_replacement_does_not_decide_the_recovery() {
     holds(Sizes { nodes: 5, replicas: 5, ..Sizes::default() }, one_missed_a_replacement);
 }
 
-/// A volume of one replica, whose log lost what some host's attachment was. Nobody can bring it up.
+/// A volume's only replica loses the log entry of an attachment, and has no peer to catch up from.
 async fn an_only_copy_is_suspect(scene: Scene) {
     let holds_it = |id: &NodeId| scene.ballast.member(*id, scene.volume()).is_some();
     let only = scene.nodes().into_iter().find(holds_it).expect("one has it");
@@ -153,12 +153,12 @@ async fn an_only_copy_is_suspect(scene: Scene) {
 }
 
 #[test]
-fn an_only_copy_that_lost_a_part_of_its_log_is_taken_up() {
+fn an_only_copy_that_lost_part_of_its_log_is_recovered() {
     holds(Sizes { replicas: 1, ..Sizes::default() }, an_only_copy_is_suspect);
 }
 
-/// The cluster has its majority, and a volume has not: its pools are given up first, as always. Answers the node that is
-/// left of the volume's, which serves it again.
+/// A volume loses its majority while the cluster keeps its own. The lost pools are replaced first,
+/// as usual. Returns the volume's surviving node, recovered and restarted.
 async fn one_volume_is_taken_up(scene: &Scene) -> NodeId {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -189,11 +189,11 @@ async fn one_volume(scene: Scene) {
 }
 
 #[test]
-fn a_volume_is_taken_up_in_a_cluster_that_goes_on() {
+fn a_volume_is_recovered_in_a_running_cluster() {
     holds(Sizes { nodes: 5, replicas: 3, ..Sizes::default() }, one_volume);
 }
 
-/// Where the volume's group, as its leader has it, has replicas that do not vote yet.
+/// The nodes with non-voting replicas of the volume, according to its leader.
 fn learners(scene: &Scene) -> Vec<NodeId> {
     let Some(leader) = scene.leader() else { return Vec::new() };
     let metrics = scene.member(leader).group().raft().metrics();
@@ -203,7 +203,7 @@ fn learners(scene: &Scene) -> Vec<NodeId> {
     members.nodes().filter(|(id, _)| !voters.contains(id)).map(|(_, member)| member.node).collect()
 }
 
-/// The disks that are to have copies again are lost before they have them.
+/// The replacement disks are lost before they are filled.
 async fn two_more_disks(scene: Scene) {
     let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
     scene.until("the level has risen", is_up).await;
@@ -266,7 +266,7 @@ fn a_learner_whose_disk_was_lost_leaves_the_group() {
     holds(Sizes::default(), a_learner_is_lost);
 }
 
-/// What is left is a volume that knows of a lease's end, and a copy of the cluster's state that does not.
+/// The surviving volume knows that a lease has ended, but the surviving cluster state does not.
 async fn the_state_is_older_than_a_fence(scene: Scene) {
     scene.use_shard(ShardId(1));
     let (fenced, next) = (scene.host(), scene.host());

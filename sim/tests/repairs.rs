@@ -1,5 +1,5 @@
-//! What goes on in the background must not be in the way of hosts: repairs on pools without room to spare, and
-//! attachments that nobody waits for any more.
+//! Background work must not block hosts: repairs on pools with no spare space, and abandoned
+//! attempts to attach.
 
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
@@ -50,11 +50,11 @@ async fn no_space_for_a_successor(scene: Scene) {
 }
 
 #[test]
-fn h27_a_replica_leaves_its_group_before_it_makes_space_for_its_successor() {
+fn a_replica_leaves_its_group_before_it_makes_space_for_its_successor() {
     play(0, small_pools(), None, no_space_for_a_successor);
 }
 
-/// The view that a new disk is filled from keeps all that is overwritten meanwhile.
+/// The view that fills a new disk pins every block overwritten meanwhile.
 async fn a_new_disk_fills_slowly(scene: Scene) {
     let writer = writer(&scene, N2).await;
     write_most(&scene, &writer).await;
@@ -97,11 +97,11 @@ async fn a_resync_in_place_breaks(scene: Scene) {
 }
 
 #[test]
-fn a_broken_resync_in_place_goes_on_where_it_was() {
+fn an_interrupted_resync_in_place_resumes_where_it_stopped() {
     play(0, small_pools(), None, a_resync_in_place_breaks);
 }
 
-/// A host gives up on a node that is cut off and attaches through another. Then the first one is back.
+/// A host times out on a cut-off node and attaches through another. Then the first node reconnects.
 async fn a_host_gives_up_attaching(scene: Scene) {
     let host = scene.host();
     assert!(host.take_lease(N2, LeaseMode::SingleNodeWriter, false, 10_000).await);
@@ -116,7 +116,7 @@ async fn a_host_gives_up_attaching(scene: Scene) {
 }
 
 #[test]
-fn an_attachment_that_its_host_gave_up_fences_nobody() {
+fn an_abandoned_attempt_to_attach_fences_no_writer() {
     play(0, Sizes::default(), None, a_host_gives_up_attaching);
 }
 
@@ -145,7 +145,7 @@ fn a_group_without_a_majority_stops_no_other_repair() {
     play(0, Sizes { volumes: 2, ..Sizes::default() }, None, a_change_of_members_never_commits);
 }
 
-/// As when a node is told to stop while it removes a replica.
+/// Cancels a group's stop midway, as when a node shuts down while removing a replica.
 async fn a_stop_is_dropped(scene: Scene) {
     let group = scene.member(N1).group().clone();
     let stopped = scene.ask(N1, |_| async move {
@@ -157,6 +157,6 @@ async fn a_stop_is_dropped(scene: Scene) {
 }
 
 #[test]
-fn a_group_whose_stop_was_dropped_answers_errors() {
+fn a_group_whose_stop_was_dropped_returns_errors() {
     play(0, Sizes::default(), None, a_stop_is_dropped);
 }

@@ -1,4 +1,4 @@
-//! What nodes report of space and of rebuilds, against what hosts wrote.
+//! Checks the nodes' reports of used space and rebuild progress against what hosts wrote.
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_node::groups::RebuildV1;
@@ -54,7 +54,7 @@ async fn rebuild(scene: &Scene) -> Option<RebuildV1> {
 
 /// A quarter of each MiB changes while node 3 is away; it pulls that at 2 MB/s.
 #[test]
-fn a_rebuild_tells_what_is_done_what_is_left_and_its_rate() {
+fn a_rebuild_reports_its_progress_and_rate() {
     play(0, sizes(), None, async |scene| {
         let host = scene.host();
         host.attach(N1).await;

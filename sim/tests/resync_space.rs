@@ -1,5 +1,6 @@
-//! A replica that fell behind the log on a full pool, scripted: it must catch up although there is
-//! no room for the difference beside what it holds, crash or not, and then be worth a majority.
+//! A replica on a full pool falls behind the log. It has no space for a resync beside its old data,
+//! but must catch up, even across crashes, and then count towards a majority. Found by seeds 11 and
+//! 115.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -115,13 +116,13 @@ fn zero(slot: u64) -> Command {
     Command::WriteZeroes { offset: slot * REQUEST, length: REQUEST as u32 }
 }
 
-/// `crashes`: how often the replica loses its power in the middle of the difference.
+/// `crashes`: how often the replica loses power during the resync.
 fn catches_up(seed: u64, crashes: u32) {
     run(seed, |world| async move {
         let scene = Scene::start(world.clone()).await;
         scene.requests((0..SLOTS).map(|slot| write(slot, 1)).collect(), 120_000).await;
         scene.crash(BEHIND);
-        // A quarter is trimmed, as much is written elsewhere, the rest twice.
+        // Trim a quarter, then write the rest and a new quarter twice.
         let kept = SLOTS / 4..SLOTS;
         let moved = SLOTS..SLOTS + SLOTS / 4;
         let mut requests: Vec<Command> = (0..SLOTS / 4).map(zero).collect();
@@ -144,7 +145,7 @@ fn catches_up(seed: u64, crashes: u32) {
             })
             .await;
         assert!(mixed.get() || crashes > 0, "seed {seed}: there was room beside");
-        // It is one of a majority now, and may have to lead.
+        // The majority now depends on the replica, which may have to lead.
         scene.crash(NodeId(2));
         scene.requests(vec![write(SLOTS - 1, 4)], 60_000).await;
         let level = async || scene.is_level().await;
@@ -158,6 +159,6 @@ fn a_replica_behind_catches_up_on_a_full_pool() {
 }
 
 #[test]
-fn power_losses_in_the_middle_do_not_keep_it_from_it() {
+fn a_replica_catches_up_on_a_full_pool_despite_power_losses() {
     (0..4).for_each(|seed| catches_up(seed, 2));
 }

@@ -1,4 +1,4 @@
-//! Requests that are sent again: who may say that one is done.
+//! Retried requests: only the leader may report one as done.
 
 use ballast_block::buffer::AlignedBuf;
 use ballast_block::{BlockRange, NodeId};
@@ -8,8 +8,8 @@ use ballast_sim::scene::{Scene, play};
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
-/// A follower may have applied a write that its leader has not applied yet. Were its word taken for a retry, the next
-/// read, which the leader answers, would miss what was acknowledged.
+/// A follower may apply a write before its leader does. If it acknowledged a retry, the next read,
+/// which the leader serves, could miss the acknowledged write.
 async fn only_the_leader_answers(scene: Scene) {
     let host = scene.host();
     host.attach(NodeId(1)).await;
@@ -43,7 +43,7 @@ async fn only_the_leader_answers(scene: Scene) {
 }
 
 #[test]
-fn only_who_leads_says_that_a_retry_is_done() {
+fn only_the_leader_acknowledges_a_retry() {
     for seed in 0..3 {
         play(seed, Sizes::default(), None, only_the_leader_answers);
     }

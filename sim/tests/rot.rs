@@ -1,5 +1,5 @@
-//! Rot on the node that leads, while others need from it what is damaged: as scripts on the
-//! production node. What one disk has lost must stop nobody while another replica has it.
+//! Scripts in which data rots on the leader while other replicas need it. Damage on one disk must
+//! not stop service while another replica has the data.
 
 use std::path::Path;
 
@@ -27,13 +27,14 @@ const BLOCK: usize = 4096;
 
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-/// The volume of scripts, for its stamps.
+/// The volume number in the scripts' stamps.
 const VOLUME: u64 = 0;
 
-/// What the entry writes whose payload rots; nothing else writes there.
+/// The range written by the entry whose payload rots; nothing else writes there.
 const ROTTEN: BlockRange = BlockRange { start: 100, count: 4 };
 
-/// Entries before it: a leader that looks for where a follower's log agrees comes to it from below.
+/// Entries before the rotten one, so that a leader searching for a follower's matching index
+/// approaches it from below.
 const BEFORE: u64 = 24;
 
 fn image_of_2(scene: &Scene) -> DiskImage {
@@ -58,7 +59,7 @@ fn rot_at(scene: &Scene, node: NodeId, before: &DiskImage) {
     assert!(scene.world.disk(node).rot(Path::new(POOL), payload[1]));
 }
 
-/// Node 1 keeps no entry up to `index`, as after many more writes.
+/// Purges node 1's log up to `index`, as many more writes would.
 async fn purge_at_1(scene: &Scene, index: u64) {
     let purged = scene.ask(N1, |node| async move { node.pool().checkpoint().await });
     purged.await.expect("a checkpoint is made");
@@ -68,7 +69,7 @@ async fn purge_at_1(scene: &Scene, index: u64) {
         if metrics.borrow_watched().purged.is_some_and(|id| id.index >= index) {
             return;
         }
-        // It purges what it has a snapshot of, by the time that it is asked.
+        // The library purges only what a snapshot covers at the time of the request.
         let asked = scene.ask(N1, |_| async move {
             raft.trigger().snapshot().await.expect("it runs");
             raft.trigger().purge_log(index).await.expect("it runs");
@@ -78,9 +79,9 @@ async fn purge_at_1(scene: &Scene, index: u64) {
     }
 }
 
-/// The payload of an entry rots on node 2, which leads later: node 1 has it applied, and purged; node
-/// 3 was away. The leader can neither send the entry nor know that node 1 does not need it, and what
-/// node 3 lacks has the damaged block in it.
+/// An entry's payload rots on node 2, which leads later. Node 1 has applied and purged the entry;
+/// node 3 was down. The leader can neither send the entry nor know that node 1 does not need it,
+/// and node 3's resync includes the damaged block.
 async fn an_entry_rots(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -96,7 +97,7 @@ async fn an_entry_rots(scene: Scene) {
     writer.must_write(BLOCKS).await;
     scene.until("node 1 has all", || scene.last_index(N1) > rotten).await;
     purge_at_1(&scene, rotten).await;
-    // Only its disk has the payload after that.
+    // After the restart, node 2 has the payload only on disk.
     scene.machine(N2).crash(Crash::Kill);
     rot_at(&scene, N2, &before);
     scene.start_node(N2);
@@ -115,14 +116,14 @@ async fn an_entry_rots(scene: Scene) {
 }
 
 #[test]
-fn what_rots_on_a_leader_stops_nobody_while_another_replica_has_it() {
+fn rot_on_a_leader_is_survived_while_another_replica_has_the_data() {
     for seed in 0..SEEDS {
         play(seed, Sizes::default(), None, an_entry_rots);
     }
 }
 
-/// The payload of one entry rots on two nodes. The third has it applied, in its map alone: who leads can
-/// neither send the entry nor read it.
+/// An entry's payload rots on two nodes, and the third has the write only in its map. The leader
+/// can neither send the entry nor read it.
 async fn an_entry_rots_on_two(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -154,14 +155,14 @@ async fn an_entry_rots_on_two(scene: Scene) {
 }
 
 #[test]
-fn one_write_that_rots_on_two_of_three_is_had_from_the_third() {
+fn a_write_that_rots_on_two_replicas_is_repaired_from_the_third() {
     for seed in 0..SEEDS {
         play(seed, Sizes::default(), None, an_entry_rots_on_two);
     }
 }
 
-/// The payload of an entry that only node 2 has rots. With node 1 it leads again, for its log is the
-/// longest, and can send neither that entry nor what is behind it.
+/// An entry that only node 2 has rots. Node 1 re-elects node 2 for its longer log, but node 2 can
+/// send neither that entry nor later ones.
 async fn an_entry_that_nobody_else_has_rots(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -172,7 +173,7 @@ async fn an_entry_that_nobody_else_has_rots(scene: Scene) {
     let (before, index) = (image_of_2(&scene), scene.last_index(N2));
     let unanswered = writer.write(ROTTEN);
     scene.until("it has the entry", || scene.last_index(N2) > index).await;
-    // Until the stream is sealed: what a later disk write proves is not taken for torn.
+    // Wait for the seal: a batch that a later disk write proves durable is not treated as torn.
     scene.world.sleep_ms(200).await;
     assert!(!unanswered.is_answered(), "only one of three has it");
     for id in [N1, N2, N3] {
@@ -198,12 +199,12 @@ fn a_leader_that_can_not_send_its_log_steps_aside() {
     }
 }
 
-/// Blocks whose changes one page of the map has.
+/// Blocks covered by one map page.
 const RANGE: BlockRange = BlockRange { start: 0, count: 256 };
-/// Trims of them, more than a pool of 96 MiB lets its maps have unmerged.
+/// Trims of that range: enough to exceed a 96 MiB pool's limit on unmerged map changes.
 const TRIMS: usize = 24;
 
-/// Pages of what is mapped on a node's pool can't be read any more; their directory can.
+/// Makes the map pages on a node's pool unreadable, but not their directory.
 fn lose_pages(scene: &Scene, node: NodeId) {
     let pool = Path::new(POOL);
     let disk = scene.world.disk(node);
@@ -224,7 +225,7 @@ fn lose_pages(scene: &Scene, node: NodeId) {
     assert!(lost > 0, "there is no page");
 }
 
-/// Starts a node again that can't read the pages of what is mapped; answers its replica.
+/// Restarts a node with unreadable map pages, and returns its replica.
 async fn restart_without_pages(scene: &Scene, node: NodeId) -> ReplicaId {
     let leader = scene.leader().expect("all is well");
     scene.until("it has all", || scene.last_index(node) == scene.last_index(leader)).await;
@@ -241,14 +242,14 @@ async fn restart_without_pages(scene: &Scene, node: NodeId) -> ReplicaId {
     scene.replica(node)
 }
 
-/// Merges what the node's maps have unmerged: what can't be read of them is found, if it was not before.
+/// Forces a merge of the node's maps, which detects any unreadable pages not yet found.
 async fn find_damage(scene: &Scene, node: NodeId) {
     let merged = scene.ask(node, |node| async move { node.pool().quiesce_maps().await });
     let _found_now_or_before = merged.await;
     assert!(scene.node(node).pool().stats().damaged_pages > 0, "all of its map can be read");
 }
 
-/// The same replica knows again all that it knew `before`.
+/// Waits until the map is repaired, and checks that the replica is still `before`.
 async fn until_whole(scene: &Scene, node: NodeId, before: ReplicaId) {
     let is_whole = || {
         let there = scene.ballast.member(node, scene.volume());
@@ -264,14 +265,14 @@ async fn until_replaced(scene: &Scene, node: NodeId, before: ReplicaId) {
     scene.until("its replica is replaced", replaced).await;
 }
 
-/// A page of a map can't be read, while the map gets more changes than all maps of its pool may have.
+/// A map page is unreadable while the map gets more changes than its pool may keep unmerged.
 async fn a_map_page_rots_under_load(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
     scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
     writer.must_write(BLOCKS).await;
     let before = restart_without_pages(&scene, N3).await;
-    // It gets them all at once, and applies them before its map is looked at.
+    // Node 3 receives all trims at once, and applies them before it reads its map.
     scene.set_isolated(N3, true);
     for _ in 0..TRIMS {
         assert_eq!(writer.trim(RANGE).within(30_000).await, Some(Outcome::Done));
@@ -286,15 +287,15 @@ async fn a_map_page_rots_under_load(scene: Scene) {
 }
 
 #[test]
-fn what_a_map_has_lost_comes_back_although_all_space_is_taken() {
+fn a_damaged_map_is_repaired_despite_too_many_unmerged_changes() {
     let sizes = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
     for seed in 0..SEEDS {
         play(seed, sizes, None, a_map_page_rots_under_load);
     }
 }
 
-/// A disk has died, and the new one has nothing yet, when another node finds its map damaged. What it
-/// has is needed for every majority.
+/// A replacement disk is still empty when another node finds its map damaged. Every majority needs
+/// that node's replica.
 async fn a_map_page_rots_while_a_disk_is_replaced(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -358,8 +359,8 @@ fn two_damaged_maps_of_three_stop_nobody() {
     }
 }
 
-/// A batch of node 3's log is lost, and the second places of its votes: it may have voted for anybody.
-/// Answers its replica.
+/// Destroys a log batch and the vote slots on node 3, so it cannot know how it voted. Returns its
+/// replica.
 pub async fn lose_vote_at_3(scene: &Scene, writer: &ScriptHost) -> ReplicaId {
     let (pool, disk, replica) = (Path::new(POOL), scene.world.disk(N3), scene.replica(N3));
     let before = disk.image();
@@ -385,7 +386,7 @@ pub async fn lose_vote_at_3(scene: &Scene, writer: &ScriptHost) -> ReplicaId {
     replica
 }
 
-/// Waits until node 3 has freed a replica, which must be no voter by then.
+/// Waits until node 3 frees a replica, which must no longer be a voter (hazard **early-free**).
 pub async fn until_freed(scene: &Scene, replica: ReplicaId) {
     scene.until("it is freed", || scene.node(N3).pool().replica(replica).is_none()).await;
     let is_without = |node| {
@@ -395,8 +396,8 @@ pub async fn until_freed(scene: &Scene, replica: ReplicaId) {
     assert!(is_without(N1) || is_without(N2), "a voter was freed");
 }
 
-/// A replica that may have lost its vote gets a successor once it can be missed; what it has stays until
-/// the group does without it.
+/// A replica that may have lost its vote gets a successor once the group can spare it. Its data is
+/// kept until it has left the group (hazard **early-free**).
 async fn a_vote_is_lost(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -412,13 +413,13 @@ async fn a_vote_is_lost(scene: Scene) {
 }
 
 #[test]
-fn h27_a_lost_vote_costs_no_copy_that_is_needed() {
+fn a_replica_that_lost_its_vote_is_kept_while_it_is_needed() {
     for seed in 0..SEEDS {
         play(seed, Sizes::default(), None, a_vote_is_lost);
     }
 }
 
-/// Who leads the cluster group.
+/// The node that leads the cluster group.
 async fn cluster_leader(scene: &Scene) -> Option<NodeId> {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |node: &NodeId| {
@@ -428,8 +429,8 @@ async fn cluster_leader(scene: &Scene) -> Option<NodeId> {
     reports.keys().copied().find(leads)
 }
 
-/// A disk is replaced while the group is led by a node that does not hear the cluster group, and never
-/// learns that there is another replica to be taken in.
+/// A disk is replaced while the volume's leader is cut off from the cluster group, so the leader
+/// never learns that it should add a replica.
 async fn a_disk_is_replaced_under_a_deaf_leader(scene: Scene) {
     let has_replica = |node: &NodeId| scene.ballast.member(*node, scene.volume()).is_some();
     let (members, others): (Vec<_>, Vec<_>) = scene.nodes().into_iter().partition(has_replica);
@@ -458,7 +459,7 @@ async fn a_disk_is_replaced_under_a_deaf_leader(scene: Scene) {
     scene.set_cut(&links, true);
     scene.start_node(replaced);
     scene.until("another leads", || scene.leader().is_some_and(|leader| leader != deaf)).await;
-    // As when its writer comes back to it, before the change is made.
+    // As if its writer returned to it before the membership change.
     scene.move_leader(deaf).await;
     until_replaced(&scene, replaced, before).await;
     assert_ne!(scene.leader(), Some(deaf), "it did not hear of it");
@@ -468,7 +469,7 @@ async fn a_disk_is_replaced_under_a_deaf_leader(scene: Scene) {
 }
 
 #[test]
-fn a_leader_that_does_not_hear_of_a_new_member_gives_the_lead_away() {
+fn a_leader_that_cannot_learn_of_a_new_member_hands_over() {
     let small = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
     let sizes = Sizes { nodes: 5, ..small };
     for seed in 0..SEEDS {
@@ -476,8 +477,8 @@ fn a_leader_that_does_not_hear_of_a_new_member_gives_the_lead_away() {
     }
 }
 
-/// The lead is handed to a replica whose map was found damaged a moment ago. The library would have it
-/// campaign; what it can't read, nobody could read then.
+/// Leadership is transferred to a replica whose map was just found damaged. The library would let
+/// it campaign, which would make its lost blocks unreadable for all hosts.
 async fn a_damaged_replica_is_handed_the_lead(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -510,7 +511,7 @@ async fn a_damaged_replica_is_handed_the_lead(scene: Scene) {
 }
 
 #[test]
-fn a_damaged_replica_takes_no_lead_that_it_is_handed() {
+fn a_damaged_replica_declines_a_leadership_transfer() {
     let sizes = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
     for seed in 0..SEEDS {
         play(seed, sizes, None, a_damaged_replica_is_handed_the_lead);

@@ -19,7 +19,7 @@ fn passes(arguments: &[&str]) -> String {
 }
 
 #[test]
-fn a_seed_replays_exactly() {
+fn a_seed_replays_exactly_on_the_toy_and_on_the_node() {
     for system in ["--system=toy", "--system=node"] {
         let once = passes(&["--seed=1", system]);
         let again = passes(&["--seed=1", system]);
@@ -33,16 +33,16 @@ fn the_toy_passes_under_faults() {
     passes(&["--seeds=0..6", "--system=toy", "--steps=600"]);
 }
 
-/// Another seed in each commit: what no other run has tried yet.
+/// Each commit gets a different seed, to cover new ground.
 #[test]
-fn the_seed_of_this_commit_passes() {
+fn the_toy_passes_the_seed_of_this_commit() {
     let seed = std::env::var("BALLAST_SIM_SEED").unwrap_or_else(|_| "7".to_owned());
     passes(&["--seed", &seed, "--system=toy", "--steps=600"]);
 }
 
-/// The canary: a harness that can't find this finds nothing (hazard F1).
+/// The canary: a harness that can't find this finds nothing (hazard **restarted-leader**).
 #[test]
-fn a_leader_that_resumes_its_term_is_found() {
+fn a_toy_leader_that_resumes_its_term_is_found() {
     let output =
         simulate(&["--seeds=0..100", "--until-failure", "--system=toy", "--plant=leader-restore"]);
     let said = text(&output);

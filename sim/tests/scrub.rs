@@ -1,5 +1,5 @@
-//! Everything is read once in a while: rot that nobody would notice is found and mended, and replicas that
-//! differ are told.
+//! Scrubs read all data periodically. They repair rot that no host would notice, and report
+//! replicas that differ.
 
 use std::cell::Cell;
 use std::path::Path;
@@ -28,7 +28,7 @@ const BLOCK: usize = 4096;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 const BEHIND: BlockRange = BlockRange { start: 300, count: 4 };
 
-/// Longer than it takes until a place is looked at again at which something was found.
+/// Longer than a scrub takes to revisit a range where it found a problem.
 const LONG_MS: u64 = 900_000;
 
 fn scrubbed() -> Sizes {
@@ -44,7 +44,7 @@ async fn until(scene: &Scene, what: &str, mut done: impl FnMut() -> bool) {
     }
 }
 
-/// Whether these nodes have read their pools whole since they started.
+/// Whether these nodes have completed a scrub since they started.
 fn have_read(scene: &Scene, nodes: &[NodeId]) -> bool {
     let now = |id: &NodeId| scene.ballast.running(*id).map(|node| node.admin().scrubbed());
     nodes.iter().all(|id| now(id).is_some_and(|now| now.whole_ago.is_some()))
@@ -61,7 +61,7 @@ fn payload_on(scene: &Scene, node: NodeId) -> Vec<u64> {
     disk.image().changed_since(&DiskImage::default(), pool).into_iter().filter(is_payload).collect()
 }
 
-/// Blocks that node 3 has, damaged on its disk: by reading all of it.
+/// Reads node 3's whole replica and counts the damaged blocks.
 pub async fn damaged_on_3(scene: &Scene) -> usize {
     let replica = scene.member(N3).group().replica().clone();
     let read = scene.ask(N3, move |_| async move {
@@ -152,7 +152,7 @@ fn a_map_that_is_whole_in_memory_only_is_written_anew() {
     }
 }
 
-/// As a bug would do it: the replica on node 3 has something whole at a block that the others have not.
+/// Simulates a bug: gives node 3's replica a block with a valid checksum that the others lack.
 async fn plant_at_3(scene: &Scene, block: u64) {
     let replica = scene.member(N3).group().replica().clone();
     let planted = scene.ask(N3, move |_| async move {
@@ -166,7 +166,7 @@ async fn plant_at_3(scene: &Scene, block: u64) {
     planted.await;
 }
 
-/// What each replica has of a block that differs, as an administrator is told.
+/// The differing blocks and each replica's version, as reported to an administrator.
 async fn sides(scene: &Scene, through: NodeId) -> Vec<(u64, Vec<Side>)> {
     let name = volume_name(0);
     let told = scene.ask(through, |node| async move { node.admin().verify_volume(&name, 0).await });
@@ -175,7 +175,7 @@ async fn sides(scene: &Scene, through: NodeId) -> Vec<(u64, Vec<Side>)> {
     told.differing.into_iter().map(|it| (it.block, it.sides)).collect()
 }
 
-/// A replica has one block more than the others, and another block otherwise.
+/// One replica has an extra block, and different contents in another.
 async fn replicas_differ(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -204,7 +204,7 @@ async fn replicas_differ(scene: Scene) {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let mut replicas = reports.values().flat_map(|node| &node.replicas);
     assert!(replicas.any(|replica| replica.differing == 2), "all nodes are told");
-    // Nothing was repaired by guessing; a host that writes there settles it.
+    // The scrub does not guess which copy is right. A host's overwrite resolves the mismatch.
     assert_eq!(sides(&scene, N1).await.len(), 2);
     writer.must_write(BLOCKS).await;
     writer.must_write(BlockRange::new(700, 1)).await;
@@ -215,13 +215,13 @@ async fn replicas_differ(scene: Scene) {
 }
 
 #[test]
-fn h21_replicas_that_differ_are_told_and_none_is_taken_for_right() {
+fn differing_replicas_are_reported_and_left_unchanged() {
     for seed in 0..SEEDS {
         play(seed, scrubbed(), None, replicas_differ);
     }
 }
 
-/// Writes and trims here and there, one on the heels of the other.
+/// Issues random writes and trims in quick succession.
 async fn load(scene: &Scene, writer: &ScriptHost, over: &Cell<bool>) {
     let rng = scene.world.rng("load", 0);
     let mut asked = Vec::new();
@@ -269,8 +269,8 @@ fn a_comparison_under_load_raises_no_alarm() {
     }
 }
 
-/// Node 1 gets what is written over a link that takes minutes for it, and knows only what the volume held
-/// before; the others answer it all the same.
+/// Node 1 receives a write over a link that needs minutes for it, so it has only the old contents.
+/// Its peers still reply to it.
 async fn one_is_behind(scene: Scene) {
     let writer = scene.host();
     writer.attach(N2).await;
@@ -295,13 +295,13 @@ async fn one_is_behind(scene: Scene) {
 }
 
 #[test]
-fn a_replica_that_is_behind_is_not_called_compared() {
+fn a_lagging_replica_is_reported_as_left_out_of_a_comparison() {
     for seed in 0..SEEDS {
         play(seed, Sizes::default(), None, one_is_behind);
     }
 }
 
-/// A host's read has blocks repaired that a checkpoint knows at their old places; then the node is killed.
+/// A host's read repairs blocks whose old locations are in a checkpoint. Then the node is killed.
 async fn a_crash_follows_a_repair(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -315,7 +315,7 @@ async fn a_crash_follows_a_repair(scene: Scene) {
     };
     let checkpoint = scene.ask(N3, |node| async move { node.pool().checkpoint().await });
     checkpoint.await.expect("its disk is whole");
-    // So that it does not have the blocks in memory.
+    // Restart to drop the blocks from memory.
     restart().await;
     scene.move_leader(N3).await;
     for at in payload_on(&scene, N3) {

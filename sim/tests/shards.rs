@@ -1,5 +1,4 @@
-//! Nodes with two shards, as scripts on the production node: what happens to one shard, and what
-//! the other must not notice.
+//! Scripts for nodes with two shards: a fault on one shard must not disturb the other.
 
 use std::path::Path;
 
@@ -22,7 +21,7 @@ const SEEDS: u64 = 3;
 
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-/// How long a write may take that nothing is in the way of, in milliseconds.
+/// How long an undisturbed write may take, in milliseconds.
 const UNDISTURBED_MS: u64 = 1_000;
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
@@ -42,7 +41,7 @@ async fn writer(scene: &Scene, shard: ShardId, through: NodeId) -> ScriptHost {
     writer
 }
 
-/// Writes for a while, with nothing in the way.
+/// Writes for a while, and asserts that no write is delayed.
 async fn goes_on(writer: &ScriptHost, what: &str) {
     for _ in 0..20 {
         let written = writer.write(BLOCKS).within(UNDISTURBED_MS).await;
@@ -51,7 +50,7 @@ async fn goes_on(writer: &ScriptHost, what: &str) {
     }
 }
 
-/// A further shard's disk fails a write: its thread ends, and nothing else of the process.
+/// A write fails on shard 1's disk. Its thread exits, and the rest of the process keeps running.
 async fn a_further_shard_fails(scene: Scene) {
     let first = writer(&scene, FIRST, N1).await;
     let second = writer(&scene, FURTHER, N1).await;
@@ -120,14 +119,14 @@ async fn a_further_pool_is_lost(scene: Scene) {
     assert!(scene.ballast.shard(N1, FURTHER).is_none(), "nobody makes a pool by itself");
     scene.replace_pool(N1, FURTHER, pool).await;
     goes_on(&first, "shard 0 when the other pool was given up").await;
-    // The process must be restarted; on its new pool it is given replicas anew.
+    // The process must restart; the new pool then gets new replicas.
     scene.machine(N1).crash(Crash::Kill);
     scene.start_node(N1);
     scene.until("the new pool serves", || scene.is_ready(N1)).await;
     assert_ne!(scene.shard(N1, FURTHER).identity().pool, pool);
     scene.level().await;
     goes_on(&first, "shard 0 beside the new pool").await;
-    // It counts as soon as it votes: then there is a majority without node 3.
+    // Once the replacement votes, there is a majority without node 3.
     let votes = || scene.voters().len() == 3 && scene.voters().contains(&scene.replica(N1));
     scene.until("the replacement votes", votes).await;
     scene.machine(N3).crash(Crash::Kill);
@@ -140,8 +139,8 @@ fn a_lost_pool_of_a_further_shard_is_replaced() {
     holds(a_further_pool_is_lost);
 }
 
-/// The first pool goes back in time: the node takes no part in the cluster, so that its further
-/// shards, whose pools are whole, know of no change any more; they take no part either.
+/// Shard 0's pool is rolled back, so the cluster refuses the node. Its other shards have intact
+/// pools but get no more cluster updates, so they must not serve either.
 async fn a_first_pool_goes_back(scene: Scene) {
     let copy_of = scene.machine(N1);
     copy_of.crash(Crash::PowerLoss);
@@ -167,7 +166,7 @@ async fn a_first_pool_goes_back(scene: Scene) {
         assert!(!host.can_attach_reader(N1).await, "{shard} takes no part");
         assert!(scene.ballast.member(N1, scene.volume()).is_none(), "{shard}");
     }
-    // With a new first pool the further one goes on as it was.
+    // Once shard 0's pool is replaced, shard 1 resumes with its existing pool.
     scene.machine(N1).crash(Crash::Kill);
     scene.replace_pool(N1, FIRST, pool).await;
     scene.start_node(N1);
@@ -180,8 +179,8 @@ fn without_its_first_shard_a_node_takes_no_part() {
     holds(a_first_pool_goes_back);
 }
 
-/// A further shard's pool takes long to open. What other nodes said to it meanwhile, and have not lived
-/// to stand by, must not be taken for a pool that went back in time (hazard F5).
+/// Shard 1's pool opens slowly. A queued greeting from a peer that has since restarted must not be
+/// mistaken for a rolled-back pool (hazard **amnesia**). Found by seed 1013.
 async fn a_further_shard_opens_late(scene: Scene) {
     let second = writer(&scene, FURTHER, N3).await;
     scene.machine(N2).crash(Crash::PowerLoss);
@@ -203,12 +202,12 @@ async fn a_further_shard_opens_late(scene: Scene) {
 }
 
 #[test]
-fn what_waited_for_a_shard_is_no_pool_that_went_back() {
+fn a_greeting_queued_for_a_slow_shard_is_not_taken_for_a_rollback() {
     holds(a_further_shard_opens_late);
 }
 
-/// A connection is cut at each moment of its way from shard 0, which accepts it, to the volume's: what
-/// was half-way is forgotten on both, and the next one is taken.
+/// Resets a connection at each point of its hand-over from shard 0 to the volume's shard. Both
+/// shards must discard it and accept the next one.
 async fn a_hand_over_is_cut(scene: Scene) {
     let writer = writer(&scene, FURTHER, N1).await;
     let host = scene.host();

@@ -1,4 +1,4 @@
-//! What the nemesis has one shard of a node do: [`Act`].
+//! Carries out an [`Act`] of the nemesis on one shard of a node.
 
 use ballast_node::node::Node;
 use ballast_raft_store::replica::Replica;
@@ -7,10 +7,10 @@ use crate::env::SimEnv;
 use crate::system::Act;
 use crate::world::World;
 
-/// How long an install is waited for, in milliseconds.
+/// How long to wait for a resync install to begin, in milliseconds.
 const INSTALL_MS: u64 = 4_000;
 
-/// Nothing here has to succeed: other faults happen meanwhile.
+/// Ignores errors, because other faults happen meanwhile.
 pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
     match act {
         Act::TakeLeads => {
@@ -46,7 +46,7 @@ async fn clean_in_install(world: &World, node: &Node<SimEnv>) {
         }
         world.sleep_ms(2).await;
     }
-    // On a fuller pool its keeper may be cleaning, and a pool has one cleaner.
+    // On a fuller pool the keeper may already be cleaning, and only one cleaner may run.
     let stats = pool.stats();
     if stats.segments_free > stats.segments * 3 / 4 {
         let _ = pool.clean().await;

@@ -1,4 +1,5 @@
-//! What no host sees of one node: damage that nobody made, and queues over their limits.
+//! Checks a node for problems that hosts cannot see: damage that no fault caused, and queues over
+//! their limits.
 
 use ballast_block::limits::{
     APPEND_BYTES_MAX, GROUP_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
@@ -9,8 +10,8 @@ use ballast_node::node::Node;
 use crate::env::SimEnv;
 use crate::sizes::Sizes;
 
-/// Requests of one leader that a follower has appended and not answered: the depth of the consensus
-/// library's pipeline, and two on their way through it.
+/// Most requests from one leader that a follower has appended but not acknowledged: the depth of
+/// the consensus library's pipeline, plus two in transit.
 const UNFLUSHED_REQUESTS_MAX: usize = 66;
 
 pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
@@ -26,15 +27,15 @@ pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
 
 pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
     let stats = node.pool().stats();
-    // Of what is claimed one may be deleted while the next one is there.
+    // A claim counts twice: its next volume may exist while the last one is still being deleted.
     let volume_groups = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
-    // What may be proposed while the log is being trimmed comes on top.
+    // Allow for entries proposed while the log is being trimmed.
     let retained = volume_groups * (sizes.retention_bytes + GROUP_INFLIGHT_BYTES_MAX as u64);
     let pending = volume_groups as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);
     let bounds = [
         ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
         ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),
-        // Small frames always fit.
+        // Even a full queue accepts small frames.
         (
             "queue to a peer",
             node.admin().peer_queue_bytes(),

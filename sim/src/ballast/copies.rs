@@ -1,4 +1,5 @@
-//! Copies of a node that must not speak for it: a clone beside it, and its own past (hazard F5).
+//! Copies of a node that the cluster must refuse: a clone running beside it, and an old image of
+//! its disks (hazard **amnesia**).
 
 use std::cell::RefCell;
 use std::net::SocketAddr;
@@ -19,12 +20,12 @@ use crate::world::World;
 
 const CLONE: NodeId = NodeId(101);
 
-/// Time in which a node that starts is let in, while all is well, in milliseconds.
+/// Time within which a healthy cluster admits a starting node, in milliseconds.
 const ADMITTED_MS: u64 = 3_000;
 
 impl Ballast {
-    /// Starts a process on another machine that has a copy of a node's first pool, as that node: what a
-    /// cloned virtual machine does. It has an address of its own.
+    /// Starts node `of` on another machine from a copy of its first pool, like a cloned virtual
+    /// machine. The copy has its own address.
     pub async fn start_copy(&self, env: SimEnv, of: NodeId) -> Node<SimEnv> {
         let mut config = self.config(of, ShardId(0));
         config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
@@ -33,7 +34,8 @@ impl Ballast {
         Node::start_at(env, config, only).await.expect("the copy is whole")
     }
 
-    /// See [`System::try_copies`]. Only where marks are renewed often: the product's take minutes.
+    /// See [`System::try_copies`]. Runs only if a knob speeds up mark renewal, which takes minutes
+    /// in production.
     pub(super) async fn admitted_copy(&self, world: &World) -> Option<String> {
         let renewal_ms = world.turned(Knob::RenewalMs).filter(|_| self.0.sizes.nodes > 1)?;
         world.note("copies");

@@ -1,5 +1,5 @@
-//! What lies where in a pool's file, for faults that choose what they hit. Reads the disk only, by the
-//! encodings of docs/disk-format.md; knows nothing of the node that runs on it.
+//! Locates the structures in a pool file so that faults can target them. Decodes the disk as
+//! `docs/disk-format.md` describes, without consulting the running node.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -48,16 +48,16 @@ pub(super) fn parts_of(disk: &DiskState, pool: &Path) -> Parts {
     parts
 }
 
-/// Headers without which each replica still knows that it is there, and where its log ended. Whoever does
-/// not know its end votes for nobody, so only one node of three may lose that.
+/// Batch headers whose loss leaves every replica knowing that it exists and where its log ended. A
+/// replica that does not know its log's end cannot vote, so only one node of three may lose that.
 fn heads_of(log: &[(u64, Batch)]) -> Vec<u64> {
-    // What a disk write began after was durable: without such proof a batch may pass for torn.
+    // A disk write proves the batches before it durable. An unproven batch may pass for torn.
     let proven = log.iter().map(|(_, batch)| batch.fields.write_first).max().unwrap_or(0);
     let mut ends_later: BTreeSet<ReplicaId> = BTreeSet::new();
     let mut heads = Vec::new();
     for (nth, (offset, batch)) in log.iter().enumerate().rev() {
         let number = batch.fields.sequence;
-        // The next header says whose records were lost, if it is whole itself.
+        // The next header, if intact, names the replicas whose records were lost.
         let is_whole = |at: usize, number: u64| {
             log.get(at).is_some_and(|(_, batch)| batch.fields.sequence == number)
         };
@@ -76,7 +76,8 @@ fn heads_of(log: &[(u64, Batch)]) -> Vec<u64> {
     heads
 }
 
-/// Whether it is an entry whose payload is a host's data: others say nothing without theirs.
+/// Whether the record is an entry that carries host data. Other entries are meaningless without
+/// their payload.
 fn is_write(record: &BatchRecord) -> bool {
     // docs/disk-format.md, "Entry": its first byte is its kind.
     record.kind == RecordKind::Entry && record.body.first() == Some(&2)

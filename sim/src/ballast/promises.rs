@@ -1,7 +1,8 @@
-//! Guarantee **never-forgets**, seen from inside: when a suspect counts again, and when a replica is freed.
+//! Checks guarantee **never-forgets** inside the nodes: no suspect is cleared, and no replica is
+//! freed, too early.
 //!
 //! Either mistake loses data only together with further faults, which a run seldom has at the right
-//! moment. So the rule itself is checked, by looking at all replicas again and again.
+//! moment. So this module checks the rule itself, by polling all replicas.
 
 use std::collections::BTreeMap;
 
@@ -14,24 +15,25 @@ use super::{Ballast, volume_name};
 use crate::env::SimEnv;
 use crate::world::World;
 
-/// Between two looks, in milliseconds; and the same while there is a suspect, which catches up in a few.
+/// Poll intervals in milliseconds: the usual one, and a shorter one while there is a suspect, which
+/// catches up within a few milliseconds.
 const LOOK_MS: u64 = 20;
 const SUSPECT_LOOK_MS: u64 = 2;
 
-/// The newest that any replica of a group was seen to have applied.
+/// The newest entry and membership that any replica of a group was seen to have applied.
 #[derive(Default)]
 struct Committed {
     entry: Option<LogId>,
     members: StoredMembership,
 }
 
-/// A replica at the last look.
+/// A replica's state at the last poll.
 struct Seen {
     group_id: GroupId,
-    /// The process that had it.
+    /// Identifies the process that held the replica.
     incarnation: u64,
     is_suspect: bool,
-    /// The last committed entry that it had on its disk while it was good.
+    /// The last committed entry that was durable on the replica while it was healthy.
     owed: Option<LogId>,
 }
 
@@ -41,7 +43,7 @@ struct Promises {
     replicas: BTreeMap<ReplicaId, Seen>,
 }
 
-/// Returns what was broken.
+/// Polls until the guarantee is violated, and returns a description.
 pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
     let mut promises = Promises::default();
     loop {
@@ -92,7 +94,8 @@ impl Promises {
         None
     }
 
-    /// Of the first `volumes`, which nobody deletes.
+    /// Finds a replica freed while still a voter. Checks only the first `volumes` volumes, which
+    /// are never deleted.
     fn freed_early(&mut self, node: &Node<SimEnv>, volumes: usize) -> Option<String> {
         node.pool().dropped().into_iter().find_map(|id| {
             let seen = self.replicas.remove(&id)?;

@@ -1,4 +1,4 @@
-//! An administrator who replaces a disk, whatever else goes wrong meanwhile.
+//! Replaces a disk as an administrator would, while other faults continue.
 
 use ballast_block::{NodeId, ShardId};
 use ballast_node::admin::{AdminError, Replacement};
@@ -7,13 +7,13 @@ use super::{Ballast, pool_of};
 use crate::nemesis::start_if_down;
 use crate::world::World;
 
-/// Between two attempts of the administrator, in milliseconds.
+/// Pause between the administrator's attempts, in milliseconds.
 const AGAIN_MS: u64 = 500;
 
 impl Ballast {
-    /// Takes a node's power, gives up the pool of a shard, and starts the node again with an empty disk in its
-    /// place; with the old one if the cluster refuses. Asks until there is an answer: without one
-    /// nobody knows whether the pool is given up.
+    /// Powers a node off, asks the cluster to replace a shard's pool, and restarts the node with an
+    /// empty disk (or the old one, if the cluster refuses). Retries until it gets a definite reply,
+    /// because the pool's fate is unknown until then.
     pub(super) async fn replace_pool(&self, world: &World, id: NodeId, shard: ShardId) -> bool {
         let Some(node) = self.shard(id, shard) else { return false };
         let (pool, machine) = (node.identity().pool, world.machine(id).expect("a node"));

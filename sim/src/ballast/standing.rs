@@ -1,4 +1,5 @@
-//! Which node has all that may have been answered: then the others may lose what they have.
+//! Decides whether a node holds every write that may have been acknowledged, so that faults may
+//! safely destroy the other copies.
 
 use std::collections::BTreeMap;
 
@@ -12,11 +13,13 @@ use crate::env::SimEnv;
 use crate::world::World;
 
 impl Ballast {
-    /// Whether on `id` a shard's pool has, whole and durable, every entry that may be committed.
+    /// Whether the shard's pool on `id` holds, intact and durable, every entry that may be
+    /// committed.
     ///
-    /// A committed entry is durable on a majority of the nodes, of which some may be down: so it is no
-    /// later than the end of the log of so many of those that run. With `and_more` it has whatever any of
-    /// them has, or is just writing: what of that a power loss leaves on the disk nobody knows before.
+    /// A committed entry is durable on a majority of nodes, so at least a majority minus the nodes
+    /// that are down must have it in their running logs. With `and_more`, the pool must also hold
+    /// every entry that any running node has or is writing, since a power loss may leave any of
+    /// those on disk.
     pub(super) fn has_all_of(
         &self,
         world: &World,
@@ -49,8 +52,8 @@ impl Ballast {
     }
 }
 
-/// Up to where it has acknowledged, as far as it knows: a suspect's log may end before. With `and_more` up to
-/// where it may acknowledge by what it has begun to write.
+/// The last entry that the replica knows it may have acknowledged; a suspect's log may end earlier.
+/// With `and_more`, includes entries still being written.
 fn last_of(replica: &Replica<SimEnv>, and_more: bool) -> Option<LogId> {
     let last = if and_more { replica.last() } else { replica.durable() };
     match replica.health() {
@@ -59,11 +62,11 @@ fn last_of(replica: &Replica<SimEnv>, and_more: bool) -> Option<LogId> {
     }
 }
 
-/// Whether it counts for every majority of its group: one that takes a lost one's place does not at first.
+/// Whether the replica votes in every configuration of its group. A successor does not at first.
 fn votes(replica: &Replica<SimEnv>) -> bool {
     let members = replica.membership();
     let halves = members.membership().get_joint_config();
-    // One that has applied nothing since its start knows of no members.
+    // A replica that has applied nothing since it started knows no members.
     !halves.is_empty() && halves.iter().all(|voters| voters.contains(&replica.id().0))
 }
 

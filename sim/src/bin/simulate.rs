@@ -1,7 +1,7 @@
 //! `simulate`: runs seeds, one line each; a failing seed prints the command that replays it.
 //!
-//! Each seed runs in a process of its own, because the libraries below keep random state per
-//! process: only so does a seed replay exactly.
+//! Each seed runs in its own process. Dependencies keep random state per process, so a seed would
+//! not replay exactly otherwise.
 
 use std::process::{Command, ExitCode, Stdio};
 use std::sync::atomic::AtomicU64;
@@ -51,7 +51,8 @@ struct RunOptions {
     /// Requests answered before the faults end, in place of the seed's own number.
     #[arg(long)]
     steps: Option<u64>,
-    /// Names under which volumes are made, formatted and deleted, in place of the seed's own number.
+    /// Names under which volumes are made, formatted and deleted, in place of the seed's own
+    /// number.
     #[arg(long)]
     claims: Option<usize>,
     /// Hosts that only read, for each volume, in place of the seed's own number.
@@ -119,7 +120,7 @@ impl RunOptions {
         plan.faults.clocks_stop = matches!(self.plant, Some(PlantedBug::TrustedClock));
     }
 
-    /// The options as they must be given again.
+    /// The command-line arguments that reproduce these options.
     fn arguments(&self) -> Vec<String> {
         let mut arguments = vec![format!("--system={}", name_of(self.system))];
         arguments.extend(self.steps.map(|steps| format!("--steps={steps}")));
@@ -160,7 +161,7 @@ impl RunOptions {
             Some(PlantedBug::EarlyAck) => planted.early_ack = true,
             Some(PlantedBug::SkippedReadGate) => planted.unchecked_reads = true,
             Some(PlantedBug::ForgetsVotes) => planted.forgets_votes = true,
-            // Of nothing that it has.
+            // The toy does not implement the other bugs.
             Some(_) | None => {}
         }
         planted
@@ -198,8 +199,8 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     });
     let of_run = options.run.clone();
     let verbose = options.verbose;
-    // On a thread of its own: hash maps that logging or arguments made have drawn from this
-    // thread's random state, and with them the run would be another.
+    // Use a fresh thread: hash maps created by logging and argument parsing have drawn from this
+    // thread's random state, which would change the run.
     let run = std::thread::spawn(move || {
         let adjust = |plan: &mut Plan| of_run.adjust(plan);
         let RunOptions { steps, claims, .. } = of_run;
@@ -235,7 +236,7 @@ fn many(options: &Options) -> ExitCode {
         None => options.seeds.is_some(),
     };
     let (next, passed, failed) = (AtomicU64::new(first), AtomicU64::new(0), AtomicU64::new(0));
-    // A thread for each job: a long seed keeps no other processor waiting.
+    // One thread per job, so that a long seed leaves no core idle.
     let job = || {
         while time_left() && !(options.until_failure && failed.load(Relaxed) > 0) {
             let seed = next.fetch_add(1, Relaxed);
@@ -252,7 +253,7 @@ fn many(options: &Options) -> ExitCode {
     if failed > 0 || passed == 0 { ExitCode::FAILURE } else { ExitCode::SUCCESS }
 }
 
-/// Runs a seed in a process of its own and prints what it said; whether it passed.
+/// Runs a seed in its own process, prints its output, and returns whether it passed.
 fn run_apart(seed: u64, options: &Options) -> bool {
     let program = std::env::current_exe().expect("a running program has a path");
     let mut command = Command::new(program);

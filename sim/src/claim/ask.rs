@@ -1,5 +1,5 @@
-//! What hosts and administrators ask of nodes by the administration interface: of a random one, for as
-//! long as they have patience. The node goes on with it when nobody waits any more.
+//! Admin API calls of a claim's hosts and administrator. Each goes to a random node with a timeout;
+//! the node keeps executing it after the caller times out.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::env::SimEnv;
 use crate::rng::Rng;
 use crate::system::System;
 
-/// Who asks, and for how long.
+/// The caller and its timeout.
 pub(super) struct Asking<'a> {
     pub(super) env: &'a SimEnv,
     pub(super) rng: &'a Rng,
@@ -35,7 +35,7 @@ impl Asking<'_> {
 }
 
 impl Claim {
-    /// Asks the first shard of a node.
+    /// Calls shard 0 of a random node.
     async fn ask<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         asking: &Asking<'_>,
@@ -45,7 +45,8 @@ impl Claim {
         asking.wait(self.ballast.call(&self.world, through, ShardId(0), call)).await
     }
 
-    /// Asks the shard of a node that has the volume; one that does not know it does not answer.
+    /// Calls the volume's shard on a random node. Returns `None` if that node does not know the
+    /// volume.
     async fn ask_about<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         asking: &Asking<'_>,
@@ -59,8 +60,8 @@ impl Claim {
         asking.wait(self.ballast.call(&self.world, through, shard, call)).await
     }
 
-    /// The volume of the name, made if there is none. One of another size is what somebody asked for late
-    /// who had asked before the last deletion: nobody uses it, and it is deleted.
+    /// Creates the claim's volume unless it exists. A volume of the wrong size comes from a delayed
+    /// request sent before the last deletion; it is unused, so this deletes it.
     pub(super) async fn create(&self, env: &SimEnv, bytes: u64) -> Option<VolumeId> {
         let asking = Asking { env, rng: &self.rng, patience_ms: PATIENCE_MS };
         let (name, replicas) = (self.name(), self.ballast.volumes()[0].replicas);
@@ -74,7 +75,7 @@ impl Claim {
             if matches!(error, AdminError::Refused(_))
                 && let Some(other) = other
             {
-                // A failure is tried again with the creation.
+                // If this fails, the next attempt to create retries it.
                 let _ = node.admin().delete_volume(&other.id.to_string()).await;
             }
             None
@@ -82,12 +83,12 @@ impl Claim {
         created.await.flatten()
     }
 
-    /// Whether the volume is deleted for certain. Ends its leases first, by force.
+    /// Releases the volume's leases by force and deletes it. Returns whether it is certainly gone.
     pub(super) async fn delete(&self, env: &SimEnv, volume: VolumeId) -> bool {
         let asking = Asking { env, rng: &self.rng, patience_ms: PATIENCE_MS };
         let released = self.ask_about(&asking, volume, |node, volume| async move {
             for lease in &volume.leases {
-                // What remains leased can't be deleted.
+                // A leased volume can't be deleted.
                 let _ = node
                     .admin()
                     .release_lease_of(&volume, &lease.host, Some(lease.epoch), None)
@@ -101,7 +102,7 @@ impl Claim {
         matches!(deleted.await, Some(Ok(_)))
     }
 
-    /// Takes the lease, by force or not; answers its epoch once it is in force.
+    /// Takes the lease, by force or not, and returns its epoch once it is in force.
     pub(super) async fn take_lease(
         &self,
         asking: &Asking<'_>,
@@ -122,7 +123,7 @@ impl Claim {
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
 
-    /// Gives the lease of that epoch back, if somebody hears it.
+    /// Releases the lease with that epoch, on a best-effort basis.
     pub(super) async fn release(&self, asking: &Asking<'_>, life: &Life, host: &str, epoch: Epoch) {
         let host = host.to_owned();
         let released = self.ask_about(asking, life.id, |node, volume| async move {
@@ -131,7 +132,7 @@ impl Claim {
         released.await;
     }
 
-    /// Says what the volume holds, under a lease or without (0).
+    /// Sets the volume's content state, under a lease or without one (`None`).
     pub(super) async fn set_content(
         &self,
         asking: &Asking<'_>,

@@ -1,10 +1,10 @@
-//! A claimed name: volumes that live under it one after another, hosts that make file systems on them as
-//! the CSI driver does, and an administrator who deletes each and makes the next one.
+//! A claim is a volume name that is reused: an administrator repeatedly deletes and recreates the
+//! volume while hosts make file systems on it as the CSI driver does.
 //!
-//! Owns the life of those volumes and how their hosts behave. Judges nothing itself: each life has an
-//! oracle of its own, and stamps of its own, so that nothing of one can pass for another's. Hosts never
-//! do what a right host would not, but for two things: they write on when their lease is gone, and they
-//! do not wait for every answer.
+//! Owns the life cycle of those volumes and the behaviour of their hosts. Checks nothing itself:
+//! each volume (a *life*) has its own oracle and stamps, so data from one cannot pass for
+//! another's. The hosts behave correctly, except that they keep writing after losing their lease
+//! and do not wait for every reply.
 
 mod ask;
 mod session;
@@ -26,29 +26,30 @@ use crate::oracle::{Oracle, Violation};
 use crate::rng::Rng;
 use crate::world::World;
 
-/// Blocks that hosts use: so few that what lands where it must not is soon seen.
+/// Blocks that hosts use: few enough that a stray write is soon read.
 pub const USED_BLOCKS: u64 = 24;
-/// Blocks of the first life; each life has one more than the last, so that who connects by the name alone
-/// knows which one he got.
+/// Size of the first life in blocks. Each life is one block larger than the last, so a host that
+/// connects by name alone can tell which one it got.
 const BLOCKS: u64 = 1 << 10;
 /// Hosts of a claim.
 const HOSTS: u32 = 3;
 /// Shortest and longest life, in milliseconds.
 const LIFE_MS: (u64, u64) = (700, 4_000);
-/// How long the administrator waits for an answer before he asks another node.
+/// How long the administrator waits for a reply before trying another node.
 const PATIENCE_MS: u64 = 12_000;
-/// How long he goes on with a next life once the run ends: a node that is damaged for ever may be missing.
+/// How long the administrator keeps trying to create a volume once the run is ending. A permanently
+/// damaged node may prevent it.
 const LAST_LIFE_MS: u64 = 20_000;
 
-/// A name, and what lives under it.
+/// A volume name, and the successive volumes that have it.
 pub struct Claim {
     ballast: Ballast,
     world: World,
     rng: Rng,
-    /// The place of its name behind those of the system's volumes.
+    /// Its volume index; claims are numbered after the system's volumes.
     index: usize,
     lives: RefCell<Vec<Rc<Life>>>,
-    /// Whether the last life is one that hosts may begin to use.
+    /// Whether hosts may begin to use the latest life.
     open: Cell<bool>,
     stopped_at: Cell<Option<u64>>,
     violation: RefCell<Option<Violation>>,
@@ -56,7 +57,7 @@ pub struct Claim {
 
 /// A volume from its creation to its deletion.
 pub struct Life {
-    /// The oracle's number of it, which no other life has.
+    /// Its volume number in the oracle, unique among lives.
     pub number: u64,
     /// Its history.
     pub oracle: Rc<Oracle>,
@@ -65,7 +66,7 @@ pub struct Life {
 }
 
 impl Claim {
-    /// The claim whose name has that place.
+    /// Creates the claim with that volume index.
     pub fn new(ballast: Ballast, world: &World, index: usize) -> Rc<Self> {
         Rc::new(Self {
             ballast,
@@ -79,8 +80,8 @@ impl Claim {
         })
     }
 
-    /// Starts its hosts and its administrator on machines with numbers from `first` on; answers these, the
-    /// administrator's last.
+    /// Starts the hosts and the administrator on machines numbered from `first`. Returns the
+    /// machines, the administrator's last.
     pub fn start(self: &Rc<Self>, first: u32) -> Vec<NodeId> {
         let ids: Vec<NodeId> = (first..=first + HOSTS).map(NodeId).collect();
         for id in &ids[..HOSTS as usize] {
@@ -94,12 +95,12 @@ impl Claim {
         ids
     }
 
-    /// Nothing new from now on: the last life goes on to live.
+    /// Stops new activity. The latest volume is kept.
     pub fn stop(&self) {
         self.stopped_at.set(Some(self.world.now_ms()));
     }
 
-    /// Its place behind the system's volumes.
+    /// Its volume index; claims are numbered after the system's volumes.
     pub fn index(&self) -> usize {
         self.index
     }
@@ -109,7 +110,7 @@ impl Claim {
         volume_name(self.index)
     }
 
-    /// What lives under it, once it was stopped.
+    /// The latest life, unless its deletion has begun.
     pub fn last(&self) -> Option<Rc<Life>> {
         self.lives.borrow().last().filter(|_| self.open.get()).cloned()
     }
@@ -156,7 +157,7 @@ impl Claim {
         }
     }
 
-    /// Makes the next volume; not when that goes on for too long at the end of a run.
+    /// Creates the next volume. Returns false if that takes too long at the end of a run.
     async fn begin_life(&self, env: &SimEnv) -> bool {
         let nth = self.lives.borrow().len() as u64;
         let bytes = (BLOCKS + nth) * BLOCK_SIZE_U64;

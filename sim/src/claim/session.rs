@@ -1,8 +1,8 @@
-//! One use of a claimed volume by a host: attach, say what it is for, make a file system, write.
+//! One use of a claimed volume by a host: attach, set the content state, make a file system, write.
 //!
-//! Does what the CSI driver does (`csi-shim/src/node/content.rs`), in its order: attached first, then
-//! asked under the lease that it is attached by, then written. A session ends with its lease; but it
-//! only learns so by being refused, and tries for a while.
+//! Follows the order of the CSI driver (`csi-shim/src/node/content.rs`): attach, set the content
+//! under the same lease, then write. A session ends with its lease, but the host learns that only
+//! from refusals and keeps retrying for a while.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -23,20 +23,20 @@ use crate::oracle::{Author, Outcome, stamp};
 use crate::rng::Rng;
 use crate::system::System;
 
-/// What making a file system writes: first blocks and counts.
+/// The writes that make a file system, as (first block, count).
 const MADE: [(u64, u32); 5] = [(0, 1), (1, 3), (8, 4), (16, 1), (20, 4)];
-/// How long a connection may take to be made.
+/// Connect timeout.
 const CONNECT_MS: u64 = 3_000;
 const FS_TYPE: &str = "ext4";
 
 /// What a host does with a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Use {
-    /// Makes a file system if it may, and uses one that is there.
+    /// Makes a file system if permitted, or uses the existing one.
     FileSystem,
-    /// Says that it is a raw device, and uses it.
+    /// Declares the volume a raw device and uses it.
     Raw,
-    /// Uses it without a word.
+    /// Uses the volume without setting its content.
     Silent,
 }
 
@@ -48,12 +48,12 @@ pub(super) struct Session<'a> {
     rng: &'a Rng,
     env: &'a SimEnv,
     life: Rc<Life>,
-    /// Its lease; 0: without one.
+    /// The epoch of its lease, if it has one.
     epoch: Option<Epoch>,
-    /// How long it waits for an answer before it gives the connection up.
+    /// How long the host waits for a reply before it drops the connection.
     patience: Duration,
     link: RefCell<Option<Link>>,
-    /// How often it will still try to connect.
+    /// Connection attempts left.
     tries: Cell<u64>,
 }
 
@@ -70,14 +70,14 @@ impl<'a> Session<'a> {
         Self { claim, rng, env, life, epoch, patience, link: RefCell::default(), tries }
     }
 
-    /// Until it is over, one way or another.
+    /// Runs the session until it completes or fails.
     pub(super) async fn run(&self, what: Use) {
         if self.connected().await.is_none() {
             return;
         }
         let may_use = match what {
             Use::FileSystem => self.make_file_system().await,
-            // Refused where a file system is known to be: that is never formatted either.
+            // A refusal is fine: it means a file system exists, which is never formatted either.
             Use::Raw => self.set_content(Content::Raw).await.is_some(),
             Use::Silent => true,
         };
@@ -86,7 +86,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Whether there is a file system afterwards that this host may use.
+    /// Returns whether the volume ends up with a file system that this host may use.
     async fn make_file_system(&self) -> bool {
         let fs_type = || FS_TYPE.to_owned();
         let Some(answer) = self.set_content(Content::Formatting(fs_type())).await else {
@@ -99,7 +99,7 @@ impl<'a> Session<'a> {
             // The host is switched off.
             return false;
         }
-        // Where somebody began before, nobody may take what is there for zeroes.
+        // After an interrupted format, the volume cannot be assumed to hold zeroes.
         let all = BlockRange::new(0, USED_BLOCKS as u32);
         if answer.ever_written && !self.make(all, true).await {
             return false;
@@ -114,7 +114,8 @@ impl<'a> Session<'a> {
         made.is_some_and(|answer| !answer.refused)
     }
 
-    /// Whether that part of the file system is made: written again until it was answered.
+    /// Writes one part of the file system, retrying until a reply comes. Returns whether it
+    /// succeeded.
     async fn make(&self, range: BlockRange, zeroes: bool) -> bool {
         while let Some(link) = self.connected().await {
             match self.write(&link, range, zeroes, true).await {
@@ -147,7 +148,8 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Says what the volume holds until somebody answers; nothing when the lease is gone, or nobody does.
+    /// Sets the volume's content, with retries. Returns `None` if the lease is gone or no node
+    /// replies.
     async fn set_content(&self, content: Content) -> Option<ContentReply> {
         for _ in 0..4 {
             let asked = self.life.oracle.formatting_asked();
@@ -214,7 +216,7 @@ impl<'a> Session<'a> {
         }
     }
 
-    /// Runs one command; out of patience, or after an error, the connection is given up.
+    /// Runs one command. Drops the connection on a timeout or on any error but a refusal.
     async fn request(&self, link: &Link, command: Command) -> Result<Vec<u8>, NbdError> {
         let outcome = tokio::select! {
             biased;
@@ -228,8 +230,8 @@ impl<'a> Session<'a> {
         outcome
     }
 
-    /// The connection, made anew under the same lease when there is none. Without a lease it is never
-    /// made anew: somebody else may have been there meanwhile.
+    /// Returns the connection, reconnecting under the same lease if needed. A session without a
+    /// lease never reconnects, because another host may have used the volume meanwhile.
     async fn connected(&self) -> Option<Link> {
         let current = self.link.borrow().clone();
         if let Some(link) = current.filter(|link| !link.0.is_lost()) {
@@ -268,7 +270,8 @@ impl<'a> Session<'a> {
             () = self.env.sleep(Duration::from_millis(CONNECT_MS)) => return None,
         };
         let client = made.ok()?;
-        // Who names no lease names no volume either: a node that is behind may have another one.
+        // Without a lease only the name identifies the volume, and a lagging node may serve another
+        // life.
         let is_other = client.size() != self.life.bytes || !self.claim.is_open(&self.life);
         if !leased && is_other {
             return None;

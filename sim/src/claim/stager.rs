@@ -1,4 +1,4 @@
-//! A host that stages a claimed volume again and again: what it does in each session, under which lease.
+//! A host that repeatedly stages a claimed volume, choosing the use and the lease for each session.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -21,14 +21,14 @@ pub(super) struct Stager {
     claim: Rc<Claim>,
     rng: Rng,
     name: String,
-    /// The life and the lease that it got last.
+    /// The life and epoch of the last lease granted to this host.
     granted: Cell<Option<(u64, Epoch)>>,
-    /// The life and the lease under which it asked last whether it may format.
+    /// The life and epoch under which this host last asked to format.
     formats: Cell<Option<(u64, Epoch)>>,
 }
 
 impl Stager {
-    /// On that machine.
+    /// Creates the host that runs on `machine`.
     pub(super) fn new(claim: Rc<Claim>, machine: NodeId) -> Self {
         let rng = claim.world.rng("stager", u64::from(machine.0));
         let name = format!("host-{}", machine.0);
@@ -82,8 +82,8 @@ impl Stager {
             _ => Use::FileSystem,
         };
         let formats = epoch.is_some_and(|epoch| self.formats.get() == Some((life.number, epoch)));
-        // What it writes under the lease under which it may format counts as making the file system: it
-        // says so before it does anything else with it.
+        // Writes under a lease that may format count as formatting, so the host must set the
+        // content before it writes anything else under that lease.
         if formats && what == Use::Silent { Use::Raw } else { what }
     }
 
@@ -95,8 +95,8 @@ impl Stager {
         let taken = self.claim.take_lease(&asking, life, &self.name, force).await;
         self.claim.world.note(format!("{} lease of {} {taken:?}", self.name, life.number));
         let epoch = taken?;
-        // Whoever held it before is fenced by now; but one that has it all the time goes on with what it
-        // has begun.
+        // A new lease fences the previous holder. If this host held the lease all along, its writes
+        // in flight stay valid.
         let now = Some((life.number, epoch));
         if self.granted.replace(now) != now {
             life.oracle.attached(life.number, began);

@@ -2,21 +2,22 @@
 //!
 //! Fault model:
 //! - A write that was reported complete is durable, unless the planted bug
-//!   [`DiskFaults::lose_completed`] is on (it exists to test the oracle), or a disk lies about what it
-//!   keeps: then a crash takes back the last writes to the part of a file that [`Forgets`] names.
-//! - A write in flight at a crash, or one that failed, is there whole, not at all, or torn: any
+//!   [`DiskFaults::lose_completed`] is on (it exists to test the oracle), or a disk lies about what
+//!   it keeps: then a crash takes back the last writes to the part of a file that [`Forgets`]
+//!   names.
+//! - A write in flight at a crash, or one that failed, is stored whole, not at all, or torn: any
 //!   subset of its 512-byte sectors, or a prefix of them. Writes in flight land in any order.
 //! - Reads see what is stored when they complete. Chosen ranges rot (a bit flips) or fail to read
 //!   until they are written again; reads and writes fail with a chance.
 //! - Latencies are whole milliseconds, longer on a slow disk, much longer for a few operations (a
 //!   tail); a stall holds every completion.
 //! - A discarded block reads as zeroes or as before.
-//! - A block may be overwritten by what was meant for another place.
+//! - A block may be overwritten by a misdirected write.
 //! - The disk, or one file of it, may be replaced by an empty one, or by an older copy of itself.
 //! - Faults hit all files or a chosen one: each file stands for a disk of its own.
-//! - A script may lose what is in flight at a crash for certain, and hold one chosen write.
+//! - A script may make a crash lose all writes in flight, and may delay one chosen write.
 //!
-//! Space is not modelled: a pool is one file of fixed size, and full is the pool's own word.
+//! Space is not modelled: a pool is one file of fixed size, and decides itself when it is full.
 
 mod damage;
 mod faults;
@@ -41,11 +42,11 @@ use crate::machine::{Crash, Process};
 use crate::rng::Rng;
 use crate::world::World;
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 const BLOCK_SECTORS: usize = BLOCK_SIZE / SECTOR;
 
-/// Writes that count as a file's last ones.
+/// How many recent writes are remembered per file.
 const LAST_WRITES: usize = 4;
 
 /// A confirmed write: its offset, and what was there before, by block.
@@ -58,7 +59,7 @@ pub struct DiskImage(BTreeMap<PathBuf, (u64, Blocks)>);
 type Blocks = BTreeMap<u64, Box<[u8]>>;
 
 impl DiskImage {
-    /// Offsets of the blocks of `path` that are others than in `before`, from the start of the file.
+    /// Offsets of the blocks of `path` that differ from `before`, in ascending order.
     pub fn changed_since(&self, before: &Self, path: &Path) -> Vec<u64> {
         let blocks = |image: &'_ Self| image.0.get(path).map(|(_, blocks)| blocks.clone());
         let (now, before) = (blocks(self).unwrap_or_default(), blocks(before).unwrap_or_default());
@@ -75,11 +76,11 @@ pub struct DiskState {
     stall: RefCell<Stall>,
     /// How much longer the next write takes, in milliseconds.
     next_write_ms: Cell<u64>,
-    /// The same of the next read.
+    /// How much longer the next read takes, in milliseconds.
     next_read_ms: Cell<u64>,
-    /// When a disk of limited speed has written all that it was given, in the world's milliseconds.
+    /// When a rate-limited disk will finish its queued writes, in milliseconds of true time.
     busy_until_ms: Cell<u64>,
-    /// Confirmed writes of each file that a crash may take back although nothing was said before.
+    /// Confirmed writes per file to keep undo data for, in case a later fault reverts them.
     undo_kept: Cell<usize>,
     files: RefCell<BTreeMap<PathBuf, Rc<Content>>>,
 }
@@ -99,7 +100,7 @@ struct Content {
     /// Offset and length of the last writes that were stored, oldest first.
     last_writes: RefCell<VecDeque<(u64, u64)>>,
     in_flight: RefCell<BTreeMap<u64, (u64, Vec<Bytes>)>>,
-    /// The last confirmed writes, oldest first, while the disk forgets some in a crash.
+    /// Undo data for the last confirmed writes, oldest first, if a crash may revert them.
     undo: RefCell<VecDeque<Undo>>,
     numbered: Cell<u64>,
     locked: Cell<bool>,
@@ -120,23 +121,23 @@ impl DiskState {
         })
     }
 
-    /// What goes wrong from now on.
+    /// Sets the faults that apply from now on.
     pub fn set_faults(&self, faults: DiskFaults) {
         self.faults.replace(faults);
     }
 
-    /// From now on a crash can take back so many of the last confirmed writes, if [`DiskFaults::forgets`]
-    /// says so at that moment.
+    /// Keeps undo data for this many confirmed writes, so that a crash can revert them if
+    /// [`DiskFaults::forgets`] is set by then.
     pub fn keep_undo(&self, writes: usize) {
         self.undo_kept.set(writes);
     }
 
-    /// What goes wrong now.
+    /// The current faults.
     pub fn faults(&self) -> DiskFaults {
         self.faults.borrow().clone()
     }
 
-    /// What goes wrong now with a file.
+    /// The current faults of one file.
     fn faults_of(&self, path: &Path) -> DiskFaults {
         let faults = self.faults.borrow();
         match &faults.only {
@@ -165,14 +166,14 @@ impl DiskState {
         self.next_read_ms.set(ms);
     }
 
-    /// How long so many bytes take behind those that were given before.
+    /// Queues `bytes` after earlier writes, and returns the time until they are written.
     fn transfer_ms(&self, now_ms: u64, path: &Path, bytes: u64) -> u64 {
         let rate @ 1.. = self.faults_of(path).write_bytes_per_ms else { return 0 };
         self.busy_until_ms.set(self.busy_until_ms.get().max(now_ms) + bytes / rate);
         self.busy_until_ms.get() - now_ms
     }
 
-    /// What is stored, without latency and faults.
+    /// Reads stored bytes, without latency or faults.
     pub fn peek(&self, path: &Path, offset: u64, length: usize) -> Option<Vec<u8>> {
         let content = self.file(path)?;
         let mut bytes = vec![0; length];
@@ -180,7 +181,7 @@ impl DiskState {
         Some(bytes)
     }
 
-    /// Everything on it. Nothing may be in flight that matters.
+    /// Copies the whole disk. Writes in flight are not included.
     pub fn image(&self) -> DiskImage {
         let files = self.files.borrow();
         let copy = |content: &Rc<Content>| (content.size, content.blocks.borrow().clone());
@@ -195,7 +196,7 @@ impl DiskState {
         }
     }
 
-    /// Replaces one file by what it is in `image`, or takes it away. No process may have it open.
+    /// Restores one file from `image`, or removes it. No process may have it open.
     pub fn restore_file(&self, path: &Path, image: Option<&DiskImage>) {
         let mut files = self.files.borrow_mut();
         files.remove(path);
@@ -206,7 +207,7 @@ impl DiskState {
         }
     }
 
-    /// Decides what became of the writes in flight, and gives the locks back.
+    /// Decides the fate of the writes in flight, and releases the file locks.
     pub(crate) fn crash(&self, crash: Crash) {
         for content in self.files.borrow().values() {
             content.locked.set(false);
@@ -218,7 +219,7 @@ impl DiskState {
             }
             while !left.is_empty() {
                 let (offset, parts) = left.swap_remove(self.rng.below(left.len() as u64) as usize);
-                // A kernel that lives on finishes most of what it was given.
+                // After a kill, the kernel still completes most submitted writes.
                 let whole = if crash == Crash::Kill { 700_000 } else { 250_000 };
                 if self.rng.chance(whole) {
                     content.store(offset, &parts, |_| true);
@@ -290,7 +291,7 @@ impl Content {
         }
     }
 
-    /// Before a write is confirmed: what it takes the place of, if a crash may take it back.
+    /// Saves the blocks that a write is about to replace, so that a crash can revert it.
     fn note_undo(&self, writes: usize, offset: u64, length: usize) {
         if writes == 0 {
             return;
@@ -414,7 +415,7 @@ struct Lock {
 
 impl Drop for Lock {
     fn drop(&mut self) {
-        // A dead process gave its locks back when it died, and the next may hold them by now.
+        // A dead process released its locks when it died; its successor may hold them by now.
         if self.locked && self.process.is_alive() {
             self.content.locked.set(false);
         }

@@ -1,7 +1,7 @@
 //! The outside world of one simulated process: `ballast_env`'s traits on top of [`crate::world`].
 //!
-//! What a dead process still calls (from destructors, or after its chosen last effect) has no
-//! effect and never completes.
+//! Calls by a dead process (from destructors, or after its chosen last effect) have no effect and
+//! never complete.
 
 pub mod disk;
 pub mod network;
@@ -117,7 +117,7 @@ impl Disk for SimEnv {
 
 impl Network for SimEnv {
     type Stream = SimStream;
-    /// All of a process is one thread here.
+    /// A simulated process has one thread, so streams need no conversion.
     type Detached = SimStream;
     type Listener = SimListener;
 

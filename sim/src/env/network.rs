@@ -2,18 +2,18 @@
 //!
 //! Fault model:
 //! - Bytes of one direction of a connection arrive in order, each piece after a random delay of its
-//!   link; a link may be slow (bytes per millisecond). What is sent and not yet read is bounded by
-//!   the window, beyond it the writer waits. Connections do not order each other.
+//!   link; a link may be slow (bytes per millisecond). The writer blocks once unread bytes fill the
+//!   window. There is no ordering between connections.
 //! - A link is one direction between two machines and may be cut. Bytes wait on a cut link; a
 //!   connection over it is, by the seed, reset after a while, or stays silent until the link is
-//!   back, or is forgotten by the network and stays silent for ever. A kernel that hears nothing
+//!   back, or is forgotten by the network and stays silent for ever. A kernel that receives nothing
 //!   for `TCP_SILENCE_SECONDS_MAX`, not even answers to its probes, fails the connection.
 //! - Connections are reset at random while they carry bytes.
 //! - kill -9: the kernel resets the connections of the process and refuses new ones. Power loss:
 //!   silence, until the machine is back and answers old connections with a reset.
 //! - A connect over a cut link or to a dead machine hangs, then times out.
 //!
-//! - Hardware between storage nodes flips bits that TCP's sums do not show, if the run has such
+//! - Hardware between storage nodes flips bits that TCP checksums miss, in runs that enable this
 //!   ([`NetState::set_flips`]). Byte streams never lose or repeat bytes, and alter no others.
 
 use std::cell::{Cell, RefCell};
@@ -72,13 +72,13 @@ pub struct NetState {
     flips: RefCell<Option<Flips>>,
 }
 
-/// Bits that flip on the way.
+/// Settings for bit flips in transit.
 struct Flips {
     rng: Rng,
-    /// Between these.
+    /// Only traffic between these machines is affected.
     among: Vec<NodeId>,
-    /// Chance in a million, per piece of a block and more: what is smaller is all headers and messages,
-    /// whose own checksums end the connection.
+    /// Chance in a million per piece of at least one block. Smaller pieces hold only headers and
+    /// messages, whose checksums would just close the connection.
     rate: u64,
 }
 
@@ -94,7 +94,7 @@ struct Listening {
     accepting: RefCell<Option<Waker>>,
 }
 
-/// A server side that nobody accepted yet.
+/// The server end of a connection that has not been accepted yet.
 struct SimStreamEnd(Rc<Connection>);
 
 impl NetState {
@@ -110,13 +110,13 @@ impl NetState {
         }
     }
 
-    /// From now on one bit flips in so many of a million larger pieces that nodes send each other.
+    /// From now on, flips one bit in `rate` of every million large pieces sent between these nodes.
     pub fn set_flips(&self, world: &World, among: &[NodeId], rate: u64) {
         let flips = Flips { rng: world.rng("flips", 0), among: among.to_vec(), rate };
         *self.flips.borrow_mut() = (rate > 0).then_some(flips);
     }
 
-    /// What arrives of a piece.
+    /// Flips a bit of `piece` at the configured rate.
     pub(crate) fn carry(&self, world: &World, from: NodeId, to: NodeId, piece: &mut [u8]) {
         let flips = self.flips.borrow();
         let Some(Flips { rng, among, rate }) = &*flips else { return };
@@ -133,7 +133,7 @@ impl NetState {
         self.links.borrow().get(&(from, to)).copied().unwrap_or_default()
     }
 
-    /// Sets how `from` reaches `to` from now on; a cut link that is mended delivers what waited.
+    /// Sets the link from `from` to `to`. Healing a cut link delivers the bytes waiting on it.
     pub fn set_link(&self, world: &World, from: NodeId, to: NodeId, link: Link) {
         let before = self.links.borrow_mut().insert((from, to), link).unwrap_or_default();
         if before.cut == link.cut {
@@ -150,7 +150,7 @@ impl NetState {
         }
     }
 
-    /// Cuts or mends both directions between `a` and `b`.
+    /// Cuts or heals both directions between `a` and `b`.
     pub fn set_cut(&self, world: &World, a: NodeId, b: NodeId, cut: bool) {
         self.set_link(world, a, b, Link { cut, ..self.link(a, b) });
         self.set_link(world, b, a, Link { cut, ..self.link(b, a) });
@@ -248,7 +248,7 @@ pub(crate) async fn connect(env: SimEnv, address: Address) -> io::Result<SimStre
         Address::Unix(path) => (from, Port::Unix(path.clone())),
         Address::Tcp(address) => (machine_at(from, *address), Port::Tcp(address.port())),
     };
-    // A Unix socket and the own address never leave the machine.
+    // Connections within a machine have no delay.
     let (there, back) = if from == to {
         (0, 0)
     } else {
@@ -276,7 +276,7 @@ fn machine_at(from: NodeId, address: SocketAddr) -> NodeId {
             let [_, a, b, c] = ip.octets();
             NodeId(u32::from_be_bytes([0, a, b, c]))
         }
-        // No machine has a version 6 address: nobody answers there.
+        // No machine has an IPv6 address.
         IpAddr::V6(_) => NodeId(u32::MAX),
     }
 }
@@ -302,7 +302,7 @@ impl Knock {
                 && !net.link(self.to, from).cut
                 && world.machine(self.to).is_some_and(|machine| machine.is_powered());
         if !reachable {
-            // The kernel knocks again and gives up after a while; a few seconds here.
+            // A real kernel retries and then times out; here that takes only seconds.
             let after = net.rng.between(1_000, 20_000);
             let sender = self.sender;
             world.after_ms(after, move |_| {

@@ -1,7 +1,7 @@
-//! One connection: two pipes of bytes with delay, window and an end.
+//! One connection: two byte pipes, each with a delay, a window and an end-of-stream marker.
 //!
-//! See [`crate::env::network`] for the fault model. A piece of bytes goes: window of the sender,
-//! link (its delay, its cut, its speed), queue of the receiver.
+//! See [`crate::env::network`] for the fault model. Bytes pass through the sender's window, the
+//! link (which may be delayed, cut or slow), and the receiver's queue.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -19,15 +19,15 @@ use crate::env::SimEnv;
 use crate::machine::Crash;
 use crate::world::World;
 
-/// Bytes of one direction that are sent and not yet read: what socket buffers hold, so that a
-/// reader that does not read stops its writer.
+/// Most bytes sent but not yet read in one direction. Models socket buffers, so a stalled reader
+/// blocks its writer.
 const WINDOW: usize = 256 << 10;
 
-/// How long until lost packets are sent again after a link was mended, at most, in milliseconds.
+/// Longest delay before lost packets are retransmitted on a healed link, in milliseconds.
 const RETRANSMIT_MS_MAX: u64 = 400;
 
-/// How long a kernel repeats what nobody acknowledges, and probes that nobody answers, before it
-/// reports an error, in milliseconds.
+/// How long a kernel retransmits and probes without a reply before it reports an error, in
+/// milliseconds.
 const GIVE_UP_MS: u64 = TCP_SILENCE_SECONDS_MAX as u64 * 1_000;
 
 pub(crate) struct Connection {
@@ -35,11 +35,11 @@ pub(crate) struct Connection {
     ends: [End; 2],
     /// `pipes[0]` carries from end 0 to end 1.
     pipes: [RefCell<Pipe>; 2],
-    /// The network forgot it: nothing passes any more, nobody is told.
+    /// The network has dropped the connection: nothing passes, and neither end is notified.
     forgotten: Cell<bool>,
     /// Nothing passes in at least one direction now.
     silent: Cell<bool>,
-    /// Counts the silences.
+    /// Counts periods of silence, so that a stale timer does nothing.
     watch: Cell<u64>,
 }
 
@@ -48,7 +48,7 @@ struct End {
     process: u64,
     /// The process is there and its stream was not dropped.
     open: Cell<bool>,
-    /// Told that the connection is gone.
+    /// This end has received a reset.
     reset: Cell<bool>,
 }
 
@@ -86,20 +86,20 @@ impl Connection {
         })
     }
 
-    /// Whether bytes from `from` to `to` pass through it in one direction.
+    /// Whether the connection joins these two machines, in either direction.
     pub(crate) fn uses(&self, from: NodeId, to: NodeId) -> bool {
         let nodes = [self.ends[0].node, self.ends[1].node];
         nodes == [from, to] || nodes == [to, from]
     }
 
-    /// Nothing passes any more; the kernels give up long after everyone else did.
+    /// Silently drops all further traffic. The kernels time out long after the applications.
     pub(crate) fn forget(self: &Rc<Self>, world: &World) {
         self.forgotten.set(true);
         self.watch_silence(world);
     }
 
-    /// Both kernels give up if nothing gets through in one of the directions from now on: what one
-    /// sends, or its answer, is lost.
+    /// Resets both ends after a timeout if either direction stays blocked, since each end then
+    /// loses its data or its acknowledgements.
     pub(crate) fn watch_silence(self: &Rc<Self>, world: &World) {
         let (silent, connection) = (self.silent.replace(true), self.clone());
         if silent {
@@ -156,7 +156,8 @@ impl Connection {
                 continue;
             }
             self.ends[end].open.set(false);
-            // A dead machine says nothing; when it is back it answers what arrives with a reset.
+            // A machine without power sends nothing. Once back, it answers old traffic with a
+            // reset.
             match crash {
                 Crash::Kill => self.send_reset(world, end),
                 Crash::PowerLoss => self.give_up_later(world, 1 - end),
@@ -165,12 +166,12 @@ impl Connection {
         self.bury_if_dead(world);
     }
 
-    /// `end` tells the other one that the connection is gone, if the network carries it.
+    /// Sends a reset from `end` to the other end, if the link carries it.
     fn send_reset(self: &Rc<Self>, world: &World, end: usize) {
         let (from, to) = (self.ends[end].node, self.ends[1 - end].node);
         let link = world.net().link(from, to);
         if self.forgotten.get() || from != to && link.cut {
-            // Said once, and lost: the other side's probes find out.
+            // A lost reset is not retransmitted; the other end finds out by its probes.
             return self.give_up_later(world, 1 - end);
         }
         let delay = world.net().rng.between(link.delay_min_ms, link.delay_max_ms);
@@ -219,7 +220,7 @@ impl Connection {
             return;
         }
         if !peer.open.get() && !world.machine(to).is_some_and(|machine| machine.is_powered()) {
-            // The machine is off: what was sent is sent again, and answered when it is back.
+            // The machine is off: retransmit until it is back.
             self.try_later(world, end);
             return;
         }
@@ -238,7 +239,7 @@ impl Connection {
         let reader = pipe.reader.take();
         drop(pipe);
         if !peer.open.get() {
-            // Nobody is there to read: a living kernel says so.
+            // The reader is gone, so its kernel replies with a reset.
             if bytes_arrived > 0 {
                 self.send_reset(world, 1 - end);
             }
@@ -266,7 +267,7 @@ impl Connection {
         world.after_ms(delay, move |world| connection.deliver(world, end));
     }
 
-    /// The link from `from` works again: what waited arrives after a retransmission.
+    /// Retransmits the waiting bytes now that the link from `from` works again.
     pub(crate) fn link_healed(self: &Rc<Self>, world: &World, from: NodeId) {
         let [a, b] = [self.ends[0].node, self.ends[1].node];
         if !self.forgotten.get() && !world.net().link(a, b).cut && !world.net().link(b, a).cut {
@@ -292,7 +293,7 @@ impl SimStream {
         Self { env, connection, end }
     }
 
-    /// Nothing is sent from here any more; whether that was so before.
+    /// Closes the sending side, and returns whether it was closed already.
     fn finish(&self) -> bool {
         std::mem::replace(&mut self.connection.pipes[self.end].borrow_mut().finished, true)
     }
@@ -334,7 +335,7 @@ impl SimStream {
         }
         let (from, to) = (connection.ends[self.end].node, connection.ends[1 - self.end].node);
         world.net().carry(world, from, to, &mut taken);
-        // The effect that kills the process may still get out.
+        // The bytes are sent even if this is the effect at which the process dies.
         self.env.process().count_effect();
         connection.send(world, self.end, Piece::Data(taken.into()));
         Poll::Ready(Ok(available))

@@ -1,14 +1,14 @@
-//! A host's blocks, scattered over a large volume in islands: little data, and yet many pages and
-//! leaves of the map, wide trims, and differences of many ranges.
+//! Scatters a host's blocks over a large volume in islands, so that little data exercises many map
+//! pages and leaves, wide trims, and resyncs of many ranges.
 //!
-//! The oracle knows only the host's own, dense numbers.
+//! The oracle sees only the host's dense block numbers.
 
 use ballast_block::BlockRange;
 
 const ISLANDS: u64 = 64;
 const ISLAND_BLOCKS: u64 = 16;
 
-/// From one island to the next, in blocks: no multiple of a map page, so that some lie on two.
+/// Distance between islands in blocks. Not a multiple of a map page, so some islands span two.
 const STRIDE: u64 = 3_067;
 
 /// The blocks that a host has.
@@ -17,7 +17,7 @@ pub const HOST_BLOCKS: u64 = ISLANDS * ISLAND_BLOCKS;
 /// The size of such a volume, in blocks.
 pub const VOLUME_BLOCKS: u64 = (ISLANDS * STRIDE).next_multiple_of(256);
 
-/// Where `range` lies in the volume, with all that is between its islands.
+/// Maps `range` into the volume, including the gaps between its islands.
 pub fn place(range: BlockRange) -> BlockRange {
     let at = |block| block / ISLAND_BLOCKS * STRIDE + block % ISLAND_BLOCKS;
     BlockRange::new(at(range.start), (at(range.end() - 1) + 1 - at(range.start)) as u32)

@@ -1,8 +1,8 @@
-//! A host's device with several connections, as Linux has it: each hardware queue sends on the
-//! connection of its number, and asks again on another one what was on a connection that is dead.
+//! A host device with several connections, modelled on Linux: each hardware queue has its own
+//! connection, and requests on a dead connection are resent on another.
 //!
-//! Owns which connection takes a request, and its handle. Never decides when they are made anew: its
-//! user does, and gives up all connections at once.
+//! Owns the choice of connection and handle for each request. Never reconnects: the caller does,
+//! replacing all connections at once.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -16,23 +16,23 @@ use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::rng::Rng;
 
-/// Longest time until the driver hears of a dead connection and makes all of them anew.
+/// Longest time until the driver notices a dead connection and replaces them all.
 const REACTION_MS_MAX: u64 = 300;
 
-/// Longest time for which a server may still hold a connection that the host has given up.
+/// Longest time that a server may still hold a connection that the host has dropped.
 const ZOMBIE_MS_MAX: u64 = 3_000;
 
-/// Of a million requests, how many stay in the host's socket while their connection is given up.
+/// Requests per million that are stuck in the host's socket when it drops their connection.
 const STUCK_RATE: u64 = 5_000;
 
-/// A request of a device, through all its repetitions.
+/// Identifies a request across its retries.
 #[derive(Clone, Copy, Debug)]
 pub struct Tag {
     /// The hardware queue that it belongs to.
     pub queue: u16,
-    /// Its number there.
+    /// Its number within that queue.
     pub tag: u16,
-    /// How often it, or the one before it of this number, was sent.
+    /// Send counter, carried over from earlier requests with this tag.
     pub count: u32,
 }
 
@@ -41,19 +41,19 @@ pub struct MultiConn {
     rng: Rng,
     conns: Vec<Conn>,
     numbering: Numbering,
-    /// When the driver makes them anew, once one of them is dead.
+    /// When the driver will replace the connections; set once one of them dies.
     replaced_at: Cell<Option<Instant>>,
 }
 
-/// How requests are named on the wire.
+/// How request handles are encoded on the wire.
 #[derive(Clone, Copy, Debug)]
 pub enum Numbering {
     /// As Linux does since 6.4: a big-endian number.
     Big,
     /// As Linux did before, on a little-endian machine.
     Little,
-    /// By the connection that they are sent on: a server can't tell that a request has moved, as if it
-    /// did not look. With it a guarantee must break.
+    /// By the connection used rather than the queue, so a server can't tell that a request has
+    /// moved. This planted bug must break a guarantee.
     Hidden,
 }
 
@@ -63,7 +63,7 @@ struct Conn {
 }
 
 impl MultiConn {
-    /// Made of connections that are open, the first for queue 0.
+    /// Wraps open connections; the first serves queue 0.
     pub fn new(rng: Rng, clients: Vec<NbdClient>, numbering: Numbering) -> Self {
         let conn = |client| Conn {
             client: RefCell::new(Some(Rc::new(client))),
@@ -78,7 +78,7 @@ impl MultiConn {
         self.client(0).map_or(u64::MAX, |client| client.size())
     }
 
-    /// Whether they are to be made anew.
+    /// Whether the connections are due to be replaced.
     pub fn are_over(&self, env: &SimEnv) -> bool {
         let alive = (0..self.conns.len()).filter(|index| self.client(*index).is_some()).count();
         if alive < self.conns.len() {
@@ -94,12 +94,12 @@ impl MultiConn {
         }
     }
 
-    /// Gives all connections up: what is in flight has no answer.
+    /// Drops all connections. Requests in flight get no reply.
     pub fn give_up(&self, env: &SimEnv) {
         (0..self.conns.len()).for_each(|index| self.kill(env, index));
     }
 
-    /// Now and then the host takes one of its connections for dead.
+    /// Occasionally declares one connection dead.
     pub fn lose_some(&self, env: &SimEnv) {
         if self.rng.chance(5_000) {
             self.kill(env, self.rng.below(self.conns.len() as u64) as usize);
@@ -148,8 +148,8 @@ impl MultiConn {
         outcome
     }
 
-    /// The host gives a connection up whose request only then travels: TCP sends again what was written
-    /// before the socket was shut, for minutes. Its copy on another connection may be answered first.
+    /// Drops a connection but delivers its request late: TCP retransmits for minutes after a socket
+    /// is closed. The retry on another connection may complete first.
     fn stick(&self, env: &SimEnv, index: usize, handle: u64, command: Command) {
         let Some(client) = self.client(index) else { return };
         self.kill(env, index);
@@ -158,7 +158,7 @@ impl MultiConn {
         let later = env.clone();
         env.spawn(async move {
             later.sleep(late).await;
-            // Nobody hears the answer.
+            // The host no longer waits for this reply.
             let _ = client.run_as(handle, command).await;
         });
     }
@@ -167,7 +167,7 @@ impl MultiConn {
         self.conns[index].client.borrow().clone().filter(|client| !client.is_lost())
     }
 
-    /// The host is through with a connection. The server hears of it sooner or later.
+    /// Drops a connection on the host's side. The server notices after a random delay.
     fn kill(&self, env: &SimEnv, index: usize) {
         let Some(client) = self.conns[index].client.take() else { return };
         self.conns[index].dead.send_replace(true);

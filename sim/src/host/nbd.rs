@@ -1,7 +1,7 @@
 //! A small NBD client: newstyle handshake, many requests in flight, simple or structured replies.
 //!
-//! Never repeats a request and never reconnects: what was in flight when the connection broke has
-//! no answer, and whoever asked decides. Layouts as in the NBD protocol document.
+//! Never retries or reconnects: requests in flight fail when the connection breaks, and the caller
+//! decides what to do. Layouts follow the NBD protocol document.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,12 +32,12 @@ const CHUNK_DATA: u16 = 1;
 const CHUNK_HOLE: u16 = 2;
 const CHUNK_ERROR: u16 = 1 << 15;
 
-/// `ENOSPC`: the server says that nothing was done.
+/// `ENOSPC`: the command had no effect.
 const ENOSPC: u32 = 28;
-/// `ESHUTDOWN`: never an answer, sessions that have ended are closed.
+/// `ESHUTDOWN`: the server must never send this; it closes ended sessions instead.
 const ESHUTDOWN: u32 = 108;
 
-/// A request without success.
+/// Why a request failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum NbdError {
     /// The connection broke before the answer.
@@ -157,7 +157,7 @@ impl NbdClient {
         self.run_as(handle, command).await
     }
 
-    /// The same, under a handle that no other command in flight has.
+    /// Runs one command under `cookie`, which no other command in flight may have.
     ///
     /// # Errors
     /// [`NbdError`].
@@ -320,14 +320,14 @@ impl Waiting {
     }
 
     /// # Panics
-    /// At an answer that no server gives: Linux would take it for an error of the disk.
+    /// On `ESHUTDOWN`, which the server must never send: Linux would treat it as a disk error.
     fn finish(self) {
         assert_ne!(self.error, Some(ESHUTDOWN), "a session that has ended is closed, not answered");
         let outcome = match self.error {
             None => Ok(self.data),
             Some(error) => Err(NbdError::Errno(error)),
         };
-        // Whoever asked may have given up.
+        // The caller may have stopped waiting.
         let _ = self.answer.send(outcome);
     }
 }

@@ -1,9 +1,9 @@
-//! What a simulated host does: reads, writes, trims of one volume at a queue depth, each told to the
-//! oracle.
+//! A simulated host's workload: reads, writes and trims of one volume at a given queue depth, each
+//! reported to the oracle.
 //!
-//! A host tries its targets in turn until one takes it, keeps several requests in flight, gives up
-//! on a request after a while, and goes on elsewhere when its connection breaks. It never repeats a
-//! request, the next one is a new operation; but one with several connections does as Linux does.
+//! A host tries its targets in turn until one accepts it, times out slow requests, and moves to the
+//! next target when its connection breaks. A host with one connection never retries a request; a
+//! host with several retries as Linux does.
 
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -27,7 +27,7 @@ use crate::rng::Rng;
 /// How long a host waits for its lease before it asks again: longer than an election.
 const LEASE_PATIENCE: Duration = Duration::from_secs(12);
 
-/// How often hosts rest that do, and for how long, in milliseconds.
+/// Period and length of the rests of hosts that take them, in milliseconds.
 const REST_EVERY_MS: u64 = 4_000;
 const REST_MS: u64 = 1_500;
 
@@ -42,7 +42,7 @@ const READ_BACK_DEPTH: usize = 16;
 pub struct Mix {
     /// Requests in flight.
     pub depth: u64,
-    /// Bytes that it takes for a block: the product's, or a sector.
+    /// The host's block size in bytes: Ballast's block size, or a sector.
     pub unit: u64,
     /// Blocks of the volume that it uses, from the start: few make conflicts likely.
     pub blocks: u64,
@@ -60,25 +60,25 @@ pub struct Mix {
     pub pause_ms_max: u64,
     /// How long a host waits for an answer before it drops the connection, in milliseconds.
     pub patience_ms: u64,
-    /// Whether a new connection fences what older ones left without answer.
+    /// Whether a new connection fences the unanswered writes of older ones.
     pub fenced: bool,
     /// Whether it rests now and then, at the same time as all others.
     pub rests: bool,
     /// Whether it only reads, through the export for readers.
     pub reader: bool,
-    /// Answers after which it leaves the volume to another host for a while; 0: never.
+    /// Replies after which the host yields the volume to another for a while; 0: never.
     pub leave_after: u64,
     /// Connections that a writer has at a time, used as Linux uses them; 0: one, and no request is
     /// ever repeated.
     pub conns: u64,
     /// Whether such a writer hides from servers that a request has moved to another connection.
     pub moves_hidden: bool,
-    /// Whether writers take the volume's lease by force before they connect, from whoever has it.
+    /// Whether writers take the volume's lease by force before they connect.
     pub leased: bool,
 }
 
-/// Takes the lease of a volume for the host of that name, by force, and answers its epoch once the
-/// earlier one is fenced; none when that did not work out. Stands for an administrator.
+/// Takes a volume's lease by force for the named host, as an administrator would. Returns the epoch
+/// once the previous holder is fenced, or `None` on failure.
 pub type Lessor = Rc<dyn Fn(&str) -> LocalBoxFuture<'static, Option<Epoch>>>;
 
 /// How a host reaches its volume.
@@ -115,21 +115,21 @@ pub struct Host {
     targets: Vec<Address>,
     mix: Mix,
     lessor: Option<Lessor>,
-    /// The lease that it believes to hold.
+    /// The lease that the host believes it holds.
     epoch: Cell<Option<Epoch>>,
-    /// The last one that it got.
+    /// The last lease granted to the host.
     granted: Cell<Option<Epoch>>,
     path: RefCell<Option<(Path, u64)>>,
-    /// Requests of the device that are not in use.
+    /// Free request tags.
     tags: RefCell<Vec<Tag>>,
-    /// What is being written: hosts that repeat requests keep overlapping ones apart.
+    /// Ranges being written. Hosts that retry requests avoid overlapping writes.
     writing: RefCell<Vec<BlockRange>>,
     connecting: tokio::sync::Mutex<u64>,
-    /// Requests that were answered: with success, or that there is no room.
+    /// Requests that succeeded or were refused for lack of space.
     answered: Cell<u64>,
-    /// Of these, writes and trims.
+    /// Writes and trims that succeeded.
     written: Cell<u64>,
-    /// Answers at which it leaves.
+    /// The value of `answered` at which the host yields the volume.
     leave_at: Cell<u64>,
     in_flight: Cell<u64>,
     /// See [`Host::idle_until`].
@@ -199,7 +199,7 @@ impl Host {
         }
     }
 
-    /// Makes few requests until that time of the world: many that meet no fault cost much and find little.
+    /// Throttles the host until `world_ms`: requests that meet no fault cost much and find little.
     pub fn idle_until(&self, world_ms: u64) {
         self.idle_until_ms.set(world_ms);
     }
@@ -209,12 +209,12 @@ impl Host {
         self.stopping.set(true);
     }
 
-    /// Requests that were answered: with success, or that there is no room.
+    /// Requests that succeeded or were refused for lack of space.
     pub fn answered(&self) -> u64 {
         self.answered.get()
     }
 
-    /// Of these, writes and trims.
+    /// Writes and trims that succeeded.
     pub fn written(&self) -> u64 {
         self.written.get()
     }
@@ -239,9 +239,9 @@ impl Host {
         self.violation.borrow().clone()
     }
 
-    /// Reads everything that was ever written, `longest` blocks at a time, until all of it could be read.
+    /// Reads everything that was ever written, `longest` blocks at a time, retrying failed reads.
     pub async fn read_back(&self, env: &SimEnv, longest: u64) {
-        // Those connections died with its last process.
+        // The old connections died with the host's previous process.
         self.path.replace(None);
         let ranges = futures_util::stream::iter(self.to_read_back(longest));
         let read = |range| async move {
@@ -277,14 +277,14 @@ impl Host {
         }
     }
 
-    /// The longest part of `range` that is in one piece in the volume.
+    /// The longest part of `range` that is contiguous in the volume.
     fn contiguous(&self, range: BlockRange) -> BlockRange {
         let parts = islands::split(range).take_while(|_| self.mix.scattered);
         parts.max_by_key(|part| part.count).unwrap_or(range)
     }
 
-    /// What of `range` is trimmed in one moment: whole blocks of the product, or what lies in one. Those at
-    /// the ends of which only parts are meant are writes of their own.
+    /// The part of `range` that can be trimmed atomically: whole Ballast blocks, or sectors within
+    /// one block. Partial blocks at the ends would become separate writes.
     fn one_moment(&self, range: BlockRange) -> BlockRange {
         let per_block = BLOCK_SIZE_U64 / self.mix.unit;
         let (start, end) =
@@ -360,7 +360,7 @@ impl Host {
         Command::Write { offset, data }
     }
 
-    /// Runs one command; a host out of patience drops the connection and every answer on it.
+    /// Runs one command. On a timeout the host drops the connection and all replies pending on it.
     async fn ask(&self, env: &SimEnv, path: Path, command: Command) -> Result<Vec<u8>, NbdError> {
         self.in_flight.set(self.in_flight.get() + 1);
         let outcome = match &path {
@@ -382,8 +382,8 @@ impl Host {
         outcome
     }
 
-    /// What has no answer is sent again, on another connection of the device and on those of its next
-    /// session, as long as the host has the lease under which it was asked first.
+    /// Resends an unanswered command on another connection, or in the next session, for as long as
+    /// the host holds the lease under which it first sent it.
     async fn ask_again_and_again(
         &self,
         env: &SimEnv,
@@ -402,7 +402,7 @@ impl Host {
             conns.lose_some(env);
             match conns.run(env, &mut tag, command.clone(), self.patience()).await {
                 Err(NbdError::Lost) => repeated = true,
-                // It is the last copy that was refused; one before it may have been done.
+                // Only the last attempt failed; an earlier one may have taken effect.
                 Err(_) if repeated => break Err(NbdError::Lost),
                 outcome => break outcome,
             }
@@ -421,7 +421,7 @@ impl Host {
         Duration::from_millis(self.mix.patience_ms)
     }
 
-    /// The answer that a lease is not in force may take a second: the server may not have heard of it yet.
+    /// Connect timeout. A server may take a second to reject a lease that it does not know yet.
     fn open_patience(&self) -> Duration {
         let least = if self.lessor.is_some() { Duration::from_secs(2) } else { Duration::ZERO };
         self.patience().max(least)
@@ -436,7 +436,7 @@ impl Host {
         }
     }
 
-    /// The connection, made anew when there is none. `None` when no target took it this time.
+    /// Returns the connection, reconnecting if needed. `None` if this attempt failed.
     async fn connected(&self, env: &SimEnv) -> Option<(Path, u64)> {
         let mut next = self.connecting.lock().await;
         if self.answered.get() >= self.leave_at.get() && !self.stopping.get() {
@@ -469,7 +469,7 @@ impl Host {
         };
         assert!(path.size() >= self.mix.blocks * self.mix.unit, "the export is smaller");
         env.world().note(format!("{} connected to {target}", self.export));
-        // What is asked again is not of one attachment only: each fences copies of it, not the request.
+        // A retried request spans attachments: a new one fences earlier attempts, not the request.
         let fences = self.mix.fenced && !self.mix.reader && self.mix.conns == 0;
         let attached = || self.oracle.attached(self.volume, began);
         let attachment = if fences { attached() } else { u64::MAX };
@@ -514,8 +514,8 @@ impl Host {
                 () = env.sleep(LEASE_PATIENCE) => None,
             };
             if taken.is_some() {
-                // Whoever held it before is fenced by now, whether this host ever connects or not; but
-                // one that held it itself all the time goes on with what it has begun.
+                // A new lease fences the previous holder even if this host never connects. If this
+                // host held the lease all along, its writes in flight stay valid.
                 if self.granted.replace(taken) != taken {
                     self.oracle.attached(self.volume, began);
                 }

@@ -1,8 +1,10 @@
-//! The atlas of damage: who may lose what, and when, so that one whole copy of everything is left.
+//! The damage atlas decides which node may lose what, and when, so that one intact copy of
+//! everything remains.
 //!
-//! One node of the run, chosen by the seed, is never harmed. The others are while it has all that may
-//! have been answered, and lose power at that moment: so they find what they lost before they are
-//! relied on again. What a disk loses without a trace only one node may lose, while all others have it.
+//! One node, chosen by the seed, is never damaged. The others are damaged only while it holds every
+//! write that may have been acknowledged. They lose power at that moment, so they detect the damage
+//! before they are relied on again. Undetectable loss hits only one node, and only while all others
+//! hold the data.
 
 use std::cell::Cell;
 use std::path::PathBuf;
@@ -20,32 +22,33 @@ use crate::rng::Rng;
 use crate::system::System;
 use crate::world::World;
 
-/// How long a fault waits for a moment at which it may happen, in milliseconds.
+/// How long a fault waits for a safe moment, in milliseconds.
 const PATIENCE_MS: u64 = 3_000;
 
-/// How long an administrator waits for a disk that was put back to be brought up, in milliseconds.
+/// How long an administrator waits for a rolled-back disk to catch up, in milliseconds.
 const PUT_BACK_MS: u64 = 8_000;
 
 /// Most confirmed writes that a disk loses at once.
 pub const FORGOTTEN_MAX: usize = 4;
 
-/// Of a kind of block the ones written last, which are hit more often: older ones are mostly dead.
+/// How many of the newest blocks of a kind are hit more often. Older ones are mostly dead.
 const LATELY: usize = 24;
 
-/// Who may be harmed, and harms them.
+/// Chooses which nodes to damage, and damages them.
 pub struct Atlas<S> {
     system: S,
     world: World,
-    /// Never harmed.
+    /// The node that is never damaged.
     whole: NodeId,
     /// All others.
     others: Vec<NodeId>,
-    /// Of these, the ones whose votes rot in their second place; the rest may lose parts of the log, where the first
-    /// one is. A replica that has lost both may never vote again.
+    /// Nodes whose vote slots may rot. The rest may lose parts of the log, which holds the other
+    /// copy of each vote. A replica that loses both copies must never vote again.
     lose_slots: Vec<NodeId>,
-    /// Whose disk was replaced. Until it has all again it has no say, and nobody else may lose his.
+    /// The node whose disk was replaced. It does not count until it has caught up, so no other node
+    /// is damaged until then.
     replaced: Cell<Option<NodeId>>,
-    /// A copy of a disk is kept or in use: nothing else is harmed meanwhile.
+    /// A disk image is saved or in use; nothing else is damaged meanwhile.
     has_copy: Cell<bool>,
     rng: Rng,
     has_harmed: Cell<bool>,
@@ -53,7 +56,7 @@ pub struct Atlas<S> {
 }
 
 impl<S: System> Atlas<S> {
-    /// For a run with these nodes; harms nobody once it is `calm`.
+    /// Creates the atlas for these nodes. It does no more damage once `calm` is set.
     pub fn new(system: S, world: World, nodes: &[NodeId], calm: Rc<Cell<bool>>) -> Rc<Self> {
         let rng = world.rng("atlas", 0);
         let whole = *rng.pick(nodes);
@@ -74,19 +77,19 @@ impl<S: System> Atlas<S> {
         })
     }
 
-    /// The node that has a whole copy of everything, if others were harmed.
+    /// The node with an intact copy of everything, if others were damaged.
     pub fn whole(&self) -> Option<NodeId> {
         self.has_harmed.get().then_some(self.whole)
     }
 
-    /// Nodes lose power, and several of them blocks of all kinds.
+    /// Cuts power to nodes and corrupts blocks of any kind on one or more of them.
     pub async fn rot_on_several(self: Rc<Self>) {
         let mut victims = self.others.clone();
         while victims.len() > 1 && self.rng.chance(300_000) {
             victims.swap_remove(self.rng.below(victims.len() as u64) as usize);
         }
-        // What the others have and the whole one lacks was never answered; but of those that are damaged,
-        // or of only two that are left, nobody knows that.
+        // Entries that the intact node lacks were never acknowledged. But the group cannot tell
+        // that if their holders are damaged, or if only two nodes are left.
         let may = |several: bool| {
             let is_open = several || !self.others.iter().all(|other| self.has_all(*other));
             self.system.has_all(&self.world, self.whole, is_open)
@@ -111,8 +114,8 @@ impl<S: System> Atlas<S> {
         self.restart();
     }
 
-    /// A node loses power, and its disk the last writes that it had confirmed; or it had put the last one
-    /// elsewhere, over something else.
+    /// Cuts a node's power. Its disk loses the last confirmed writes, or turns out to have
+    /// misdirected the last one over other data.
     pub async fn forget_on_one(self: Rc<Self>) {
         let Some(node) = self.dispensable().await else { return };
         let (disk, pool) = (self.world.disk(node), self.pool());
@@ -120,7 +123,7 @@ impl<S: System> Atlas<S> {
         let last = disk.last_write(&pool).filter(|last| misplaced && *last >= SEGMENTS_OFFSET);
         let strayed = last.and_then(|last| disk.peek(&pool, last, BLOCK_SIZE));
         let writes = if misplaced { 1 } else { self.rng.between(1, FORGOTTEN_MAX as u64) as usize };
-        // What was written before a superblock that is there is there as well.
+        // A surviving superblock implies that all earlier writes survive too.
         let forgets = Some(Forgets { writes, from: SEGMENTS_OFFSET });
         let before = disk.faults();
         disk.set_faults(DiskFaults { forgets, only: Some(pool.clone()), ..DiskFaults::default() });
@@ -152,7 +155,7 @@ impl<S: System> Atlas<S> {
         }
     }
 
-    /// A disk is put back to what it was `age_ms` before. An administrator replaces it unless it is brought up.
+    /// Rolls a disk back by `age_ms`. An administrator replaces it unless it catches up.
     pub async fn put_back(self: Rc<Self>, age_ms: u64) {
         let Some(node) = self.dispensable().await else { return };
         let pools = self.system.pools();
@@ -180,7 +183,8 @@ impl<S: System> Atlas<S> {
         self.has_copy.set(false);
     }
 
-    /// A node loses a header of its log and its volumes' vote slots: those replicas need successors.
+    /// A node loses a header of its log and its volumes' vote slots: those replicas need
+    /// successors.
     pub async fn lose_votes(self: Rc<Self>) {
         let Some(node) = self.dispensable().await else { return };
         self.lose_power(node);
@@ -196,7 +200,7 @@ impl<S: System> Atlas<S> {
         self.restart();
     }
 
-    /// A node that runs and may lose parts of its log, at a moment when all others have everything.
+    /// Picks a running node that may lose parts of its log, once all others hold everything.
     async fn dispensable(&self) -> Option<NodeId> {
         let may_forget = |node: &NodeId| !self.lose_slots.contains(node);
         let candidates: Vec<NodeId> = self.others.iter().copied().filter(may_forget).collect();
@@ -205,7 +209,7 @@ impl<S: System> Atlas<S> {
         (may && self.world.machine(node)?.is_running()).then_some(node)
     }
 
-    /// Whether the node whose disk was replaced last has all again.
+    /// Whether the last replaced disk has caught up and no rollback is under way.
     fn is_settled(&self) -> bool {
         if self.replaced.get().is_some_and(|node| self.has_all(node)) {
             self.replaced.set(None);
@@ -217,18 +221,18 @@ impl<S: System> Atlas<S> {
         self.system.has_all(&self.world, node, false)
     }
 
-    /// Whether every other node has all that may have been answered.
+    /// Whether every other node holds all writes that may have been acknowledged.
     fn can_be_missed(&self, node: NodeId) -> bool {
         let mut others = self.others.iter().chain([&self.whole]).filter(|other| **other != node);
         others.all(|other| self.has_all(*other))
     }
 
-    /// Waits until it `may` happen, and earlier harm is over.
+    /// Waits until `may` holds and earlier damage has settled.
     async fn moment(&self, may: impl Fn() -> bool) -> bool {
         self.wait_for(|| self.is_settled() && may()).await
     }
 
-    /// Waits until it `may` happen; not for long, and not when all is to be calm.
+    /// Waits until `may` holds. Returns false on a timeout or once faults are healed.
     async fn wait_for(&self, may: impl Fn() -> bool) -> bool {
         let end = self.world.now_ms() + PATIENCE_MS;
         while !self.calm.get() && self.world.now_ms() < end {
@@ -254,7 +258,7 @@ impl<S: System> Atlas<S> {
         self.rng.pick(&self.system.pools()).clone()
     }
 
-    /// Flips a bit of something that a node without power has.
+    /// Flips a bit on the disk of a powered-off node.
     fn rot(&self, node: NodeId) {
         let (disk, pool) = (self.world.disk(node), self.pool());
         let parts = self.system.parts(&disk, &pool);
@@ -267,7 +271,7 @@ impl<S: System> Atlas<S> {
         }
     }
 
-    /// One of these blocks, mostly a late one.
+    /// Picks one of these blocks, usually a recent one.
     fn one_of(&self, blocks: &[u64]) -> Option<u64> {
         let late = &blocks[blocks.len().saturating_sub(LATELY)..];
         let from = if self.rng.chance(700_000) { late } else { blocks };

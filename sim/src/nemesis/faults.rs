@@ -24,7 +24,8 @@ pub enum Fault {
     KillSoon,
     /// All nodes lose power at once.
     PowerLossOfAll,
-    /// SIGSTOP for a while; or the whole machine stands still, with its clocks, where that is survived.
+    /// SIGSTOP for a while; or the whole machine stands still, with its clocks, where that is
+    /// survived.
     Stop,
     /// One direction between two machines is cut.
     CutOneWay,
@@ -38,8 +39,8 @@ pub enum Fault {
     StallDisk,
     /// A disk is slow.
     SlowDisk,
-    /// A bit of a stored block flips, on the rotten node; or of the data that it wrote last when its power
-    /// went.
+    /// A bit of a stored block flips, on the rotten node; or of the data that it wrote last when
+    /// its power went.
     Rot,
     /// A node makes a checkpoint.
     Checkpoint,
@@ -55,15 +56,15 @@ pub enum Fault {
     IsolateFromNodes,
     /// All nodes lose power at the moment of an answer, with slow disks.
     PowerLossAfterAnswer,
-    /// Nodes lose power, and several of them blocks of all kinds; one node has all that may have been
-    /// answered, and loses nothing.
+    /// Nodes lose power, and several of them blocks of all kinds; one node has all that may have
+    /// been answered, and loses nothing.
     RotOnSeveral,
     /// A node loses power, and its disk writes that it had confirmed; all others have all of them.
     ForgetWrites,
     /// A disk dies for good and is replaced by an empty one, when all others have all of it.
     ReplaceDisk,
-    /// A disk is put back to a copy made some seconds before, under the same condition; it is replaced unless it
-    /// is brought up.
+    /// A disk is put back to a copy made some seconds before, under the same condition; it is
+    /// replaced unless it is brought up.
     PutBack,
     /// Replicas of one node lose their votes in both places, under the same condition.
     LoseVotes,
@@ -75,7 +76,7 @@ pub enum Fault {
     CrashInInstall,
 }
 
-/// All kinds of faults.
+/// All kinds of faults except those in `SPREAD`.
 const FAULTS: [Fault; 22] = [
     Fault::Kill,
     Fault::PowerLoss,
@@ -101,7 +102,7 @@ const FAULTS: [Fault; 22] = [
     Fault::CrashInInstall,
 ];
 
-/// Those after which somebody has to start nodes again.
+/// Faults after which nodes must be restarted.
 pub(super) const DOWNS: [Fault; 6] = [
     Fault::Kill,
     Fault::PowerLoss,
@@ -111,8 +112,8 @@ pub(super) const DOWNS: [Fault; 6] = [
     Fault::PowerLossAfterAnswer,
 ];
 
-/// Kinds in place of `Rot` and `ReadErrors`, in some of the seeds: by chance they would hit the last
-/// whole copy of something.
+/// Faults that damage several nodes. In seeds that use them they replace `Rot` and `ReadErrors`,
+/// which could hit the last intact copy.
 const SPREAD: [Fault; 5] = [
     Fault::RotOnSeveral,
     Fault::ForgetWrites,
@@ -134,13 +135,13 @@ impl Faults {
         Self { every_ms, weights: FAULTS.iter().map(weight).collect(), clocks_stop: false }
     }
 
-    /// These, all with one weight.
+    /// Only these faults, with equal weights.
     pub fn only(faults: &[Fault], every_ms: u64) -> Self {
         let weight = |fault| u64::from(faults.contains(&fault));
         Self { every_ms, weights: kinds().map(weight).collect(), clocks_stop: false }
     }
 
-    /// The same with damage on several nodes in place of that on one, and often.
+    /// Switches from damaging one node to frequently damaging several.
     pub fn spread(&mut self, rng: &Rng) {
         self.every_ms = if self.every_ms > 0 { self.every_ms } else { 1_500 };
         self.weights
@@ -152,7 +153,8 @@ impl Faults {
         self.weights.iter().skip(FAULTS.len()).any(|weight| *weight > 0)
     }
 
-    /// What happens in place of `fault`: damage that is spread leaves none for one node alone.
+    /// The fault to inject for `fault`: runs with spread damage have no budget for single-node
+    /// damage.
     pub(super) fn within_budget(&self, fault: Fault) -> Fault {
         match fault {
             Fault::Rot | Fault::ReadErrors if self.are_spread() => Fault::RotOnSeveral,
@@ -160,7 +162,7 @@ impl Faults {
         }
     }
 
-    /// Whether there are any.
+    /// Whether any fault is enabled.
     pub fn happen(&self) -> bool {
         self.every_ms > 0 && self.weights.iter().any(|weight| *weight > 0)
     }

@@ -31,7 +31,7 @@ impl<S: System> Sequences<S> {
         self.act(to, Act::TakeLeads).await;
     }
 
-    /// By the clock, as a script does that does not look whether a node is back.
+    /// Restarts the nodes on a timer, like a script that does not check whether each is back.
     pub(super) async fn restart_in_turn(self, pause_ms: u64) {
         for &node in self.nodes.iter().take_while(|_| !self.calm.get()) {
             self.act(node, Act::Stop).await;

@@ -1,9 +1,9 @@
-//! What hosts were told they may format, against what was written: guarantee **never-format-data**.
+//! Checks permissions to format against the writes made: guarantee **never-format-data**.
 //!
-//! Once data is in effect, nobody who asks from then on is let format, and no write that makes a file
-//! system and begins from then on takes effect. Whoever is told that nothing was ever written goes by
-//! that, so it must be true. Data is every write that is not part of making a file system, trims too.
-//! Knows nothing of blocks: what their contents may be is judged by the zone test.
+//! Once data is in effect, no later request to format may be granted, and no formatting write that
+//! begins later may take effect. Hosts rely on a report that a volume was never written, so it must
+//! be true. Data is every write or trim that is not part of formatting. Block contents are left to
+//! the zone test.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -16,20 +16,20 @@ pub(super) struct Contents(RefCell<BTreeMap<u64, Content>>);
 
 #[derive(Default)]
 struct Content {
-    /// The write that was surely in effect first, and by when.
+    /// The first write known to be in effect, and by when.
     written: Option<(u64, WriteId)>,
-    /// Of those that are data.
+    /// The first data write known to be in effect, and by when.
     data: Option<(u64, WriteId)>,
-    /// When somebody asked last who was let format.
+    /// When the latest granted request to format began.
     granted: u64,
-    /// Of those, who was told that nothing was ever written.
+    /// When the latest request began that was granted with "never written".
     blank: u64,
-    /// The write that began last of those that made a file system and are in effect, and when it began.
+    /// The latest-starting formatting write that is in effect, and when it began.
     made: Option<(u64, WriteId)>,
 }
 
 impl Contents {
-    /// Somebody who asked at `asked` was let format.
+    /// Records that a request to format, made at `asked`, was granted.
     pub(super) fn granted(&self, volume: u64, asked: u64, blank: bool) -> Result<(), Violation> {
         let mut volumes = self.0.borrow_mut();
         let content = volumes.entry(volume).or_default();
@@ -40,8 +40,8 @@ impl Contents {
         content.check(volume)
     }
 
-    /// A write is surely in effect, since `at` at the latest. `formats`: when it began, if it is part of
-    /// making a file system.
+    /// Records that a write took effect by `at`. For a formatting write, `formats` is when it
+    /// began.
     pub(super) fn in_effect(
         &self,
         volume: u64,

@@ -1,15 +1,15 @@
-//! The judge of what hosts see: guarantees **linearizable**, **atomic-write**, **fenced**, **one-writer**
-//! and **never-format-data**.
+//! Checks what hosts observe: guarantees **linearizable**, **atomic-write**, **fenced**,
+//! **one-writer** and **never-format-data**.
 //!
-//! Hosts tell it when an operation begins and how it ends; it keeps the history of every block and
-//! finds whether some order of all operations explains it. What it knows of a write:
-//! - answered: it is in effect from then on, until a later write;
-//! - failed or without answer: it may have happened at any time from its begin, or never; once it
-//!   was seen it stays. A host that repeats it does a second write;
-//! - refused (no space, fenced: the status says that nothing was done): nobody may ever see it.
+//! Hosts report when each operation begins and how it ends. The oracle keeps every block's history
+//! and decides whether some order of all operations explains it. A write is one of:
+//! - acknowledged: it is in effect from then on, until a later write;
+//! - failed or unanswered: it may take effect at any time after it began, or never; once seen, it
+//!   stays. A host that repeats it does a second write;
+//! - refused (no space, fenced: the status says that nothing was done): no read may ever see it.
 //!
-//! A write is one moment for all its blocks, and so is a read. Times are numbers that only order
-//! begins and ends, drawn in the order of true time.
+//! Each write and each read is atomic across its blocks. Timestamps are logical: they only order
+//! the starts and ends of operations as in true time.
 
 mod content;
 pub mod stamp;
@@ -26,7 +26,7 @@ use crate::oracle::zones::{BlockRead, BlockWrite, Wrong};
 
 pub use crate::oracle::violation::Violation;
 
-/// One write of a host; the value of its blocks.
+/// Identifies a host's write, and thereby the value of its blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct WriteId(pub u64);
 
@@ -61,7 +61,7 @@ pub enum Outcome {
     Done,
     /// An error or no answer: it may have happened, and may yet.
     Unknown,
-    /// An error that says that nothing happened and nothing will.
+    /// An error that guarantees that the write never takes effect.
     Refused,
 }
 
@@ -78,19 +78,19 @@ pub struct Oracle {
     contents: Contents,
 }
 
-/// Under what a host writes, and what for.
+/// The attachment, lease and purpose of a write.
 #[derive(Clone, Copy, Debug)]
 pub struct Author {
     /// The number that [`Oracle::attached`] gave to its attachment; `u64::MAX`: none is known.
     pub attachment: u64,
     /// The epoch of its lease; 0: without one.
     pub epoch: u64,
-    /// Whether it makes a file system. What else is written is data.
+    /// Whether the write is part of making a file system. All other writes are data.
     pub formats: bool,
 }
 
-/// When a host began to attach, and when it was told that it is. Of two that overlap nobody outside
-/// knows which was admitted first.
+/// When a host began to attach, and when it got the confirmation. An observer cannot tell which of
+/// two overlapping attachments was admitted first.
 #[derive(Clone, Copy)]
 struct Attachment {
     began: u64,
@@ -104,10 +104,10 @@ struct Write {
     zeroes: bool,
     began: u64,
     in_effect: u64,
-    /// When it was fenced: it happened before or never.
+    /// When the write was fenced: it took effect before then or never.
     deadline: u64,
     refused: bool,
-    /// What had taken its author's place for certain when it began.
+    /// The fence that certainly excluded the author when the write began.
     fenced: Option<Fence>,
 }
 
@@ -127,8 +127,8 @@ struct Block {
     check_at: usize,
 }
 
-/// A history is checked again when it has grown by one part in so many: checking it at every read
-/// would take time by the square of its length.
+/// A history is rechecked once it has grown by 1/`CHECK_GROWTH`. Checking at every read would take
+/// quadratic time.
 const CHECK_GROWTH: usize = 32;
 
 impl Oracle {
@@ -143,8 +143,8 @@ impl Oracle {
         self.write_begins_under(u64::MAX, volume, range, zeroes)
     }
 
-    /// As [`Oracle::write_begins`], under the attachment that [`Oracle::attached`] numbered: if one
-    /// that is newer for certain was admitted, nobody may ever see the write.
+    /// As [`Oracle::write_begins`], under the attachment that [`Oracle::attached`] numbered. If a
+    /// certainly newer attachment was admitted, no read may ever see the write.
     pub fn write_begins_under(
         &self,
         attachment: u64,
@@ -156,8 +156,8 @@ impl Oracle {
         self.write_begins_by(author, volume, range, zeroes)
     }
 
-    /// The same for a write under a lease, or to make a file system. Nor may anybody ever see it if a
-    /// newer epoch was in force for certain.
+    /// Begins a write under a lease, or a formatting write. If a newer attachment or epoch was
+    /// certainly in force, no read may ever see it.
     pub fn write_begins_by(
         &self,
         author: Author,
@@ -269,7 +269,8 @@ impl Oracle {
         self.next_time()
     }
 
-    /// Who began to ask then may format `volume`, as a blank one or as one that was begun before.
+    /// Records that the request begun at `asked` may format `volume`, which was reported as blank
+    /// or as partly formatted.
     ///
     /// # Errors
     /// [`Violation::MayFormat`], [`Violation::NotBlank`].
@@ -287,8 +288,8 @@ impl Oracle {
         self.next_time()
     }
 
-    /// The attachment of `volume` that began then was admitted: writes of older ones happened by
-    /// now, or never will (guarantee **fenced**). Answers its number.
+    /// Records that the attachment begun at `began` was admitted, and returns its number. Writes of
+    /// older attachments have taken effect by now or never will (guarantee **fenced**).
     pub fn attached(&self, volume: u64, began: u64) -> u64 {
         let mut attachments = self.attachments.borrow_mut();
         let all = attachments.entry(volume).or_default();
@@ -318,7 +319,7 @@ impl Oracle {
         ReadToken { volume, range, began: self.next_time() }
     }
 
-    /// The read returned `bytes`. A read that failed is simply never told.
+    /// The read returned `bytes`. Hosts do not report failed reads.
     ///
     /// # Errors
     /// The guarantee that the history now breaks.
@@ -413,7 +414,8 @@ impl Oracle {
         self.note_effect(id, write, at)
     }
 
-    /// One read that saw `id` in a block saw nothing in its other blocks that surely was older.
+    /// Checks that a read that saw `id` in one block saw nothing certainly older in the write's
+    /// other blocks.
     fn check_whole(
         &self,
         volume: u64,
@@ -475,7 +477,7 @@ impl Oracle {
     }
 }
 
-/// What is wrong with contents that no write to that block made.
+/// Classifies contents that match no write to that block.
 fn not_of(volume: u64, block: u64, bytes: &[u8]) -> Violation {
     match stamp::origin(bytes) {
         Some((of, write)) if of != volume => Violation::Foreign { volume, block, of, write },

@@ -1,5 +1,7 @@
-//! What a simulated host writes into a block: which write it was, and bytes that follow from it. A block
-//! is what the host takes for one, a sector or more: shorter stamps are beginnings of longer ones.
+//! Stamps, the data that simulated hosts write: the write's identity, then bytes derived from it.
+//!
+//! A stamp fills one host block, which is a sector or more. Shorter stamps are prefixes of longer
+//! ones.
 
 use ballast_block::geometry::BLOCK_SIZE;
 
@@ -7,7 +9,7 @@ use crate::oracle::{Value, WriteId};
 use crate::rng::Rng;
 
 const MAGIC: u64 = 0x4241_4c4c_5354_4d50;
-/// Magic, volume, block and write at the start of a block; pseudo-random bytes of them behind.
+/// Length of the header (magic, volume, block, write). Pseudo-random bytes derived from it follow.
 const HEADER: usize = 32;
 
 /// The contents of block `block` of volume `volume` after the write `write`.
@@ -17,7 +19,7 @@ pub fn stamp(volume: u64, block: u64, write: WriteId) -> [u8; BLOCK_SIZE] {
     bytes
 }
 
-/// The same for a block of that length.
+/// Fills `bytes` with the stamp for a block of that length.
 pub fn put(bytes: &mut [u8], volume: u64, block: u64, write: WriteId) {
     for (place, number) in
         bytes.as_chunks_mut::<8>().0.iter_mut().zip([MAGIC, volume, block, write.0])
@@ -25,7 +27,7 @@ pub fn put(bytes: &mut [u8], volume: u64, block: u64, write: WriteId) {
         *place = number.to_le_bytes();
     }
     let fill = Rng::named(write.0, "stamp", block ^ volume.rotate_left(32));
-    // A progression of its own for each stamp: no two words are alike, and it costs as little as a copy.
+    // One arithmetic progression per stamp: no two words are equal, and it is as cheap as a copy.
     let (mut word, step) = (fill.draw(), fill.draw() | 1);
     for place in bytes[HEADER..].as_chunks_mut::<8>().0 {
         *place = word.to_le_bytes();
@@ -40,8 +42,8 @@ fn is_stamp(bytes: &[u8], volume: u64, block: u64, write: WriteId) -> bool {
     bytes == expected
 }
 
-/// Whether there are only zeros in a block or a part of one. Much of what a run reads is; the
-/// comparison of whole slices is several times faster than one byte by byte.
+/// Whether a block, or part of one, is all zeros. Runs read many such blocks, and comparing slices
+/// is several times faster than comparing byte by byte.
 pub fn is_zero(bytes: &[u8]) -> bool {
     const ZEROS: [u8; BLOCK_SIZE] = [0; BLOCK_SIZE];
     ZEROS.get(..bytes.len()).is_some_and(|zeros| bytes == zeros)
@@ -57,7 +59,7 @@ pub fn recognise(volume: u64, block: u64, bytes: &[u8]) -> Option<Value> {
     is_stamp(bytes, volume, block, write).then_some(Value::Written(write))
 }
 
-/// The volume and the write whose whole stamp it is, of whatever block.
+/// The volume and write that `bytes` came from, if they are an intact stamp of any block.
 pub fn origin(bytes: &[u8]) -> Option<(u64, WriteId)> {
     let (numbers, _) = bytes.get(..HEADER)?.as_chunks::<8>();
     let [_, volume, block, write] = *numbers else { return None };

@@ -1,4 +1,4 @@
-//! What a history may show that must not be. Owns the words only: what is judged is the oracle's.
+//! The violations that a history can show. Owns only their descriptions; the oracle finds them.
 
 use thiserror::Error;
 
@@ -15,19 +15,19 @@ pub enum Violation {
         /// The block.
         block: u64,
     },
-    /// A read returned what was written to another volume; to one that had its name before, maybe.
+    /// A read returned data of another volume, possibly an earlier one with the same name.
     #[error("volume {volume} block {block}: a read returned {write:?} of volume {of}")]
     Foreign {
         /// The volume.
         volume: u64,
         /// The block.
         block: u64,
-        /// What it was written to.
+        /// The volume that the data was written to.
         of: u64,
         /// What was read.
         write: WriteId,
     },
-    /// A read returned a write that had not begun, or not there.
+    /// A read returned a write that had not begun, or that did not cover this block.
     #[error("volume {volume} block {block}: {write:?} was read and never written there by then")]
     Ghost {
         /// The volume.
@@ -37,7 +37,7 @@ pub enum Violation {
         /// What was read.
         write: WriteId,
     },
-    /// A read returned a write that the host was told had not happened.
+    /// A read returned a write that had been refused.
     #[error("volume {volume} block {block}: {write:?} was refused and is there")]
     Refused {
         /// The volume.
@@ -58,7 +58,7 @@ pub enum Violation {
         block: u64,
         /// What was read; `None` for zeroes.
         old: Option<WriteId>,
-        /// What should have been, or something later.
+        /// The oldest write that the read could correctly have returned.
         newer: WriteId,
     },
     /// A write succeeded under an attachment that was replaced before it began: **fenced**,
@@ -85,7 +85,7 @@ pub enum Violation {
         /// The newer one.
         newer: u64,
     },
-    /// Somebody was let format what held data before they asked: **never-format-data**.
+    /// A host was allowed to format a volume that held data before it asked: **never-format-data**.
     #[error("volume {volume}: somebody was let format it after {data:?}, which is data")]
     MayFormat {
         /// The volume.
@@ -102,10 +102,10 @@ pub enum Violation {
         volume: u64,
         /// The data.
         data: WriteId,
-        /// What came over it.
+        /// The formatting write.
         made: WriteId,
     },
-    /// Somebody was let format a volume as one that was never written, and it was:
+    /// A volume that had been written was reported as blank to a formatting host:
     /// **never-format-data**.
     #[error("volume {volume}: somebody was told that it was never written, after {write:?}")]
     NotBlank {

@@ -1,8 +1,9 @@
 //! Is the history of one block that of a register?
 //!
-//! Every write of data has a value of its own, so each read names the write that it saw. A write and
-//! its reads together form a *zone*: from the first end of any of them (by then the value was there)
-//! to the last start of any of them (then it was still there). A history is linearizable exactly when
+//! Every write of data has a value of its own, so each read names the write that it saw. A write
+//! and its reads together form a *zone*: from the first end of any of them (by then the value was
+//! there) to the last start of any of them (then it was still there). A history is linearizable
+//! exactly when
 //!
 //! 1. no read ends before its write begins,
 //! 2. no two zones that run forward (first end before last start) overlap,
@@ -38,7 +39,7 @@ pub(crate) struct BlockRead {
 /// What is wrong with a block's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Wrong {
-    /// A read returned what nobody had written there by then.
+    /// A read returned a write that had not been issued to this block by then.
     NeverWritten(WriteId),
     /// A read returned a write that was refused.
     WasRefused(WriteId),
@@ -88,7 +89,7 @@ pub(crate) fn check(writes: &[BlockWrite], reads: &[BlockRead]) -> Result<(), Wr
         zone.first_end = zone.first_end.min(read.ended);
         zone.last_start = zone.last_start.max(read.began);
     }
-    // What nobody saw and nobody was promised may never have happened.
+    // A write that was neither acknowledged nor read may never have happened.
     zones.retain(|zone| zone.first_end != u64::MAX);
     let zeroes = Zeroes::of(writes, &zones);
     for read in reads.iter().filter(|read| read.saw.is_none()) {
@@ -121,12 +122,13 @@ fn check_zones(zones: &mut [Zone]) -> Result<(), Wrong> {
     Ok(())
 }
 
-/// What decides whether a read may have seen zeroes.
+/// An index for deciding whether a read may return zeroes.
 struct Zeroes {
-    /// Writes of data by when they were surely in effect; with each, which of those so far began
-    /// last.
+    /// Data writes, sorted by when they were certainly in effect. Each element also has the start
+    /// time and id of the latest-starting write so far.
     overwrites: Vec<(u64, u64, WriteId)>,
-    /// Writes of zeroes by their begin; with each, until when one of those so far may have happened.
+    /// Writes of zeroes, sorted by start. Each element also has the latest time at which any of
+    /// them so far may have taken effect.
     sources: Vec<(u64, u64)>,
 }
 

@@ -1,4 +1,4 @@
-//! A host of a scripted scenario. Judges nothing itself: it tells the scene's oracle all it sees.
+//! A host of a scripted scenario. Checks nothing itself: it reports all I/O to the scene's oracle.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -19,7 +19,7 @@ use crate::oracle::{Outcome, Value, stamp};
 use crate::system::System;
 use crate::world::World;
 
-/// A host that does what the script says; all that it sees is judged.
+/// A host driven by a script. The oracle checks everything it observes.
 pub struct ScriptHost {
     world: World,
     volume: u64,
@@ -40,7 +40,7 @@ struct Taken {
 }
 
 impl ScriptHost {
-    /// On a machine of its own, for the volume that the script is about.
+    /// Creates a host on `machine` for the scene's current volume.
     pub(super) fn new(scene: &Scene, machine: Machine, env: SimEnv) -> Self {
         Self {
             world: scene.world.clone(),
@@ -55,8 +55,8 @@ impl ScriptHost {
         }
     }
 
-    /// Takes the volume's lease through a node, or has not got it after `limit_ms`. By force:
-    /// whoever had it before must be fenced when this returns.
+    /// Takes the volume's lease through a node, and returns whether that succeeded within
+    /// `limit_ms`. With `force`, the previous holder must be fenced by then.
     pub async fn take_lease(
         &self,
         through: NodeId,
@@ -101,9 +101,8 @@ impl ScriptHost {
         }
     }
 
-    /// Its link is made anew, as the client of a host does by itself that knows of nothing: asked once.
-    /// It goes on under the attachment that it had, so a write that succeeds after a newer one was
-    /// admitted is a violation.
+    /// Tries once to reconnect, as a client unaware of any takeover would. The oracle keeps the old
+    /// attachment, so a write that succeeds after a newer one was admitted is a violation.
     pub async fn reconnect(&self, through: NodeId) -> bool {
         let Some(client) = self.try_connect(through, &self.export()).await else { return false };
         let number = self.client.borrow().as_ref().expect("it was attached").1;
@@ -111,12 +110,12 @@ impl ScriptHost {
         true
     }
 
-    /// Whether a node lets it in as a writer, asked once.
+    /// Tries once to attach as a writer, and returns whether the node accepted.
     pub async fn can_attach(&self, through: NodeId) -> bool {
         self.try_connect(through, &self.export()).await.is_some()
     }
 
-    /// Asks a node to let it in as a writer, and hangs up after `patience_ms`.
+    /// Begins to attach as a writer, and hangs up after `patience_ms`.
     pub async fn give_up_attaching(&self, through: NodeId, patience_ms: u64) {
         let (env, export) = (self.env.clone(), self.export());
         let target = self.ballast.nbd_address(through);
@@ -127,7 +126,7 @@ impl ScriptHost {
         self.pause(patience_ms).await;
     }
 
-    /// Whether a node lets it in as a writer under that lease, whosever it is; asked once.
+    /// Tries once to attach as a writer under `epoch`, which may be another host's lease.
     pub async fn can_attach_under(&self, through: NodeId, epoch: Epoch) -> bool {
         let export = format!("{}@lease={}", volume_name(self.volume as usize), epoch.get());
         self.try_connect(through, &export).await.is_some()
@@ -143,14 +142,14 @@ impl ScriptHost {
         self.world.sleep_ms(ms).await;
     }
 
-    /// Becomes the volume's writer through a node; again and again until it is.
+    /// Attaches as the volume's writer through a node, retrying until that succeeds.
     pub async fn attach(&self, through: NodeId) {
-        // Of those who share a lease none fences another.
+        // Holders of a shared lease do not fence each other.
         let alone = self.lease.get().is_none_or(|lease| !lease.shared);
         self.connect(through, self.export(), alone).await;
     }
 
-    /// The same, as a client that asks again what was not answered.
+    /// Attaches as a writer with the `hold` option, for clients that retry unanswered requests.
     pub async fn attach_holding(&self, through: NodeId) {
         let export = self.export();
         let joint = if export.contains('@') { ',' } else { '@' };
@@ -163,7 +162,7 @@ impl ScriptHost {
         self.connect(through, export, false).await;
     }
 
-    /// Whether a node lets a reader of the volume in, asked once.
+    /// Tries once to attach as a reader, and returns whether the node accepted.
     pub async fn can_attach_reader(&self, through: NodeId) -> bool {
         let export = format!("{}@ro", volume_name(self.volume as usize));
         self.try_connect(through, &export).await.is_some()
@@ -250,7 +249,7 @@ impl ScriptHost {
         assert_eq!(outcome, Some(Outcome::Done), "write of {range}");
     }
 
-    /// Begins to read a range; the answer is none after an error.
+    /// Begins to read a range. The result is `None` after an error.
     pub fn read(&self, range: BlockRange) -> Asked<Option<Vec<Value>>> {
         let token = self.judge.oracle.read_begins(self.volume, range);
         let ((offset, length), unit) = (self.bytes_of(range), self.unit as usize);
@@ -261,7 +260,7 @@ impl ScriptHost {
                 judge.note(judge.oracle.read_ends(token, &bytes));
                 let blocks = (range.start..).zip(bytes.chunks(unit));
                 let known = |(block, bytes)| stamp::recognise(volume, block, bytes);
-                // What no write made has been noted as a violation.
+                // Unrecognised contents were recorded as a violation above.
                 blocks.map(|one| known(one).unwrap_or(Value::Zero)).collect()
             });
             state.replace(Some(values));

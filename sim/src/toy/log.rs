@@ -1,6 +1,6 @@
 //! The toy's log: entry `i` in slot `i` of a file, the vote in block 0.
 //!
-//! A slot is a header block and the payload behind it. The header holds a checksum over everything
+//! A slot is a header block followed by the payload. The header holds a checksum over everything
 //! and the term of the entry before, so that recovery stops where the chain breaks.
 
 use std::cell::RefCell;
@@ -47,7 +47,7 @@ struct Known {
     entries: BTreeMap<u64, Entry>,
 }
 
-/// One piece of work of the writer; they are done one after another.
+/// A job for the writer task, which runs them in order.
 struct Write {
     places: Vec<(u64, Vec<Bytes>)>,
     done: Done,

@@ -1,8 +1,8 @@
-//! A small replicated register store on the consensus library: what the simulator is proved with.
+//! The toy: a small replicated register store on the consensus library, used to test the simulator.
 //!
 //! Three nodes, one volume, one log slot per entry on the simulated disk, NBD towards hosts. It is
-//! right as it stands, and [`Planted`] makes it wrong in the ways that the simulator must find. It
-//! is a test object: nothing in the product depends on it, and it keeps its whole state in memory.
+//! correct by default, and [`Planted`] adds bugs that the simulator must find. Nothing in the
+//! product depends on it, and it keeps its whole state in memory.
 
 mod log;
 mod machine;
@@ -63,9 +63,9 @@ pub const WRITE_BLOCKS_MAX: usize = 8;
 /// A write: `data` is empty for zeroes.
 #[derive(Clone, Debug)]
 pub struct ToyCommand {
-    /// Where.
+    /// The blocks to write.
     pub range: BlockRange,
-    /// What.
+    /// Their new contents.
     pub data: Bytes,
 }
 
@@ -78,13 +78,13 @@ impl fmt::Display for ToyCommand {
 /// Bugs that the toy can have.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Planted {
-    /// A restarted leader goes on in its old term (hazard F1).
+    /// A restarted leader resumes its old term (hazard **restarted-leader**).
     pub leader_restore: bool,
     /// Entries count as durable before they are on the disk.
     pub early_ack: bool,
-    /// Reads are answered by whoever believes to lead, without asking anybody.
+    /// A node that believes it leads serves reads without confirming that.
     pub unchecked_reads: bool,
-    /// Votes are not kept.
+    /// Votes are not persisted.
     pub forgets_votes: bool,
 }
 
@@ -97,7 +97,7 @@ pub struct ToyHandle {
 }
 
 impl ToyHandle {
-    /// Proposes zeroes for one block at this node; whether that was acknowledged.
+    /// Proposes zeroes for one block at this node, and returns whether that was acknowledged.
     pub async fn propose(&self, block: u64) -> bool {
         let raft = self.raft.borrow().clone();
         let Some(raft) = raft else { return false };
@@ -110,7 +110,7 @@ impl ToyHandle {
         self.log.borrow().as_ref()?.logged(index)
     }
 
-    /// Whether the node believes to lead.
+    /// Whether the node believes it is the leader.
     pub fn leads(&self) -> bool {
         self.raft.borrow().as_ref().is_some_and(|raft| raft.as_leader().is_ok())
     }
@@ -166,7 +166,7 @@ pub async fn node(env: SimEnv, members: BTreeSet<u64>, planted: Planted, handle:
     let peers = env.listen(&peer_address(id)).await.expect("a free port");
     env.spawn(peer::serve(env.clone(), peers, raft.clone()));
     if fresh {
-        // Every node does; whoever was initialized meanwhile refuses.
+        // Every node tries; the call fails harmlessly if a peer initialized this node first.
         let _ = raft.initialize(members).await;
     }
     let hosts = env.listen(&nbd_address(env.node())).await.expect("a free port");
@@ -187,7 +187,7 @@ impl Toy {
         Self { planted, handles: Rc::new(handles) }
     }
 
-    /// The view from outside of `node`.
+    /// The test handle of `node`.
     pub fn handle(&self, node: NodeId) -> Rc<ToyHandle> {
         self.handles[&node].clone()
     }

@@ -1,7 +1,7 @@
 //! Messages between the toy's nodes.
 //!
-//! The bytes on the wire only name a message, which lies in memory that all nodes share: the toy has
-//! no codec. Delay, cuts, resets and loss are those of the simulated connection all the same.
+//! The bytes on the wire only name a message, which lies in memory that all nodes share: the toy
+//! has no codec. Delay, cuts, resets and loss are those of the simulated connection all the same.
 
 use std::any::Any;
 use std::cell::RefCell;

@@ -1,7 +1,6 @@
-//! Damage that nobody is told of: bits that flip, blocks that can't be read any more, and blocks that
-//! are overwritten by what was meant for another place.
+//! Silent damage: flipped bits, unreadable blocks and misdirected writes.
 //!
-//! Owns what may be hit by itself; who may lose what in a run is the nemesis's to know.
+//! Owns only the mechanisms. The nemesis decides which node may lose what in a run.
 
 use std::path::Path;
 
@@ -21,7 +20,7 @@ impl DiskState {
         true
     }
 
-    /// Flips one bit of a stored block of `path` chosen by the seed; its offset, if there is one.
+    /// Flips one bit of a random stored block of `path`, and returns the block's offset.
     pub fn rot_any(&self, path: &Path) -> Option<u64> {
         let content = self.file(path)?;
         let stored: Vec<u64> = content.blocks.borrow().keys().copied().collect();
@@ -32,8 +31,8 @@ impl DiskState {
         self.rot(path, offset).then_some(offset)
     }
 
-    /// Flips one bit in what was written last to `path`, of a block that `is_wanted`; its offset, if
-    /// there is one.
+    /// Flips one bit of a recently written block of `path` that `is_wanted` accepts, and returns
+    /// the block's offset.
     pub fn rot_last(&self, path: &Path, is_wanted: impl Fn(&[u8]) -> bool) -> Option<u64> {
         let content = self.file(path)?;
         let last = content.last_writes.borrow().clone();
@@ -58,14 +57,14 @@ impl DiskState {
         }
     }
 
-    /// Where the last write to `path` began that was stored.
+    /// The offset of the last stored write to `path`.
     pub fn last_write(&self, path: &Path) -> Option<u64> {
         let content = self.file(path)?;
         let last = content.last_writes.borrow().back().copied();
         last.map(|(offset, _)| offset)
     }
 
-    /// Puts `bytes`, one block, at `offset` of `path`, where they were never meant to be.
+    /// Simulates a misdirected write: stores the block `bytes` at `offset` of `path`.
     pub fn misplace(&self, path: &Path, offset: u64, bytes: &[u8]) {
         assert!(bytes.len() == BLOCK_SIZE && offset.is_multiple_of(BLOCK_SIZE_U64));
         if let Some(content) = self.file(path) {
@@ -73,7 +72,7 @@ impl DiskState {
         }
     }
 
-    /// Shows every stored block of `path` with its offset, from the start of the file.
+    /// Calls `show` with every stored block of `path` and its offset, in ascending order.
     pub fn each_stored(&self, path: &Path, mut show: impl FnMut(u64, &[u8])) {
         if let Some(content) = self.file(path) {
             for (number, block) in content.blocks.borrow().iter() {

@@ -1,4 +1,4 @@
-//! What a disk can be told to do wrong.
+//! Fault settings of a simulated disk.
 
 use std::path::PathBuf;
 
@@ -13,7 +13,7 @@ pub struct DiskFaults {
     pub tail_rate: u64,
     /// How much longer, in milliseconds.
     pub tail_ms: u64,
-    /// Bytes that it writes in a millisecond, one write after the other; 0 for no limit.
+    /// Write throughput in bytes per millisecond, shared by all writes; 0 for no limit.
     pub write_bytes_per_ms: u64,
     /// Reads that fail.
     pub read_error_rate: u64,
@@ -21,11 +21,12 @@ pub struct DiskFaults {
     pub write_error_rate: u64,
     /// Planted bug: writes that are reported complete and never land.
     pub lose_completed: u64,
-    /// Nothing of what is in flight at a crash is there.
+    /// A crash loses all writes in flight.
     pub lose_in_flight: bool,
-    /// Confirmed writes that a crash takes back, of those made since this is on; and all in flight.
+    /// Confirmed writes that a crash reverts, among those made since this was set. The crash also
+    /// loses all writes in flight.
     pub forgets: Option<Forgets>,
-    /// The one file that all this is about; all others are well. `None`: all files.
+    /// The only file that these faults affect. `None`: all files.
     pub only: Option<PathBuf>,
 }
 
@@ -47,12 +48,11 @@ impl Default for DiskFaults {
     }
 }
 
-/// What a disk loses in a crash of what it had confirmed.
+/// Which confirmed writes a disk loses in a crash.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Forgets {
     /// Writes, counted from the last one back.
     pub writes: usize,
-    /// Offset in the file from which on that is so. The first write below it ends the loss: what came
-    /// before that is kept.
+    /// Lowest file offset affected. The latest write below it, and all earlier writes, are kept.
     pub from: u64,
 }
