@@ -1,6 +1,6 @@
-//! What other projects' NBD clients must see, each as a function of the address.
+//! Checks that run third-party NBD clients against a given URI.
 //!
-//! Proven on nbdkit and qemu-nbd (`tests/peers.rs`), then asked of Ballast.
+//! `e2e/tests/peers.rs` validates the checks on nbdkit; the other tests apply them to Ballast.
 
 use std::fs::File;
 use std::io::Read;
@@ -119,10 +119,11 @@ pub fn map(uri: &str) -> Vec<Extent> {
         .collect()
 }
 
-/// A fresh volume is one hole; a write makes data of it and nothing else; a trim a hole again.
+/// Checks that a fresh volume is one hole, that a write allocates only its own range, and that a
+/// trim restores the hole. The server may round to `granularity` bytes.
 ///
 /// # Panics
-/// When the map shows otherwise. `granularity`: bytes that the server may round to.
+/// When the map shows otherwise.
 #[track_caller]
 pub fn map_shows_holes(uri: &str, granularity: u64) {
     assert!(map(uri).iter().all(|extent| extent.hole), "a fresh volume: {:?}", map(uri));
@@ -176,7 +177,7 @@ pub fn qemu_io_odd_patterns(uri: &str) {
     }
     arguments.push(uri);
     let printed = run("qemu-io", &arguments);
-    // qemu-io of this version says so and exits 0.
+    // This version of qemu-io reports a mismatch but still exits with 0.
     assert!(!printed.contains("verification failed"), "{printed}");
 }
 

@@ -1,6 +1,6 @@
-//! Three nodes as `ballastd dev` starts them, and what can be done to them.
+//! Runs a `ballastd dev` cluster and controls its nodes.
 //!
-//! Knows what users know: the command line, `dev.json`, the administration interface, metrics.
+//! Uses only public interfaces: the command line, `dev.json`, the admin API and metrics.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -21,17 +21,17 @@ const READY: u64 = 60;
 /// Bytes per MiB.
 pub const MIB: u64 = 1 << 20;
 
-/// Pools are allocated in full: more than most tests write, and no more.
+/// Just enough for most tests, because pools are allocated in full.
 const POOL_SIZE: &str = "1536MiB";
 
-/// How to start.
+/// Options for starting a cluster.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Nodes: 1, 3 or 5.
     pub nodes: u32,
     /// Size of the volume `demo`, in MiB.
     pub volume_mib: u64,
-    /// More command line for `ballastd dev`.
+    /// Extra arguments for `ballastd dev`.
     pub more: Vec<String>,
 }
 
@@ -58,11 +58,11 @@ pub struct Node {
 
 /// A development cluster with the volume `demo`.
 pub struct Cluster {
-    /// Its folder and that of the test.
+    /// The folder that the cluster and the test share.
     pub scratch: Scratch,
     supervisor: Running,
     restarted: BTreeMap<u32, Running>,
-    /// The `ballastd` of nodes that do not run this build's.
+    /// The `ballastd` binary of each node that runs another version.
     programs: BTreeMap<u32, PathBuf>,
     islands: BTreeMap<u32, Island>,
     runtime: tokio::runtime::Runtime,
@@ -78,7 +78,7 @@ impl Cluster {
         Cluster::with(test, &Options::default())
     }
 
-    /// Starts nodes as wanted.
+    /// Starts nodes with the given options.
     ///
     /// # Panics
     /// When they do not come up.
@@ -96,7 +96,7 @@ impl Cluster {
         Cluster::of_program(scratch, options, &scratch::program("ballastd"))
     }
 
-    /// The same with another `ballastd` than this build's.
+    /// Like `on`, with a different `ballastd` binary.
     ///
     /// # Panics
     /// When the nodes do not come up.
@@ -131,8 +131,8 @@ impl Cluster {
     fn wait_ready(&mut self, nodes: u32) {
         self.wait_nodes(nodes);
         self.wait_in_sync("demo");
-        // Nodes may know a volume before the supervisor hears that it is made; one that is killed
-        // then takes the supervisor with it.
+        // Nodes may list the volume before the supervisor's create request returns. Killing a node
+        // in that window would make the supervisor exit.
         wait::until_true("the volume in dev.json", READY, || {
             let volumes = read_dev(&self.data())["volumes"].as_array().cloned();
             volumes.is_some_and(|volumes| volumes.iter().any(|volume| volume["name"] == "demo"))
@@ -175,7 +175,7 @@ impl Cluster {
         self.restarted.remove(&id);
     }
 
-    /// Kills all nodes, none of them later than the others by more than it takes to say so.
+    /// Kills all nodes at once: sends every signal before waiting for any node.
     pub fn kill_all(&mut self) {
         let pids: Vec<u32> = self.nodes().iter().map(|node| node.pid).collect();
         for pid in &pids {
@@ -232,10 +232,10 @@ impl Cluster {
         self.start_node(id);
     }
 
-    /// Waits until a node that was started again has ended by itself; answers its log.
+    /// Waits for a restarted node to exit by itself, and returns its log.
     ///
     /// # Panics
-    /// When it goes on.
+    /// When it keeps running.
     #[track_caller]
     pub fn wait_end(&mut self, id: u32) -> String {
         let mut process = self.restarted.remove(&id).expect("the node was started again");
@@ -261,10 +261,11 @@ impl Cluster {
         self.islands.get(&id).expect("the node was moved to an island")
     }
 
-    /// Sends a signal to a node. After SIGSTOP it stands still: it answers nothing that is asked later.
+    /// Sends a signal to a node. For SIGSTOP, waits until the node has stopped, so that it cannot
+    /// answer a later request.
     ///
     /// # Panics
-    /// When it does not run, or does not stand still.
+    /// When the node is not running, or does not stop.
     #[track_caller]
     pub fn signal(&self, id: u32, signal: Signal) {
         let pid = self.node(id).pid;
@@ -286,7 +287,7 @@ impl Cluster {
         self.supervisor.wait(30)
     }
 
-    /// Starts a cluster that was ended again, on the same folder.
+    /// Restarts a stopped cluster in the same folder.
     #[track_caller]
     pub fn start_again(&mut self, options: &Options) {
         self.supervisor = start_dev(&self.scratch, options, &scratch::program("ballastd"));
@@ -299,9 +300,9 @@ impl Cluster {
     }
 }
 
-/// Questions to the administration interface.
+/// Queries to the admin API.
 impl Cluster {
-    /// Asks a node; nothing where it can't be reached.
+    /// Calls a node's admin API. Returns `None` if the node is unreachable.
     pub fn ask<T>(
         &self,
         id: u32,
@@ -341,7 +342,7 @@ impl Cluster {
     /// The node that leads a volume.
     ///
     /// # Panics
-    /// When none does for long.
+    /// When no leader appears in time.
     #[track_caller]
     pub fn leader(&self, volume: &str) -> u32 {
         let leads = |replica: &api::Replica| {
@@ -349,7 +350,7 @@ impl Cluster {
         };
         wait::until("a leader", READY, || {
             let leaders = self.replicas(volume).into_iter().filter(leads);
-            // One that was voted out and has not heard of it yet says that it leads, too.
+            // A deposed leader still claims the role until it sees the new term.
             leaders.max_by_key(|replica| replica.term).map(|replica| replica.node)
         })
     }
@@ -368,10 +369,10 @@ impl Cluster {
         });
     }
 
-    /// Waits until every replica of a volume is live, in sync and has applied the same.
+    /// Waits until a volume has a leader and every replica is live and in sync.
     ///
     /// # Panics
-    /// When that does not come.
+    /// On timeout.
     #[track_caller]
     pub fn wait_in_sync(&self, volume: &str) {
         wait::until_true(&format!("replicas of {volume} in sync"), 2 * READY, || {
@@ -383,11 +384,11 @@ impl Cluster {
         });
     }
 
-    /// Waits until every node that runs has heard that a volume can be used: who made it was answered
-    /// when one of them had, and a client that opens it at another one would be told that there is none.
+    /// Waits until every running node sees the volume as ready. Creation returns as soon as one
+    /// node does, and the others might still refuse a client because they do not know the volume.
     ///
     /// # Panics
-    /// When one does not hear of it.
+    /// On timeout.
     #[track_caller]
     pub fn wait_known(&self, volume: &str) {
         let is_ready =
@@ -401,10 +402,10 @@ impl Cluster {
         }
     }
 
-    /// Waits until node 1's status has a reason of this code about this object.
+    /// Waits until node 1's status lists a reason with this code and object.
     ///
     /// # Panics
-    /// When it does not come.
+    /// On timeout.
     #[track_caller]
     pub fn wait_for_reason(&self, code: &str, object: &str) {
         let is_it = |it: &api::HealthReason| it.code == code && it.object == object;
@@ -423,7 +424,8 @@ impl Cluster {
         self.sum_of("demo");
     }
 
-    /// The SHA-256 of a volume, read whole from each node's own replica, by letting each lead in turn.
+    /// The SHA-256 of a volume, read whole from each node's own replica, by letting each lead in
+    /// turn.
     ///
     /// # Panics
     /// When two replicas differ.
@@ -501,13 +503,14 @@ impl Drop for Cluster {
                 print_end(&format!("restarted node {node}"), &process.log());
             }
         }
-        // First the supervisor, which might start nodes again, then whatever names our folder.
+        // Kill the supervisor first, as it might restart nodes; then every process with our folder
+        // on its command line.
         let _ = process::output("kill", &["-KILL", &self.supervisor.pid().to_string()]);
         self.restarted.clear();
         for pid in process::with_argument_below(&self.data()) {
             process::kill_and_wait(pid);
         }
-        // What stays of a failed test are its logs, not gigabytes; unless they are wanted.
+        // Keep a failed test's logs, but its gigabytes of pools only on request.
         if std::env::var_os("BALLAST_E2E_KEEP").is_none() {
             for node in 1..=5 {
                 let folder = self.data().join(format!("node-{node}"));
@@ -526,8 +529,8 @@ fn print_end(name: &str, log: &str) {
     eprintln!("the end of {name}'s log, last line first:\n{}", tail.join("\n"));
 }
 
-/// Held until the nodes listen: a cluster takes ports that are free, and listens on them a moment later.
-/// Tests of two programs run at the same time.
+/// Takes a lock to hold until the nodes listen, because a cluster picks free ports a moment before
+/// it binds them. A file lock, since two test binaries may run at once.
 fn one_at_a_time() -> File {
     let path = scratch::root().join("starting");
     let file = File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
@@ -548,7 +551,7 @@ fn start_dev(scratch: &Scratch, options: &Options, program: &Path) -> Running {
     Running::start(&scratch.path().join("dev.log"), &command, false)
 }
 
-/// What `dev.json` says; nothing while it is being written.
+/// The contents of `dev.json`; `Null` while it is being written.
 fn read_dev(data: &Path) -> Value {
     let text = std::fs::read_to_string(data.join("dev.json")).unwrap_or_default();
     serde_json::from_str(&text).unwrap_or(Value::Null)

@@ -1,4 +1,4 @@
-//! A load on PostgreSQL that knows which commits returned.
+//! A PostgreSQL workload that records which commits were acknowledged.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -20,7 +20,7 @@ pub struct Commits {
 }
 
 impl Commits {
-    /// Makes the tables, for loads whose clients have these first numbers.
+    /// Creates the tables. `firsts` holds the first client number of each load.
     ///
     /// # Panics
     /// When PostgreSQL refuses.
@@ -35,11 +35,11 @@ impl Commits {
         }
     }
 
-    /// Starts a load of this name and length. What it says goes to files of this folder, which is
-    /// not on the volume. Its clients have the numbers from `first` on.
+    /// Starts a load whose clients are numbered from `first`. Its logs go to `folder`, which is not
+    /// on the volume.
     ///
     /// # Panics
-    /// When pgbench is not there.
+    /// When pgbench is not installed.
     #[track_caller]
     pub fn start(
         server: &Postgres,
@@ -64,11 +64,11 @@ impl Commits {
         Commits { bench, folder: folder.to_owned(), name: name.to_owned(), first }
     }
 
-    /// Commits that returned, as far as pgbench has said so: it says it in blocks, and all of it
-    /// when it ends.
+    /// The number of acknowledged commits in pgbench's log. The log is buffered, so it is complete
+    /// only after pgbench exits.
     ///
     /// # Panics
-    /// When its folder is gone.
+    /// When the log folder is gone.
     pub fn returned(&self) -> usize {
         self.log().lines().count()
     }
@@ -80,21 +80,21 @@ impl Commits {
         logs.map(|entry| fs::read_to_string(entry.path()).unwrap_or_default()).collect()
     }
 
-    /// Waits for its end: 0 when every transaction was well.
+    /// Waits for pgbench and returns its exit code: 0 if every transaction succeeded.
     ///
     /// # Panics
-    /// When it does not end.
+    /// On timeout.
     #[track_caller]
     pub fn wait(&mut self, seconds: u64) -> i32 {
         self.bench.wait(seconds)
     }
 
-    /// Ends it now as if its time were over, which pgbench learns by this signal.
+    /// Ends the load early: SIGALRM tells pgbench that its time is up.
     pub fn end(&self) {
         self.bench.signal(nix::sys::signal::Signal::SIGALRM);
     }
 
-    /// What pgbench said.
+    /// pgbench's output.
     pub fn said(&self) -> String {
         self.bench.log()
     }

@@ -1,5 +1,4 @@
-//! A disk that fails when it is told to: a file as nbdkit's error filter gives it, and nbdfuse shows
-//! it to this machine.
+//! A disk that fails on demand: a file served through nbdkit's error filter and mounted by nbdfuse.
 
 use std::path::{Path, PathBuf};
 
@@ -20,10 +19,10 @@ pub struct FailingDisk {
 }
 
 impl FailingDisk {
-    /// What is in the file `behind`, through a disk that can fail.
+    /// Wraps the file `behind` in a disk that can fail.
     ///
     /// # Panics
-    /// When nbdkit or FUSE are not to be had.
+    /// When nbdkit or FUSE is unavailable.
     #[track_caller]
     pub fn over(scratch: &Scratch, behind: &Path) -> FailingDisk {
         let folder = scratch.path().join("failing-disk");
@@ -43,10 +42,10 @@ impl FailingDisk {
         FailingDisk { path, folder, trigger, _fuse: fuse, _server: server }
     }
 
-    /// From now on whatever is asked of it fails with EIO.
+    /// Makes every later request fail with EIO.
     ///
     /// # Panics
-    /// When the file system refuses.
+    /// When the trigger file cannot be created.
     pub fn fail(&self) {
         std::fs::write(&self.trigger, "").expect("a file can be made");
     }

@@ -1,4 +1,4 @@
-//! A volume as a file system of this machine: nbdfuse makes a file of it, a loop device a disk.
+//! Mounts a volume locally: nbdfuse exposes it as a file, which backs a loop device.
 
 use std::path::{Path, PathBuf};
 
@@ -19,7 +19,7 @@ impl BlockDevice {
     /// Attaches the volume at this address.
     ///
     /// # Panics
-    /// When FUSE or loop devices are not to be had.
+    /// When FUSE or loop devices are unavailable.
     #[track_caller]
     pub fn attach(scratch: &Scratch, uri: &str) -> BlockDevice {
         let folder = scratch.path().join("fuse");
@@ -36,10 +36,10 @@ impl BlockDevice {
         BlockDevice { path, folder, fuse }
     }
 
-    /// Detaches in order, so that everything written is at the server.
+    /// Detaches cleanly, so that all writes reach the server.
     ///
     /// # Panics
-    /// When something still uses it.
+    /// When the device is still in use.
     #[track_caller]
     pub fn detach(mut self) {
         run("losetup", &["-d", &self.path]);
@@ -65,7 +65,7 @@ pub struct Mounted {
 }
 
 impl Mounted {
-    /// Mounts a device in this folder, which is made.
+    /// Creates `folder` and mounts the device there.
     ///
     /// # Panics
     /// When the kernel refuses.
@@ -120,7 +120,7 @@ pub fn holds_files(scratch: &Scratch, uri: &str, make: &[&str], check: &[&str]) 
     with_device(check);
     device.detach();
 
-    // Everything again through a new attachment: nothing may have lived in a cache only.
+    // Read back through a new attachment, to catch data that was only in a cache.
     let device = BlockDevice::attach(scratch, uri);
     let mounted = Mounted::mount(&device.path, &folder);
     run("diff", &["-r", "--no-dereference", "/usr/share/perl", &files]);

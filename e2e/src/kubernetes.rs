@@ -1,8 +1,9 @@
-//! A Kubernetes cluster on this machine, with Ballast on it as its manifests install it.
+//! A local Kubernetes cluster with Ballast installed from its manifests.
 //!
-//! Three nodes, each with its own network, mounts and processes, a kubelet, containerd, and a loop device for its
-//! pool; and a control plane. `scripts/kubernetes.sh` makes the programs and images. All nodes share this machine's
-//! kernel: `/dev`, loop devices and memory. Tests speak to it by `kubectl` only, and kill what they want to see lost.
+//! There is a control plane and three nodes, each with its own network, mounts and processes, a
+//! kubelet, containerd, and a loop device for its pool. `scripts/kubernetes.sh` builds the binaries
+//! and images. All nodes share this machine's kernel: `/dev`, loop devices and memory. Tests drive
+//! the cluster only through `kubectl`, and inject faults by killing processes.
 
 mod control;
 mod install;
@@ -22,10 +23,10 @@ use control::Control;
 pub use install::{SYSTEM, build_check};
 pub use node::{Node, loop_devices_below};
 
-/// The names that `deploy/kubernetes/config.yaml` has.
+/// The node names in `deploy/kubernetes/config.yaml`.
 pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
 
-/// Between two looks at the cluster: each is a kubectl, which takes a tenth of a second of a processor.
+/// Polling interval. Each poll runs kubectl, which costs 0.1 s of CPU.
 const POLL: Duration = Duration::from_secs(1);
 
 /// As [`crate::wait::until_true`], at a pace that leaves the processors to the cluster.
@@ -41,7 +42,7 @@ pub fn until_true(what: &str, seconds: u64, mut look: impl FnMut() -> bool) {
     }
 }
 
-/// The cluster. Dropped, all of its processes end, and its networks and devices go.
+/// The cluster. Dropping it kills its processes and removes its networks and devices.
 #[derive(Debug)]
 pub struct Cluster {
     nodes: BTreeMap<&'static str, Node>,
@@ -49,7 +50,7 @@ pub struct Cluster {
     _leftovers: Leftovers,
 }
 
-/// Goes last.
+/// Removes the network namespaces and control groups; must be dropped last.
 #[derive(Debug)]
 struct Leftovers(String);
 
@@ -59,14 +60,14 @@ impl Drop for Leftovers {
     }
 }
 
-/// What the parts of a cluster need to know of where they are.
+/// Paths and names that all components of a cluster share.
 #[derive(Debug, Clone)]
 struct Place {
     /// Programs and images.
     made: PathBuf,
     /// State and logs of this cluster.
     folder: PathBuf,
-    /// What the names of its networks and control groups begin with.
+    /// Name prefix of its networks and control groups.
     prefix: String,
 }
 
@@ -83,7 +84,7 @@ impl Cluster {
             prefix: leftovers::own_prefix(),
         };
         leftovers::clear_dead();
-        // Before anything is built for nothing.
+        // Check for cgroup v1 now, so that the build is not wasted.
         leftovers::group_trees();
         make(&place.made);
         let leftovers = Leftovers(place.prefix.clone());
@@ -115,14 +116,14 @@ impl Cluster {
         said
     }
 
-    /// How a shell of this machine runs kubectl, for somebody who looks.
+    /// The shell command that runs kubectl on this cluster, for manual inspection.
     pub fn kubectl_line(&self) -> String {
         let command = self.control.kubectl(&[]);
         let words = [command.get_program()].into_iter().chain(command.get_args());
         words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
     }
 
-    /// Runs kubectl to its end, however that is.
+    /// Runs kubectl and returns its output, even if it fails.
     pub fn try_kubectl(&self, arguments: &[&str]) -> Output {
         self.control.kubectl(arguments).stdin(Stdio::null()).output().expect("kubectl is there")
     }
@@ -145,14 +146,15 @@ impl Cluster {
         assert!(output.status.success(), "{errors}\nof {list:#}");
     }
 
-    /// Kills every process of all nodes and of the control plane, and starts only the control plane again.
+    /// Kills every process of all nodes and of the control plane, and starts only the control plane
+    /// again.
     pub fn black_out(&self) {
         node::power_off(&self.nodes.values().collect::<Vec<_>>());
         self.control.power_off();
         self.control.power_on();
     }
 
-    /// What `kubectl ballast` answers, in JSON.
+    /// Runs `kubectl ballast` and returns its JSON output.
     ///
     /// # Panics
     /// When it fails.
@@ -162,7 +164,7 @@ impl Cluster {
         serde_json::from_str(&said).expect("it is JSON")
     }
 
-    /// Waits until Ballast says that all is well.
+    /// Waits until Ballast reports a healthy cluster.
     #[track_caller]
     pub fn await_health(&self) {
         until_true("a status without complaints", 240, || {

@@ -1,8 +1,8 @@
-//! Real processes, real clients: what the tests in `tests/` are made of.
+//! The harness for the tests in `e2e/tests`, which use real processes and real clients.
 //!
-//! Starts three nodes as `ballastd dev` does, points other projects' NBD clients at them, kills,
-//! stops and cuts them, and takes everything down again also when a test fails. Every wait is for
-//! a condition, with a deadline. Nothing in here knows how the server works inside.
+//! Starts three nodes as `ballastd dev` does, points third-party NBD clients at them, kills, pauses
+//! and partitions them, and tears everything down even when a test fails. Every wait is for a
+//! condition, with a deadline. The harness knows nothing of the server's internals.
 //!
 //! Needs root (mounts, loop devices, packet filter) and the tools of
 //! `scripts/install-test-tools.sh`; the binaries must have been built.
@@ -28,7 +28,7 @@ pub mod verify;
 pub mod vm;
 pub mod wait;
 
-/// The short form of a number of repetitions, or the long one when `BALLAST_E2E_LONG` is set.
+/// A repetition count: `long` if `BALLAST_E2E_LONG` is set, else `short`.
 pub fn times(short: usize, long: usize) -> usize {
     if std::env::var_os("BALLAST_E2E_LONG").is_some() { long } else { short }
 }

@@ -1,7 +1,7 @@
-//! What the machine itself does to a measurement: how long it ran nothing at all.
+//! Detects pauses of the whole machine, which distort measurements.
 //!
-//! A virtual machine may stand still for a second, and everything in it does. A test that bounds a stall
-//! of the servers has to tell that one from theirs. Knows nothing of servers, and excuses no slow disk.
+//! A virtual machine may freeze for a second. A test that bounds the servers' stalls must not blame
+//! them for that. This module knows nothing of servers, and does not excuse a slow disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -10,16 +10,16 @@ use std::time::{Duration, Instant};
 
 use crate::verify::unix_ms;
 
-/// Between two signs of life.
+/// Interval between the watcher's wake-ups.
 const TICK: Duration = Duration::from_millis(5);
 
-/// A longer time without a sign of life is noted: schedulers do not let one that wakes up wait so long.
+/// A gap this long counts as a pause: schedulers do not delay a waking thread so much.
 const NOTED: Duration = Duration::from_millis(50);
 
-/// Beginnings and lengths, in milliseconds since 1970 and milliseconds.
+/// Start (Unix time) and length of each pause, in milliseconds.
 type Pauses = Arc<Mutex<Vec<(u64, u64)>>>;
 
-/// A watch over the machine, from its making to its end.
+/// Records the machine's pauses until dropped.
 #[derive(Debug)]
 pub struct Machine {
     pauses: Pauses,
@@ -47,7 +47,7 @@ impl Machine {
         Machine { pauses, ended, watcher: Some(watcher) }
     }
 
-    /// For how many milliseconds the machine stood still between these times, in milliseconds since 1970.
+    /// Total pause time between two Unix times, all in milliseconds.
     pub fn paused_between(&self, from: u64, to: u64) -> u64 {
         let pauses = lock(&self.pauses);
         let within =
@@ -64,7 +64,7 @@ impl Drop for Machine {
     fn drop(&mut self) {
         self.ended.store(true, Ordering::Relaxed);
         if let Some(watcher) = self.watcher.take() {
-            // It has nothing to panic about.
+            // The watcher cannot panic.
             let _ = watcher.join();
         }
     }

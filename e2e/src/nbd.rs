@@ -1,14 +1,14 @@
-//! An NBD client that does one thing at a time: for what other projects' clients hide, such as the
-//! handles of requests and the bytes that come after the last answer.
+//! A step-by-step NBD client that exposes what third-party clients hide, such as request handles
+//! and any bytes after the last reply.
 //!
-//! Fixed newstyle with `GO`, simple replies, over TCP. Never connects again by itself.
+//! Fixed newstyle with `GO`, simple replies, over TCP. Never reconnects by itself.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
 const OPTION_MAGIC: &[u8; 8] = b"IHAVEOPT";
-/// Longer than anything takes.
+/// Read timeout; longer than any operation should take.
 const PATIENCE: Duration = Duration::from_secs(60);
 
 /// `READ`.
@@ -31,12 +31,12 @@ pub struct Connection {
     pub flags: u16,
 }
 
-/// What a server said in its last answer.
+/// The header of a reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// The handle that it is for.
+    /// The request's handle.
     pub handle: u64,
-    /// 0: done.
+    /// 0 on success.
     pub error: u32,
 }
 
@@ -44,7 +44,7 @@ impl Connection {
     /// Opens an export: `nbd://HOST:PORT/EXPORT`.
     ///
     /// # Errors
-    /// The network's, or the server's words when it refuses.
+    /// A network error, or the server's message if it refuses.
     pub fn open(uri: &str) -> io::Result<Connection> {
         let rest = uri.strip_prefix("nbd://").expect("an address of this form");
         let (address, export) = rest.split_once('/').expect("an address of this form");
@@ -78,19 +78,19 @@ impl Connection {
         }
     }
 
-    /// Sends a request; `data` is what a write carries.
+    /// Sends a request; `data` is a write's payload.
     ///
     /// # Errors
-    /// The network's.
+    /// On a network error.
     pub fn send(&mut self, command: u16, handle: u64, offset: u64, data: &[u8]) -> io::Result<()> {
         self.send_head(command, handle, offset, data.len() as u32)?;
         self.send_more(data)
     }
 
-    /// Sends a request without the data that it carries.
+    /// Sends a request header without its payload.
     ///
     /// # Errors
-    /// The network's.
+    /// On a network error.
     pub fn send_head(
         &mut self,
         command: u16,
@@ -106,15 +106,15 @@ impl Connection {
         self.stream.write_all(&message)
     }
 
-    /// Sends data of a write.
+    /// Sends part of a write's payload.
     ///
     /// # Errors
-    /// The network's.
+    /// On a network error.
     pub fn send_more(&mut self, data: &[u8]) -> io::Result<()> {
         self.stream.write_all(data)
     }
 
-    /// The next answer. What a read brings is to be taken by [`Connection::data`].
+    /// Receives the next reply. Fetch a read's payload with [`Connection::data`].
     ///
     /// # Errors
     /// `UnexpectedEof` when the server has closed instead.
@@ -126,20 +126,20 @@ impl Connection {
         Ok(Answer { handle: u64::from_be_bytes(handle.try_into().expect("8 bytes")), error })
     }
 
-    /// What a read that was answered brings.
+    /// Receives the payload that follows a read's reply.
     ///
     /// # Errors
-    /// The network's.
+    /// On a network error.
     pub fn data(&mut self, length: usize) -> io::Result<Vec<u8>> {
         let mut data = vec![0; length];
         self.stream.read_exact(&mut data)?;
         Ok(data)
     }
 
-    /// Everything that the server still sends before it closes its side.
+    /// Receives everything until the server closes its side.
     ///
     /// # Errors
-    /// The network's: also when the server closes without saying so in order.
+    /// On a network error, including a close that is not graceful.
     pub fn rest(mut self) -> io::Result<Vec<u8>> {
         let mut rest = Vec::new();
         self.stream.read_to_end(&mut rest).map(|_| rest)

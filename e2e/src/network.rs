@@ -28,10 +28,10 @@ pub enum Cut {
 }
 
 impl Island {
-    /// Makes the group.
+    /// Creates the control group.
     ///
     /// # Panics
-    /// Without root or control groups of version 2.
+    /// Without root or cgroup v2.
     pub fn new(name: &str) -> Island {
         let name = format!("ballast-e2e-{name}-{}", std::process::id());
         // Pure version 2, or version 2 beside version 1.
@@ -43,14 +43,14 @@ impl Island {
         Island { folder, path: format!("{prefix}{name}"), table: name.replace('-', "_") }
     }
 
-    /// The command line that runs this command inside.
+    /// Wraps `command` so that it runs in the control group.
     pub fn command(&self, command: &[&str]) -> Vec<String> {
         let enter = format!("echo $$ >{}/cgroup.procs && exec \"$@\"", self.folder.display());
         let shell = ["sh", "-c", &enter, "sh"];
         shell.iter().chain(command).map(|word| word.to_string()).collect()
     }
 
-    /// Drops its packets from now on, but for those of these ports (the clients').
+    /// Starts dropping the group's packets, except on `spared_ports` (the clients').
     ///
     /// # Panics
     /// When the packet filter refuses.
@@ -73,15 +73,15 @@ impl Island {
         nft(&format!("table inet {} {{\n{chains}}}\n", self.table));
     }
 
-    /// Drops what crosses its border from now on: processes within still reach each other, and the
-    /// servers within at these ports.
+    /// Starts dropping packets that enter or leave the group. Its processes still reach each other,
+    /// and the group's own servers on `ports_within`.
     ///
     /// # Panics
     /// When the packet filter refuses.
     pub fn cut_around(&self, ports_within: &[u16]) {
         self.heal();
-        // Packets of this machine keep their mark through the loopback device. The first answer to a
-        // connection belongs to no full socket yet and gets none: it is told by its port.
+        // Local packets keep their mark through the loopback device. A SYN-ACK has no full socket
+        // yet and gets no mark, so match it by port.
         let mark = format!("{:#x}", 0x6200_0000 | std::process::id());
         let within = format!("socket cgroupv2 level 1 \"{}\"", self.path);
         let ports: String =

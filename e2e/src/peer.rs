@@ -1,4 +1,4 @@
-//! Other projects' NBD servers: what the clients' side of the tests is proven on.
+//! Third-party NBD servers, used to validate the client side of the tests.
 
 use std::net::TcpListener;
 

@@ -1,6 +1,7 @@
-//! Nodes as an administrator runs them on plain hosts: a file each, `ballastd format`, `ballastd run`.
+//! Nodes as an administrator runs them on plain hosts: a configuration file each,
+//! `ballastd format`, `ballastd run`.
 //!
-//! They are called `host-1` and so on. Everything here panics when it can't be done.
+//! They are called `host-1` and so on. Every function here panics on failure.
 
 use std::fs;
 use std::net::TcpListener;
@@ -36,7 +37,7 @@ pub struct Plain {
 }
 
 impl Plain {
-    /// The files of so many nodes, and nothing else yet.
+    /// Only writes the configuration files for `nodes` nodes.
     pub fn described(test: &str, nodes: usize) -> Self {
         let (_reserved, mut free) = reserve();
         let mut free_port = || free.next().expect("a block has enough");
@@ -50,7 +51,7 @@ impl Plain {
         plain
     }
 
-    /// So many nodes that are well.
+    /// Starts `nodes` nodes and waits until the cluster is healthy.
     pub fn running(test: &str, nodes: usize) -> Self {
         let mut plain = Self::described(test, nodes);
         plain.install(nodes);
@@ -58,7 +59,7 @@ impl Plain {
         plain
     }
 
-    /// Formats and starts so many nodes.
+    /// Formats and starts the first `nodes` nodes.
     pub fn install(&mut self, nodes: usize) {
         for node in 1..=nodes {
             self.format(node, &[]);
@@ -76,7 +77,7 @@ impl Plain {
         self.scratch.file(&format!("node-{node}.toml"))
     }
 
-    /// Writes the files of a cluster of so many nodes.
+    /// Writes the configuration files for a cluster of `nodes` nodes.
     pub fn describe(&self, nodes: usize) {
         let listed = |node: usize| {
             let peer = self.ports(node).peer;
@@ -102,7 +103,7 @@ impl Plain {
         fs::write(self.file(node), text.replace(from, to)).expect("it can be written");
     }
 
-    /// Gives a node a new pool, in the place of the one that it may have.
+    /// Formats a new pool for a node, replacing any existing pool.
     pub fn format(&self, node: usize, more: &[&str]) {
         run("rm", &["-f", &self.scratch.file(&format!("pool-{node}"))]);
         let format = ["format", "--config", &self.file(node), "--create", "384MiB"];
@@ -121,7 +122,7 @@ impl Plain {
         self.running[node - 1].as_ref().expect("it runs")
     }
 
-    /// Stops a node in order.
+    /// Stops a node gracefully.
     pub fn stop(&mut self, node: usize) {
         let mut process = self.running[node - 1].take().expect("it runs");
         process.signal(Signal::SIGTERM);
@@ -140,7 +141,7 @@ impl Plain {
         output(&program, &[&["--endpoint", &endpoint], words].concat())
     }
 
-    /// What `ballastctl` prints for a line that must succeed.
+    /// Runs a `ballastctl` command that must succeed, and returns its output.
     #[track_caller]
     pub fn say(&self, node: usize, line: &str) -> String {
         let done = self.ctl(node, &line.split(' ').collect::<Vec<_>>());
@@ -148,7 +149,7 @@ impl Plain {
         String::from_utf8_lossy(&done.stdout).into_owned()
     }
 
-    /// The same as JSON.
+    /// Like `say`, with JSON output.
     #[track_caller]
     pub fn json(&self, node: usize, line: &str) -> Value {
         serde_json::from_str(&self.say(node, &format!("{line} -o json"))).expect("it is JSON")
@@ -160,7 +161,7 @@ impl Plain {
         crate::http::get(&url).expect("it is served")
     }
 
-    /// Waits until a node's status has these words, and answers it.
+    /// Waits until a node's status contains `words`, and returns the status.
     #[track_caller]
     pub fn wait_status(&self, node: usize, words: &str) -> String {
         let look = || String::from_utf8_lossy(&self.ctl(node, &["status"]).stdout).into_owned();
@@ -170,7 +171,7 @@ impl Plain {
         status
     }
 
-    /// Waits until a node says that all is well, with so many nodes and pools.
+    /// Waits until `node` reports a healthy cluster with `nodes` nodes and pools.
     #[track_caller]
     pub fn wait_well(&self, node: usize, nodes: usize) {
         let counts = format!("{nodes} of {nodes} ok");
@@ -195,7 +196,7 @@ impl Plain {
     }
 }
 
-/// The path of the program.
+/// The path of `ballastd`.
 pub fn ballastd() -> String {
     scratch::program("ballastd").display().to_string()
 }

@@ -1,20 +1,21 @@
-//! Ports for nodes, which must find them free again when they come back.
+//! Picks ports that are still free when a node restarts.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::net::{Ipv4Addr, TcpListener};
 use std::path::Path;
 
-/// Before every port in the files of a cluster.
+/// The prefix of every port in a cluster's files.
 const HOST: &str = "127.0.0.1:";
 /// As `ballastd dev` picks them: outside the range that the kernel hands to clients.
 const RANGE: std::ops::Range<u16> = 20_000..32_768;
 
-/// Below those, and in blocks of so many.
+/// Ports below `RANGE`, reserved in blocks of `BLOCK`.
 const RESERVABLE: std::ops::Range<u16> = 12_000..20_000;
 const BLOCK: u16 = 32;
 
-/// Free ports that no other test takes while the listener, on the first of their block, is held.
+/// Reserves a block of free ports. No other test takes them while the caller holds the returned
+/// listener, which is bound to the block's first port.
 ///
 /// # Panics
 /// When no block is free.
@@ -27,13 +28,14 @@ pub fn reserve() -> (TcpListener, std::ops::Range<u16>) {
     found.expect("a block of ports is free")
 }
 
-/// For a cluster that was made elsewhere. Gives each port that `dev.json` and the nodes' configurations name a free one in its place.
+/// Replaces each port in `dev.json` and the nodes' configurations with a free one, for a cluster
+/// that was created elsewhere.
 ///
 /// # Panics
 /// When a file can't be read or written, or no port is free.
 pub fn renew(data: &Path) {
     let mut renewed = BTreeMap::new();
-    // Held until all are found, so that none is found twice.
+    // Keep each port bound until the end, so that none is picked twice.
     let mut held = Vec::new();
     let start = std::process::id() as usize % RANGE.len();
     let mut free = RANGE.cycle().skip(start).take(RANGE.len()).filter_map(|port| {

@@ -34,8 +34,8 @@ impl Postgres {
         let port = free_port().to_string();
         let server = format!("{programs}/postgres");
         let command = [&server, "-D", &data, "-k", &socket, "-p", &port, "-c", "listen_addresses="];
-        // Its own second copy of each page is of no use on a store that writes atomically, but
-        // it is on here: the test is about what every PostgreSQL does.
+        // Full-page writes are redundant on a store with atomic writes, but stay on: the test is
+        // about a default PostgreSQL.
         let full = as_user(&command);
         let process = Running::start(log, &[&["setpriv"], &full[..]].concat(), false);
         let mut server = Postgres { process, programs, home: home.to_path_buf(), port };
@@ -76,7 +76,7 @@ impl Postgres {
         Running::start(log, &[&base[..], options, &["postgres"]].concat(), false)
     }
 
-    /// Stops in order.
+    /// Shuts the server down cleanly.
     ///
     /// # Panics
     /// When it does not stop.
@@ -113,8 +113,7 @@ impl Postgres {
     }
 }
 
-/// Removes the lock file of a server of another host, or of before a restart: process numbers in it
-/// mean nothing here.
+/// Removes a lock file left by another host or an earlier boot; its process ids mean nothing here.
 ///
 /// # Panics
 /// When it can't be removed.

@@ -31,10 +31,10 @@ pub fn run(program: &str, arguments: &[&str]) -> String {
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
-/// Runs a command to its end, however that is.
+/// Runs a command and returns its output, even if it fails.
 ///
 /// # Panics
-/// When the program is not there.
+/// When the command cannot be spawned.
 #[track_caller]
 pub fn output(program: &str, arguments: &[&str]) -> Output {
     let output = Command::new("timeout")
@@ -67,7 +67,7 @@ impl Running {
             true => Stdio::piped(),
             false => errors.try_clone().expect("a descriptor").into(),
         };
-        // The kernel kills it when this thread ends, even if nothing here runs any more.
+        // The kernel kills the child when this thread exits, even if no destructor runs.
         let child = Command::new("setpriv")
             .args(["--pdeathsig", "KILL", "--"])
             .args(command)
@@ -84,7 +84,7 @@ impl Running {
         self.child.id()
     }
 
-    /// The process, to talk to.
+    /// The child, for access to its pipes.
     pub fn child(&mut self) -> &mut Child {
         &mut self.child
     }
@@ -123,7 +123,7 @@ impl Running {
 impl Drop for Running {
     fn drop(&mut self) {
         if self.is_running() {
-            // It may end by itself between the look and the kill.
+            // The child may exit between the check and the kill.
             let _ = self.child.kill();
             let _ = self.child.wait();
         }
@@ -152,15 +152,15 @@ pub fn is_alive(pid: u32) -> bool {
     }
 }
 
-/// Whether a process stands still after SIGSTOP: all of its threads. The signal is taken by one of
-/// them, and others go on for as long as that one waits for a processor.
+/// Whether all threads of a process have stopped after SIGSTOP. One thread handles the signal, and
+/// the others keep running while that thread waits for a CPU.
 pub fn is_stopped(pid: u32) -> bool {
     let Ok(tasks) = fs::read_dir(format!("/proc/{pid}/task")) else { return false };
     let mut states = tasks.flatten().map(|task| letter(&task.path().join("stat")));
     states.all(|state| state == Some('T'))
 }
 
-/// The letter by which /proc tells what a process does.
+/// A process's state letter in /proc.
 fn state(pid: u32) -> Option<char> {
     letter(Path::new(&format!("/proc/{pid}/stat")))
 }
@@ -170,10 +170,10 @@ fn letter(stat: &Path) -> Option<char> {
     stat.rsplit(") ").next().and_then(|rest| rest.chars().next())
 }
 
-/// SIGKILL, and back when the process is gone with all that it held open.
+/// Sends SIGKILL and waits until the process has exited and closed its files.
 ///
 /// # Panics
-/// When it does not go.
+/// On timeout.
 #[track_caller]
 pub fn kill_and_wait(pid: u32) {
     // It may be gone already.
@@ -189,7 +189,7 @@ pub fn resident_bytes(pid: u32) -> u64 {
     kib.unwrap_or(0) * 1024
 }
 
-/// The word that follows this one on a process's command line.
+/// The argument after `word` on a process's command line.
 pub fn word_after(pid: u32, word: &str) -> Option<String> {
     let line = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
     let line = String::from_utf8_lossy(&line).into_owned();
@@ -197,7 +197,7 @@ pub fn word_after(pid: u32, word: &str) -> Option<String> {
     words.nth(1).map(str::to_owned)
 }
 
-/// Processes with a path below this folder on their command line, but not this one.
+/// All other processes with a path under `folder` on their command line.
 pub fn with_argument_below(folder: &Path) -> Vec<u32> {
     let folder = folder.display().to_string();
     let Ok(entries) = fs::read_dir("/proc") else { return Vec::new() };

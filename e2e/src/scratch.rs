@@ -19,7 +19,7 @@ pub struct Scratch {
 }
 
 impl Scratch {
-    /// Makes it, named after the test and this process.
+    /// Creates a folder named after the test and this process.
     ///
     /// # Panics
     /// When the file system refuses.
@@ -28,7 +28,7 @@ impl Scratch {
         Scratch::below(&root(), test)
     }
 
-    /// One that other users may enter: the way to `target` may be closed to them.
+    /// Creates a folder that other users can enter; they may have no access to `target`.
     ///
     /// # Panics
     /// When the file system refuses.
@@ -74,7 +74,7 @@ fn public_root() -> PathBuf {
     std::env::temp_dir().join("ballast-e2e")
 }
 
-/// The folder of the built programs, found from where the test itself lies, or the benchmark.
+/// The folder of the built binaries, derived from the path of the running test or benchmark.
 pub fn binaries() -> PathBuf {
     let test = std::env::current_exe().expect("a process knows its program");
     let folder = test.parent().expect("a program lies in a folder");
@@ -94,7 +94,7 @@ pub fn program(name: &str) -> PathBuf {
     path
 }
 
-/// Removes what runs that were interrupted left behind.
+/// Cleans up after interrupted runs.
 fn sweep() {
     let entries = [root(), public_root()].into_iter().filter_map(|root| fs::read_dir(root).ok());
     for entry in entries.flatten().flatten() {

@@ -5,24 +5,24 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
-/// Between two helpings of what a connection may pass.
+/// Interval between the chunks that a throttled connection forwards.
 const TICK: Duration = Duration::from_millis(50);
 
-/// Listens on a port of this host's, and passes what comes there on to `server`: so many bytes a second for
-/// each connection. Answers come back at full speed. Lasts as long as this process.
+/// Listens on a local port and forwards to `server` at `bytes_a_second` per connection. Replies
+/// return at full speed. Runs until this process exits.
 ///
 /// # Panics
-/// When nothing can listen.
+/// When no port can be bound.
 pub fn to(server: &str, bytes_a_second: usize) -> u16 {
     relay(server, bytes_a_second, |client, server| (client, server))
 }
 
-/// As [`to`], but it is the answers that are slow.
+/// Like [`to`], but throttles the replies instead.
 pub fn from(server: &str, bytes_a_second: usize) -> u16 {
     relay(server, bytes_a_second, |client, server| (server, client))
 }
 
-/// Of a client and its server: who sends slowly, and to whom.
+/// Maps (client, server) to the (sender, receiver) of the throttled direction.
 type Direction = fn(TcpStream, TcpStream) -> (TcpStream, TcpStream);
 
 fn relay(server: &str, bytes_a_second: usize, slow: Direction) -> u16 {
@@ -31,7 +31,7 @@ fn relay(server: &str, bytes_a_second: usize, slow: Direction) -> u16 {
     let server = server.to_owned();
     thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            // As the server itself would do when it is gone.
+            // If the server is down, drop the client, as a direct connection would fail too.
             let Ok(server) = TcpStream::connect(&server) else { continue };
             let (sender, receiver) = slow(client, server);
             let back = (both(&receiver), both(&sender));
@@ -55,6 +55,6 @@ fn pass(mut from: TcpStream, mut to: TcpStream, helping: usize, every: Duration)
         }
         thread::sleep(every.mul_f64(count as f64 / helping as f64));
     }
-    // One side has ended: the other hears of it.
+    // One side has closed: close the other too.
     let _ = (from.shutdown(Shutdown::Both), to.shutdown(Shutdown::Both));
 }

@@ -1,4 +1,4 @@
-//! Drives `ballast-verify`: the load that knows what was acknowledged.
+//! Drives `ballast-verify`, the workload that tracks acknowledged writes.
 
 use std::io::{BufRead, BufReader};
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
@@ -25,7 +25,7 @@ pub struct Verify {
     pub lost: Vec<u64>,
 }
 
-/// What a load said in the end.
+/// A load's final report.
 #[derive(Debug, Clone)]
 pub struct Report {
     /// Everything, as the tool printed it.
@@ -58,7 +58,7 @@ impl Verify {
         Verify { process, lines, latest: Value::Null, connected: String::new(), lost: Vec::new() }
     }
 
-    /// Takes the next line; false when there will be none.
+    /// Returns the next line: `Null` on timeout, `None` once the output has ended.
     fn take(&mut self, limit: Duration) -> Option<Value> {
         match self.lines.recv_timeout(limit) {
             Ok(value) => {
@@ -97,7 +97,7 @@ impl Verify {
     /// When they do not come in time, or the tool gives up.
     #[track_caller]
     pub fn progress(&mut self, more: u64, seconds: u64) {
-        // What is in the channel now was said before.
+        // Drain older lines first, so that the count starts from now.
         while let Ok(value) = self.lines.try_recv() {
             self.note(&value);
         }
@@ -127,10 +127,10 @@ impl Verify {
         panic!("{what} did not come in {seconds} s; last: {latest}; connections lost at {lost:?}");
     }
 
-    /// Has the tool stand still until [`Verify::go_on`]: it asks for nothing, nor takes an answer.
+    /// Suspends the tool until [`Verify::go_on`]: it sends no requests and reads no replies.
     ///
     /// # Panics
-    /// When it is gone, or does not stand still.
+    /// When it has exited, or does not stop.
     #[track_caller]
     pub fn hold(&self) {
         self.process.signal(Signal::SIGSTOP);
@@ -138,10 +138,10 @@ impl Verify {
         wait::until_true("the load stands still", 20, || process::is_stopped(pid));
     }
 
-    /// Has the tool go on.
+    /// Resumes the tool.
     ///
     /// # Panics
-    /// When it is gone.
+    /// When it has exited.
     #[track_caller]
     pub fn go_on(&self) {
         self.process.signal(Signal::SIGCONT);
@@ -168,10 +168,10 @@ impl Verify {
 }
 
 impl Report {
-    /// Whether all that was acknowledged is there, and nothing else.
+    /// Asserts that the volume holds all acknowledged data, and nothing else.
     ///
     /// # Panics
-    /// When not; the message lists what was found.
+    /// On a violation; the message lists the findings.
     #[track_caller]
     pub fn assert_ok(&self) {
         assert!(self.json["ok"] == true, "{:#}", self.json);
@@ -192,7 +192,7 @@ impl Report {
         self.stalls_between(from, to).map(|(_, ms)| ms).max().unwrap_or(0)
     }
 
-    /// The same, each without the time in it that the machine itself stood still.
+    /// Like `longest_stall_between`, but subtracts the machine's own pauses from each stall.
     pub fn longest_stall_on(&self, machine: &Machine, from: u64, to: u64) -> u64 {
         let theirs = |(begin, ms): (u64, u64)| {
             let paused = machine.paused_between(begin, begin + ms);

@@ -1,8 +1,8 @@
-//! A stock Debian kernel in an emulated machine: for what only a real kernel's NBD client can show.
+//! A stock Debian kernel in an emulated machine, for testing the kernel's NBD client.
 //!
-//! One machine for all tests of a process, which have it one after another. It reaches servers of this
-//! host's loopback at [`HOST`]; the test reaches a shell in it, and the CSI driver's socket, by forwarded
-//! ports. Its console is a file, printed when a test fails.
+//! All tests of a process take turns on one guest. The guest reaches this host's loopback at
+//! [`HOST`]; tests reach its shell and the CSI driver's socket through forwarded ports. Its console
+//! goes to a file, which is printed when a test fails.
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -18,7 +18,7 @@ use crate::wait;
 /// This host's loopback, as the guest sees it.
 pub const HOST: &str = "10.0.2.2";
 
-/// Programs of ours that the guest has.
+/// Our binaries that are installed in the guest.
 const PROGRAMS: [&str; 3] = ["ballast-csi", "ballastctl", "ballastd"];
 
 /// Ports of the guest (scripts/kernel-guest.sh).
@@ -45,7 +45,7 @@ pub struct Guest {
     console: PathBuf,
 }
 
-/// The machine, for one test. A test that fails takes it down: the next one boots another.
+/// One test's exclusive use of the guest. A failing test kills it, and the next boots a new one.
 #[derive(Debug)]
 pub struct Held(MutexGuard<'static, Option<Guest>>);
 
@@ -85,7 +85,7 @@ impl Guest {
         Held(slot)
     }
 
-    /// Runs a script in it and returns what it printed. Its first command that fails ends it.
+    /// Runs a script in the guest under `set -e`, and returns its output.
     ///
     /// # Panics
     /// When it fails; the message holds its output.
@@ -136,7 +136,7 @@ fn boot() -> Guest {
     let initrd = scratch.file("initrd");
     make(&folder, &initrd);
     let console = folder.join("console.log");
-    // A new file: another guest may write to the one of its own boot.
+    // Use a new file: another guest may still be writing to the old one.
     let _ = std::fs::remove_file(&console);
     let (relay, shell) = (free_port(), free_port());
     let words = command(&folder, &initrd, &console, relay, shell);
@@ -160,7 +160,7 @@ fn make(folder: &Path, initrd: &str) {
     process::run("bash", &arguments);
 }
 
-/// A port that nobody has now.
+/// A port that is free now.
 fn free_port() -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there are free ports");
     listener.local_addr().expect("it is bound").port()
@@ -171,9 +171,9 @@ fn command(folder: &Path, initrd: &str, console: &Path, relay: u16, shell: u16) 
     let network = format!("user,id=net,{},{}", forward(relay, RELAY), forward(shell, SHELL));
     let kernel = folder.join("vmlinuz").display().to_string();
     let console = format!("file,id=console,path={}", console.display());
-    // Always emulated, so that it is the same machine everywhere; with one thread for all of it,
-    // since QEMU 7.2 loses track of code that patches itself with more. `no_timer_check`: on a busy
-    // host the kernel would see too few ticks while it tests its timer, and panic.
+    // Always emulate, so that the machine is the same everywhere. Use one thread: with more, QEMU
+    // 7.2 mishandles self-modifying code. `no_timer_check`: on a busy host the kernel would see too
+    // few ticks while it tests its timer, and panic.
     let words = "qemu-system-x86_64 -nodefaults -no-user-config -no-reboot -display none \
                  -machine q35 -accel tcg,thread=single -cpu max -smp 4 -m 1024 \
                  -device virtio-net-pci,netdev=net,romfile= -serial chardev:console";
@@ -188,13 +188,13 @@ fn command(folder: &Path, initrd: &str, console: &Path, relay: u16, shell: u16) 
     words.split_whitespace().chain(more).map(str::to_owned).collect()
 }
 
-/// Starts it from a thread that never ends: a process of ours dies with the thread that started it,
-/// and this one is to live for several tests.
+/// Starts QEMU from a thread that never exits: our children die with the thread that started them,
+/// and QEMU must last for several tests.
 fn start(log: PathBuf, words: Vec<String>) -> Running {
     let (started, start) = mpsc::channel();
     std::thread::spawn(move || {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
-        // Who asked may have panicked; then the process ends with this value.
+        // If the caller has panicked, the send fails and drops the value, which kills QEMU.
         let _ = started.send(Running::start(&log, &words, false));
         loop {
             std::thread::park();

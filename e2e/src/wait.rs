@@ -2,19 +2,19 @@
 
 use std::time::{Duration, Instant};
 
-/// Between two looks at a condition.
+/// Polling interval.
 const POLL: Duration = Duration::from_millis(5);
 
-/// Looks again and again until there is an answer.
+/// Polls `look` until it returns a value.
 ///
 /// # Panics
-/// When there is none in this many seconds; the message says what was waited for.
+/// After `seconds`; the message names `what`.
 #[track_caller]
 pub fn until<T>(what: &str, seconds: u64, look: impl FnMut() -> Option<T>) -> T {
     within(seconds, look).unwrap_or_else(|| panic!("{what} did not come in {seconds} s"))
 }
 
-/// As [`until`], but answers nothing when there is no answer in time: who asked may know more.
+/// Like [`until`], but returns `None` on timeout, so that the caller can report more detail.
 pub fn within<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = Instant::now();
     loop {
@@ -28,7 +28,7 @@ pub fn within<T>(seconds: u64, mut look: impl FnMut() -> Option<T>) -> Option<T>
     }
 }
 
-/// As [`until`], for a condition that has nothing to give.
+/// Like [`until`], for a boolean condition.
 ///
 /// # Panics
 /// As [`until`].

@@ -1,4 +1,4 @@
-//! What an administrator is told by status, tables, metrics and logs, on nodes with names of their own.
+//! What status, tables, metrics and logs show an administrator, on nodes with custom names.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -31,7 +31,7 @@ fn move_peer(plain: &Plain, in_file_of: usize, node: usize, port: u16) {
 }
 
 #[test]
-fn space_is_told_for_each_volume() {
+fn space_usage_is_reported_for_each_volume() {
     let plain = Plain::running("used", 1);
     plain.create(1, "db", "1");
     plain.io(1, "db", "write 0 12M");
@@ -56,7 +56,7 @@ fn space_is_told_for_each_volume() {
 }
 
 #[test]
-fn an_outage_is_told_by_its_cause_and_its_beginning() {
+fn status_reports_the_cause_and_start_of_an_outage() {
     let mut plain = Plain::running("outage", 3);
     plain.create(1, "db", "3");
     plain.wait_well(1, 3);
@@ -134,7 +134,7 @@ fn status_leads_through_the_replacement_of_a_disk() {
 }
 
 #[test]
-fn hosts_have_names_and_a_node_that_moves_is_followed() {
+fn host_names_resolve_and_peers_follow_an_address_change() {
     let mut plain = Plain::described("moves", 3);
     (1..=3).for_each(|node| plain.edit(node, "127.0.0.1", "localhost"));
     plain.install(3);
@@ -153,7 +153,7 @@ fn hosts_have_names_and_a_node_that_moves_is_followed() {
 }
 
 #[test]
-fn a_node_with_a_wrong_file_is_explained_by_the_others_and_logged_once() {
+fn peers_report_a_misconfigured_node_and_log_it_once() {
     let mut plain = Plain::described("wrong-file", 3);
     plain.edit(3, "0f2b5c3e", "0f2b5c3f");
     plain.install(3);
@@ -166,13 +166,13 @@ fn a_node_with_a_wrong_file_is_explained_by_the_others_and_logged_once() {
     plain.edit(2, "host-2", "other");
     plain.start(2);
     assert_has(&plain.wait_status(1, "node-refused"), &["a node keeps its name"]);
-    // By now both nodes have called several times, on each lane.
+    // By now both nodes have dialled each other several times on each lane.
     let log = plain.process(1).log();
     assert_eq!(log.matches("0f2b5c3f").count(), 2, "once for each direction: {log}");
 }
 
 #[test]
-fn the_log_is_bounded_and_tells_of_a_hangup_and_of_a_disk_that_has_grown() {
+fn the_log_is_rate_limited_and_reports_sighup_and_a_grown_disk() {
     let mut plain = Plain::running("log", 1);
     plain.stop(1);
     run("truncate", &["-s", "+1G", &plain.scratch.file("pool-1")]);
@@ -192,7 +192,7 @@ fn the_log_is_bounded_and_tells_of_a_hangup_and_of_a_disk_that_has_grown() {
 }
 
 #[test]
-fn a_used_disk_and_a_file_in_another_encoding_are_named() {
+fn format_explains_a_foreign_disk_and_a_non_utf8_config() {
     let plain = Plain::described("foreign", 1);
     let refusal = || {
         let refused = output(&ballastd(), &["format", "--config", &plain.file(1)]);

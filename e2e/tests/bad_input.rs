@@ -9,7 +9,7 @@ use ballast_e2e::process::{output, run};
 use ballast_e2e::scratch;
 use ballast_e2e::wait;
 
-/// Refused: not 0, not a panic, and a message that names this.
+/// Asserts a non-zero exit code, no panic, and a message that contains `names`.
 #[track_caller]
 fn assert_refused(what: &str, output: &Output, names: &str) {
     let text = [&output.stdout[..], &output.stderr[..]].concat();
@@ -27,7 +27,7 @@ fn ctl(cluster: &Cluster, arguments: &[&str]) -> Output {
 }
 
 #[test]
-fn volumes_that_cannot_be_are_refused() {
+fn invalid_volume_requests_are_refused() {
     let cluster = Cluster::start("bad-volumes");
     let before = cluster.ballastctl(1, &["volume", "list"]);
     for (what, arguments, names) in [
@@ -59,7 +59,7 @@ fn volumes_that_cannot_be_are_refused() {
 }
 
 #[test]
-fn an_endpoint_that_is_another_port_of_a_node_is_told_so() {
+fn an_nbd_or_metrics_port_given_as_endpoint_is_diagnosed() {
     let cluster = Cluster::start("bad-endpoint");
     let program = scratch::program("ballastctl").display().to_string();
     let node = cluster.node(1);
@@ -73,10 +73,10 @@ fn an_endpoint_that_is_another_port_of_a_node_is_told_so() {
     }
 }
 
-/// A client that tries once gets through an election, and hears in words that there will be none.
+/// A client that never retries survives an election, and gets a clear error if there is no quorum.
 #[test]
-fn an_export_without_quorum_is_refused_in_words_and_in_time() {
-    /// `NBD_OPEN_SECONDS_MAX`, and what a busy machine takes beside.
+fn an_export_without_quorum_is_refused_promptly_with_a_reason() {
+    /// `NBD_OPEN_SECONDS_MAX`, plus slack for a busy machine.
     const SECONDS: u64 = 10 + 3;
     let mut cluster = Cluster::start("bad-quorum");
     let uri = cluster.uri(1);

@@ -1,7 +1,8 @@
-//! Three file systems on one pool; xfs, then ext4, fills it to the brim. The database on the third loses
-//! nothing and goes on, and after files were deleted and trimmed so does everything, without a remount.
+//! Three file systems share one pool; xfs, then ext4, fills it to the brim. The database on the
+//! third keeps running and loses nothing. Once files are deleted and trimmed, the others resume
+//! without a remount.
 //!
-//! Room is made by the one whose writes do not wait just then: a file system that is held can't commit a
+//! The file system that is not blocked frees the space: one whose writes are held can't commit a
 //! deletion, and so has nothing to trim.
 
 use ballast_e2e::cluster::{Cluster, Options};
@@ -32,7 +33,7 @@ impl Used {
         self.home.file(&format!("files/{name}"))
     }
 
-    /// Writes so many MiB, in the background.
+    /// Writes `mib` MiB in the background.
     fn write(&self, name: &str, mib: u64) -> Running {
         let (to, count) = (format!("of={}", self.file(name)), format!("count={mib}"));
         let dd = ["dd", "if=/dev/urandom", &to, "bs=1M", &count, "conv=fsync"];
@@ -42,7 +43,8 @@ impl Used {
     /// Deletes a file, and gives its blocks back.
     fn free(&self, name: &str) {
         run("rm", &[&self.file(name)]);
-        // xfs frees blocks in the background, and until the journal has it they are in use: this waits for both.
+        // xfs frees blocks in the background, and they stay in use until the journal commits.
+        // Freezing waits for both.
         run("fsfreeze", &["--freeze", &self.file("")]);
         run("fsfreeze", &["--unfreeze", &self.file("")]);
         run("fstrim", &[&self.file("")]);
@@ -57,7 +59,7 @@ impl Used {
 }
 
 #[test]
-fn a_database_goes_on_beside_a_volume_that_fills_the_pool() {
+fn a_database_keeps_running_while_another_volume_fills_the_pool() {
     let more = vec!["--pool-size".into(), "2GiB".into()];
     let cluster = Cluster::with("brim", &Options { nodes: 3, volume_mib: 512, more });
     for (name, size) in [("xfs", "4GiB"), ("ext4", "512MiB")] {
@@ -66,7 +68,7 @@ fn a_database_goes_on_beside_a_volume_that_fills_the_pool() {
     }
     let mkfs_ext4 = ["mkfs.ext4", "-q", "-F"];
     let data = Used::make(&cluster, "demo", &mkfs_ext4);
-    // Written once from end to end, and not trimmed: its blocks are the volume's from then on.
+    // Fill the volume once without trimming, so that its blocks stay allocated.
     let all = data.file("all");
     run("bash", &["-c", &format!("dd if=/dev/urandom of={all} bs=1M 2>&1; sync; rm {all}; sync")]);
     let (ext4, xfs) = (

@@ -1,4 +1,4 @@
-//! The Helm chart: Helm's own engine makes the manifests' objects of it, and says what is wrong with values.
+//! The Helm chart, rendered by Helm's own engine: it matches the manifests and rejects bad values.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -15,7 +15,7 @@ use crate::deploy::{objects_of, repository, text, whole_objects};
 /// The cluster of `deploy/kubernetes/config.yaml`.
 const EXAMPLE: &str = include_str!("../kubernetes/values.yaml");
 
-/// One node, with all that can be set.
+/// A single node, with every value set.
 const ANOTHER: &str = "
 cluster: 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21
 nodes:
@@ -54,7 +54,7 @@ fn made(scratch: &Scratch, values: &str) -> Objects {
     by_name(objects_of(&[file]).into_iter().map(|(_, object)| object))
 }
 
-/// What a configuration says: its lines without comments.
+/// The lines of each configuration file, without comments.
 fn said(data: &Value) -> BTreeMap<&String, Vec<&str>> {
     let files = data.as_object().expect("files by their names").iter();
     files
@@ -66,13 +66,13 @@ fn said(data: &Value) -> BTreeMap<&String, Vec<&str>> {
 }
 
 #[test]
-fn it_makes_the_objects_of_the_manifests() {
+fn the_chart_renders_the_same_objects_as_the_manifests() {
     let scratch = Scratch::new("chart");
     let mut made = made(&scratch, EXAMPLE);
     let manifests = whole_objects().into_iter().filter_map(|(file, object)| {
-        // Who installs a chart names or makes the namespace.
+        // The chart leaves the namespace to the user who installs it.
         let is_ours = file.starts_with("deploy/kubernetes/") && object["kind"] != "Namespace";
-        // As kustomization.yaml has it.
+        // Substitute the image as kustomization.yaml does.
         let whole = object
             .to_string()
             .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.1.0\"");
@@ -91,7 +91,7 @@ fn it_makes_the_objects_of_the_manifests() {
 }
 
 #[test]
-fn its_values_are_put_in() {
+fn the_chart_applies_its_values() {
     let scratch = Scratch::new("chart-values");
     let objects = made(&scratch, ANOTHER);
     let find = |kind: &str, name: &str| &objects[&(kind.to_owned(), name.to_owned())];
@@ -102,7 +102,7 @@ fn its_values_are_put_in() {
     let ballastd = scratch::program("ballastd").display().to_string();
     let refused = output(&ballastd, &["format", "--config", &file]);
     let message = String::from_utf8_lossy(&refused.stderr);
-    // All that is wrong is that this machine does not have the disks.
+    // The only error is that this machine lacks the disks.
     assert_eq!(refused.status.code(), Some(1), "{message}\n{config}");
     assert!(message.contains("/dev/nowhere/0"), "{message}");
     assert!(config.contains("metrics = \"0.0.0.0:7432\"") && config.contains("level = \"debug\""));

@@ -11,8 +11,8 @@ use ballast_e2e::process::{output, run};
 use nix::sys::signal::Signal;
 use tonic::{Code, Status};
 
-/// What csi-sanity may skip, by what its names hold: exactly what the driver does not advertise, and
-/// two tests that need csi-sanity to know more than a driver tells.
+/// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
+/// not advertise, and two tests that need information a driver does not report.
 const NOT_ADVERTISED: [&str; 7] = [
     "napshot",
     "source volume",
@@ -129,7 +129,7 @@ fn grows_twice(csi: &Csi, used: &Used, mib: i64, target: &str) {
 }
 
 #[test]
-fn a_raw_device_grows_and_a_single_publisher_is_single() {
+fn a_raw_device_grows_and_single_writer_mode_allows_one_target() {
     let csi = Csi::start("csi-raw");
     let used = csi.create("raw", 64, block(Mode::SingleNodeSingleWriter));
     csi.stage(&used).expect("it is staged");
@@ -156,7 +156,7 @@ fn a_raw_device_grows_and_a_single_publisher_is_single() {
     csi.assert_nothing_left();
 }
 
-/// never-format-data, at the driver's end.
+/// The driver's side of never-format-data.
 #[test]
 fn a_volume_whose_superblock_is_destroyed_is_refused_and_never_formatted() {
     let zeroes = |_: &Csi, uri: &str| {
@@ -167,7 +167,7 @@ fn a_volume_whose_superblock_is_destroyed_is_refused_and_never_formatted() {
     assert!(refused.message().contains("not formatted"), "{refused:?}");
 }
 
-/// A probe that can't tell is no reason to format either: here it sees two file systems.
+/// An ambiguous probe must not lead to formatting either: here it finds two file systems.
 #[test]
 fn a_volume_whose_probe_fails_is_refused_and_never_formatted() {
     let refused = refused_while_spoilt("csi-probe", |csi, uri| {
@@ -180,8 +180,8 @@ fn a_volume_whose_probe_fails_is_refused_and_never_formatted() {
     assert!(refused.message().contains("more filesystems"), "{refused:?}");
 }
 
-/// Spoils the beginning of a file system between two stages, and returns the refusal of the second. What
-/// was there is untouched.
+/// Corrupts the start of a file system between two stage calls, and returns the second call's
+/// error. Checks that the data is untouched.
 #[track_caller]
 fn refused_while_spoilt(test: &str, spoil: impl FnOnce(&Csi, &str)) -> Status {
     let csi = Csi::start(test);

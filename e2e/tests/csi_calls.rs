@@ -1,5 +1,5 @@
-//! Every call of the driver repeated, out of its turn, cancelled, and many at a time: real driver,
-//! real mounts, three nodes.
+//! Every driver call repeated, out of order, cancelled and concurrent: real driver, real mounts,
+//! three nodes.
 
 use std::time::Duration;
 
@@ -14,8 +14,8 @@ fn kinds() -> [(&'static str, ballast_csi_shim::v1::VolumeCapability); 2] {
     [("files", mounted(mode, "ext4")), ("device", block(mode))]
 }
 
-/// What a call out of its turn is answered, by how far the volume's life has got: nothing, created,
-/// published to the host, staged, published to a pod. `None`: its turn, or not asked.
+/// The expected code of an out-of-order call in each volume state: absent, created, published to
+/// the host, staged, published to a pod. `None`: the call is in order there, or is not tested.
 const OUT_OF_TURN: [(Call, [Option<Code>; 5]); 12] = {
     const OK: Option<Code> = Some(Code::Ok);
     const EARLY: Option<Code> = Some(Code::FailedPrecondition);
@@ -38,11 +38,11 @@ const OUT_OF_TURN: [(Call, [Option<Code>; 5]); 12] = {
 };
 
 #[test]
-fn every_call_may_be_repeated_and_comes_out_of_turn() {
+fn every_call_may_be_repeated_or_arrive_out_of_order() {
     let csi = Csi::start("csi-turns");
     for (name, capability) in kinds() {
         let mut it = Abused::new(&csi, name, capability);
-        // Something with an id and a context that once were good.
+        // Obtain an id and a context that were once valid.
         it.climb(2);
         it.descend(0);
         for level in 0..=LADDER.len() {
@@ -57,7 +57,7 @@ fn every_call_may_be_repeated_and_comes_out_of_turn() {
                 if let (Ok(first), Ok(again)) = (first, again) {
                     assert_eq!(first, again, "{told}");
                 }
-                // It did what its answer says, and half of nothing.
+                // The call must have done what it reported, and left nothing half done.
                 it.descend_to_exactly(level);
             }
         }
@@ -66,9 +66,9 @@ fn every_call_may_be_repeated_and_comes_out_of_turn() {
     }
 }
 
-/// The host is given up while it uses the volume: what is left there goes away all the same.
+/// The host loses its lease while it uses the volume, and must still be able to clean up.
 #[test]
-fn what_was_staged_goes_although_its_lease_or_volume_went_first() {
+fn unstaging_works_after_the_lease_or_volume_is_gone() {
     let csi = Csi::start("csi-early");
     for (name, capability) in kinds() {
         let mut it = Abused::new(&csi, name, capability);
@@ -88,10 +88,10 @@ fn what_was_staged_goes_although_its_lease_or_volume_went_first() {
     }
 }
 
-/// Milliseconds that a call is given: from nothing to more than most need.
+/// Call deadlines in milliseconds, from almost none to more than most calls need.
 const DEADLINES: [u64; 6] = [1, 8, 30, 90, 250, 700];
 
-/// What a caller may hear whose time was too short.
+/// Acceptable codes for a call whose deadline was too short.
 const CUT_OFF: [Code; 5] =
     [Code::Ok, Code::Cancelled, Code::DeadlineExceeded, Code::Unavailable, Code::Aborted];
 
@@ -119,7 +119,8 @@ fn every_call_may_be_cut_off_by_its_deadline() {
             }
             for (call, opposite) in LADDER.into_iter().rev() {
                 cut_off(&mut it, opposite);
-                // What was cut off is undone like what was done, but for a volume: its id is needed.
+                // An interrupted call can be undone like a completed one, except for CreateVolume:
+                // deleting needs the id.
                 cut_off(&mut it, call);
                 if call == Call::Create {
                     it.must(call);
@@ -131,7 +132,7 @@ fn every_call_may_be_cut_off_by_its_deadline() {
     }
 }
 
-/// So many of them at a time.
+/// Number of concurrent calls.
 const AT_ONCE: usize = 16;
 
 #[test]

@@ -26,7 +26,7 @@ fn every_advertised_bit_of_the_node_has_a_working_call() {
     for capability in CAPABILITIES {
         let name = format!("{capability:?}").to_lowercase();
         let kind = match capability {
-            // Only a device grows without more privileges than this machine may have.
+            // Use a raw device: growing ext4 needs a privilege that this machine may lack.
             Capability::ExpandVolume => block(Mode::SingleNodeWriter),
             _ => mounted(Mode::SingleNodeMultiWriter, "ext4"),
         };
@@ -97,7 +97,8 @@ fn what_the_driver_does_not_advertise_it_refuses() {
     assert_eq!(stats.expect("statistics").volume_condition, None);
     csi.finish(&used);
 
-    // Snapshots, changes of parameters; group snapshots and changed blocks are services of their own.
+    // Snapshots, changes of parameters; group snapshots and changed blocks are services of their
+    // own.
     let codes =
         [
             code(csi.controller(async |mut it| {
@@ -129,7 +130,7 @@ fn what_the_driver_does_not_advertise_it_refuses() {
     csi.assert_nothing_left();
 }
 
-/// With only one of the services on its socket, the other's calls are not there.
+/// A driver in node or controller mode does not implement the other service.
 #[test]
 fn a_driver_serves_the_services_of_its_mode() {
     let csi = Csi::start("csi-modes");

@@ -1,5 +1,5 @@
-//! What must not outlive a fault on the host: a mount that failed, a dead file system, a full disk, a growth that
-//! could not be done while mounted. Calls in the order in which the kubelet makes them.
+//! Recovery from faults on the host: a failed mount, a dead file system, a full disk, a failed
+//! online expansion. Calls come in the kubelet's order.
 
 use crate::csi_driver::{Csi, Driver, MIB, Used, block, bytes_of, code, is_mounted, mounted};
 use ballast_csi_shim::context::PublishContext;
@@ -18,7 +18,8 @@ fn with_flags(fs_type: &str, flags: &[&str]) -> VolumeCapability {
     capability
 }
 
-/// The kubelet never has a stage undone that failed for good: with the corrected claim the next one must do.
+/// The kubelet never unstages after a stage that failed permanently, so staging the corrected claim
+/// must work without that.
 #[test]
 fn a_failed_stage_leaves_nothing_and_the_corrected_one_works() {
     let csi = Csi::start("csi-failed-stage");
@@ -62,7 +63,8 @@ fn a_claim_is_served_while_a_node_is_away() {
     csi.assert_nothing_left();
 }
 
-/// After an I/O error a file system shuts itself down, and the volume stays staged from one pod to the next.
+/// After an I/O error a file system shuts itself down, and the volume stays staged from one pod to
+/// the next.
 #[test]
 fn a_dead_file_system_is_not_handed_to_the_next_pod() {
     let csi = Csi::start("csi-dead");
@@ -86,7 +88,7 @@ fn a_dead_file_system_is_not_handed_to_the_next_pod() {
         std::fs::write(format!("{second}/more"), "text").expect("it may write");
         csi.unpublish(&used, "pod-2").expect("it is unpublished");
 
-        // A call that was to mount it anew came no further than this; nobody stages it again.
+        // Simulate a remount that was interrupted here. The kubelet will not stage again.
         process::run("umount", &[&used.staging]);
         let third = csi.publish(&used, "pod-3").expect("it is mounted");
         assert!(std::fs::read_to_string(format!("{third}/more")).is_ok());
@@ -114,9 +116,9 @@ fn two_pods_share_what_is_mounted_for_reading_only() {
     csi.finish(&used);
 }
 
-/// The kubelet evicts pods to make room on a full disk: they must be able to go.
+/// The kubelet evicts pods to free a full disk, so teardown must work then.
 #[test]
-fn pods_go_while_the_hosts_disk_is_full() {
+fn teardown_works_while_the_hosts_disk_is_full() {
     let mut csi = Csi::start("csi-full-disk");
     let used = csi.create("data", 32, with_flags("ext4", &[]));
     csi.stage(&used).expect("it is staged");
@@ -137,9 +139,10 @@ fn pods_go_while_the_hosts_disk_is_full() {
     csi.assert_nothing_left();
 }
 
-/// Growth while mounted may be impossible, and a pod does not start as long as it fails: the next mount has it.
+/// Online expansion may be impossible, and a pod does not start while it fails. The next mount
+/// therefore grows the file system.
 #[test]
-fn what_has_grown_is_filled_before_it_is_mounted() {
+fn staging_grows_the_file_system_of_an_expanded_volume() {
     let csi = Csi::start("csi-grown");
     for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
         let used = csi.create(&format!("grown-{fs_type}"), mib, with_flags(fs_type, &[]));
@@ -201,7 +204,8 @@ fn copied_file_systems_are_mounted() {
     csi.assert_nothing_left();
 }
 
-/// The kubelet asks for the statistics of a raw volume with the path of a device that it has made itself.
+/// The kubelet asks for the statistics of a raw volume with the path of a device that it has made
+/// itself.
 #[test]
 fn a_raw_volume_has_statistics_by_any_of_its_paths() {
     let csi = Csi::start("csi-raw-stats");
@@ -226,7 +230,7 @@ fn a_raw_volume_has_statistics_by_any_of_its_paths() {
     csi.finish(&used);
 }
 
-/// The tool's own words would send a person to mend a file system that can't be written.
+/// On its own, e2fsck's message would send the user to repair a file system that can't be written.
 #[test]
 fn a_check_that_fails_without_space_names_the_pools() {
     let more = vec!["--pool-size".into(), "160MiB".into()];
@@ -236,7 +240,8 @@ fn a_check_that_fails_without_space_names_the_pools() {
     csi.unstage(&used).expect("it is unstaged");
     let epoch = PublishContext::parse(&used.context).expect("the driver's own").epoch;
     let uri = csi.cluster.uri_of(1, &format!("big@lease={epoch}"));
-    // All but the superblock: e2fsck fails at once, where a full pool would hold it for minutes.
+    // Corrupt all but the superblock, so that e2fsck fails at once. A full pool would otherwise
+    // block it for minutes.
     process::run("qemu-io", &["-f", "raw", "-c", "write -P 0x77 4k 16M", &uri]);
     let refused = || {
         let refusal = csi.stage(&used).expect_err("the check fails");

@@ -1,4 +1,4 @@
-//! Names of hosts, which the specification, the driver and the cluster each bound in their own way.
+//! Host names, on which the CSI specification, the driver and the cluster set different limits.
 
 use ballast_csi_shim::cluster::Cluster as Daemons;
 use ballast_csi_shim::controller::{ControllerService, Hosts};

@@ -1,6 +1,6 @@
-//! kill -9 between any two steps of the driver's calls: of the driver, and of the nodes that serve it.
+//! Kills the driver, or the nodes that serve it, between any two steps of a call.
 //!
-//! The driver stops itself at the step (`ballast_csi_shim::steps`), so that each is met exactly.
+//! The driver stops itself at the step (`ballast_csi_shim::steps`), so each kill lands exactly.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -30,10 +30,10 @@ const LIFE: [Call; 8] = [
     Call::Delete,
 ];
 
-/// How a volume that is published grows.
+/// The calls that grow a published volume.
 const GROWTH: [Call; 2] = [Call::ControllerExpand, Call::NodeExpand];
 
-/// A volume and what its calls tell.
+/// A volume, with the results of its calls so far.
 struct Life {
     name: String,
     mib: i64,
@@ -42,7 +42,7 @@ struct Life {
 }
 
 impl Life {
-    /// One with an ext4 that pods only read: two mounts in the kernel's eyes, a bind and its change.
+    /// An ext4 volume published read-only, which takes two mount calls: a bind and a remount.
     fn new(csi: &Csi, name: String) -> Life {
         let capability = mounted(Mode::SingleNodeMultiWriter, "ext4");
         Life { read_only: true, ..Life::with(csi, name, 32, capability) }
@@ -74,7 +74,7 @@ impl Life {
         csi.node(async |mut it| it.node_publish_volume(request).await).map(drop)
     }
 
-    /// What a pod would see after these calls: what was written is there, and can't be written.
+    /// Checks the pod's view after `call`: the data is present and read-only.
     #[track_caller]
     fn assert_looks_like(&self, csi: &Csi, call: Call, round: usize) {
         let (staged, pod) = (&self.used.staging, self.pod(csi));
@@ -121,17 +121,17 @@ impl Life {
     }
 }
 
-/// The steps of calls here, where links attach, in their order. The kernel's are the guest's (`vm.rs`).
+/// The steps, in order, when attaching through a link. `e2e/tests/vm.rs` covers the kernel's steps.
 fn steps() -> impl Iterator<Item = (Call, Step)> {
     Step::ALL.iter().copied().filter(|(_, step)| !OF_KERNEL.contains(step))
 }
 
-/// Those of a call.
+/// The steps of one call.
 fn steps_of(call: Call) -> Vec<Step> {
     steps().filter(|(of, _)| *of == call).map(|(_, step)| step).collect()
 }
 
-/// One step of each call per round, until all had their turn: with the shorter calls, none later.
+/// Round N holds step N of each call that has that many steps.
 fn rounds() -> Vec<BTreeMap<usize, Step>> {
     let longest = LIFE.iter().map(|call| steps_of(*call).len()).max().unwrap_or(0);
     let of_round = |round: usize| {
@@ -141,7 +141,7 @@ fn rounds() -> Vec<BTreeMap<usize, Step>> {
     (0..longest).map(of_round).collect()
 }
 
-/// Makes a call, waits until the driver has stopped in it, does something, and returns the call's end.
+/// Makes a call, runs `act` once the driver has stopped in it, and returns the call's result.
 #[track_caller]
 fn stopped(
     csi: &mut Csi,
@@ -163,16 +163,17 @@ fn stopped(
 }
 
 #[test]
-fn a_driver_killed_at_any_step_goes_on_where_it_was() {
+fn a_driver_killed_at_any_step_resumes_after_a_restart() {
     let mut csi = Csi::start("csi-killed");
     let mut killed = 0;
     for (round, steps) in rounds().into_iter().enumerate() {
         let mut life = Life::new(&csi, format!("data-{round}"));
         for (at, call) in LIFE.into_iter().enumerate() {
             if let Some(step) = steps.get(&at) {
-                // Only here: what a call does on its way from half-done work passes points of others.
+                // Arm the stop only now: a call that recovers from half-done work passes the steps
+                // of other calls.
                 csi.start_driver_stopping_at(Some(*step));
-                // Whether the caller heard anything is of no interest.
+                // The result of the interrupted call does not matter.
                 let _ =
                     stopped(&mut csi, &mut life, call, |_, driver| process::kill_and_wait(driver));
                 csi.start_driver_stopping_at(None);
@@ -189,7 +190,7 @@ fn a_driver_killed_at_any_step_goes_on_where_it_was() {
 }
 
 #[test]
-fn nodes_killed_at_any_step_are_done_without() {
+fn calls_survive_a_node_killed_at_any_step() {
     let mut csi = Csi::start("csi-nodes-killed");
     for (round, steps) in rounds().into_iter().enumerate() {
         let mut life = Life::new(&csi, format!("data-{round}"));
@@ -198,13 +199,13 @@ fn nodes_killed_at_any_step_are_done_without() {
                 life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
                 continue;
             };
-            // In turns the node that serves the host, and the one that leads the volume elsewhere.
+            // Alternate between killing the node that serves the host and a leader on another node.
             let serving = 1;
             let victim = if (round + at) % 2 == 0 { serving } else { 2 };
             csi.start_driver_stopping_at(Some(*step));
             let name = life.name.clone();
             let ended = stopped(&mut csi, &mut life, call, |csi, driver| {
-                // Only here: it follows who attaches.
+                // Move the leader only now, because leadership follows the client that attaches.
                 if victim != serving && call != Call::Delete {
                     csi.cluster.move_leader(&name, victim);
                 }
@@ -220,8 +221,8 @@ fn nodes_killed_at_any_step_are_done_without() {
     }
 }
 
-/// kubelet stages again whatever it finds when it starts. Servers that are silent then may be back in
-/// time for who uses the volume.
+/// A starting kubelet stages every volume again. Servers that are unresponsive then may still
+/// recover in time for the volume's users.
 #[test]
 fn a_volume_in_use_is_left_alone_while_its_servers_are_silent() {
     let csi = Csi::start("csi-silent");
@@ -245,7 +246,7 @@ fn a_volume_in_use_is_left_alone_while_its_servers_are_silent() {
     csi.assert_nothing_left();
 }
 
-/// The lease is taken away under a call that stages: the caller is told so, whatever failed of it.
+/// If the lease is revoked during staging, the error says so, whichever step failed.
 #[test]
 fn a_host_that_loses_its_lease_while_it_stages_is_told_so() {
     let mut csi = Csi::start("csi-lost");
@@ -271,10 +272,10 @@ fn a_host_that_loses_its_lease_while_it_stages_is_told_so() {
     }
 }
 
-/// A published volume with something in it, that is to grow while it is used.
+/// A published volume with data on it, to be grown while in use.
 struct Growing {
     life: Life,
-    /// Of what was written first.
+    /// Checksum of the initial data.
     sum: String,
 }
 
@@ -317,7 +318,7 @@ impl Growing {
         run("bash", &["-c", &format!("head -c 4M '{}' | sha256sum", self.file(csi))])
     }
 
-    /// Where its growth can break off.
+    /// The steps at which its expansion can be interrupted.
     fn steps(&self) -> Vec<(Call, Step)> {
         let of_files = |step| matches!(step, Step::GrowthStarted | Step::FileSystemGrown);
         let all = steps().filter(|(call, _)| GROWTH.contains(call));
@@ -345,19 +346,19 @@ impl Growing {
             self.call(csi, &[Call::ControllerExpand]);
         }
         csi.start_driver_stopping_at(Some(step));
-        // The caller may have heard anything: the call is made again.
+        // Ignore the result: the call is repeated.
         let _ = stopped(csi, &mut self.life, call, act);
     }
 
-    /// All of the new size is there for the pod, and what was written before.
+    /// Asserts that the pod sees the full new size and the old data.
     #[track_caller]
     fn assert_grown(&self, csi: &Csi, before: i64) {
         let grown = self.size(csi) - before;
-        // What lies beyond: a file system keeps a little of it for itself.
+        // A file system keeps a little of the added space for itself.
         assert!(((Growing::BY - 2) * MIB..=Growing::BY * MIB).contains(&grown), "{grown}");
         assert_eq!(self.look(csi), self.sum);
         let (to, place) = (format!("of={}", self.file(csi)), self.life.mib - 1);
-        // The last part of a device; of a file system what a file takes there.
+        // Write the last MiB of a raw device; in a file system, write at 8 MiB in the file.
         let seek = format!("seek={}", if self.is_raw() { place } else { 8 });
         let direct = ["conv=notrunc,fsync", "oflag=direct", "bs=1M", "count=1", &seek];
         run("dd", &[&["if=/dev/zero", &to], &direct[..]].concat());
@@ -371,12 +372,12 @@ impl Growing {
 }
 
 #[test]
-fn a_driver_killed_while_a_volume_grows_goes_on_where_it_was() {
+fn a_driver_killed_during_expansion_resumes_after_a_restart() {
     let mut csi = Csi::start("csi-growth-killed");
     for kind in Growing::kinds() {
         let mut it = Growing::new(&csi, kind);
         for (call, step) in it.steps() {
-            // Once the same call is made again; once the pod goes first, and comes back.
+            // First just repeat the call; the second time, remove and restart the pod before that.
             for goes in [false, true] {
                 let before = it.size(&csi);
                 it.grow_to(&mut csi, (call, step), |_, driver| process::kill_and_wait(driver));
@@ -395,9 +396,9 @@ fn a_driver_killed_while_a_volume_grows_goes_on_where_it_was() {
     csi.assert_nothing_left();
 }
 
-/// The node that serves the host, which leads the volume as a rule, and one that leads it elsewhere.
+/// Kills the node that serves the host, which usually leads, and then a leader on another node.
 #[test]
-fn nodes_killed_while_a_volume_grows_are_done_without() {
+fn expansion_survives_a_node_killed_at_any_step() {
     let mut csi = Csi::start("csi-growth-nodes-killed");
     for kind in Growing::kinds() {
         let mut it = Growing::new(&csi, kind);

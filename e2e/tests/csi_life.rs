@@ -1,8 +1,8 @@
-//! A StatefulSet's life without Kubernetes: what its sidecars and kubelets would call, with two hosts
-//! of which the first dies, or is cut off and lives on.
+//! A StatefulSet's life without Kubernetes: the calls of its sidecars and kubelets on two hosts.
+//! The first host dies, or is partitioned and keeps running.
 //!
-//! Both hosts share this machine's kernel. So a dead host's mounts and loop devices are still there,
-//! as they are where only its processes died; and each host is a control group whose network can be cut.
+//! Both hosts share this machine's kernel, so a dead host's mounts and loop devices remain, as if
+//! only its processes had died. The first host is a control group whose network can be cut.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -27,17 +27,17 @@ const RAW_MIB: i64 = 64;
 /// What each host writes over the whole first block of the raw device.
 const PATTERNS: (u8, u8) = (0x11, 0x22);
 
-/// From the forced move to the new holder's first durable write: attached, checked and mounted on
-/// the way. Most of it is an election, or the five seconds until the controller leaves a daemon that
-/// it asked last and that is cut off.
+/// Limit from the forced move to the new holder's first durable write, including attach, fsck and
+/// mount. Most of it is an election, or the five seconds until the controller abandons its last
+/// daemon if that is cut off.
 const MOVE_TIME: Duration = Duration::from_secs(10);
 
-/// How the first host goes.
+/// How the first host fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Death {
-    /// All of its processes at once.
+    /// All its processes are killed at once.
     Killed,
-    /// Nothing crosses its border any more. It does not know, and writes on.
+    /// The host is partitioned, does not notice, and keeps writing.
     CutOff,
 }
 
@@ -47,7 +47,7 @@ struct Placed {
     target: String,
 }
 
-/// The hosts go first, with their mounts, the cluster last.
+/// Drop order: first the hosts with their mounts, last the cluster.
 struct Life {
     first: Driver,
     second: Driver,
@@ -70,7 +70,7 @@ impl Life {
         life.start_first();
         let mut nodes = life.cluster.nodes();
         life.controller.start(&nodes, None);
-        // Its own node first, as the controller would have it with a port for all.
+        // List the host's own node first, as the controller would if all nodes used the same port.
         nodes.rotate_left(1);
         life.second.start(&nodes, None);
         life
@@ -94,8 +94,8 @@ impl Life {
         Placed { used, target }
     }
 
-    /// What it does when a host is out of service: the lease is taken away unasked, and the pod
-    /// comes to the other host. Back when that one has written something.
+    /// Acts as an orchestrator does for an out-of-service host: revokes its lease and moves the pod
+    /// to the other host. Returns after the new holder's first write.
     #[track_caller]
     fn move_by_force(&self, used: &Used, first_write: impl Fn(&str)) -> Placed {
         let start = Instant::now();
@@ -108,7 +108,7 @@ impl Life {
         placed
     }
 
-    /// The processes of the first host, all at once: its storage node, its driver, its links.
+    /// Kills the first host's processes at once: storage node, driver, links and database.
     fn kill_first(&mut self, database: Postgres) {
         let mut pids = self.first.links();
         assert_eq!(pids.len(), 2, "a link for each volume");
@@ -176,7 +176,7 @@ impl Life {
     }
 }
 
-/// The first block of a raw device, all of one byte, past every cache.
+/// A command that fills the first block of a raw device with `pattern`, bypassing caches.
 fn write_command(target: &str, pattern: u8) -> [String; 3] {
     let fill = format!("head -c 4096 /dev/zero | tr '\\0' '\\{pattern:03o}'");
     let write = format!("{fill} | dd of='{target}' bs=4096 count=1 iflag=fullblock oflag=direct");
@@ -205,18 +205,18 @@ fn database_volume(fs_type: &str) -> VolumeCapability {
     if let Some(AccessType::Mount(mount)) = &mut capability.access_type
         && fs_type == "xfs"
     {
-        // Both hosts' mounts are of one kernel here, which refuses the same file system twice.
+        // Both hosts share a kernel here, which refuses to mount the same UUID twice.
         mount.mount_flags.push("nouuid".to_owned());
     }
     capability
 }
 
-/// What the first host had.
+/// The first host's volumes and workload.
 struct Old {
     db: Placed,
     raw: Placed,
     load: Commits,
-    /// Where it lives on: its database, and a write to the raw device.
+    /// If the host is still running: its database, and a write to the raw device.
     living: Option<(Postgres, Running)>,
 }
 
@@ -236,7 +236,7 @@ fn live(test: &str, death: Death, fs_type: &str) {
     old.load.assert_there(&server);
     let mut load = Commits::start(&server, &logs, "load-2", 100, 20);
     until_true("commits on the second host", 60, || load.returned() > 200);
-    // With the second host writing.
+    // The first host returns while the second is writing.
     come_back(&mut life, &mut old);
 
     grow_twice(&life, &new_db, fs_type);
@@ -256,8 +256,8 @@ fn live(test: &str, death: Death, fs_type: &str) {
     life.assert_nothing_left();
 }
 
-/// A database and a writer of raw blocks on the first host, which then goes. Where it lives on, so
-/// do they.
+/// Starts a database and a raw writer on the first host, then fails the host. If it is only cut
+/// off, both keep running.
 fn begin_and_go(life: &mut Life, death: Death, db: &Used, raw: &Used) -> Old {
     let logs = life.cluster.scratch.path().to_owned();
     let (db, raw) = (life.bring(&life.first, db), life.bring(&life.first, raw));
@@ -314,7 +314,7 @@ fn come_back(life: &mut Life, old: &mut Old) {
     life.first.assert_nothing_left();
 }
 
-/// Under the load of the database.
+/// Grows the volume twice under the database's load.
 #[track_caller]
 fn grow_twice(life: &Life, placed: &Placed, fs_type: &str) {
     if fs_type == "ext4" && !may_grow_ext4() {
@@ -344,11 +344,11 @@ fn grow_raw_twice(life: &Life, placed: &Placed) {
 }
 
 #[test]
-fn a_database_lives_on_elsewhere_when_all_processes_of_its_host_are_killed() {
+fn a_database_fails_over_when_all_processes_of_its_host_are_killed() {
     live("life-killed", Death::Killed, "ext4");
 }
 
 #[test]
-fn a_database_lives_on_elsewhere_when_its_host_is_cut_off_and_writes_on() {
+fn a_database_fails_over_when_its_host_is_cut_off_and_keeps_writing() {
     live("life-cut-off", Death::CutOff, "xfs");
 }

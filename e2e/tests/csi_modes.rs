@@ -20,7 +20,7 @@ fn second_host(csi: &Csi) -> Driver {
     second
 }
 
-/// The volume, used in another way by a host.
+/// Publishes the volume to the driver's host in another access mode.
 #[track_caller]
 fn used_by(driver: &Driver, used: &Used, mode: Mode) -> Used {
     let mut used = used.clone();
@@ -30,7 +30,7 @@ fn used_by(driver: &Driver, used: &Used, mode: Mode) -> Used {
     if let Some(AccessType::Mount(mount)) = &mut used.capability.access_type
         && mount.fs_type == "xfs"
     {
-        // Two hosts on one kernel, which mounts no xfs twice without being told to.
+        // Both hosts share a kernel, which mounts the same xfs twice only with `nouuid`.
         mount.mount_flags = vec!["nouuid".to_owned()];
     }
     used.staging = driver.file("staging");
@@ -146,7 +146,7 @@ fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
 }
 
 #[test]
-fn readers_are_refused_what_would_lack_what_was_confirmed() {
+fn readers_are_refused_while_the_journal_needs_replay() {
     let csi = Csi::start("csi-journal");
     for (fs_type, mib) in FILE_SYSTEMS {
         let writer = csi.create(fs_type, mib, mounted(Mode::SingleNodeWriter, fs_type));
@@ -156,7 +156,7 @@ fn readers_are_refused_what_would_lack_what_was_confirmed() {
             "bash",
             &["-c", &format!("printf confirmed >'{file}' && sync '{file}' '{}'", writer.staging)],
         );
-        // The host dies: what it confirmed is in the journal.
+        // The host dies with the synced file still in the journal.
         csi.links().into_iter().for_each(process::kill_and_wait);
         csi.unstage(&writer).expect("it is unstaged");
         csi.release(&writer).expect("the lease is given back");
@@ -184,7 +184,7 @@ fn readers_are_refused_what_would_lack_what_was_confirmed() {
 }
 
 #[test]
-fn a_volume_that_was_never_written_to_is_not_said_to_have_been() {
+fn staging_a_blank_volume_read_only_reports_that_it_is_blank() {
     let csi = Csi::start("csi-blank");
     let used = csi.create("data", 32, mounted(Mode::SingleNodeReaderOnly, "ext4"));
     let refused = csi.stage(&used).expect_err("there is nothing to read");

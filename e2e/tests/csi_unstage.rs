@@ -1,5 +1,5 @@
-//! A device is taken away from under nothing: unstaging while what was written is on its way, while
-//! the volume is mounted elsewhere, and by other names of the staging path.
+//! Unstaging never removes a device in use: with writes in flight, with the volume mounted
+//! elsewhere, or through an alias of the staging path.
 
 use std::fs;
 use std::io::Write;
@@ -15,11 +15,11 @@ use ballast_e2e::wait::until_true;
 use nix::sys::signal::Signal;
 use tonic::Code;
 
-/// Files of 4 MiB, together far more than a link gets through in the moments that it is let go on for:
-/// one moment is up to some 40 MiB on a machine that has other things to do.
+/// Number of 4 MiB files: far more data than a link can write in the bursts that `trickle` allows.
+/// On a busy machine one burst is up to about 40 MiB.
 const FILES: usize = 64;
 
-/// Unstages as an orchestrator does: again, while the driver says that it is not done.
+/// Unstages as an orchestrator does, retrying while the driver reports `Unavailable`.
 #[track_caller]
 fn unstage_patiently(driver: &Driver, used: &Used) {
     for _ in 0..10 {
@@ -36,8 +36,8 @@ fn content(file: usize) -> Vec<u8> {
     (0..(4 << 20) / 8).flat_map(word).collect()
 }
 
-/// Stops the link, and then writes over files that are there and on the servers: what is new of them is
-/// in this host's memory only, all of it.
+/// Creates and syncs the files, stops the link, and overwrites them, so that all new data is only
+/// in this host's page cache.
 #[track_caller]
 fn write_behind_a_stopped_link(used: &Used, link: u32) {
     let write = |file: usize, content: &[u8]| {
@@ -46,7 +46,8 @@ fn write_behind_a_stopped_link(used: &Used, link: u32) {
         file.and_then(|mut file| file.write_all(content)).expect("a file can be written");
     };
     (0..FILES).for_each(|file| write(file, &content(file + FILES)));
-    // Made before: where this takes seconds, the journal commits, and a write waits for that and so for the link.
+    // Generate the data before stopping the link. If this takes seconds, the journal commits, and a
+    // write would wait for that commit and so for the link.
     let new: Vec<Vec<u8>> = (0..FILES).map(content).collect();
     run("sync", &["--file-system", &used.staging]);
     process::send(link, Signal::SIGSTOP);
@@ -63,9 +64,8 @@ fn assert_files(used: &Used) {
     assert!(lost.is_empty(), "lost: {lost:?}");
 }
 
-/// Servers that are very slow: a link that is stopped is let go on for a moment every six seconds, as
-/// long as it takes to complete a write, and is stopped again when this returns. The moments are
-/// short beside what there is to write, or a fast machine is through with it before the end.
+/// Simulates very slow servers: every six seconds, resumes the stopped link until one write
+/// completes. Leaves it stopped. The bursts must be short, or a fast machine finishes too early.
 #[track_caller]
 fn trickle(link: u32, device: &str, seconds: u64) {
     let stat = format!("/sys/block/{}/stat", device.trim_start_matches("/dev/"));
@@ -93,7 +93,7 @@ fn device_of(path: &str) -> String {
 }
 
 #[test]
-fn what_is_on_its_way_to_slow_servers_is_waited_for() {
+fn unstaging_waits_for_writes_to_slow_servers() {
     let csi = Csi::start("csi-slow");
     let used = csi.create("data", 640, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");
@@ -102,7 +102,7 @@ fn what_is_on_its_way_to_slow_servers_is_waited_for() {
     std::thread::scope(|scope| {
         let unstaged = scope.spawn(|| unstage_patiently(&csi, &used));
         until_true("the unmount", 20, || !is_mounted(&used.staging));
-        // Longer than a device that nobody cares about takes to be taken away.
+        // Longer than the driver takes to remove an abandoned device.
         trickle(link, &device, 40);
         assert!(!unstaged.is_finished(), "there was more to write");
         process::send(link, Signal::SIGCONT);
@@ -120,7 +120,7 @@ fn a_driver_that_is_killed_while_it_unmounts_leaves_the_rest_to_the_next() {
     let used = csi.create("data", 640, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");
     let (device, link) = (device_of(&used.staging), csi.links()[0]);
-    // The dead one keeps its socket until its unmount ends.
+    // The killed driver holds its socket until its unmount returns.
     let mut next = Driver::new(&csi.cluster.scratch, "csi-next", "all", HOST);
     symlink(csi.file("state"), next.file("state")).expect("a link can be made");
     write_behind_a_stopped_link(&used, link);
@@ -154,7 +154,7 @@ fn a_volume_that_is_mounted_elsewhere_on_the_host_is_left_alone() {
     let refused = csi.unstage(&used).expect_err("it is still used");
     assert_eq!(refused.code(), Code::Unavailable, "{refused:?}");
     assert!(refused.message().contains("mounted elsewhere"), "{refused:?}");
-    // A check would find a file system that is in use, and a mount another one.
+    // fsck would find the file system in use, and a mount would find another mount.
     assert_eq!(code(csi.stage(&used)), Code::Unavailable);
     let file = format!("{elsewhere}/file");
     run("dd", &["if=/dev/zero", &format!("of={file}"), "bs=1M", "count=1", "conv=fsync"]);
@@ -165,7 +165,7 @@ fn a_volume_that_is_mounted_elsewhere_on_the_host_is_left_alone() {
 }
 
 #[test]
-fn a_path_with_links_in_it_is_the_path_that_they_lead_to() {
+fn symlinks_in_staging_and_target_paths_are_resolved() {
     let csi = Csi::start("csi-links");
     let real = csi.file("real");
     fs::create_dir_all(format!("{real}/data")).expect("a folder can be made");
@@ -194,9 +194,9 @@ fn a_path_with_links_in_it_is_the_path_that_they_lead_to() {
     csi.assert_nothing_left();
 }
 
-/// As the tool that grows a file system does, when its driver was killed under it.
+/// The resize tool briefly holds the mount like this after its driver is killed.
 #[test]
-fn a_program_that_ends_soon_holds_up_no_unstage() {
+fn unstaging_waits_out_a_briefly_busy_mount() {
     let csi = Csi::start("csi-busy");
     let used = csi.create("data", 32, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");
@@ -208,9 +208,9 @@ fn a_program_that_ends_soon_holds_up_no_unstage() {
     csi.assert_nothing_left();
 }
 
-/// A host that starts again has its records, and nothing else.
+/// After a reboot, only the host's records remain.
 #[test]
-fn a_record_of_what_a_restart_took_away_gives_way() {
+fn a_stale_record_from_before_a_reboot_does_not_block_staging() {
     let csi = Csi::start("csi-restart");
     let mut used = csi.create("data", 32, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");

@@ -1,5 +1,5 @@
-//! Damaged, lost and rolled-back pools: what was acknowledged is there, nobody reads a wrong byte,
-//! and a pool that has forgotten something takes no part until it is replaced.
+//! Damaged, lost and rolled-back pools: acknowledged data survives, no read returns wrong data, and
+//! a pool that has lost state is excluded until it is replaced.
 
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
@@ -37,7 +37,7 @@ fn wait_refused(cluster: &Cluster, id: u32) {
     assert!(!cluster.is_ready(id), "a refused node is not ready");
 }
 
-/// Replaces the pool of a node that does not run by a fresh one, as the administrator is told to.
+/// Replaces a stopped node's pool with a fresh one, following the administrator's instructions.
 fn replace_pool(cluster: &mut Cluster, id: u32, asked: u32) {
     let node = id.to_string();
     let told =
@@ -54,7 +54,7 @@ fn replace_pool(cluster: &mut Cluster, id: u32, asked: u32) {
     cluster.wait_in_sync("demo");
 }
 
-/// What is healthy is not given up by a slip.
+/// Asserts that a healthy pool cannot be replaced by accident.
 fn assert_serving_pool_stays(cluster: &Cluster, id: u32, asked: u32) {
     let program = scratch::program("ballastctl").display().to_string();
     let (endpoint, node) = (cluster.node(asked).grpc.clone(), id.to_string());
@@ -83,7 +83,7 @@ fn a_rolled_back_pool_is_refused_for_ever_and_replaced() {
     verify.progress(200, 60);
     cluster.kill(2);
     copied(&copy, &pool);
-    // However often it starts: its boot counter passes the one that the cluster knows.
+    // The pool stays refused even after restarts push its boot counter past the cluster's record.
     for _ in 0..4 {
         cluster.start_node(2);
         wait_refused(&cluster, 2);
@@ -96,7 +96,7 @@ fn a_rolled_back_pool_is_refused_for_ever_and_replaced() {
     verify.progress(200, 60);
 
     replace_pool(&mut cluster, 2, 1);
-    // The replacement counts: without it there would be no majority now.
+    // The replacement must vote: without it there would be no majority now.
     cluster.move_leader("demo", 1);
     cluster.kill(3);
     verify.progress(200, 60);
@@ -105,12 +105,12 @@ fn a_rolled_back_pool_is_refused_for_ever_and_replaced() {
     cluster.assert_replicas_are_equal();
 }
 
-/// What `ballast-inspect` says of the pool of a node that does not run: its exit code and all.
+/// Runs `ballast-inspect` on a stopped node's pool, and returns the exit code and JSON.
 fn inspect(cluster: &Cluster, id: u32, more: &[&str]) -> (i32, Value) {
     let program = scratch::program("ballast-inspect").display().to_string();
     let pool = pool_file(cluster, id);
     let file = std::fs::File::open(&pool).expect("the pool file is there");
-    // What a killed process had begun to write may end after it; then the kernel lets go of the file.
+    // A killed process's writes may outlast it. The kernel releases the lock once they complete.
     wait::until_true("the end of all writes", 20, || file.try_lock().is_ok());
     drop(file);
     let pool = pool.display().to_string();
@@ -122,12 +122,12 @@ fn inspect(cluster: &Cluster, id: u32, more: &[&str]) -> (i32, Value) {
     (answer.status.code().expect("it ended by itself"), json)
 }
 
-/// The places that it lists.
+/// The places that `ballast-inspect` listed.
 fn places(inspected: &Value) -> Vec<Value> {
     inspected["places"].as_array().expect("a list").clone()
 }
 
-/// Damages the middle of what is given, for good measure in four bytes.
+/// Corrupts four bytes in the middle of `place`.
 fn damage(cluster: &Cluster, id: u32, place: &Value) {
     let (offset, bytes) = (place["offset"].as_u64().unwrap(), place["bytes"].as_u64().unwrap());
     // Headers are mostly empty at the end.
@@ -140,7 +140,7 @@ fn damage(cluster: &Cluster, id: u32, place: &Value) {
     file.sync_all().expect("a file can be synced");
 }
 
-/// Ends a node in order: it leaves a checkpoint.
+/// Stops a node gracefully, so that it leaves a checkpoint.
 fn stop(cluster: &mut Cluster, id: u32) {
     let pid = cluster.node(id).pid;
     cluster.signal(id, Signal::SIGTERM);
@@ -148,13 +148,13 @@ fn stop(cluster: &mut Cluster, id: u32) {
     cluster.kill(id);
 }
 
-/// Volumes and their families, which count up: one that is written to all the time, and one that
-/// nobody overwrites.
+/// Volume names and their sequential group ids. `demo` is written constantly; `still` is never
+/// overwritten.
 const DEMO: (&str, u64) = ("demo", 1);
 const STILL: (&str, u64) = ("still", 2);
 
-/// Kills node 2 with some log behind its checkpoint, damages what `pick` chooses of the places
-/// found, starts it again, and waits until it is ready. Answers what was damaged, for messages.
+/// Kills node 2 with some log after its checkpoint, damages the place that `pick` chooses, restarts
+/// the node and waits until it is ready. Returns a description of the damage.
 fn with_damage(
     cluster: &mut Cluster,
     verify: &mut Verify,
@@ -163,12 +163,12 @@ fn with_damage(
     kind: &str,
     pick: impl Fn(&[&Value]) -> usize,
 ) -> String {
-    // However fast the disks are: what is to be damaged must not be behind the next checkpoint.
+    // Suspend the load, so that even on fast disks no new checkpoint covers the place to damage.
     verify.hold();
     stop(cluster, 2);
     cluster.restart(2);
     cluster.wait_in_sync(volume);
-    // A vote in the log of node 2, whoever leads in the end.
+    // Force a vote into node 2's log, whichever node ends up leading.
     cluster.move_leader(volume, 3);
     cluster.move_leader(volume, if leads { 2 } else { 1 });
     verify.go_on();
@@ -186,8 +186,8 @@ fn with_damage(
             && (place["family"] == group_id || replicas.contains(&place["replica"]))
     };
     let of_pool = |place: &&Value| place["kind"] == kind && kind == "superblock";
-    // What lies in the log comes in the log's order. By offset the log's end may be the middle: a
-    // node takes free segments from the pool's start on, each time that it starts.
+    // Places in the log are listed in log order. By offset, the log's end may be in the middle,
+    // because after each start a node allocates free segments from the beginning of the pool.
     let places = places(&before);
     let found: Vec<&Value> = places.iter().filter(|place| ours(place) || of_pool(place)).collect();
     assert!(!found.is_empty(), "no {kind} among {} places", places.len());
@@ -206,7 +206,7 @@ fn with_damage(
         after["findings"]
     );
     println!("{damaged}");
-    // Else there is nothing to be counted, nor mended.
+    // Without lost batches there would be nothing to count or repair.
     let is_lost = after["findings"].to_string().contains("BatchesLost");
     assert!(is_lost || kind != "batch-header" && kind != "vote-batch", "{damaged}");
     cluster.restart(2);
@@ -237,16 +237,16 @@ fn wait_counted(cluster: &Cluster, name: &str, damaged: &str) {
     );
 }
 
-/// Waits until node 2 has mended the log entries, too, that refer to damaged bytes: it does so in
-/// rounds, and one that ends before forgets them until they are read.
+/// Waits until node 2 has also repaired the log entries that refer to damaged bytes. It repairs
+/// them periodically; if it stops first, it forgets them until they are read.
 #[track_caller]
 fn wait_repaired(cluster: &Cluster, damaged: &str) {
     let what = format!("the log entries of node 2 are mended after {damaged}");
     wait::until_true(&what, 60, || gauge(cluster, 2, "ballast_damaged_entries") == Some(0.0));
 }
 
-/// Every kind of damage that a node mends with what its peers have, on a node that led the volume
-/// when it was killed or that followed.
+/// Tests every kind of damage that a node repairs from its peers. `leads`: whether the node leads
+/// the volume when it is killed.
 fn mended(test: &str, leads: bool) {
     let mut cluster = Cluster::start(test);
     // One small write at a time: each leaves a batch of its own, and no checkpoint is due for long.
@@ -276,22 +276,22 @@ fn mended(test: &str, leads: bool) {
     let damaged = with_damage(&mut cluster, &mut verify, leads, STILL, "payload", middle);
     cluster.wait_in_sync("still");
     cluster.move_leader("still", 2);
-    // At node 2, which a client at another node would take the lead from.
+    // Read through node 2: a client at another node would pull leadership away.
     let still = cluster.uri(2).replace("/demo", "/still");
     run("qemu-io", &["-r", "-f", "raw", "-c", "read -P 0x5a 0 16M", &still]);
     wait_counted(&cluster, "ballast_damaged_blocks_total", &damaged);
     wait_counted(&cluster, "ballast_repaired_blocks_total", &damaged);
     wait_repaired(&cluster, &damaged);
 
-    // A page that lies under no directory: found when it is wanted.
+    // Damage a map page that is not a directory; the node detects that on first use.
     let damaged = with_damage(&mut cluster, &mut verify, leads, DEMO, "map-page", |found| {
         let inner = found.iter().position(|place| place["detail"] == "");
         inner.expect("the map has pages")
     });
     cluster.wait_in_sync("demo");
     verify.finish().assert_ok();
-    // Everything is read from the replica that was damaged, at its node: a client at another one would
-    // take the lead there. One that can't read hands over, while the reader waits, and gets a successor.
+    // Read everything through the damaged replica's node: a client elsewhere would pull leadership
+    // away. A replica that can't read hands over while the reader waits, and is then replaced.
     cluster.move_leader("demo", 2);
     run("nbdcopy", &[&cluster.uri(2), "null:"]);
     wait_counted(&cluster, "ballast_damaged_pages_total", &damaged);
@@ -315,7 +315,7 @@ fn damage_on_a_leader_is_repaired() {
 
 /// Damage on a node that only follows, in a volume that nobody reads or writes any more.
 #[test]
-fn what_nobody_reads_is_scrubbed() {
+fn scrubbing_repairs_damage_in_unread_data() {
     let mut cluster = Cluster::start("damage-scrub");
     let create = ["volume", "create", "still", "--size", "32MiB", "--replicas", "3", "--wait"];
     cluster.ballastctl(1, &create);
@@ -352,7 +352,7 @@ fn what_nobody_reads_is_scrubbed() {
 }
 
 #[test]
-fn a_pool_beyond_mending_is_refused_and_replaced() {
+fn a_pool_beyond_repair_is_refused_and_replaced() {
     let mut cluster = Cluster::start("damage-pool");
     let mut verify = load(&cluster, &[1]);
     verify.progress(500, 60);

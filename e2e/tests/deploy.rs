@@ -1,5 +1,5 @@
-//! The manifests in `deploy/`: known to Kubernetes' own types, to the programs that they start, and
-//! to each other. No cluster is asked: there is none here.
+//! Checks the manifests in `deploy/` against Kubernetes' own types, the programs that they start,
+//! and each other. Needs no Kubernetes cluster.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -72,7 +72,7 @@ pub fn objects_of(files: &[String]) -> Vec<(String, Value)> {
         .collect()
 }
 
-/// Those that are whole: not kustomize's own, and no patches.
+/// The complete objects: no Kustomizations and no patches.
 pub fn whole_objects() -> Vec<(String, Value)> {
     let whole = |(file, object): &(String, Value)| {
         !file.starts_with("deploy/file-pools/") && object["kind"] != "Kustomization"
@@ -125,7 +125,7 @@ fn every_field_is_known_to_the_api_that_the_manifest_names() {
 }
 
 #[test]
-fn what_the_api_does_not_know_is_refused_by_name() {
+fn the_manifest_checker_names_invalid_fields() {
     let scratch = Scratch::new("manifests");
     let file = scratch.file("wrong.yaml");
     let refused = |manifest: &str, from: &str, to: &str| {
@@ -169,7 +169,7 @@ fn flag(argument: &str) -> Option<&str> {
 }
 
 #[test]
-fn our_programs_know_what_they_are_started_with() {
+fn our_programs_accept_the_flags_in_the_manifests() {
     let mut seen = BTreeSet::new();
     for (file, object) in objects() {
         for container in pod(&object).into_iter().flat_map(containers) {
@@ -198,14 +198,14 @@ fn our_programs_know_what_they_are_started_with() {
 }
 
 #[test]
-fn other_programs_are_of_versions_whose_flags_are_known() {
+fn sidecars_are_pinned_and_accept_their_flags() {
     let known = read("deploy/check/sidecars.txt");
     let mut seen = 0;
     for (file, object) in objects() {
         for container in pod(&object).into_iter().flat_map(containers) {
             let Some(image) = container["image"].as_str() else { continue };
             let tag = image.rsplit_once(':').map(|(_, tag)| tag);
-            // kustomization.yaml gives ours its tag.
+            // kustomization.yaml sets the tag of our image.
             let pinned = image == "ballast" || tag.is_some_and(|tag| tag != "latest");
             assert!(pinned, "{file}: {image} has no version");
             if !image.starts_with("registry.k8s.io/") {
@@ -237,7 +237,7 @@ fn configurations_are_ones_that_ballastd_reads() {
         let ballastd = scratch::program("ballastd").display().to_string();
         let refused = output(&ballastd, &["format", "--config", &file]);
         let message = String::from_utf8_lossy(&refused.stderr).into_owned();
-        // All that is wrong is that this machine does not have the disk.
+        // The only error is that this machine lacks the disk.
         assert_eq!(refused.status.code(), Some(1), "{name}: {message}");
         assert!(message.contains("/dev/disk/by-id/nvme-example_"), "{name}: {message}");
         let node = name.strip_suffix(".toml").expect("it was filtered");
@@ -346,7 +346,7 @@ fn commands_of_the_guide_work_or_are_said_to_need_kubernetes() {
                     script += &format!("export BALLAST_ENDPOINT={}\n", endpoints.join(","));
                 }
                 "ballastctl" | "nbdinfo" => {
-                    // The epoch is the cluster's choice: as attach printed it.
+                    // The cluster picks the epoch: use the one that attach printed.
                     let export = command
                         .replace("first@lease=41", "${said##* }")
                         .replace("first@ro,lease=41", "first@ro,lease=${said##*=}");
@@ -356,16 +356,16 @@ fn commands_of_the_guide_work_or_are_said_to_need_kubernetes() {
                         false => format!("{command}\n"),
                     };
                 }
-                // Those that need a network, or hours; `ballastd dev` has tests of its own.
+                // These need a network or take hours; `ballastd dev` has its own tests.
                 "podman" | "cargo" | "grep" => {}
-                // `e2e/tests/package.rs` does what is done on plain hosts.
+                // `e2e/tests/package.rs` covers the steps for plain hosts.
                 "scripts/package.sh" | "apt" | "systemctl" | "ballastd" => {}
                 _ => panic!("{page}: what is {command:?}?"),
             }
         }
     }
     assert!(of_kubernetes > 8, "only {of_kubernetes} commands for Kubernetes");
-    // The last page takes a lease by force of the volume that the first one deletes.
+    // A later page forces a lease on the volume that an earlier page deletes, so recreate it.
     let force =
         script.find("said=$(ballastctl volume attach first --host node-b").expect("it is there");
     script.insert_str(force, "ballastctl volume create first --size 1GiB --replicas 3 --wait\n");
@@ -392,7 +392,7 @@ fn the_image_is_built_by_the_pinned_toolchain_from_programs_that_exist() {
     }
 }
 
-/// The programs that the node plugin starts, and Debian's packages with them.
+/// The programs that the node plugin starts, and their Debian packages.
 const TOOLS: [(&str, &str); 12] = [
     ("blkid", "util-linux"),
     ("blockdev", "util-linux"),

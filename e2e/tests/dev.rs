@@ -24,7 +24,7 @@ fn a_node_that_died_comes_back_only_when_told_to() {
     let mut cluster = Cluster::start("dev-respawn");
     let before = cluster.node(2).pid;
     cluster.kill(2);
-    // The others notice and go on; nobody starts it.
+    // The other nodes keep serving, and nothing restarts node 2.
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x01 0 1M", &cluster.uri(1)]);
     assert!(!is_alive(before));
     cluster.restart(2);
@@ -44,7 +44,7 @@ fn a_node_that_died_comes_back_only_when_told_to() {
 #[test]
 fn what_dev_prints_works_when_pasted() {
     let cluster = Cluster::start("dev-prints");
-    // It prints when all is there: behind dev.json, by which the cluster counts as started.
+    // `ballastd dev` prints only after writing dev.json, which is all that `start` waits for.
     until_true("all that it prints", 20, || cluster.log().contains("keeps its data."));
     let log = cluster.log();
     let lines: Vec<&str> = log
@@ -76,7 +76,7 @@ fn metrics_are_well_formed() {
 }
 
 #[test]
-fn ballastctl_speaks_to_people_and_programs() {
+fn ballastctl_prints_tables_and_json() {
     let cluster = Cluster::start("ctl");
     let ctl = |arguments: &[&str]| cluster.ballastctl(2, arguments);
     for command in [&["volume", "list"][..], &["node", "list"], &["pool", "list"], &["status"]] {

@@ -1,4 +1,4 @@
-//! A pool on a block device tells it what is free: a loop device, whose file then has holes.
+//! A pool discards freed space on its block device: here a loop device, whose file then has holes.
 
 use std::fs;
 use std::os::unix::fs::{MetadataExt, symlink};
@@ -8,7 +8,7 @@ use ballast_e2e::process::run;
 use ballast_e2e::wait::until_true;
 
 #[test]
-fn a_device_gets_back_what_was_freed_and_keeps_the_rest() {
+fn freed_space_is_discarded_on_the_device_and_live_data_is_kept() {
     let more = vec!["--pool-size".into(), "512MiB".into()];
     let options = Options { nodes: 1, volume_mib: 160, more };
     let mut cluster = Cluster::with("discard", &options);
@@ -16,7 +16,7 @@ fn a_device_gets_back_what_was_freed_and_keeps_the_rest() {
     let (pool, file) = (cluster.scratch.file("data/node-1/pool"), cluster.scratch.file("disk"));
     run("cp", &["--sparse=always", &pool, &file]);
     let device = run("losetup", &["--find", "--show", &file]);
-    // While it is open, this only marks it: it goes with its last user, however the test ends.
+    // Detaching an open device is deferred until its last close, however the test ends.
     let _open = fs::File::open(device.trim()).expect("the device is there");
     run("losetup", &["--detach", device.trim()]);
     fs::remove_file(&pool).expect("the pool is there");

@@ -1,5 +1,5 @@
-//! The last copy: what one pool of a dead cluster has can be read out with `ballast-inspect export`, and
-//! what is damaged in it is named.
+//! `ballast-inspect export` recovers a volume from a single pool of a dead cluster, and reports the
+//! damaged ranges.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -25,7 +25,8 @@ fn inspect(arguments: &[&str]) -> Output {
     output(&scratch::program("ballast-inspect").display().to_string(), arguments)
 }
 
-/// A cluster whose volume has a file system and odd patterns, some of it trimmed; and an image of it.
+/// A cluster whose volume has a file system and odd patterns, some of it trimmed; and an image of
+/// it.
 fn filled(test: &str) -> (Cluster, String) {
     let options = Options { volume_mib: VOLUME_MIB, ..Options::default() };
     let cluster = Cluster::with(test, &options);
@@ -35,7 +36,7 @@ fn filled(test: &str) -> (Cluster, String) {
     clients::qemu_io_odd_patterns(&uri);
     let whole = cluster.scratch.file("whole.raw");
     run("nbdcopy", &[&uri, &whole]);
-    // To the last entry: "in sync" allows for some in flight.
+    // Compare the last log indexes: "in sync" tolerates entries in flight.
     wait::until_true("all replicas have everything", 60, || {
         let replicas = cluster.replicas("demo");
         let last = |it: &ballast_api::v1::Replica| it.live.then_some(it.last_log_index);
@@ -46,7 +47,7 @@ fn filled(test: &str) -> (Cluster, String) {
     (cluster, whole)
 }
 
-/// Waits until the kernel lets go of what a killed process had open.
+/// Waits until the kernel releases a killed process's lock on the pool.
 fn wait_unlocked(cluster: &Cluster, id: u32) {
     let file = File::open(pool(cluster, id)).expect("the pool file is there");
     wait::until_true("the pool is free", 20, || file.try_lock().is_ok());
@@ -98,7 +99,7 @@ fn every_pool_of_a_dead_cluster_gives_the_volume_back() {
     assert!(run(&program, &["export", &first]).contains("demo"), "a list");
 }
 
-/// Flips some bits in the middle of a place that `ballast-inspect` lists.
+/// Flips some bits near the start of a place that `ballast-inspect` lists.
 fn damage(cluster: &Cluster, id: u32, place: &Value) {
     let offset = place["offset"].as_u64().expect("an offset");
     let file = File::options().read(true).write(true).open(pool(cluster, id));
@@ -109,9 +110,9 @@ fn damage(cluster: &Cluster, id: u32, place: &Value) {
 }
 
 #[test]
-fn what_is_damaged_is_named_and_the_rest_is_there() {
+fn export_reports_damaged_ranges_and_recovers_the_rest() {
     let (mut cluster, whole) = filled("export-damaged");
-    // In order: so its map is on the disk, and not only the log.
+    // Stop node 2 gracefully, so that its map is on disk as well as its log.
     let pid = cluster.node(2).pid;
     cluster.signal(2, Signal::SIGTERM);
     wait::until_true("node 2 ends", 60, || !is_alive(pid));
@@ -122,7 +123,7 @@ fn what_is_damaged_is_named_and_the_rest_is_there() {
     let inspected: Value = serde_json::from_slice(&inspected.stdout).expect("JSON");
     let places = inspected["places"].as_array().expect("a list");
     let of = |kind: &'static str| places.iter().filter(move |place| place["kind"] == kind);
-    // Under no directory: a page of one MiB.
+    // Pick a map page that is not a directory; it maps one MiB.
     let page = of("map-page").rfind(|page| page["detail"] == "").expect("the map has pages");
     let block = of("payload").next().expect("the map has blocks");
     let superblock = of("superblock").next().expect("there are two");

@@ -29,7 +29,7 @@ fn killing_the_leader_loses_nothing_and_stalls_under_two_seconds() {
     let mut kills = Vec::new();
     for round in 0..times(3, 20) {
         verify.progress(BETWEEN, 60);
-        // The client's node must not lead, or the test would be another one.
+        // The leader must not be the client's node; another test covers that case.
         let victim = 2 + (round as u32) % 2;
         cluster.move_leader("demo", victim);
         let from = unix_ms();
@@ -50,9 +50,9 @@ fn killing_the_leader_loses_nothing_and_stalls_under_two_seconds() {
     cluster.assert_replicas_are_equal();
 }
 
-/// Each run of fio is killed into once, and reads back all that it wrote.
+/// Kills the leader once during each fio run, which reads back everything it wrote.
 #[test]
-fn killing_the_leader_is_no_error_to_fio_and_nothing_that_it_verifies_is_wrong() {
+fn killing_the_leader_causes_no_io_or_verify_error_in_fio() {
     let mut cluster = Cluster::start("kill-leader-fio");
     let (uri, log) = (format!("--uri={}", cluster.uri(1)), cluster.scratch.file("fio.log"));
     let job = ["fio", "--name=verify", "--ioengine=nbd", &uri, "--size=96m", "--iodepth=16"];
@@ -108,7 +108,7 @@ fn killing_the_serving_node_loses_nothing_for_a_client_that_reconnects() {
     let uris: Vec<&str> = uris.iter().map(String::as_str).collect();
     let mut verify =
         Verify::start(&cluster.scratch, &uris, &[&LOAD[..], &["--verify-all"]].concat());
-    // The tool takes the addresses in turn; each of them may be dead when it comes to it.
+    // The tool tries the addresses in turn, and may find any of them dead.
     for _ in 0..times(4, 20) {
         verify.progress(BETWEEN, 60);
         let served = verify.served_by();
@@ -159,7 +159,7 @@ fn killing_all_nodes_at_once_loses_nothing_and_recovery_takes_under_two_seconds(
     cluster.assert_replicas_are_equal();
 }
 
-/// Two of three nodes are gone. The third one's replica may go on to call itself leader, and its hosts wait.
+/// With two of three nodes down, the third replica may still claim to lead while its hosts wait.
 #[test]
 fn a_volume_without_a_majority_is_called_unavailable() {
     let mut cluster = Cluster::start("no-majority");
@@ -183,7 +183,7 @@ fn a_volume_without_a_majority_is_called_unavailable() {
     });
     cluster.restart(3);
     cluster.wait_in_sync("demo");
-    // One line when a peer goes, and no more of it from the consensus library.
+    // Losing a peer logs one line, and the consensus library adds none.
     let log = std::fs::read_to_string(cluster.data().join("node-1/log")).expect("a log");
     assert!(log.contains("link down") && !log.contains("openraft"), "{log}");
 }

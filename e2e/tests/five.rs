@@ -55,17 +55,17 @@ fn five_replicas_survive_the_loss_of_two_nodes() {
     }
 }
 
-/// Nodes that are down get no replica of a new volume, as long as others are there, and a pool is not
-/// given up while a volume has no majority in sync without it.
+/// New replicas avoid nodes that are down if others are available. A pool cannot be replaced while
+/// a volume has no in-sync majority without it.
 #[test]
-fn nodes_that_are_down_are_passed_by_and_what_is_left_is_not_given_up() {
+fn placement_skips_down_nodes_and_pool_replacement_needs_a_majority() {
     let more = vec!["--pool-size".into(), "384MiB".into()];
     let mut cluster = Cluster::with("five-down", &Options { nodes: 5, volume_mib: 64, more });
     let mut holders: Vec<u32> = cluster.replicas("demo").iter().map(|one| one.node).collect();
     holders.sort_unstable();
     let [first, second, kept] = holders[..] else { panic!("three replicas: {holders:?}") };
     write(&cluster, kept, "demo", 0x33, "0");
-    // Only who leads knows of itself that it is in sync, when the others are gone.
+    // Once the others are gone, only a leader knows that it is in sync.
     cluster.move_leader("demo", kept);
     let down = [first, second];
     down.iter().for_each(|&node| cluster.kill(node));
@@ -90,10 +90,10 @@ fn nodes_that_are_down_are_passed_by_and_what_is_left_is_not_given_up() {
     let replace = ["--endpoint", &grpc, "pool", "replace", "--yes", "--node", &node];
     let refused = output(&program, &replace);
     let text = String::from_utf8_lossy(&refused.stderr).into_owned();
-    // One, or none once its leader has noticed that nobody follows it.
+    // The count is 1, or 0 once the leader notices that it has no followers.
     let says = "of the 3 replicas of volume \"demo\" are in sync, which is no majority";
     assert!(!refused.status.success() && text.contains(says), "{text}");
-    // With one of them back the other one can be missed.
+    // Once the second node is back, the first node's pool can be replaced.
     cluster.restart(second);
     until_true("two replicas in sync", 60, || {
         let replicas = cluster.replicas("demo");

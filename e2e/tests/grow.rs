@@ -1,9 +1,10 @@
-//! A cluster grows from one node to three, and to five, as docs/guide/grow.md says, and keeps what it has.
+//! A cluster grows from one node to three and five, following `docs/guide/grow.md`, and keeps its
+//! data.
 
 use ballast_e2e::plain::Plain;
 use ballast_e2e::wait::until_true;
 
-/// From `before` nodes to `after`, as the guide has it.
+/// Grows the cluster from `before` nodes to `after`, following the guide.
 fn grow(plain: &mut Plain, before: usize, after: usize) {
     plain.describe(after);
     for node in before + 1..=after {
@@ -43,7 +44,7 @@ fn a_cluster_grows_from_one_node_to_three_and_five() {
 #[test]
 fn nodes_that_were_dropped_from_the_files_get_no_new_volume() {
     let mut plain = Plain::running("dropped", 5);
-    // The others are emptier, and would be chosen.
+    // Put data on nodes 1 to 3, so that placement would prefer the emptier nodes 4 and 5.
     plain.say(1, "volume create first --size 64MiB --prefer 1,2,3 --wait");
     plain.io(1, "first", "write 0 32M");
     (1..=5).for_each(|node| plain.stop(node));

@@ -43,7 +43,7 @@ fn uri(cluster: &Cluster, node: u32, export: &str) -> String {
     format!("{}/{export}", cluster.node(node).nbd.trim_end_matches('/'))
 }
 
-/// Waits until a node has heard of a host's lease: another one may have granted it.
+/// Waits until a node knows of a host's lease, which another node may have granted.
 #[track_caller]
 fn wait_heard(cluster: &Cluster, node: u32, host: &str) {
     until_true(&format!("the lease of {host} on node {node}"), 20, || {
@@ -55,7 +55,7 @@ fn qemu_io(uri: &str, command: &str) -> Output {
     output("qemu-io", &["-f", "raw", "-c", command, uri])
 }
 
-/// A client that stays connected and does what it is told.
+/// A client that stays connected and runs commands on request.
 struct Writer {
     process: Running,
     answers: String,
@@ -82,11 +82,11 @@ impl Writer {
     }
 }
 
-/// A development cluster lets in whoever connects. That is no lease, and is shown all the same.
+/// A development cluster admits clients without a lease, and still lists them as writers.
 #[test]
 fn a_client_without_a_lease_is_shown_with_the_volume() {
     let cluster = small("leases-none");
-    // What node 3 tells is what the leader said last, and the hosts of leases that it has heard of.
+    // Node 3 may lag: it reports the leader's last update and the leases that it knows of.
     let writers = |expected: Value| {
         let mut last = Value::Null;
         let seen = within(20, || {
@@ -102,12 +102,12 @@ fn a_client_without_a_lease_is_shown_with_the_volume() {
     client.tell("write -P 0x11 0 4k", "wrote 4096/4096");
     let _reader = Connection::open(&uri(&cluster, 1, "demo@ro")).expect("it may read");
     let unleased = serde_json::json!([{ "node": 2, "epoch": null, "host": null }]);
-    // Readers are in no list.
+    // Readers are not listed.
     writers(unleased);
     let list = cluster.ballastctl(1, &["lease", "list"]);
     assert_eq!(list.lines().count(), 1, "a header and no lease: {list}");
 
-    // A lease puts it out.
+    // Granting a lease fences the unleased client.
     let (epoch, export) = acquire(&cluster, 1, &["--host", "host-1"]);
     client.tell("write -P 0x33 0 4k", "failed");
     writers(serde_json::json!([]));
@@ -146,7 +146,7 @@ fn a_lease_is_granted_kept_taken_by_force_and_released() {
     let (newer, new_export) = acquire(&cluster, 3, &by_force);
     assert!(newer > epoch, "{newer} after {epoch}");
 
-    // Whatever the old one does from here on is refused, and the new one works at once.
+    // From here on the old holder is fenced, and the new holder can write at once.
     holder.tell("write -P 0x33 0 1M", "failed");
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x22 4k 4k", &uri(&cluster, 2, &new_export)]);
     assert!(!qemu_io(&uri(&cluster, 1, &export), "write 0 4k").status.success(), "connects again");
@@ -156,7 +156,7 @@ fn a_lease_is_granted_kept_taken_by_force_and_released() {
     }
 
     assert_refused(&cluster, &["volume", "delete", "demo", "--yes"], 1, "a volume in use");
-    // Whether there was one to release is said by what the node that is asked has heard.
+    // A node reports whether a lease was released from its own view, which may lag.
     wait_heard(&cluster, 2, "host-2");
     let late = cluster.ballastctl(1, &["lease", "release", "demo", "--host", "host-1"]);
     assert_eq!(late, "not there: nothing to release\n");
@@ -201,10 +201,10 @@ fn content(
     content_under(cluster, volume, content, fs_type, 0).expect("it answers")
 }
 
-/// What a caller knew is named in its requests: one that is carried out after its caller gave it up must
-/// not undo what came later.
+/// Requests carry the lease revision that their caller saw, so that an abandoned request that runs
+/// late cannot undo a later change.
 #[test]
-fn a_late_request_is_refused_by_what_its_caller_saw() {
+fn a_request_with_a_stale_lease_revision_is_refused() {
     let cluster = small("leases-late");
     let seen = || {
         let request = || api::GetVolumeRequest { volume: "demo".into(), fresh: true };
@@ -245,7 +245,7 @@ fn a_late_request_is_refused_by_what_its_caller_saw() {
 
     let held_by_second = seen();
     assert_eq!(release_late("host-2", held_by_second), Ok(true));
-    // The release itself is such a step: what was asked before it is late now.
+    // The release also advances the revision, so earlier requests are stale now.
     assert_eq!(acquire_late("host-2", held_by_second), Err(aborted));
     assert_eq!(acquire_late("host-2", seen()), Ok(()));
 }
@@ -270,7 +270,7 @@ fn content_under(
 
 /// never-format-data, when two hosts format in turn.
 #[test]
-fn a_host_without_its_lease_can_not_say_what_a_volume_holds() {
+fn a_host_without_its_lease_cannot_set_volume_content() {
     use VolumeContent::*;
     let cluster = small("content-fenced");
     let say = |content, epoch| {
@@ -287,7 +287,7 @@ fn a_host_without_its_lease_can_not_say_what_a_volume_holds() {
     assert_eq!(say(Filesystem, second), Ok((false, Filesystem, false)));
 }
 
-/// never-format-data: only what its own formatter wrote is formatted again.
+/// never-format-data: a volume is reformatted only if nothing but the formatter wrote to it.
 #[test]
 fn what_another_host_wrote_to_a_volume_that_was_being_formatted_is_kept() {
     use VolumeContent::*;
@@ -315,8 +315,8 @@ fn what_another_host_wrote_to_a_volume_that_was_being_formatted_is_kept() {
     assert_eq!(say(Formatting, fourth), Ok((true, Raw, true)), "it holds data");
 }
 
-/// Several hosts force the lease over at the same moment, through these nodes. Returns what each was
-/// told: its epoch, or that its lease was taken away again.
+/// Several hosts force the lease at once, through `nodes`. Returns each host's epoch, or `None` if
+/// its reply said that the lease was already taken away.
 #[track_caller]
 fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, Option<u64>)> {
     let force = |number: usize, node: u32| {
@@ -340,8 +340,8 @@ fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, O
     })
 }
 
-/// Who was let in last was told so, and nobody else can use what he was told. That a loser is not
-/// told at all that he has it is held by the simulator's script of the same name.
+/// The last host granted the lease receives its epoch, and no other host's epoch works. The
+/// test in `sim/tests/leases.rs` checks that a loser is never told that it holds the lease.
 #[test]
 fn of_several_that_force_a_lease_at_once_the_last_one_has_it() {
     let cluster = small("leases-raced");
@@ -352,7 +352,7 @@ fn of_several_that_force_a_lease_at_once_the_last_one_has_it() {
     for (round, nodes) in (0..).zip(&rounds) {
         let mut told = force_at_once(&cluster, round, nodes);
         lost += told.iter().filter(|(_, epoch)| epoch.is_none()).count();
-        // Asked of the cluster group: a list is what one node has heard.
+        // An acquire goes to the cluster group, whereas a list shows only one node's view.
         let late = ctl(&cluster, &["lease", "acquire", "demo", "--host", "late"]);
         let refusal = String::from_utf8_lossy(&late.stderr).into_owned();
         told.sort_by_key(|(_, epoch)| *epoch);
@@ -386,7 +386,7 @@ fn never_format_data_goes_by_the_volumes_own_record() {
     assert_eq!(content(&cluster, "demo", Formatting, "ext4"), (true, Filesystem, true));
     assert_eq!(content(&cluster, "demo", Raw, ""), (true, Filesystem, true));
 
-    // Written without a record: nobody knows what it is, so nobody formats it.
+    // A volume written without a content record holds unknown data, and must not be formatted.
     cluster.ballastctl(1, &["volume", "create", "old", "--size", "16MiB", "--wait"]);
     let old = cluster.uri(1).replace("demo", "old");
     run("qemu-io", &["-f", "raw", "-c", "write 1M 4k", &old]);

@@ -1,6 +1,6 @@
-//! Real processes, real clients: one file for what is tried.
+//! End-to-end tests with real processes and clients, one module per topic.
 //!
-//! One program: each further one would build and link all that is tested again.
+//! They share one binary, because each extra binary would build and link everything again.
 
 mod administration;
 mod bad_input;

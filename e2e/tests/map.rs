@@ -20,7 +20,7 @@ use crate::csi_driver::{Csi, block};
 const MAP: &str = "volume map demo --nbd fuse";
 const UNMAP: &str = "volume unmap demo";
 
-/// A host, as far as mappings go: a folder for them. All have the name of this machine.
+/// A simulated host: just a state folder for mappings. All hosts share this machine's name.
 struct Host {
     home: Scratch,
     endpoints: String,
@@ -32,7 +32,7 @@ impl Host {
         Host { home: Scratch::new(&format!("map-host-{name}")), endpoints: endpoints.join(",") }
     }
 
-    /// Runs ballastctl behind these words of `env`.
+    /// Runs ballastctl under `env`, with `before` in front of it on the command line.
     fn output(&self, before: &[&str], line: &str) -> Output {
         let state = format!("BALLAST_MAP_DIR={}", self.home.file("state"));
         let program = scratch::program("ballastctl").display().to_string();
@@ -80,7 +80,7 @@ impl Host {
         found.expect(subcommand)
     }
 
-    /// Leaves what a reboot does: files.
+    /// Simulates a reboot: only files remain.
     fn lose_power(&self) {
         process::with_argument_below(self.home.path()).into_iter().for_each(process::kill_and_wait);
         let listed = run("losetup", &["-nO", "NAME,BACK-FILE"]);
@@ -185,7 +185,7 @@ fn link_log(host: &Host) -> String {
 }
 
 #[test]
-fn twice_is_harmless_and_a_device_in_use_stays() {
+fn map_and_unmap_are_idempotent_and_a_device_in_use_stays() {
     let (_cluster, host) = start("twice", 1);
     let [device, second] = std::thread::scope(|scope| {
         [(); 2].map(|()| scope.spawn(|| host.done(MAP))).map(|it| it.join().expect("it is mapped"))
@@ -269,13 +269,13 @@ fn hosts_of_one_name_keep_each_other_out_and_readers_share() {
 }
 
 #[test]
-fn what_the_csi_driver_has_on_this_host_is_left_alone() {
+fn map_and_unmap_leave_the_csi_drivers_volumes_alone() {
     let csi = Csi::start("map-csi");
     let host = Host::new("csi", &csi.cluster);
     let used = csi.create("data", 16, block(Mode::SingleNodeWriter));
     csi.stage(&used).expect("it is staged");
     let pod = csi.publish(&used, "pod").expect("it is published");
-    // The lease that a driver takes which has this machine's name.
+    // Take the lease that a CSI driver with this machine's name would take.
     host.done(&format!("volume attach demo --host {}", run("uname", &["-n"]).trim()));
     let leases = host.json("lease list");
     for volume in ["data", "demo"] {
@@ -292,7 +292,7 @@ fn what_the_csi_driver_has_on_this_host_is_left_alone() {
 fn a_map_that_fails_says_why_and_leaves_nothing() {
     let (_cluster, host) = start("fails", 1);
     host.refused("volume map typo", "there is no volume \"typo\"");
-    // It must still get to the program, wherever that was built.
+    // The unprivileged user must still reach the binary, wherever it was built.
     let user =
         ["setpriv", "--reuid=65534", "--inh-caps=+dac_override", "--ambient-caps=+dac_override"];
     refusal(&host.output(&user, MAP), "run it with sudo");
@@ -340,7 +340,7 @@ fn a_full_disk_of_the_host_ends_no_link_and_keeps_no_lease() {
     let (state, filler) = (host.home.file("state"), host.home.file("state/filler"));
     run("mount", &["--mkdir", "-t", "tmpfs", "-o", "size=1m", "tmpfs", &state]);
     let device = host.done(MAP);
-    // A log has room up to the end of its last page.
+    // Truncate the logs, which could otherwise still grow to the end of their last page.
     run("find", &[&state, "-name", "*.log", "-exec", "truncate", "-s", "0", "{}", "+"]);
     fs::write(&filler, vec![1; 2 << 20]).expect_err("the disk is full");
     cluster.kill(1);
@@ -360,7 +360,7 @@ fn attach_prints_a_uri_that_opens() {
 }
 
 #[test]
-fn who_opens_the_device_during_the_flush_loses_no_write() {
+fn a_process_that_opens_the_device_during_the_flush_loses_no_write() {
     let (_cluster, host) = start("late", 1);
     let device = host.done(MAP);
     // A flush that lasts as long as this test holds a lock.
@@ -455,7 +455,7 @@ fn a_server_of_another_cluster_is_skipped() {
 }
 
 #[test]
-fn a_lease_is_not_forgotten_at_the_word_of_another_cluster() {
+fn unmap_against_another_cluster_does_not_forget_the_lease() {
     let ((mut cluster, mut host), (_foreign, other)) = (start("lender", 1), start("stranger", 1));
     let device = host.done(MAP);
     cluster.kill(1);
@@ -471,7 +471,7 @@ fn a_lease_is_not_forgotten_at_the_word_of_another_cluster() {
     host.endpoints = own;
     host.assert_nothing_left();
 
-    // Its own cluster is believed when it knows the volume no more.
+    // Unmap trusts the mapping's own cluster when that no longer knows the volume.
     host.done(MAP);
     let holder = host.mapping()["host"].as_str().expect("a name").to_owned();
     host.done(&format!("volume detach demo --host {holder}"));

@@ -1,4 +1,4 @@
-//! Many clients with deep queues share what a node has for requests.
+//! Many clients with deep queues share a node's request memory.
 
 use std::fs;
 use std::process::{Child, Command, Stdio};
@@ -7,12 +7,12 @@ use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::process::{resident_bytes, run};
 use ballast_e2e::wait;
 
-/// The least that a node of one pool may be given: one largest request.
+/// The minimum for a node with one pool: one request of the maximum size.
 const REQUESTS_MIB: u64 = 32;
-/// Each wants 32 MiB at a time: a quarter of a GiB together.
+/// Each client wants 32 MiB in flight, 256 MiB in total.
 const CLIENTS: usize = 8;
-/// What a node may grow by: what is given out, as much again in buffers that went back to the pool
-/// of idle ones, the log cache, and what the allocator keeps.
+/// Allowed memory growth: the request memory, as much again in idle pooled buffers, the log cache,
+/// and allocator overhead.
 const GROWTH: u64 = 256 * MIB;
 
 fn fio(name: &str, uri: &str, work: &str) -> Child {
@@ -57,10 +57,10 @@ fn many_deep_queues_stay_within_the_memory_for_requests() {
         assert!(client.wait().expect("it is ours").success(), "a client failed");
     }
     assert!(waiting > 1, "nobody waited: the test asked for too little");
-    // Headers of replies are counted when they are there, not before.
+    // Reply headers are counted once they exist, not reserved in advance.
     assert!(held <= (REQUESTS_MIB + 1) * MIB, "{held} bytes held");
     assert!(resident < before + GROWTH, "memory grew from {before} to {resident}");
-    // The node gives back what a request had when its answer is sent: the client may be gone by then.
+    // The node frees a request's memory after sending the reply, maybe after the client exits.
     wait::until_true("all memory is given back", 20, || {
         cluster.metric(1, "ballast_nbd_request_memory_bytes") == 0
     });

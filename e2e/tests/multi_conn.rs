@@ -1,4 +1,5 @@
-//! Several connections of one client that write: one attachment, and no request runs twice in it.
+//! A client that writes over several connections has one attachment, in which no request runs
+//! twice.
 
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::nbd::{Answer, CAN_MULTI_CONN, Connection, DISCONNECT, FLUSH, READ, WRITE};
@@ -10,7 +11,7 @@ fn small(test: &str) -> Cluster {
     Cluster::with(test, &Options { volume_mib: 64, ..Options::default() })
 }
 
-/// Lanes 0 and 1 of a session at node 1.
+/// Opens connections 0 and 1 of a session at node 1.
 #[track_caller]
 fn conns(cluster: &Cluster, session: u64) -> [Connection; 2] {
     [0, 1].map(|conn| {
@@ -40,7 +41,7 @@ fn reads(connection: &mut Connection, handle: u64, expected: &[u8]) {
 }
 
 #[test]
-fn lanes_share_an_attachment_and_may_leave() {
+fn connections_share_an_attachment_and_may_disconnect() {
     let cluster = small("lanes");
     let [mut first, mut second] = conns(&cluster, 1);
     assert_ne!(first.flags & second.flags & CAN_MULTI_CONN, 0);
@@ -51,14 +52,14 @@ fn lanes_share_an_attachment_and_may_leave() {
     second.send(DISCONNECT, 0, 0, &[]).expect("it can be sent");
     assert_eq!(second.rest().expect("closed in order"), b"");
     reads(&mut first, handle(3, 0, 1), &TWO);
-    // A lane that comes twice is a client that has begun anew, in an attachment of its own.
+    // A repeated connection index means that the client started over; it gets a new attachment.
     let [mut again, _other] = conns(&cluster, 1);
     assert_eq!(first.rest().expect("closed in order"), b"");
     does(&mut again, WRITE, handle(4, 0, 1), &ONE);
 }
 
 #[test]
-fn a_lane_that_is_lost_ends_the_session() {
+fn losing_one_connection_ends_the_session() {
     let cluster = small("lanes-lost");
     let [first, mut second] = conns(&cluster, 1);
     does(&mut second, WRITE, handle(1, 1, 1), &ONE);
@@ -72,10 +73,10 @@ fn a_lane_that_is_lost_ends_the_session() {
     assert_eq!(plain.flags & CAN_MULTI_CONN, 0);
 }
 
-/// A write is on its way on one lane; for its client that lane is dead, and it asks on the other one.
-/// Were that answered, the first copy could still land, on top of what was written since.
+/// A client considers a connection dead and resends its write in flight on the other. If the server
+/// acknowledged the resend, the first copy could still land on top of later writes.
 #[test]
-fn a_request_that_moved_to_another_lane_is_not_run_and_ends_the_session() {
+fn a_request_resent_on_another_connection_is_not_run_and_ends_the_session() {
     let cluster = small("lanes-moved");
     let [mut first, mut second] = conns(&cluster, 1);
     does(&mut second, WRITE, handle(1, 1, 1), &TWO);

@@ -8,7 +8,7 @@ use ballast_e2e::times;
 use ballast_e2e::verify::{Verify, unix_ms};
 use ballast_e2e::wait::until_true;
 
-/// The volume must go on this soon, in seconds.
+/// Seconds within which writes must resume.
 const GOES_ON: u64 = 15;
 
 /// Cuts node 3 off while it leads, or while node 2 does; the client is on node 1.

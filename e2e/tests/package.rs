@@ -1,4 +1,4 @@
-//! What is installed on hosts: the packages run where there is nothing else, and `kubectl ballast` finds a node.
+//! The packages run on an otherwise empty system, and `kubectl ballast` finds a node.
 
 use std::fs;
 use std::path::Path;
@@ -70,7 +70,7 @@ fn a_node_runs_from_the_package_alone() {
     let log = scratch.path().join("log");
     let node = ["chroot", &root, "ballastd", "run", "--config", CONFIG];
     let mut node = Running::start(&log, &node, false);
-    // It is found by its configuration.
+    // ballastctl finds the node through its configuration file.
     let status = || inside(&["ballastctl", "status", "--exit-code"]);
     until_true("the node serves", 30, || status().status.success());
     let create = ["ballastctl", "volume", "create", "db", "--size", "64MiB", "--replicas", "1"];
@@ -120,7 +120,7 @@ fn the_plugin_asks_the_best_node_that_it_reaches() {
     for pods in [
         "a,False,false\\nbest,True,true\\n",
         "a-dead,True,true\\nbest,True,true\\n",
-        // No majority: the first one's node is silent.
+        // No majority, and the first pod's node is unresponsive.
         "a,False,true\\nbest,False,false\\n",
     ] {
         assert_eq!(
@@ -137,7 +137,7 @@ fn the_plugin_asks_the_best_node_that_it_reaches() {
 }
 
 #[test]
-fn cargo_install_is_told_the_packages_that_have_the_programs() {
+fn the_documented_cargo_install_command_installs_the_programs() {
     let manifest = repository().join("Cargo.toml").display().to_string();
     let how =
         ["metadata", "--no-deps", "--offline", "--format-version=1", "--manifest-path", &manifest];

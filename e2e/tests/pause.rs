@@ -1,4 +1,4 @@
-//! A follower that hangs: neither slows the others nor makes them grow.
+//! A hung follower neither slows the other nodes nor inflates their memory.
 
 use ballast_e2e::cluster::{Cluster, MIB};
 use ballast_e2e::machine::Machine;
@@ -7,16 +7,16 @@ use ballast_e2e::times;
 use ballast_e2e::verify::{Verify, unix_ms};
 use nix::sys::signal::Signal;
 
-/// Growth of a node's memory that is allowed while a peer hangs: what may wait for one peer, and
-/// as much again for what the allocator keeps.
+/// Allowed memory growth while a peer hangs: the data queued for one peer, and as much again for
+/// allocator overhead.
 const GROWTH: u64 = 256 * MIB;
 
-/// Log that may be kept above the limit for the time that a purge takes: until the next checkpoint
-/// covers it, and until the stream to a peer that hangs is given up, half a second after the log
-/// is over its limit. A second and a half of writing, or so many bytes on a slow disk.
+/// How far the retained log may exceed its limit while a purge is pending. A purge waits for the
+/// next checkpoint, and for the stream to the hung peer to be dropped, 0.5 s after the limit is
+/// passed. The test allows 1.5 s of writes, or this many bytes on a slow disk.
 const RETAINED_BEYOND: u64 = 96 * MIB;
 
-/// What is written to.
+/// Size of the region that the load writes.
 const SPAN_MIB: u64 = 256;
 
 #[test]
@@ -37,7 +37,7 @@ fn a_stopped_follower_slows_nobody_and_catches_up() {
     let before_it = cluster.metric(1, "ballast_log_written_bytes_total");
     let written = || cluster.metric(1, "ballast_log_written_bytes_total") - before_it;
     let beyond = |written: u64| RETAINED_BEYOND.max(written * 1500 / (unix_ms() - from).max(1));
-    // On a slow machine longer: so much must be written that the log can't have kept all of it.
+    // Run longer on a slow machine, until more is written than the log can retain.
     let has_enough = || {
         let written = written();
         written > 2 * (limit + beyond(written))

@@ -1,5 +1,5 @@
-//! The clients' side of the tests, proven on servers that are known to be right, and the
-//! verifier, proven on servers that are known to lie.
+//! Validates the client side of the tests on known-good servers, and the verifier on known-bad
+//! ones.
 
 use ballast_e2e::filesystem::{self, BlockDevice, EXT4, Mounted, XFS};
 use ballast_e2e::network::{Cut, Island};
@@ -60,8 +60,8 @@ fn verifier_accepts_a_server_that_is_killed_and_keeps_its_data() {
     std::fs::File::create(&file).and_then(|file| file.set_len(64 << 20)).expect("a sparse file");
     let port = free_port();
     let mut peer = qemu_nbd(&scratch, port, &file);
-    // The kernel ends a killed process's write to the page cache between two pages, so such a
-    // server may tear what it never answered: only one page is all there or not at all.
+    // The kernel may cut a killed process's buffered write between two pages, so this server can
+    // tear unacknowledged writes. Only single-page writes are atomic.
     let options = ["--expect-zeroes", "--span-mib", "64", "--max-kib", "4"];
     let mut verify = Verify::start(&scratch, &[&peer.uri], &options);
     for _ in 0..3 {
@@ -126,7 +126,7 @@ fn a_process_on_an_island_is_cut_in_each_direction() {
         verify.progress(100, 60);
         let from = unix_ms();
         island.cut(cut, &[]);
-        // From when it is in force: nft has to get its turn.
+        // Time the cut from when it takes effect: nft may be scheduled late.
         let in_force = unix_ms();
         until_true("a cut of 500 ms", 5, || unix_ms() > in_force + 500);
         island.heal();

@@ -28,7 +28,7 @@ fn every_commit_that_returned_is_there_after_the_leader_was_killed() {
     assert_eq!(commits.wait(60), 0, "pgbench: {}", commits.said());
     assert!(!commits.said().contains("error"), "pgbench: {}", commits.said());
 
-    // The database goes down without a word, and what it finds then comes from the volume alone.
+    // Crash the database and reattach, so that it recovers from the volume alone.
     server.crash();
     mounted.unmount();
     device.detach();

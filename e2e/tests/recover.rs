@@ -1,5 +1,5 @@
-//! Two of three disks are gone for good: the cluster is taken up again from the third, and gets its
-//! replicas back on new disks.
+//! Two of three disks are lost for good: the cluster is recovered from the third, and rebuilds its
+//! replicas on new disks.
 
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +27,7 @@ fn said(output: &Output) -> String {
     text
 }
 
-/// The number that the recovery names for the node's next disk.
+/// The replacement number that `ballastd recover` printed for a node's new disk.
 fn replacement(told: &str, id: u32) -> String {
     let line = told.lines().find(|line| line.starts_with(&format!("node-{id} gets a new disk")));
     let rest = line.and_then(|line| line.split("--replacement ").nth(1)).expect("a number");
@@ -35,7 +35,7 @@ fn replacement(told: &str, id: u32) -> String {
 }
 
 #[test]
-fn a_cluster_is_taken_up_from_its_last_disk() {
+fn a_cluster_is_recovered_from_its_last_disk() {
     let options = Options { volume_mib: 64, ..Options::default() };
     let mut cluster = Cluster::with("recover", &options);
     let whole = cluster.scratch.file("whole.raw");

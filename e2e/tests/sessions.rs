@@ -1,5 +1,5 @@
-//! Sessions that end from the server's side: no answer says so, only the close. Linux's client takes
-//! each error for one of the disk, and asks again what had no answer.
+//! The server ends a session by closing it, never with an error reply. Linux's client treats every
+//! error as a disk error, but resends unanswered requests.
 
 use std::time::Instant;
 
@@ -14,7 +14,7 @@ fn small(test: &str) -> Cluster {
 
 const BLOCK: [u8; 4096] = [7; 4096];
 
-/// An answer to a write of block 0.
+/// Writes block 0 and expects success.
 #[track_caller]
 fn writes(connection: &mut Connection, handle: u64) {
     connection.send(WRITE, handle, 0, &BLOCK).expect("it can be sent");
@@ -31,7 +31,7 @@ fn a_node_that_stops_closes_and_answers_nothing_in_flight() {
     for id in [2, 3] {
         cluster.signal(id, Signal::SIGSTOP);
     }
-    // Without a quorum it stays in flight.
+    // Without a quorum this write stays in flight.
     connection.send(WRITE, 2, 0, &BLOCK).expect("it can be sent");
     cluster.signal(1, Signal::SIGTERM);
     let start = Instant::now();
@@ -59,7 +59,7 @@ fn a_holder_whose_lease_was_taken_is_closed_and_told_why_when_it_comes_back() {
     let by_force = ["--host", "host-2", "--force", "--yes", "--reason", "host-1 is cut off"];
     let second = acquire(&by_force);
     for handle in 2..6 {
-        // It may be closed before the last one is sent.
+        // The server may close the connection before the last write is sent.
         let _ = holder.send(WRITE, handle, 0, &BLOCK);
     }
     assert_eq!(holder.rest().unwrap_or_default(), b"", "no answer, no error");

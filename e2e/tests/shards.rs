@@ -1,5 +1,5 @@
-//! Nodes with several pools, each with a shard of its own: volumes of all shards are served through
-//! every node, and a further shard's pool comes, fails and goes without the others.
+//! Nodes with several pools, one shard each. Every node serves the volumes of all shards, and an
+//! additional pool can be added, fail and be replaced without affecting the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::FileExt;
@@ -17,14 +17,14 @@ use serde_json::Value;
 
 const POOL_SIZE: &str = "512MiB";
 
-/// What volumes of other shards may wait when a pool fails, in milliseconds: nothing, but that this
-/// machine does all at once.
+/// Longest stall on other shards when a pool fails, in milliseconds. Ideally zero, but all nodes
+/// share this machine.
 const UNTOUCHED_STALL_MS_MAX: u64 = 500;
 
-/// What a volume may wait whose leader's pool fails, in milliseconds: as when its node dies.
+/// Longest stall when the leader's pool fails, in milliseconds: the same as when its node dies.
 const FAILOVER_STALL_MS_MAX: u64 = 5000;
 
-/// Nodes with several pools, and volumes until every shard has one.
+/// Starts nodes with several pools, and creates volumes until every shard has one.
 fn start(test: &str, nodes: u32, pools: u32) -> (Cluster, BTreeMap<u64, String>) {
     let pools_text = pools.to_string();
     let more = ["--pools", &pools_text, "--pool-size", POOL_SIZE];
@@ -102,7 +102,7 @@ fn config_file(cluster: &Cluster, node: u32) -> PathBuf {
     cluster.data().join(format!("node-{node}/config.toml"))
 }
 
-/// Ends a node in order.
+/// Stops a node gracefully.
 fn stop(cluster: &mut Cluster, id: u32) {
     let pid = cluster.node(id).pid;
     cluster.signal(id, Signal::SIGTERM);
@@ -160,7 +160,7 @@ fn volumes_of_both_shards_are_served_through_every_node() {
             cluster.move_leader(volume, node);
         }
     }
-    // The lead was moved a moment ago: who has heard of it counts as in sync.
+    // Leadership has just moved, and a replica counts as in sync only once it has learned that.
     let mut status = Value::Null;
     let is_well = wait::within(60, || {
         status = json(&cluster, 3, &["status"]);
@@ -171,7 +171,7 @@ fn volumes_of_both_shards_are_served_through_every_node() {
 }
 
 #[test]
-fn a_further_pool_that_is_lost_ends_alone_and_is_replaced() {
+fn a_lost_second_pool_stops_only_its_shard_and_is_replaced() {
     let (mut cluster, volumes) = start("shard-lost", 3, 2);
     let mut loads =
         [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
@@ -184,7 +184,7 @@ fn a_further_pool_that_is_lost_ends_alone_and_is_replaced() {
     file.write_all_at(&[0; 1 << 20], 0).expect("writable");
     drop(file);
 
-    // Its node takes part, says what is wrong, and serves what the other shard has.
+    // The node rejoins, reports the failure, and serves the other shard's volumes.
     cluster.restart(2);
     wait::until_true("the shard's end is seen", 60, || {
         of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
@@ -209,7 +209,7 @@ fn a_further_pool_that_is_lost_ends_alone_and_is_replaced() {
     progress(&mut loads);
     cluster.wait_in_sync(&volumes[&0]);
 
-    // The other pools hold what they hold: only the one that is asked for is made.
+    // Formatting leaves the other pools alone, and creates only the requested one.
     std::fs::remove_file(&pool).expect("the pool file is there");
     let program = scratch::program("ballastd").display().to_string();
     let config = config_file(&cluster, 2).display().to_string();
@@ -224,7 +224,7 @@ fn a_further_pool_that_is_lost_ends_alone_and_is_replaced() {
     for volume in volumes.values() {
         cluster.wait_in_sync(volume);
     }
-    // The replacement counts: without it there would be no majority now.
+    // The replacement must vote: without it there would be no majority now.
     cluster.kill(3);
     progress(&mut loads);
     for one in loads {
@@ -232,7 +232,7 @@ fn a_further_pool_that_is_lost_ends_alone_and_is_replaced() {
     }
 }
 
-/// Has node 2 use its pool of shard 1 through a disk that can fail.
+/// Moves node 2's pool of shard 1 onto a disk that can fail.
 fn on_failing_disk(cluster: &mut Cluster) -> FailingDisk {
     stop(cluster, 2);
     let pool = pool_file(cluster, 2, 1);
@@ -244,7 +244,7 @@ fn on_failing_disk(cluster: &mut Cluster) -> FailingDisk {
     disk
 }
 
-/// Changes where node 2's configuration has its pool of shard 1.
+/// Changes the path of shard 1's pool in node 2's configuration.
 fn put_pool_1_at(cluster: &Cluster, from: &str, to: &str) {
     let config = config_file(cluster, 2);
     let text = std::fs::read_to_string(&config).expect("a file can be read");
@@ -254,7 +254,7 @@ fn put_pool_1_at(cluster: &Cluster, from: &str, to: &str) {
 }
 
 #[test]
-fn a_further_pool_that_fails_while_it_serves_ends_alone_and_is_replaced() {
+fn a_second_pool_failing_under_load_stops_only_its_shard_and_is_replaced() {
     let (mut cluster, volumes) = start("shard-fails", 3, 2);
     let disk = on_failing_disk(&mut cluster);
     volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
@@ -262,7 +262,7 @@ fn a_further_pool_that_fails_while_it_serves_ends_alone_and_is_replaced() {
         [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
     let progress = |loads: &mut [Verify; 2]| loads.iter_mut().for_each(|one| one.progress(200, 60));
     progress(&mut loads);
-    // The worst case: what fails is what the others wait for.
+    // The worst case: the failing pool holds the leader.
     cluster.move_leader(&volumes[&1], 2);
     progress(&mut loads);
     let node = cluster.node(2);
@@ -300,7 +300,7 @@ fn a_further_pool_that_fails_while_it_serves_ends_alone_and_is_replaced() {
     drop(disk);
     volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
     assert!(loads.iter().all(|one| one.lost.is_empty()), "a client's connection broke");
-    // The replacement counts: without it there would be no majority now.
+    // The replacement must vote: without it there would be no majority now.
     cluster.kill(3);
     progress(&mut loads);
     let reports = loads.map(Verify::finish);
@@ -326,7 +326,7 @@ fn pools_in_another_order_are_refused_and_nothing_is_lost() {
         std::fs::write(&config, right.replace(line, pools)).expect("a file can be written");
     };
     stop(&mut cluster, 1);
-    // Only a first pool can be the first.
+    // Only shard 0's pool may be listed first.
     order("pools = [\"pool-1\", \"pool\", \"pool-2\"]");
     let program = scratch::program("ballastd").display().to_string();
     let run_it = ["20", &program, "run", "--config", &config.display().to_string()];
@@ -334,7 +334,7 @@ fn pools_in_another_order_are_refused_and_nothing_is_lost() {
     let text = [&refused.stdout[..], &refused.stderr[..]].concat();
     let text = String::from_utf8_lossy(&text).into_owned();
     assert!(refused.status.code() == Some(1) && text.contains("in their order"), "{text}");
-    // Of further ones the cluster knows which is which.
+    // The cluster detects when the other pools are swapped.
     order("pools = [\"pool\", \"pool-2\", \"pool-1\"]");
     cluster.restart(1);
     wait::until_true("both are refused", 60, || {

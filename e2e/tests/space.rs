@@ -1,5 +1,5 @@
-//! Full pools and overwriting: what adds blocks is held before anything is lost, what overwrites goes on, freed
-//! space is used again.
+//! Full pools: writes that allocate blocks are held before any data is lost, overwrites continue,
+//! and freed space is reused.
 
 use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::process::{output, run};
@@ -12,7 +12,7 @@ fn small_pools(volume_mib: u64, pool_mib: u64) -> Options {
     Options { nodes: 3, volume_mib, more }
 }
 
-/// Seconds in which a run of 8 MiB is written where there is room.
+/// Seconds that an 8 MiB write may take when there is space.
 const IN_TIME: &str = "20";
 
 /// Writes to a volume in runs of 8 MiB until one is held; returns how many were taken.
@@ -31,7 +31,7 @@ fn fill_from(uri: &str, first: u64, runs: u64) -> u64 {
     runs
 }
 
-/// A volume on all nodes that grows: what a full pool must hold.
+/// A volume on all nodes whose writes allocate new blocks, so a full pool must hold them.
 struct Growing {
     uri: String,
 }
@@ -44,7 +44,7 @@ impl Growing {
         Growing { uri: cluster.uri(1).replace("/demo", "/growing") }
     }
 
-    /// Grows by up to 96 MiB from run `first` on, which must not all be taken.
+    /// Writes up to 96 MiB from run `first`, and asserts that a write is held.
     #[track_caller]
     fn held(&self, cluster: &Cluster, first: u64) {
         let before = cluster.ballastctl(1, &["pool", "list"]);
@@ -74,12 +74,12 @@ fn a_full_pool_holds_writes_loses_nothing_and_recovers() {
     let filled = fill(&filler, 128);
     assert!((8..128).contains(&filled), "{filled} runs of 8 MiB went into a pool of 512 MiB");
     growing.held(&cluster, 0);
-    // Reads and overwriting go on.
+    // Reads and overwrites still work.
     run("qemu-io", &["-f", "raw", "-c", "read -P 0x77 0 8M", &filler]);
     assert_eq!(fill(&filler, filled.min(8)), filled.min(8), "a full pool takes what overwrites");
     assert!(cluster.is_ready(1), "a full pool does not make a node unready");
 
-    // Trims work, and make room.
+    // Trims work and free space.
     let half = format!("discard 0 {}M", filled * 4);
     run("qemu-io", &["-f", "raw", "-d", "unmap", "-c", &half, &filler]);
     growing.taken(16);
@@ -95,8 +95,8 @@ fn a_full_pool_holds_writes_loses_nothing_and_recovers() {
     cluster.assert_replicas_are_equal();
 }
 
-/// Fills the pools of these nodes, each by a volume with its one replica there. Answers the volumes
-/// and their nodes.
+/// Fills each node's pool with a single-replica volume. Returns each volume's name, node and number
+/// of runs written.
 fn fill_nodes(cluster: &Cluster, nodes: &[u32]) -> Vec<(String, u32, u64)> {
     let fill_node = |&node: &u32| {
         let (name, prefer) = (format!("filler-{node}"), node.to_string());
@@ -112,8 +112,8 @@ fn fill_nodes(cluster: &Cluster, nodes: &[u32]) -> Vec<(String, u32, u64)> {
     nodes.iter().map(fill_node).collect()
 }
 
-/// With these nodes full, among them the leader or not: writes that add to a volume with replicas
-/// on all nodes are held, reads go on, nothing is lost; trims and deletes make room.
+/// Fills `nodes`, including the leader if `leads`. Checks that allocating writes to a volume on all
+/// nodes are held, reads work, nothing is lost, and trims and deletes free space.
 fn full_nodes(test: &str, nodes: &[u32], leads: bool) {
     let cluster = Cluster::with(test, &small_pools(64, 512));
     let load = ["--expect-zeroes", "--span-mib", "32", "--allow-no-space"];
@@ -123,7 +123,7 @@ fn full_nodes(test: &str, nodes: &[u32], leads: bool) {
     let full = fill_nodes(&cluster, nodes);
     let is_full = |node: u32| full.iter().any(|(_, taken, _)| *taken == node);
     let leader = (1..=3).find(|node| is_full(*node) == leads).expect("some of both");
-    // The lead follows who writes.
+    // Leadership follows the writer.
     growing.uri = cluster.uri(leader).replace("/demo", "/growing");
     growing.held(&cluster, 0);
     for (name, node, runs) in &full {
@@ -168,7 +168,8 @@ fn a_volume_overwritten_twenty_times_stays_within_its_pool() {
     let cluster = Cluster::with("overwrite", &small_pools(64, 512));
     let load = ["--expect-zeroes", "--span-mib", "64", "--reads", "5", "--zeroes", "1"];
     let mut verify = Verify::start(&cluster.scratch, &[&cluster.uri(1)], &load);
-    // 34 KiB is the mean of sizes from 4 to 64 KiB; a quarter more, for zeroes and reads among them.
+    // 34 KiB is the mean of sizes from 4 to 64 KiB; a quarter more, for zeroes and reads among
+    // them.
     verify.progress(25 * 64 * MIB / (34 << 10), 600);
     let report = verify.finish();
     report.assert_ok();

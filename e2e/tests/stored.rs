@@ -1,20 +1,20 @@
-//! What users stored with an earlier program opens whole, and goes on.
+//! Data stored by an earlier version opens intact and stays usable.
 //!
-//! Each archive in `e2e/tests/stored` is the folder of a cluster of three nodes as an earlier program
-//! left it: overwritten and trimmed until the cleaner had moved blocks, started
-//! twice, a volume grown, one leased. It is never made anew. A new level of the format adds one of its own.
+//! Each archive in `e2e/tests/stored` is the folder of a three-node cluster as an earlier version
+//! left it: overwritten and trimmed until the cleaner had moved blocks, started twice, one volume
+//! grown, one leased. Archives are never regenerated; each new format level adds its own.
 //!
 //! - `v1-*`: commit 45525cc, the first of disk format 1.
-//! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB on a 512-byte border of `two`,
-//!   is one entry of 257 blocks that no checkpoint covers.
+//! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB at a 512-byte
+//!   boundary of `two`, is one entry of 257 blocks that no checkpoint covers.
 
 use ballast_api::v1 as api;
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::process::run;
 use ballast_e2e::scratch::Scratch;
 
-/// A line for each volume that was stored: its name, its size, and who has leased it or, where nobody has,
-/// what all its replicas hold.
+/// One line per stored volume: name, size, and lease holder or, if unleased, the checksum of all
+/// its replicas.
 fn stored_in(cluster: &Cluster) -> String {
     let list = cluster.ask(1, async |it| it.list_volumes(api::ListVolumesRequest::default()).await);
     let mut volumes = list.expect("node 1 answers").expect("with a list").into_inner().volumes;
@@ -32,7 +32,7 @@ fn opens_whole_and_goes_on(name: &str, expected: &str) {
     let scratch = Scratch::new(name);
     let archive = format!("{}/tests/stored/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     run("tar", &["-C", &scratch.file(""), "-xJf", &archive]);
-    // The volume that this makes shows that new ones find room, too.
+    // Starting creates `demo`, which shows that new volumes find space too.
     let options = Options { volume_mib: 4, ..Options::default() };
     let mut cluster = Cluster::on(scratch, &options);
     assert_eq!(stored_in(&cluster), expected, "what was stored");

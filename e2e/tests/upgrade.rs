@@ -1,8 +1,8 @@
-//! A cluster is updated node by node under load, from the first program of disk format 1: there, back, there
-//! again. Then its feature level rises, and the old program is refused.
+//! A rolling upgrade under load from the first version of disk format 1, a rollback, and another
+//! upgrade. Then the feature level rises, and the old version is refused.
 //!
-//! That program lies beside the stored clusters (`e2e/tests/stored`), stripped and packed, as it was built for
-//! them: a clone may be too shallow to have its commit, and building it would cost more than the test.
+//! `e2e/tests/stored` holds the old binary, stripped and compressed, as built for the stored
+//! clusters: a shallow clone may lack its commit, and building it would cost more than the test.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -27,7 +27,7 @@ fn old_program(scratch: &Scratch) -> PathBuf {
     path
 }
 
-/// Puts every node on a program, one after the other, each when the one before is in sync.
+/// Switches each node to `program` in turn, waiting for it to catch up before the next.
 fn update(cluster: &mut Cluster, load: &mut Verify, program: &Path) {
     for node in 1..=3 {
         load.progress(BETWEEN, 60);
@@ -38,7 +38,7 @@ fn update(cluster: &mut Cluster, load: &mut Verify, program: &Path) {
     load.progress(BETWEEN, 60);
 }
 
-/// What `ballastctl` prints and says when a node does not do what it is asked for.
+/// Runs a `ballastctl` command that must fail, and returns its stdout and stderr.
 fn refusal(cluster: &Cluster, node: u32, arguments: &[&str]) -> (String, String) {
     let program = scratch::program("ballastctl").display().to_string();
     let grpc = cluster.node(node).grpc;
@@ -49,7 +49,7 @@ fn refusal(cluster: &Cluster, node: u32, arguments: &[&str]) -> (String, String)
 }
 
 #[test]
-fn from_the_first_program_and_back_until_the_level_rises() {
+fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
     let scratch = Scratch::new("upgrade");
     let (old, new) = (old_program(&scratch), scratch::program("ballastd"));
     let options = Options { volume_mib: 128, ..Options::default() };

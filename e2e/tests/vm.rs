@@ -1,5 +1,6 @@
-//! The CSI driver with a real kernel's NBD client: the node's service in a guest with Debian's kernel
-//! (`ballast_e2e::vm`), three nodes and the controller on this host. And what else wants such a kernel.
+//! Tests that need a real kernel, mainly the CSI driver with the kernel's NBD client. The Node
+//! service runs in a Debian guest (`ballast_e2e::vm`); three nodes and the controller run on this
+//! host.
 
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, Way, Writer};
@@ -69,7 +70,8 @@ fn a_raw_device_is_written_and_grown() {
     assert_eq!(host.expand(&used, 96, &device), 96 * MIB);
     assert_eq!(size(), (96 * MIB).to_string());
     assert_eq!(host.connections(), first);
-    // As an earlier version left it: then only a new connection tells what its server takes.
+    // Remove the server from the record, as earlier versions wrote it. Only a new connection then
+    // reveals the size that the server accepts.
     host.run(&format!("sed -i 3d {}/attach/{}", host.file("state"), used.volume.volume_id));
     assert_eq!(host.expand(&used, 128, &device), 128 * MIB);
     assert_eq!(size(), (128 * MIB).to_string());
@@ -81,7 +83,7 @@ fn a_raw_device_is_written_and_grown() {
     host.end();
 }
 
-/// One that was made on a disk with sectors of 512 bytes, and came here as an image.
+/// The file system is an image copied from a disk with 512-byte sectors.
 #[test]
 fn a_file_system_made_for_smaller_sectors_is_mounted() {
     let host = InGuest::start("vm-sectors");
@@ -106,7 +108,7 @@ fn a_file_system_made_for_smaller_sectors_is_mounted() {
     host.end();
 }
 
-/// A mounted file system with a writer in it.
+/// Creates an ext4 volume and publishes it to a pod in the guest.
 #[track_caller]
 fn mounted_in_guest(host: &InGuest) -> Used {
     let used = host.create("data", 64, mounted(Mode::SingleNodeWriter, "ext4"));
@@ -122,14 +124,14 @@ fn take_down(host: InGuest, used: &Used) {
     host.end();
 }
 
-/// Of several devices at once, which the watcher repairs together.
+/// Several devices lose their server at once, and the watcher repairs them together.
 #[test]
 fn the_loss_of_the_serving_node_is_a_stall_and_no_error() {
     let mut host = InGuest::start("vm-loss");
     let names = ["data", "more", "most"];
     let all = names.map(|name| host.create(name, 64, mounted(Mode::SingleNodeWriter, "ext4")));
     for signal in [Signal::SIGKILL, Signal::SIGTERM] {
-        // Anew, at the first of the nodes: a repair goes to whichever opens the export in time.
+        // Restage so that all use the first node: a repair picks any node that responds in time.
         for (used, name) in all.iter().zip(names) {
             host.stage(used).expect("it is staged");
             host.publish(used, name).expect("it is published");
@@ -144,8 +146,8 @@ fn the_loss_of_the_serving_node_is_a_stall_and_no_error() {
     host.end();
 }
 
-/// The node that serves these volumes, published by their names, ends by a signal, under a writer in
-/// each, and comes back.
+/// Sends `signal` to the node that serves these volumes while each has a writer, then restarts it.
+/// Each volume must be published under its own name.
 #[track_caller]
 fn loses_its_node(host: &mut InGuest, names: &[&str], signal: Signal) {
     let start = |name: &&str| Writer::start(host, &host.file(name));
@@ -164,9 +166,9 @@ fn loses_its_node(host: &mut InGuest, names: &[&str], signal: Signal) {
     names.iter().for_each(|name| host.cluster.wait_in_sync(name));
 }
 
-/// Where only the kernel's client comes by, and around it: what is attached and kept must agree.
+/// Kills the driver at and around the kernel-only steps: devices and records must stay consistent.
 #[test]
-fn a_driver_killed_at_the_kernels_steps_goes_on_where_it_was() {
+fn a_driver_killed_at_the_kernels_steps_resumes_after_a_restart() {
     let mut host = InGuest::start("vm-steps");
     let rounds = [
         [Step::ConnectionKept, Step::SizeTold, Step::Unmounted],
@@ -181,7 +183,7 @@ fn a_driver_killed_at_the_kernels_steps_goes_on_where_it_was() {
         host.stage(&used).expect("it is staged");
         let target = host.publish(&used, "data").expect("it is published");
         if staging == Step::KernelConnected {
-            // Who repairs it knows what the one knew that connected it.
+            // The new driver must know enough to repair a device that its predecessor connected.
             loses_its_node(&mut host, &["data"], Signal::SIGKILL);
         }
         host.run(&format!("dd if=/dev/urandom of={target}/kept bs=1M count=4 conv=fsync"));
@@ -200,7 +202,7 @@ fn a_driver_killed_at_the_kernels_steps_goes_on_where_it_was() {
     host.end();
 }
 
-/// As on a pool that is throttled, or written to by many: what is under way takes longer than any failover.
+/// As on a throttled or busy pool, the requests in flight take longer than any failover.
 #[test]
 fn a_slow_server_is_not_taken_for_a_dead_one() {
     let way = Way { bytes_a_second: Some(256 << 10), ..Way::default() };
@@ -212,7 +214,7 @@ fn a_slow_server_is_not_taken_for_a_dead_one() {
     take_down(host, &used);
 }
 
-/// Its connections stand, and nobody answers on them.
+/// The server's connections stay open, but it sends no replies.
 #[test]
 fn a_server_that_hangs_is_left_for_another() {
     let host = InGuest::start("vm-hang");
@@ -228,7 +230,7 @@ fn a_server_that_hangs_is_left_for_another() {
 
 #[test]
 fn the_loss_of_one_connection_of_several_is_a_stall_and_no_error() {
-    // As many as the guest has processors.
+    // One connection per guest CPU.
     let way = Way { connections: Some(4), ..Way::default() };
     let host = InGuest::start_by("vm-lanes", &way);
     let used = mounted_in_guest(&host);
@@ -238,7 +240,7 @@ fn the_loss_of_one_connection_of_several_is_a_stall_and_no_error() {
         let before = host.connections();
         let (lost, _) = &before[before.len() / 2];
         host.run(&format!("ss --kill --tcp src {lost}"));
-        // A request of one that is lost must not be asked again on another of the same session.
+        // A lost connection's request must not be resent on another connection of the same session.
         until_true("a new connection in the place of all", 60, || {
             let now = host.connections();
             !now.is_empty() && !now.iter().any(|connection| before.contains(connection))
@@ -287,8 +289,8 @@ fn writes_under_a_lease_that_was_taken_away_fail_soon() {
     host.end();
 }
 
-/// A repair that waits for a silent server must not go on, under a lease that is over by then, with what
-/// has the number next.
+/// A repair that waits for a silent server must not resume, under a lease that has ended, on the
+/// next device with the same number.
 #[test]
 fn a_repair_under_way_ends_with_its_device() {
     let host = InGuest::start("vm-repair");
@@ -324,10 +326,10 @@ fn a_repair_under_way_ends_with_its_device() {
     host.end();
 }
 
-/// A pod that has a raw device still, and opens it now and then, sees errors and no other volume, whose
-/// device the kernel would give the same number.
+/// A pod that still reopens an abandoned raw device must get errors, never another volume to which
+/// the kernel would give the same device number.
 #[test]
-fn a_device_that_was_given_up_is_nobody_elses() {
+fn an_abandoned_devices_number_is_not_reused_while_published() {
     let host = InGuest::start("vm-given-up");
     let publish = |name: &str| {
         let used = host.create(name, 16, block(Mode::SingleNodeSingleWriter));
@@ -357,7 +359,7 @@ fn a_device_that_was_given_up_is_nobody_elses() {
         assert!(holds(&other, name) && !holds(&pod, name));
         others.push(used);
         if name == "second" {
-            // The next life has to know.
+            // A restarted driver must also know that the number is taken.
             host.kill_node();
             host.start_node();
         }
@@ -377,7 +379,7 @@ fn a_device_that_was_given_up_is_nobody_elses() {
     host.end();
 }
 
-/// Its lease is released and it is deleted while the host's driver is not there to hear of either.
+/// The lease is released and the volume deleted while the host's driver is down.
 #[test]
 fn writes_to_a_volume_that_was_deleted_fail_soon() {
     let host = InGuest::start("vm-deleted");
@@ -395,7 +397,7 @@ fn writes_to_a_volume_that_was_deleted_fail_soon() {
     });
     let took = start.elapsed().as_secs_f64();
     println!("the writer's error came {took:.1} s after the driver");
-    // What the driver says goes through a pipe and the guest's serial line.
+    // The driver's log arrives late, through a pipe and the guest's serial line.
     until_true("the driver's word why", 60, || {
         host.console().contains("the cluster says that the volume is deleted")
     });
@@ -404,10 +406,10 @@ fn writes_to_a_volume_that_was_deleted_fail_soon() {
     host.end();
 }
 
-/// `PF_MEMALLOC_NOIO` and `PF_LOCAL_THROTTLE` of the kernel: what an I/O flusher has.
+/// The kernel's flags for an I/O flusher: `PF_MEMALLOC_NOIO` and `PF_LOCAL_THROTTLE`.
 const FLUSHER: u64 = 0x0008_0000 | 0x0010_0000;
 
-/// As `daemon/tests/reclaim.rs`, with all rights.
+/// Like `daemon/tests/reclaim.rs`, but with all capabilities.
 #[test]
 fn a_storage_node_is_locked_in_memory_and_an_io_flusher() {
     let guest = Guest::take();
@@ -439,7 +441,7 @@ END
         line.split_whitespace().nth(1).and_then(|kib| kib.parse::<u64>().ok()).expect("in KiB")
     };
     assert!(field("VmLck") >= field("VmRSS"), "{} of {} KiB", field("VmLck"), field("VmRSS"));
-    // Ninth, and the name, which is second, may hold blanks.
+    // The flags are the ninth field. Strip the second, the name, which may contain spaces.
     let flags = "sed 's/.*) //' /proc/$(cat /var/lib/node/pid)/task/*/stat | cut -d ' ' -f 7";
     let flags: Vec<u64> = guest.run(flags).lines().flat_map(str::parse).collect();
     assert!(flags.len() > 1, "a shard has a thread of its own: {flags:?}");
@@ -449,7 +451,7 @@ END
     guest.run("kill -9 $(cat /var/lib/node/pid); rm -rf /var/lib/node");
 }
 
-/// `ballastctl` in the guest: how its command lines begin, and the one that maps `demo`.
+/// Returns the prefix of `ballastctl` commands in the guest, and the command that maps `demo`.
 fn ballastctl(host: &InGuest) -> (String, String) {
     let ((daemons, nbd), state) = (host.addresses(), host.file("state/map"));
     let ctl = format!("BALLAST_MAP_DIR={state} ballastctl --endpoint {daemons}");
@@ -457,7 +459,7 @@ fn ballastctl(host: &InGuest) -> (String, String) {
     (ctl, map)
 }
 
-/// Beside a volume of the driver: each device is repaired by its owner alone.
+/// Runs beside a CSI volume, to check that only a device's owner repairs it.
 #[test]
 fn a_mapped_volume_outlives_its_server_and_its_keeper() {
     let mut host = InGuest::start("vm-map");
@@ -499,7 +501,7 @@ fn a_mapped_volume_outlives_its_server_and_its_keeper() {
 }
 
 #[test]
-fn a_mapping_is_made_anew_after_its_lease_and_ends_without_any_server() {
+fn a_volume_is_remapped_after_losing_its_lease_and_unmapped_without_servers() {
     let mut host = InGuest::start("vm-map-ends");
     let (ctl, map) = ballastctl(&host);
     let write = |device: &str| format!("echo text | dd of={} conv=fsync,notrunc", device.trim());

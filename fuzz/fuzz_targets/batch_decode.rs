@@ -1,5 +1,4 @@
-//! A block that recovery takes for a batch header or a segment header: any bytes, with a checksum
-//! that holds.
+//! Decodes arbitrary bytes with a valid checksum as a batch header and as a segment header.
 #![no_main]
 
 use ballast_fuzz::store::{sealed_block, with_magic};
@@ -8,7 +7,7 @@ use ballast_raft_store::format::segment_header::SegmentHeader;
 use bytes::Bytes;
 use libfuzzer_sys::fuzz_target;
 
-/// Where both kinds have their checksum.
+/// Offset of the checksum in both headers.
 const CRC_AT: usize = 92;
 
 fuzz_target!(|bytes: &[u8]| {

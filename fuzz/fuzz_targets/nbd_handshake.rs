@@ -1,4 +1,4 @@
-//! Arbitrary bytes from the first one on.
+//! Feeds an NBD session arbitrary bytes from the start of the handshake.
 #![no_main]
 
 use ballast_fuzz::nbd::{Plan, run};

@@ -1,5 +1,4 @@
-//! A block that the opener takes for a superblock or a vote slot: any bytes, with a checksum that
-//! holds.
+//! Decodes arbitrary bytes with a valid checksum as a superblock and as a vote slot.
 #![no_main]
 
 use ballast_fuzz::store::{sealed_block, with_magic};
@@ -7,7 +6,7 @@ use ballast_raft_store::format::superblock::Superblock;
 use ballast_raft_store::format::vote_slot::VoteSlot;
 use libfuzzer_sys::fuzz_target;
 
-/// Where both kinds have their checksum.
+/// Offset of the checksum in both structures.
 const CRC_AT: usize = 4;
 
 fuzz_target!(|bytes: &[u8]| {

@@ -1,4 +1,4 @@
-//! What fuzz targets of several crates' inputs share. Never part of the product.
+//! Code shared by the fuzz targets. Never part of the product.
 
 #![deny(missing_docs)]
 

@@ -16,12 +16,12 @@ use bytes::{Buf, Bytes};
 /// Size of the volume in bytes: large enough for the largest request.
 pub const SIZE: u64 = 64 << 20;
 
-/// Replies may exceed the window by what is on its way when it fills: one list of exports in the
-/// handshake, and in the transmission a header, extents or words for each command.
+/// Replies may exceed the window by those pending when it fills: one export list in the handshake,
+/// and later a header, extents or an error message per command.
 const REPLIES_BYTES_MAX: usize = CONNECTION_INFLIGHT_BYTES_MAX
     + CONNECTION_INFLIGHT_COMMANDS_MAX * (8 * NBD_STATUS_EXTENTS_MAX + 4096);
 
-/// A client that chose `disk`, with structured replies and block status.
+/// The handshake of a client that chooses `disk`, with structured replies and block status.
 pub fn attached_prefix() -> Vec<u8> {
     let option = |number: u32, data: &[u8]| {
         let length = (data.len() as u32).to_be_bytes();
@@ -76,7 +76,7 @@ pub fn run(input: &[u8], plan: &mut Plan<'_>) {
     }
 }
 
-/// With nothing to feed: makes progress some other way; `false` when none is left.
+/// Makes progress without new input. Returns `false` if no work is left.
 fn settle(
     session: &mut Session,
     commands: &mut VecDeque<(CommandId, IoCommand)>,

@@ -9,7 +9,7 @@ use ballast_block::checksum::crc32;
 use ballast_node::peers::raft_codec as codec;
 use ballast_node::peers::wire::{Frame, FrameReader, HEADER_BYTES};
 
-/// Puts right checksums into the first frame of `bytes`, so that what lies behind them is reached.
+/// Fixes the checksums of the first frame in `bytes`, so that the fuzzer gets past their checks.
 pub fn seal(bytes: &mut [u8]) {
     if bytes.len() < HEADER_BYTES {
         return;
@@ -35,7 +35,7 @@ pub fn read_all(bytes: &[u8]) {
 }
 
 fn next(reader: &mut FrameReader<&[u8]>) -> Option<Frame> {
-    // Memory never makes a reader wait.
+    // Reading from memory never blocks.
     match pin!(reader.next()).poll(&mut Context::from_waker(Waker::noop())) {
         Poll::Ready(frame) => frame.ok(),
         Poll::Pending => unreachable!("memory is always ready"),

@@ -1,4 +1,4 @@
-//! Blocks of a pool whose checksum holds, so that a target gets past it.
+//! Builds pool blocks with valid checksums, so that fuzz targets get past the check.
 
 use ballast_block::BLOCK_SIZE;
 use ballast_block::checksum::crc32;
@@ -11,7 +11,7 @@ pub fn with_magic(bytes: &[u8], magic: &[u8; 4]) -> Vec<u8> {
     block
 }
 
-/// The block with a right checksum at `field`.
+/// Returns the block with a valid checksum at offset `field`.
 pub fn sealed_block(mut block: Vec<u8>, field: usize) -> Vec<u8> {
     block[field..field + 4].fill(0);
     let crc = crc32(&block);

@@ -21,11 +21,11 @@ pub enum Call {
     CreateVolume,
     /// ControllerPublishVolume.
     ControllerPublish,
-    /// NodeStageVolume, of a blank volume: with the making of the file system.
+    /// NodeStageVolume on a blank volume, which includes mkfs.
     NodeStageBlank,
     /// NodePublishVolume.
     NodePublish,
-    /// A file is made and synced: no call.
+    /// Creates and syncs a file; not a CSI call.
     WriteFile,
     /// NodeUnpublishVolume.
     NodeUnpublish,
@@ -41,7 +41,7 @@ pub enum Call {
     DeleteVolume,
 }
 
-/// In their order.
+/// All steps, in order.
 pub const CALLS: [Call; 11] = [
     Call::CreateVolume,
     Call::ControllerPublish,
@@ -56,7 +56,7 @@ pub const CALLS: [Call; 11] = [
     Call::DeleteVolume,
 ];
 
-/// One volume, and what the calls so far told of it.
+/// A volume, with the results of its calls so far.
 #[derive(Debug)]
 pub struct Volume {
     name: String,
@@ -69,7 +69,7 @@ pub struct Volume {
 }
 
 impl Volume {
-    /// That is not there yet.
+    /// Describes a volume that has not been created yet.
     pub fn new(folder: &Path, name: &str, mib: u64, fs_type: &str) -> Volume {
         let mount = MountVolume { fs_type: fs_type.to_owned(), ..Default::default() };
         let access_mode = Some(AccessMode { mode: Mode::SingleNodeWriter as i32 });
@@ -92,7 +92,7 @@ impl Volume {
     }
 }
 
-/// The driver, by one connection, as a sidecar has it.
+/// Clients for the driver. They share one connection, as in a sidecar.
 #[derive(Clone)]
 pub struct Driver {
     controller: ControllerClient<Channel>,
@@ -100,7 +100,7 @@ pub struct Driver {
 }
 
 impl Driver {
-    /// At this socket.
+    /// Connects to the driver's socket.
     pub async fn connect(socket: &Path) -> Driver {
         let address = format!("unix://{}", socket.display());
         let endpoint = Endpoint::from_shared(address).expect("a good address");
@@ -210,7 +210,7 @@ impl Driver {
     }
 }
 
-/// As a pod's first write: the volume is mounted, and writable.
+/// Imitates a pod's first write, to check that the volume is mounted and writable.
 async fn write_file(volume: &Volume) {
     let path = volume.target.join("file");
     let write = tokio::task::spawn_blocking(move || {

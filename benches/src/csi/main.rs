@@ -24,10 +24,10 @@ use calls::{CALLS, Call, Driver, Volume};
 /// The host, which is the first storage node, too.
 const HOST: &str = "node-1";
 
-/// Of each node: written to by all volumes together, with room left.
+/// Pool size per node: more than all volumes together write.
 const POOL: &str = "2GiB";
 
-/// Wanted of the command line.
+/// Command-line options.
 #[derive(Clone, Debug)]
 struct Wanted {
     folder: PathBuf,
@@ -37,22 +37,22 @@ struct Wanted {
     fs_type: String,
 }
 
-/// All volumes once, so many at a time.
+/// One pass over all volumes, `parallel` at a time.
 #[derive(Debug)]
 pub struct Run {
     parallel: usize,
     calls: Vec<Measured>,
-    /// Times of the programs that the driver ran for it, in milliseconds.
+    /// Run times of the programs that the driver started, in milliseconds.
     programs: BTreeMap<String, Vec<u64>>,
 }
 
-/// One call as one run had it, for all volumes.
+/// Timings of one call across all volumes of a run.
 #[derive(Debug)]
 pub struct Measured {
     call: Call,
     /// From the first call's beginning to the last one's end.
     wall: Duration,
-    /// CPU of the whole machine meanwhile.
+    /// CPU time that the whole machine used meanwhile.
     cpu: Duration,
     each: Vec<Duration>,
 }
@@ -100,7 +100,7 @@ fn parse() -> Result<Wanted, String> {
     Ok(wanted)
 }
 
-/// Its mounts and links go when this is dropped, however the run ended.
+/// Removes the driver's mounts and link processes on drop, however the run ended.
 struct DriverProcess {
     _process: Running,
     folder: PathBuf,
@@ -156,7 +156,7 @@ fn measure(cluster: &Cluster, wanted: &Wanted) -> Vec<Run> {
         let driver = runtime.block_on(Driver::connect(&folder.join("csi.sock")));
         let (logged, mut calls) = (log().len(), Vec::new());
         for call in CALLS {
-            // What the last step left to be written is not this one's.
+            // Do not charge this step for the previous step's dirty pages.
             run("sync", &[]);
             let (start, before) = (Instant::now(), busy());
             let each = runtime.block_on(all(&driver, &volumes, call, parallel));
@@ -169,7 +169,7 @@ fn measure(cluster: &Cluster, wanted: &Wanted) -> Vec<Run> {
     runs
 }
 
-/// What the driver's log says of programs: `program="NAME"` and `ms=NUMBER` in a line.
+/// Collects run times from the driver's log lines with `program="NAME"` and `ms=NUMBER`.
 fn programs(log: &str) -> BTreeMap<String, Vec<u64>> {
     let mut programs: BTreeMap<String, Vec<u64>> = BTreeMap::new();
     for line in log.lines() {
@@ -185,7 +185,7 @@ fn programs(log: &str) -> BTreeMap<String, Vec<u64>> {
     programs
 }
 
-/// One call for every volume, so many at a time.
+/// Makes one call for every volume, `parallel` at a time.
 async fn all(
     driver: &Driver,
     volumes: &Arc<Vec<Volume>>,
@@ -217,6 +217,6 @@ fn busy() -> Duration {
     let &[user, nice, system, _idle, _iowait, irq, softirq, _steal] = ticks.as_slice() else {
         panic!("/proc/stat: {text}")
     };
-    // Of 10 ms each, as the kernel shows them to everybody.
+    // The kernel reports ticks of 10 ms to user space.
     Duration::from_millis((user + nice + system + irq + softirq) * 10)
 }

@@ -62,7 +62,7 @@ fn csv(runs: &[Run]) -> String {
     csv
 }
 
-/// The median, what nine of ten stay within, and the longest.
+/// The median, the 90th percentile and the maximum.
 fn percentiles<T: Ord + Copy>(times: &[T]) -> [T; 3] {
     let mut times = times.to_vec();
     times.sort();

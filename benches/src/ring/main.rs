@@ -1,5 +1,5 @@
-//! Keeps our ring and tokio-uring side by side (docs/decisions/0003-ring.md), and tells what a
-//! durable write costs on a disk.
+//! Compares our ring with tokio-uring (`docs/decisions/0003-ring.md`), and measures the cost of a
+//! durable write on a disk.
 //!
 //! `ring compare FOLDER` runs both on a new file in FOLDER, interleaved, and prints medians.
 //! `ring disk FOLDER` measures durable writes by size, number in flight and state of the extents.
@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use measure::{Case, Kind, Sample};
 
-/// Bytes of the file: large enough that the writes don't fall on each other.
+/// File size: large enough that writes do not overlap.
 const FILE_BYTES: u64 = 256 << 20;
 
 const ROUNDS: usize = 7;

@@ -14,7 +14,7 @@ pub const SAMPLE: Duration = Duration::from_millis(500);
 pub enum Kind {
     /// A read.
     Read,
-    /// A write that is on stable storage at its end.
+    /// A write that is on stable storage when it completes.
     DurableWrite,
 }
 
@@ -34,14 +34,14 @@ pub struct Case {
     pub kind: Kind,
     /// Operations in flight.
     pub depth: u64,
-    /// Bytes of one.
+    /// Bytes per operation.
     pub bytes: u64,
-    /// Bytes of the file, all of them written before.
+    /// Size of the file, which was fully written beforehand.
     pub file_bytes: u64,
 }
 
 impl Case {
-    /// Offsets of one of the `depth` workers: spread over the file, never those of another.
+    /// Offsets for one of the `depth` workers. Each worker has its own part of the file.
     pub fn offsets(self, worker: u64) -> impl Iterator<Item = u64> {
         let per_worker = self.file_bytes / self.bytes / self.depth;
         // An odd stride visits places all over the worker's part.
@@ -87,7 +87,7 @@ impl Stopwatch {
         self.start.elapsed() < SAMPLE
     }
 
-    /// The sample, of so many operations with so many in flight.
+    /// Ends a sample of `operations` operations at queue depth `depth`.
     pub fn stop(&self, operations: u64, depth: u64) -> Sample {
         let (wall, cpu) = (self.start.elapsed().as_secs_f64(), cpu_time() - self.cpu);
         let operations = operations as f64;
@@ -105,7 +105,7 @@ fn cpu_time() -> Duration {
     Duration::from_micros(micros.unsigned_abs())
 }
 
-/// The medians, and the range of the latencies: other users of the machine show there.
+/// The medians, and the range of latencies, which reveals other load on the machine.
 pub fn summary(samples: Vec<Sample>) -> String {
     let latencies = || samples.iter().map(|sample| sample.latency_us);
     let (least, most) = (latencies().fold(f64::MAX, f64::min), latencies().fold(0.0, f64::max));

@@ -1,4 +1,4 @@
-//! tokio-uring 0.5 doing the same.
+//! The same workload on tokio-uring 0.5.
 
 use std::cell::Cell;
 use std::os::unix::fs::OpenOptionsExt;
@@ -11,7 +11,7 @@ use tokio_uring::fs::{File, OpenOptions};
 
 use crate::measure::{Case, Kind, Sample, Stopwatch};
 
-/// Durable by a write and then fdatasync: it has no flags per write.
+/// Follows each write with fdatasync, because tokio-uring has no per-write flags.
 pub fn run_fdatasync(path: &Path, case: Case) -> Sample {
     run(path, case, 0)
 }

@@ -1,4 +1,5 @@
-//! The control plane: etcd, API server, controllers and scheduler, in a network of their own that the nodes hang on.
+//! The control plane: etcd, API server, controllers and scheduler, in their own network namespace,
+//! to which the nodes are bridged.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -9,12 +10,12 @@ use serde_json::{Value, json};
 use super::{NODES, Place, repository, until_true};
 use crate::process::{Running, run};
 
-/// Beside the nodes' addresses in `deploy/kubernetes/config.yaml`.
+/// In the subnet of the nodes in `deploy/kubernetes/config.yaml`.
 const ADDRESS: &str = "10.0.0.100";
-/// Where pods look for the API. A single server needs nothing that spreads connections.
+/// The API's address for pods. A single server needs no load balancing.
 const SERVICE: &str = "10.96.0.1";
 
-/// Who may speak to the API, and in which group. Each name is its token, too: nobody else reaches this network.
+/// API users and their groups. Each name doubles as the token, since the network is private.
 const USERS: [(&str, &str); 3] = [
     ("admin", "system:masters"),
     ("system:kube-controller-manager", ""),
@@ -68,7 +69,7 @@ impl Control {
         ADDRESS
     }
 
-    /// How this user reaches the API: a file.
+    /// The path of this user's kubeconfig.
     pub(super) fn access_of(&self, user: &str) -> String {
         self.file(&format!("{}.kubeconfig", user.replace(':', "-")))
     }
@@ -76,7 +77,7 @@ impl Control {
     pub(super) fn kubectl(&self, arguments: &[&str]) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.network()));
-        // By the environment, which plugins inherit.
+        // Use environment variables, because plugins inherit them.
         let (programs, plugins) =
             (self.place.made.join("bin"), repository().join("deploy/package"));
         command.arg("env").args([
@@ -149,7 +150,7 @@ impl Control {
                 "--authorization-mode=Node,RBAC",
                 "--enable-admission-plugins=NodeRestriction",
                 &format!("--token-auth-file={}", self.file("tokens.csv")),
-                // It makes its certificate there.
+                // The API server generates its certificate there.
                 &format!("--cert-dir={}", self.place.folder.display()),
                 "--service-account-issuer=https://kubernetes.default.svc",
                 &format!("--service-account-key-file={key}"),

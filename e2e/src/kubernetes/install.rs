@@ -1,4 +1,4 @@
-//! Puts Ballast on the cluster and takes it off, in the ways of docs/guide/install.md.
+//! Installs and uninstalls Ballast as `docs/guide/install.md` describes.
 
 use std::fs;
 
@@ -14,7 +14,7 @@ pub const SYSTEM: &str = "ballast-system";
 /// Storage and driver on each node, and two controllers.
 const PODS: usize = 2 * NODES.len() + 2;
 
-/// Seconds until they are ready: the pause before a container is started again grows to five minutes.
+/// Seconds to wait for the pods: a container's restart backoff grows to five minutes.
 const INSTALL: u64 = 400;
 
 const STORAGE: &str = "--selector=app.kubernetes.io/name=ballastd";
@@ -44,7 +44,7 @@ impl Cluster {
             self.kubectl(&["-n", SYSTEM, "wait", done, &pod, "--timeout=120s"]);
             self.kubectl(&["-n", SYSTEM, "delete", &pod]);
         }
-        // Those that were started before there was a pool wait for longer and longer.
+        // Pods that started before their pool existed are in restart backoff.
         self.kubectl(&["-n", SYSTEM, "delete", "pod", STORAGE]);
         self.await_installed();
     }
@@ -59,7 +59,8 @@ impl Cluster {
         self.kubectl(&["delete", "-k", &path(OVERLAY), "--timeout=180s"]);
     }
 
-    /// Applies what Helm's engine makes of the chart with these further values, patched as the manifests are.
+    /// Renders the Helm chart with these extra values, patches it like the manifests, and applies
+    /// it.
     pub fn apply_chart(&self, values: &str) {
         let values = self.write("values.yaml", &(read("e2e/kubernetes/values.yaml") + values));
         let helm = build_check("./chart", "chart");
@@ -77,7 +78,7 @@ impl Cluster {
         self.kubectl(&["apply", "-k", &self.control.file("")]);
     }
 
-    /// Waits until all of Ballast's pods are ready, and it says that all is well.
+    /// Waits until all of Ballast's pods are ready and the cluster is healthy.
     #[track_caller]
     pub fn await_installed(&self) {
         let ready = "jsonpath={.items[*].status.conditions[?(@.type==\"Ready\")].status}";

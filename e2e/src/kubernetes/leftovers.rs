@@ -1,4 +1,5 @@
-//! What a cluster makes outside of its folder: network namespaces and control groups, named after the process that has it.
+//! Cleans up what a cluster creates outside its folder: network namespaces and control groups,
+//! named after the owning process.
 
 use std::fs;
 use std::path::PathBuf;
@@ -7,12 +8,12 @@ use crate::process::{self, output};
 
 const PREFIX: &str = "bk";
 
-/// What the names of this process's cluster begin with.
+/// The name prefix of this process's cluster.
 pub(super) fn own_prefix() -> String {
     format!("{PREFIX}{}", std::process::id())
 }
 
-/// Clears away what clusters left whose process was killed.
+/// Cleans up after clusters whose owning process was killed.
 pub(super) fn clear_dead() {
     let names = fs::read_dir("/run/netns").into_iter().flatten().flatten();
     for name in names.map(|it| it.file_name().to_string_lossy().into_owned()) {
@@ -24,7 +25,7 @@ pub(super) fn clear_dead() {
     }
 }
 
-/// Clears away what a cluster without processes has.
+/// Removes the namespaces and control groups of a cluster whose processes have exited.
 pub(super) fn clear(prefix: &str) {
     let names = fs::read_dir("/run/netns").into_iter().flatten().flatten();
     for name in names.map(|it| it.file_name().to_string_lossy().into_owned()) {
@@ -32,7 +33,7 @@ pub(super) fn clear(prefix: &str) {
             output("ip", &["netns", "delete", &name]);
         }
     }
-    // Containers have groups of both versions.
+    // Containers have both cgroup v1 and v2 groups.
     for group in trees().map(|tree| tree.join(prefix)).filter(|group| group.exists()) {
         let group = group.display().to_string();
         output("find", &[&group, "-depth", "-type", "d", "-exec", "rmdir", "{}", ";"]);
@@ -44,7 +45,7 @@ fn trees() -> impl Iterator<Item = PathBuf> {
     trees.map(|tree| tree.path())
 }
 
-/// The trees of control groups of version 1, each with controllers of its own.
+/// The cgroup v1 hierarchies, each with its own controllers.
 pub(super) fn group_trees() -> Vec<PathBuf> {
     let trees: Vec<PathBuf> = trees().filter(|tree| tree.join("tasks").exists()).collect();
     assert!(

@@ -15,10 +15,10 @@ use super::{NODES, Place, repository};
 use crate::process::{Running, output, run};
 use crate::wait::{until, until_true};
 
-/// Room for the claim of the PostgreSQL example. The file is sparse.
+/// Large enough for the PostgreSQL example's claim. The file is sparse.
 const DISK_BYTES: u64 = 40 << 30;
 
-/// One node. Its disk and what is below its `/var/lib` outlive its processes, as a power loss leaves them.
+/// One node. Its disk and its `/var/lib` outlive its processes, as after a power loss.
 #[derive(Debug)]
 pub struct Node {
     name: &'static str,
@@ -26,14 +26,14 @@ pub struct Node {
     number: usize,
     place: Place,
     folder: PathBuf,
-    /// How the kubelet reaches the API.
+    /// The path of the kubelet's kubeconfig.
     access: String,
     running: Mutex<Option<Processes>>,
 }
 
 #[derive(Debug)]
 struct Processes {
-    /// The first one inside, whose end is that of all others there.
+    /// The node's init process. When it exits, all other processes on the node die.
     first: u32,
     outer: Running,
     kubelet: Option<Running>,
@@ -78,7 +78,7 @@ impl Node {
             (format!("--net=/run/netns/{}", self.network()), self.folder.display().to_string());
         let own = ["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
         let command = [
-            // What a terminal sends to the test is not for the node.
+            // setsid keeps the terminal's signals to the test away from the node.
             &["nsenter", &network, "setsid", "unshare", "--propagation", "private"],
             &own[..],
             &[&script, self.name, &folder],
@@ -96,10 +96,10 @@ impl Node {
         self.start_kubelet();
     }
 
-    /// Starts the kubelet; pods ran on without it.
+    /// Starts the kubelet. Pods keep running while it is down.
     ///
     /// # Panics
-    /// When the node does not run.
+    /// When the node is not running.
     pub fn start_kubelet(&self) {
         let log = self.log("kubelet");
         let kubelet = self.place.made.join("bin/kubelet").display().to_string();
@@ -137,16 +137,17 @@ impl Node {
         output(&command[0], &words(&command[1..]))
     }
 
-    /// Kills a program of this node, in a pod or not. Those of others can't be seen from there.
+    /// Kills a program on this node, inside or outside a pod. Other nodes' processes are not
+    /// visible from there.
     ///
     /// # Panics
-    /// When it does not run.
+    /// When the program is not running.
     pub fn kill(&self, program: &str) {
         let killed = self.output(&["sh", "-c", &format!("kill -9 $(pidof {program})")]);
         assert!(killed.status.success(), "{program} on {}: {killed:?}", self.name);
     }
 
-    /// Where this machine has the node's `/var/lib`, also while the node is off.
+    /// The host path of the node's `/var/lib`, valid even while the node is off.
     pub fn var_lib(&self) -> PathBuf {
         self.folder.join("lib")
     }
@@ -156,7 +157,7 @@ impl Node {
         loop_devices_below(&format!("/var/lib/ballast-csi/{}/", self.name))
     }
 
-    /// A test that failed must not keep the node from being taken down.
+    /// Ignores poisoning: a failed test must not prevent the node's teardown.
     fn running(&self) -> MutexGuard<'_, Option<Processes>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -191,14 +192,14 @@ impl Node {
         ip(&own, format!("route add default via {}", control.address()));
         let inside = format!("--net=/run/netns/{own}");
         run("nsenter", &[&inside, "sysctl", "-qw", "net.ipv4.ip_forward=1"]);
-        // Pods reach those of other nodes, and the API, by their nodes.
+        // Route pod traffic to other nodes' pods, and to the API, through the nodes.
         ip(&control_network, format!("route replace {} via {}", pods(self.number), self.address()));
         for number in (1..=NODES.len()).filter(|&number| number != self.number) {
             ip(&own, format!("route replace {} via {}", pods(number), address_of(number)));
         }
     }
 
-    /// The control group below which the kubelet makes those of its pods.
+    /// The parent of the control groups that the kubelet creates for pods.
     fn group(&self) -> String {
         format!("{}/{}", self.place.prefix, self.name)
     }
@@ -219,7 +220,7 @@ impl Node {
         }
     }
 
-    /// A loop device by the name that `deploy/kubernetes/config.yaml` has for this node's disk.
+    /// Creates a loop device under this node's disk name in `deploy/kubernetes/config.yaml`.
     fn make_disk(&self) {
         let file = self.file("disk");
         let disk = fs::File::create(&file).expect("a file can be made");
@@ -267,7 +268,7 @@ impl Node {
             "containerRuntimeEndpoint": "unix:///run/containerd/containerd.sock",
             "cgroupDriver": "cgroupfs",
             "cgroupRoot": format!("/{}", self.group()),
-            // A minute each by default, which tests of growth and of statistics would wait for.
+            // Both default to a minute, which would slow the expansion and statistics tests.
             "syncFrequency": "15s",
             "volumeStatsAggPeriod": "15s",
             "failSwapOn": false,
@@ -275,7 +276,7 @@ impl Node {
             "makeIPTablesUtilChains": false,
             "resolvConf": self.file("resolv.conf"),
             "volumePluginDir": "/var/lib/kubelet/volume-plugins",
-            // An image that is removed can't be had again.
+            // A garbage-collected image could not be pulled again.
             "imageGCHighThresholdPercent": 100,
             "evictionHard": {"memory.available": "100Mi", "nodefs.available": "1%", "imagefs.available": "1%"},
         });
@@ -306,9 +307,10 @@ impl Drop for Node {
     }
 }
 
-/// Kills every process of these nodes at once. The devices of their volumes go, as they would with a kernel.
+/// Kills every process on these nodes at once, and removes their volumes' devices, as a real power
+/// loss would.
 pub(super) fn power_off(nodes: &[&Node]) {
-    // Their files have no names any more when the node's mounts are gone.
+    // List the devices first: their backing files lose their paths with the node's mounts.
     let devices: Vec<String> = nodes.iter().flat_map(|node| node.volume_devices()).collect();
     let running = nodes.iter().map(|node| node.running().take().expect("the node runs"));
     let running: Vec<Processes> = running.collect();
@@ -322,7 +324,7 @@ pub(super) fn power_off(nodes: &[&Node]) {
     detach(&devices);
 }
 
-/// The machine's loop devices whose file lies below this folder, as whoever made them saw it.
+/// The loop devices whose backing file is under `folder`, in their creator's mount namespace.
 pub fn loop_devices_below(folder: &str) -> Vec<String> {
     let disks = fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let below = disks.filter(|disk| {
@@ -347,7 +349,7 @@ fn address_of(number: usize) -> String {
     format!("10.0.0.{number}")
 }
 
-/// The command line that runs this one in the namespaces of a process.
+/// Wraps `command` so that it runs in the namespaces of process `first`.
 fn enter(first: u32, command: &[&str]) -> Vec<String> {
     let target = first.to_string();
     let own = ["nsenter", "--target", &target, "--mount", "--uts", "--ipc", "--net", "--pid"];
@@ -358,7 +360,7 @@ fn words(command: &[String]) -> Vec<&str> {
     command.iter().map(String::as_str).collect()
 }
 
-/// The first process inside, once it has made the node's mounts and become what it stays.
+/// The node's init process, once it has set up the mounts and executed tini.
 fn first_below(outer: u32) -> Option<u32> {
     let children = format!("/proc/{outer}/task/{outer}/children");
     let children = fs::read_to_string(children).unwrap_or_default();

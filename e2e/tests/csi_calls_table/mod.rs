@@ -8,7 +8,7 @@ use tonic::{Code, Request, Status};
 
 use crate::csi_driver::{Csi, HOST, MIB, Used};
 
-/// Seconds within which a call that another one holds up gets its turn.
+/// Seconds to keep retrying a call that another call blocks.
 const TURN: u64 = 60;
 
 /// A call.
@@ -30,9 +30,9 @@ pub enum Call {
     Release,
     /// DeleteVolume.
     Delete,
-    /// ControllerExpandVolume, to what it has.
+    /// ControllerExpandVolume, to the target size.
     Expand,
-    /// NodeExpandVolume, to what it has.
+    /// NodeExpandVolume, to the target size.
     Grow,
     /// NodeGetVolumeStats.
     Stats,
@@ -48,7 +48,7 @@ pub enum Call {
     Info,
 }
 
-/// Each step with what undoes it.
+/// Each step, paired with the call that undoes it.
 pub const LADDER: [(Call, Call); 4] = [
     (Call::Create, Call::Delete),
     (Call::Attach, Call::Release),
@@ -56,11 +56,11 @@ pub const LADDER: [(Call, Call); 4] = [
     (Call::Publish, Call::Unpublish),
 ];
 
-/// Those that change nothing.
+/// The read-only calls.
 pub const GETTERS: [Call; 6] =
     [Call::Stats, Call::Get, Call::List, Call::Validate, Call::Capacity, Call::Info];
 
-/// What a call said, as far as the next ones need it.
+/// The part of a response that later calls need.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Answer {
     /// CreateVolume.
@@ -71,26 +71,26 @@ pub enum Answer {
     Text(String),
 }
 
-/// A volume and how far its life has got.
+/// A volume and its position on the ladder.
 pub struct Abused<'a> {
     csi: &'a Csi,
     target: Target,
     level: usize,
 }
 
-/// What calls are about.
+/// The volume that the calls refer to.
 struct Target {
     name: String,
     used: Used,
-    /// What it is to have, after it was expanded.
+    /// The size to expand to.
     mib: i64,
 }
 
-/// What every volume begins with.
+/// The initial size of every volume.
 const MIB_AT_FIRST: i64 = 32;
 
 impl<'a> Abused<'a> {
-    /// Not created yet.
+    /// Describes a volume that has not been created yet.
     pub fn new(csi: &'a Csi, name: &str, capability: VolumeCapability) -> Abused<'a> {
         let staging = csi.file(&format!("{name}.staging"));
         std::fs::create_dir_all(&staging).expect("a folder can be made");
@@ -103,8 +103,8 @@ impl<'a> Abused<'a> {
         Abused { csi, target, level: 0 }
     }
 
-    /// From now on it is to be larger. A mounted ext4 grows only where the kernel lets us: the tests of
-    /// growth are elsewhere, so it stays as it is here.
+    /// Raises the target size of a raw volume. An ext4 keeps its size: the kernel may not let us
+    /// grow it while mounted, and other tests cover that.
     pub fn want_more(&mut self) {
         if matches!(
             self.target.used.capability.access_type,
@@ -114,7 +114,7 @@ impl<'a> Abused<'a> {
         }
     }
 
-    /// Goes up until so many steps are done.
+    /// Climbs until `level` steps are done.
     #[track_caller]
     pub fn climb(&mut self, level: usize) {
         while self.level < level {
@@ -122,7 +122,7 @@ impl<'a> Abused<'a> {
         }
     }
 
-    /// Goes down until no more steps than these are done.
+    /// Descends until at most `level` steps are done.
     #[track_caller]
     pub fn descend(&mut self, level: usize) {
         while self.level > level {
@@ -130,8 +130,7 @@ impl<'a> Abused<'a> {
         }
     }
 
-    /// After a call out of turn: undoes what it may have done of steps above, and does anew what it
-    /// may have undone.
+    /// Restores `level` after an out-of-order call: undoes all higher steps and redoes the others.
     #[track_caller]
     pub fn descend_to_exactly(&mut self, level: usize) {
         self.level = LADDER.len();
@@ -140,7 +139,7 @@ impl<'a> Abused<'a> {
         self.climb(level);
     }
 
-    /// After a crowd nobody knows how far it is, nor its id: all is undone.
+    /// Undoes everything after concurrent calls, which leave the volume's state and id unknown.
     #[track_caller]
     pub fn settle(&mut self) {
         self.descend_to_exactly(0);
@@ -148,7 +147,7 @@ impl<'a> Abused<'a> {
         self.descend(0);
     }
 
-    /// One call; what it tells is kept for the next ones.
+    /// Makes one call and keeps its result for later calls.
     pub fn make(&mut self, call: Call, time: Option<Duration>) -> Result<Answer, Status> {
         let answer = make(self.csi, &self.target, call, time);
         match &answer {
@@ -159,7 +158,7 @@ impl<'a> Abused<'a> {
         answer
     }
 
-    /// One call that must end well, after those that are under way.
+    /// Makes a call that must succeed, retrying while others are in progress.
     #[track_caller]
     pub fn must(&mut self, call: Call) {
         let start = std::time::Instant::now();
@@ -184,7 +183,7 @@ impl<'a> Abused<'a> {
         }
     }
 
-    /// All of these at once. Each must be answered by one of these codes, and one of them well.
+    /// Makes all `calls` at once. At least one must succeed, and each error must be in `codes`.
     #[track_caller]
     pub fn crowd(&mut self, calls: &[Call], codes: &[Code]) {
         let (csi, target) = (self.csi, &self.target);

@@ -1,14 +1,14 @@
-//! What a cluster still has of volumes that are gone.
+//! Checks that deleted volumes leave nothing in the cluster.
 
 use ballast_api::v1 as api;
 use ballast_e2e::cluster::Cluster;
 use ballast_e2e::wait::within;
 
-/// Seconds within which nodes forget what was deleted: replicas are removed, and connections found
-/// closed, behind the answer.
+/// Seconds for nodes to clean up: they remove replicas and notice closed connections only after the
+/// delete call has returned.
 const FORGET: u64 = 30;
 
-/// No volume but the cluster's own `demo` is there, no lease, no replica, no client that may write.
+/// Asserts that only `demo` remains: no other volume or replica, no lease, no writable attachment.
 /// All nodes must be up.
 #[track_caller]
 pub fn assert_cluster_is_empty(cluster: &Cluster) {

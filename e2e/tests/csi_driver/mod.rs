@@ -20,7 +20,7 @@ use ballast_e2e::wait::until_true;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Code, Status};
 
-/// The host that the driver says it is.
+/// The driver's node id.
 pub const HOST: &str = "node-1";
 /// Bytes per MiB.
 pub const MIB: i64 = 1 << 20;
@@ -39,7 +39,7 @@ pub struct Driver {
     host: &'static str,
     folder: PathBuf,
     stop_at: Option<Step>,
-    /// Where another driver serves the node, if this one does not.
+    /// The address of another driver that handles Node calls, if any.
     node: Option<String>,
 }
 
@@ -51,17 +51,17 @@ impl Deref for Csi {
     }
 }
 
-/// What ControllerPublishVolume tells.
+/// The publish context from ControllerPublishVolume.
 pub type Context = std::collections::BTreeMap<String, String>;
 
-/// A volume with the ways that an orchestrator gives it.
+/// A volume, with the arguments that an orchestrator passes for it.
 #[derive(Clone)]
 pub struct Used {
-    /// As CreateVolume told it.
+    /// From CreateVolume.
     pub volume: Volume,
     /// How it is used.
     pub capability: VolumeCapability,
-    /// As ControllerPublishVolume told it.
+    /// From ControllerPublishVolume.
     pub context: Context,
     /// Where it is staged.
     pub staging: String,
@@ -86,7 +86,7 @@ impl Csi {
         Csi::with(test, &Options { volume_mib: 16, ..Options::default() })
     }
 
-    /// Starts nodes as wanted, and the driver.
+    /// Starts nodes with the given options, and the driver.
     #[track_caller]
     pub fn with(test: &str, options: &Options) -> Csi {
         let cluster = Cluster::with(test, options);
@@ -102,7 +102,7 @@ impl Csi {
         self.driver.start(&self.cluster.nodes(), None);
     }
 
-    /// Ends the driver, dead or alive, and starts one that stops itself at this step.
+    /// Replaces the driver, running or not, with one that stops itself at `step`.
     #[track_caller]
     pub fn start_driver_stopping_at(&mut self, step: Option<Step>) {
         self.driver.process = None;
@@ -124,15 +124,15 @@ impl Csi {
 }
 
 impl Driver {
-    /// One that has not been started yet, with a folder of its own.
+    /// Describes a driver with its own folder, without starting it.
     pub fn new(scratch: &Scratch, folder: &str, mode: &'static str, host: &'static str) -> Driver {
         let folder = scratch.path().join(folder);
         std::fs::create_dir_all(&folder).expect("a folder can be made");
         Driver { process: None, mode, host, folder, stop_at: None, node: None }
     }
 
-    /// Starts it, cut off with an island if there is one, and waits until it answers. Nodes are
-    /// asked, and serve, in this order.
+    /// Starts the driver, on `island` if given, and waits until it listens. It tries `nodes` in
+    /// order, for both admin requests and NBD.
     #[track_caller]
     pub fn start(&mut self, nodes: &[Node], island: Option<&Island>) {
         let join = |texts: Vec<String>| texts.join(",");
@@ -165,7 +165,7 @@ impl Driver {
         self.node = Some(address);
     }
 
-    /// The host that it says it is on.
+    /// The driver's node id.
     pub fn host(&self) -> &'static str {
         self.host
     }
@@ -246,7 +246,7 @@ impl Driver {
         Used { volume, capability, context: Default::default(), staging }
     }
 
-    /// Asks for a volume.
+    /// Calls CreateVolume.
     pub fn ask_for(&self, name: &str, mib: i64, it: &VolumeCapability) -> Result<Volume, Status> {
         let request = CreateVolumeRequest {
             name: name.to_owned(),
@@ -364,7 +364,7 @@ impl Driver {
         self.try_expand_volume(used, mib).expect("the volume grows");
     }
 
-    /// Has a volume grow in the cluster.
+    /// Calls ControllerExpandVolume.
     pub fn try_expand_volume(&self, used: &Used, mib: i64) -> Result<i64, Status> {
         let request = ControllerExpandVolumeRequest {
             volume_id: used.volume.volume_id.clone(),
@@ -377,14 +377,14 @@ impl Driver {
         Ok(grown.capacity_bytes)
     }
 
-    /// Grows what this host has of a volume that has grown, and returns its size.
+    /// Grows this host's device and file system after the volume has grown, and returns the size.
     #[track_caller]
     pub fn expand_here(&self, used: &Used, mib: i64, path: &str) -> i64 {
         let grown = self.try_expand_here(used, mib, path);
         grown.expect("the host's device and file system grow")
     }
 
-    /// Has this host grow what it has of a volume.
+    /// Calls NodeExpandVolume.
     pub fn try_expand_here(&self, used: &Used, mib: i64, path: &str) -> Result<i64, Status> {
         let request = NodeExpandVolumeRequest {
             volume_id: used.volume.volume_id.clone(),
@@ -398,7 +398,7 @@ impl Driver {
         grown.map(|grown| grown.capacity_bytes)
     }
 
-    /// What NodeGetVolumeStats tells.
+    /// Calls NodeGetVolumeStats.
     #[track_caller]
     pub fn stats(&self, used: &Used, path: &str) -> Vec<VolumeUsage> {
         let request = NodeGetVolumeStatsRequest {
@@ -428,13 +428,13 @@ impl Driver {
     }
 }
 
-/// One per call: its connection ends with it.
+/// Each call gets its own runtime, so that its connection closes afterwards.
 fn runtime() -> tokio::runtime::Runtime {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     runtime.expect("a runtime can be made")
 }
 
-/// The request that stages.
+/// Builds the NodeStageVolume request.
 pub fn stage_request(used: &Used) -> NodeStageVolumeRequest {
     NodeStageVolumeRequest {
         volume_id: used.volume.volume_id.clone(),
@@ -453,7 +453,7 @@ pub fn bytes_of(usage: &[VolumeUsage]) -> i64 {
     found.expect("statistics in bytes").total
 }
 
-/// The kernel lets only those with CAP_SYS_RESOURCE grow a mounted ext4.
+/// Growing a mounted ext4 requires CAP_SYS_RESOURCE.
 pub fn may_grow_ext4() -> bool {
     let status = std::fs::read_to_string("/proc/self/status").expect("a process has a status");
     let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
@@ -461,7 +461,7 @@ pub fn may_grow_ext4() -> bool {
     effective.expect("a mask") & 1 << 24 != 0
 }
 
-/// The code of a refusal, or that there was none.
+/// The status code of a result; `Ok` on success.
 pub fn code<T>(answer: Result<T, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
@@ -486,7 +486,7 @@ impl Drop for Driver {
     }
 }
 
-/// Links first: without them nothing waits for a server.
+/// Kills the link processes first, so that no unmount waits for a server.
 fn clear(folder: &Path) {
     for pid in process::with_argument_below(folder) {
         process::kill_and_wait(pid);

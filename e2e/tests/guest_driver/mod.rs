@@ -1,5 +1,5 @@
-//! A cluster and the driver's controller on this host, the node's service in a guest with the kernel's
-//! NBD client, and a writer in there.
+//! Runs a cluster and the CSI controller on this host, and the Node service and a writer in a guest
+//! with the kernel's NBD client.
 
 use std::ops::Deref;
 
@@ -12,14 +12,14 @@ use ballast_e2e::{process, slow_link};
 
 use crate::csi_driver::{Driver, HOST};
 
-/// Seconds that a writer may stand still when its server is lost: until that is noticed, and Linux asks again
-/// what was under way (csi-shim/src/limits.rs), and for an emulated machine to do so.
+/// Seconds that a writer may stall when its server is lost. Covers detection, Linux resending
+/// requests in flight (`csi-shim/src/limits.rs`), and the slowness of emulation.
 const STALL: f64 = 30.0;
 
-/// What a kernel says when a request of a disk or file system failed.
+/// Matches the kernel's messages for failed disk or file system requests.
 const FAILED: &str = "I/O error|EXT4-fs error|EXT4-fs warning|XFS.*(error|orrupt)";
 
-/// A cluster, and a driver whose node is a guest. Paths mean the same here and there.
+/// A cluster, and a driver whose Node service runs in a guest. Paths are the same on both sides.
 pub struct InGuest {
     driver: Driver,
     /// The cluster.
@@ -35,7 +35,7 @@ pub struct InGuest {
 pub struct Way {
     /// `--nbd-connections`, if it is given.
     pub connections: Option<u16>,
-    /// What a connection passes towards a server, if that is bounded.
+    /// Per-connection rate limit towards the server, if any.
     pub bytes_a_second: Option<usize>,
 }
 
@@ -54,7 +54,7 @@ impl InGuest {
         InGuest::start_by(test, &Way::default())
     }
 
-    /// As [`InGuest::start`], on this way.
+    /// Like [`InGuest::start`], with the given connection settings.
     #[track_caller]
     pub fn start_by(test: &str, way: &Way) -> InGuest {
         let guest = Guest::take();
@@ -87,7 +87,7 @@ impl InGuest {
         self.start_node_stopping_at(None);
     }
 
-    /// As [`InGuest::start_node`], one that stops itself at this step.
+    /// Like [`InGuest::start_node`], but the service stops itself at `step`.
     #[track_caller]
     pub fn start_node_stopping_at(&self, step: Option<Step>) {
         let stop_at = step.map(|step| format!("export {}={step:?};", steps::STOP_AT));
@@ -96,7 +96,7 @@ impl InGuest {
         let connections = self.connections.map(|count| format!("--nbd-connections {count}"));
         let connections = connections.unwrap_or_default();
         let (state, pid) = (self.file("state"), self.file("node.pid"));
-        // Nothing that stays may keep the shell's output: the connection to it would not end.
+        // A background process that inherited the shell's output would keep the connection open.
         self.run(&format!(
             "mkdir -p {state}
             (sh -c '{stop_at} echo $$ >{pid}; exec ballast-csi --mode node --endpoint unix:///run/csi.sock \
@@ -109,7 +109,7 @@ impl InGuest {
         });
     }
 
-    /// The nodes as the guest reaches them, with commas between: for administration, and for NBD.
+    /// The nodes' admin and NBD addresses as the guest sees them, each list comma-separated.
     pub fn addresses(&self) -> (String, String) {
         let nodes = self.cluster.nodes();
         let daemons: Vec<&str> = nodes.iter().map(|node| &node.grpc[..]).collect();
@@ -129,7 +129,7 @@ impl InGuest {
         ));
     }
 
-    /// Makes a call, kills the node's service where it stops itself in it, and starts another one.
+    /// Makes a call, kills the Node service once it has stopped at `step`, and restarts it.
     #[track_caller]
     pub fn killed_at(&self, step: Step, call: impl FnOnce(&Driver) + Send) {
         self.kill_node();
@@ -166,7 +166,7 @@ impl InGuest {
         servers.filter(|(_, address)| peers.contains(address)).map(|(node, _)| *node).collect()
     }
 
-    /// The NBD connections of the guest's kernel, or driver: near ends and far ends.
+    /// The local and remote address of each NBD connection of the guest's kernel or driver.
     #[track_caller]
     pub fn connections(&self) -> Vec<(String, String)> {
         let all = self.run("ss -tnH state established | awk '{ print $3, $4 }'");
@@ -178,8 +178,8 @@ impl InGuest {
         ends
     }
 
-    /// Nothing of any volume is left, in the guest or the cluster: no mount, device, record, lease. Then the
-    /// node's service is ended, too.
+    /// Nothing of any volume is left, in the guest or the cluster: no mount, device, record, lease.
+    /// Then the node's service is ended, too.
     #[track_caller]
     pub fn end(self) {
         let looks = format!(
@@ -198,19 +198,19 @@ impl InGuest {
     }
 }
 
-/// Numbered blocks of 4 KiB, each on the disk before the next is written.
+/// Writes numbered 4 KiB blocks, syncing each before the next.
 pub struct Writer<'a> {
     host: &'a InGuest,
-    /// What it writes.
+    /// The data file.
     file: String,
     /// A line after each block, with its number and the time.
     log: String,
-    /// A file that ends it.
+    /// Creating this file stops the writer.
     stop: String,
 }
 
 impl Writer<'_> {
-    /// Starts it, for a file in this folder.
+    /// Starts writing to a file in `folder`.
     #[track_caller]
     pub fn start<'a>(host: &'a InGuest, folder: &str) -> Writer<'a> {
         let (file, log, stop) =
@@ -236,7 +236,7 @@ impl Writer<'_> {
         writer
     }
 
-    /// What it noted.
+    /// The lines of the writer's log.
     pub fn log(&self) -> Vec<String> {
         let log = self.host.run(&format!("cat {} 2>/dev/null || true", self.log));
         log.lines().map(str::to_owned).collect()
@@ -256,8 +256,8 @@ impl Writer<'_> {
         until_true("writes", 60, || self.written() >= before + 10);
     }
 
-    /// Stops it: no request has failed, it never stood still for too long, and what is on the disk is
-    /// what was written.
+    /// Stops the writer. Asserts that no request failed, no stall was too long, and the data is
+    /// intact.
     #[track_caller]
     pub fn stop(&self, what: &str) {
         self.host.run(&format!("touch {}", self.stop));

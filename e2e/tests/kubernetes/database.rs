@@ -1,4 +1,4 @@
-//! The PostgreSQL of the examples, and a client that notes which of its commits were answered.
+//! The example PostgreSQL, and a client that records its acknowledged commits.
 
 use std::path::PathBuf;
 
@@ -11,7 +11,7 @@ pub const POD: &str = "postgresql-0";
 pub struct Database<'a>(&'a Space<'a>);
 
 impl<'a> Database<'a> {
-    /// With a thousand rows.
+    /// Starts the database and inserts a thousand rows.
     pub fn start(space: &'a Space<'a>) -> Database<'a> {
         space.kubectl(&["apply", "-f", &example("postgresql.yaml")]);
         let database = Database(space);
@@ -27,7 +27,7 @@ impl<'a> Database<'a> {
         assert_eq!(self.ask("select count(*) from rows"), "1000");
     }
 
-    /// Asks the server itself: Kubernetes goes on calling a pod ready whose node has died.
+    /// Polls the server itself, because Kubernetes still reports a pod on a dead node as ready.
     #[track_caller]
     fn await_answer(&self, seconds: u64) {
         let ask = ["-n", &self.0.name, "exec", POD, "--", "pg_isready", "-U", "postgres"];
@@ -58,7 +58,7 @@ impl<'a> Database<'a> {
         commits
     }
 
-    /// Every commit that was answered is there.
+    /// Asserts that every acknowledged commit is present.
     #[track_caller]
     pub fn assert_has(&self, commits: &Commits) {
         let last = commits.last();
@@ -68,7 +68,7 @@ impl<'a> Database<'a> {
     }
 }
 
-/// The client's notes. They are on its node's own disk, until the kubelet there removes the pod.
+/// The client's commit log. It stays on the node's own disk until that kubelet removes the pod.
 pub struct Commits(PathBuf);
 
 impl Commits {
@@ -77,7 +77,7 @@ impl Commits {
         notes.lines().filter_map(|line| line.parse().ok()).max().unwrap_or(0)
     }
 
-    /// Waits until the client has gone on: so none has failed yet.
+    /// Waits for more commits, which proves that none has failed yet.
     #[track_caller]
     pub fn await_more(&self) {
         let before = self.last();

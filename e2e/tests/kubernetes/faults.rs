@@ -1,4 +1,4 @@
-//! What goes wrong below volumes in use, and what is replaced.
+//! Node failures and pod replacements while volumes are in use.
 
 use ballast_e2e::kubernetes::{NODES, SYSTEM, until_true};
 
@@ -7,10 +7,11 @@ use crate::installation::assert_space_is_told;
 use crate::space::{READY, Space, claim, on, pod};
 use crate::uses::{assert_unbroken, writer};
 
-/// Seconds for Kubernetes to call a silent node not ready: 50, and its own pace.
+/// Seconds for Kubernetes to mark a silent node not ready: 50, plus its own delays.
 const GIVEN_UP: u64 = 180;
 
-/// Seconds for it to detach a volume that no kubelet has given back: six minutes, and the pod's start.
+/// Seconds for Kubernetes to force-detach a volume that no kubelet released: six minutes, plus pod
+/// startup.
 const DETACHED_BY_FORCE: u64 = 360 + READY;
 
 fn await_readiness(space: &Space, node: &str, status: &str) {
@@ -32,8 +33,8 @@ pub fn drain(space: &Space) {
     space.cluster.kubectl(&["uncordon", &node]);
 }
 
-/// The node of a database loses power, and its pod is deleted by force, without a taint. In the six minutes that
-/// Kubernetes waits then, a volume is made and used without that node.
+/// The node of a database loses power, and its pod is deleted by force, without a taint. In the six
+/// minutes that Kubernetes waits then, a volume is made and used without that node.
 pub fn power_loss(space: &Space) {
     let database = Database::start(space);
     let (name, commits) = (database.node(), database.commit());
@@ -44,7 +45,7 @@ pub fn power_loss(space: &Space) {
     await_readiness(space, &name, "Unknown");
 
     assert_eq!(space.cluster.ballast(&["status"])["counts"]["nodes_up"], 2);
-    // Those that take their place were made without the node.
+    // Delete the capacity objects, so that new ones are computed with the node down.
     space.cluster.kubectl(&["-n", SYSTEM, "delete", "csistoragecapacities", "--all"]);
     assert_space_is_told(space);
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), pod("first", "data")]);
@@ -61,8 +62,8 @@ pub fn power_loss(space: &Space) {
     assert_eq!(space.shell("first", "dd if=/data/hello iflag=direct bs=4k status=none"), "hello");
 }
 
-/// A database moves away from a node whose kubelet is gone, once somebody says that the node is out of service. Its
-/// old server lives on, and commits for as long as it can.
+/// A database leaves a node without a kubelet once the node is tainted out of service. The old
+/// server keeps running, and commits for as long as it can.
 pub fn kubelet_gone(space: &Space) {
     let database = Database::start(space);
     let (name, commits) = (database.node(), database.commit());
@@ -84,7 +85,8 @@ pub fn kubelet_gone(space: &Space) {
     until_true("an old node without the volume", READY, || node.volume_devices().is_empty());
 }
 
-/// While a database commits, all storage nodes are killed, which is a pause; then every process of the cluster.
+/// Kills all storage nodes under a committing database, which only pauses; then kills every process
+/// of the cluster.
 pub fn all_killed(space: &Space) {
     let (cluster, database) = (space.cluster, Database::start(space));
     let commits = database.commit();
@@ -103,7 +105,7 @@ pub fn all_killed(space: &Space) {
     cluster.await_installed();
 }
 
-/// A writer goes on while the pod of each storage node is deleted in its turn.
+/// A writer keeps running while each storage node's pod is deleted in turn.
 pub fn storage_pods_replaced(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-a", writer("writes"))]);
     space.ready("writes");
@@ -117,7 +119,7 @@ pub fn storage_pods_replaced(space: &Space) {
     assert_unbroken(space, "writes");
 }
 
-/// A writer goes on while the storage nodes are updated as the guide says.
+/// A writer keeps running during the guide's rolling update of the storage nodes.
 pub fn rolling_update(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-b", writer("writes"))]);
     space.ready("writes");

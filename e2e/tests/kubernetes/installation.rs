@@ -1,4 +1,4 @@
-//! Ballast's own pods and objects: what they tell Kubernetes, what outlives them, and what must not stay.
+//! Ballast's own pods and objects: their reports to Kubernetes, reinstallation and cleanup.
 
 use ballast_e2e::kubernetes::{Cluster, NODES, SYSTEM, loop_devices_below, until_true};
 use serde_json::Value;
@@ -10,7 +10,7 @@ fn get(cluster: &Cluster, what: &[&str]) -> Value {
     serde_json::from_str(&said).expect("it is JSON")
 }
 
-/// After volumes were made, attached, grown and deleted.
+/// Checks the idle installation after volumes were created, attached, grown and deleted.
 pub fn at_rest(space: &Space) {
     let cluster = space.cluster;
     assert_space_is_told(space);
@@ -26,7 +26,7 @@ pub fn at_rest(space: &Space) {
         assert!(!line.contains("will be removed"), "a later version will not start: {line}");
     }
     let summary = get(cluster, &["--raw", "/api/v1/nodes/node-a/proxy/stats/summary"]);
-    // What the manifests request for them.
+    // The memory requests in the manifests.
     for (name, mebibytes) in [("ballastd", 2048), ("ballast-csi", 64)] {
         let containers = list(&summary["pods"]).flat_map(|pod| list(&pod["containers"]));
         let named = containers.filter(|container| container["name"] == name);
@@ -37,7 +37,8 @@ pub fn at_rest(space: &Space) {
     }
 }
 
-/// The scheduler knows of the pools' room, for each class and node, by objects that go with the controller.
+/// Asserts that the scheduler has a capacity object for each class and node, owned by the
+/// controller's Deployment.
 pub fn assert_space_is_told(space: &Space) {
     for class in ["ballast", "ballast-retain"] {
         let mut objects: Vec<Value> = Vec::new();
@@ -51,7 +52,7 @@ pub fn assert_space_is_told(space: &Space) {
         });
         for object in objects {
             assert_eq!(object["metadata"]["ownerReferences"][0]["kind"], "Deployment");
-            // Of disks of 40 GiB.
+            // The disks have 40 GiB each.
             assert!((20 << 30..40 << 30).contains(&bytes(&object["capacity"])), "{object}");
         }
     }
@@ -64,7 +65,8 @@ fn bytes(quantity: &Value) -> u64 {
     units.find_map(read).expect(text)
 }
 
-/// A volume outlives Ballast's removal: installed again by the manifests, and then by the chart, with a limit.
+/// A volume survives reinstalling Ballast: first from the manifests, then from the chart with an
+/// overcommit limit.
 pub fn installed_again(space: &Space) {
     let cluster = space.cluster;
     let visit = |node: &str| {
@@ -91,7 +93,7 @@ pub fn installed_again(space: &Space) {
     assert_eq!(space.field(&volume, ".spec.capacity.storage"), "1Gi");
 }
 
-/// The namespaces of the tests before this one took everything with them.
+/// Deleting the earlier tests' namespaces left nothing behind.
 pub fn nothing_left(space: &Space) {
     for kind in ["volumeattachments", "pv"] {
         until_true(&format!("the end of all {kind}"), 120, || {
@@ -111,6 +113,6 @@ pub fn nothing_left(space: &Space) {
         assert_eq!(mounts.status.code(), Some(1), "{name} still has {mounts:?}");
         assert_eq!(node.volume_devices(), [""; 0], "{name}");
     }
-    // By these the kubelets hold raw volumes.
+    // Kubelets hold raw volumes through these loop devices.
     assert_eq!(loop_devices_below("/var/lib/kubelet/"), [""; 0]);
 }

@@ -2,8 +2,8 @@
 //!
 //!     cargo test -p ballast-e2e --test kubernetes [NAME...]
 //!
-//! Each test has a namespace of its own, which must go with all that is in it. `BALLAST_E2E_KEEP=1` leaves the cluster
-//! running after them, until Ctrl-C, and says how to reach it.
+//! Each test has a namespace of its own, which must go with all that is in it. `BALLAST_E2E_KEEP=1`
+//! leaves the cluster running after them, until Ctrl-C, and says how to reach it.
 
 mod database;
 mod faults;
@@ -26,7 +26,7 @@ type Test = (&'static str, fn(&Space));
 /// How many of [`TOGETHER`] run at a time: they mostly wait.
 const AT_ONCE: usize = 3;
 
-/// Those that disturb no other.
+/// Tests that do not disturb each other.
 const TOGETHER: &[Test] = &[
     ("first-volume", uses::first_volume),
     ("one-pod", uses::one_pod),
@@ -42,7 +42,8 @@ const TOGETHER: &[Test] = &[
     ("wrong-classes", uses::wrong_classes),
 ];
 
-/// Afterwards, in this order, and on the main thread: a node ends with the thread that started it.
+/// Tests that run afterwards, in order. They use the main thread, because a node dies with the
+/// thread that started it.
 const ALONE: &[Test] = &[
     ("at-rest", installation::at_rest),
     ("drain", faults::drain),
@@ -57,7 +58,7 @@ const ALONE: &[Test] = &[
 
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
-    // Options of cargo's own tests are of no use here.
+    // Ignore the options of cargo's standard test harness.
     let names: Vec<&String> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
     let is_wanted = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
     let [together, alone] = [TOGETHER, ALONE].map(|tests| {
@@ -97,7 +98,7 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// Answers how many passed.
+/// Returns how many tests passed.
 fn run_together(cluster: &Cluster, tests: &[Test]) -> usize {
     let waiting = Mutex::new(tests.iter());
     let next = || waiting.lock().expect("nobody panics with it").next();
@@ -120,7 +121,7 @@ fn passes(cluster: &Cluster, (name, test): &Test) -> bool {
     ended.is_ok()
 }
 
-/// What the parts of the cluster wrote, without the nodes' gigabytes.
+/// Keeps the cluster's logs, but deletes the nodes' gigabytes of data.
 fn keep_logs(scratch: Scratch) {
     for node in NODES {
         let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 /// Seconds for a pod to be ready: Kubernetes looks at some things only once a minute.
 pub const READY: u64 = 150;
 
-/// A namespace of its own.
+/// A test's own namespace.
 pub struct Space<'a> {
     pub cluster: &'a Cluster,
     pub name: String,
@@ -18,7 +18,7 @@ impl<'a> Space<'a> {
     pub fn new(cluster: &'a Cluster, test: &str) -> Space<'a> {
         let name = format!("test-{test}");
         cluster.kubectl(&["create", "namespace", &name]);
-        // No pod is accepted without it.
+        // The API rejects pods until the default service account exists.
         cluster.kubectl(&[
             "-n",
             &name,
@@ -30,7 +30,7 @@ impl<'a> Space<'a> {
         Space { cluster, name }
     }
 
-    /// Deletes it with what is in it, as a user does who is done: nothing may be in the way.
+    /// Deletes the namespace and its contents, as a user would. Nothing may block the deletion.
     pub fn remove(&self) {
         self.cluster.kubectl(&["delete", "namespace", &self.name, "--timeout=180s"]);
     }
@@ -100,7 +100,7 @@ impl<'a> Space<'a> {
 }
 
 impl Drop for Space<'_> {
-    /// Of a test that failed: tells what happened, and makes room for the next.
+    /// After a failed test, prints diagnostics and frees its resources for the next test.
     fn drop(&mut self) {
         if std::thread::panicking() {
             let seen = self.cluster.try_kubectl(&["-n", &self.name, "get", "pods,pvc,events"]);
@@ -116,12 +116,12 @@ pub fn example(name: &str) -> String {
     repository.join("deploy/examples").join(name).display().to_string()
 }
 
-/// The elements of a list; none where it is left out.
+/// The elements of a JSON array; empty if it is absent.
 pub fn list(value: &Value) -> impl Iterator<Item = &Value> {
     value.as_array().into_iter().flatten()
 }
 
-/// A claim of the default class's kind for one node.
+/// A claim of the storage class `ballast`.
 pub fn claim(name: &str, size: &str, access: &str) -> Value {
     json!({
         "apiVersion": "v1",
@@ -154,19 +154,19 @@ pub fn pod(name: &str, claim: &str) -> Value {
     })
 }
 
-/// The pod, on this node.
+/// Pins the pod to a node.
 pub fn on(node: &str, mut pod: Value) -> Value {
     pod["spec"]["nodeSelector"] = json!({"kubernetes.io/hostname": node});
     pod
 }
 
-/// The claim, of another class.
+/// Sets the claim's storage class.
 pub fn of_class(class: &str, mut claim: Value) -> Value {
     claim["spec"]["storageClassName"] = class.into();
     claim
 }
 
-/// The claim, for a volume that there is.
+/// Binds the claim to an existing volume.
 pub fn of_volume(volume: &str, mut claim: Value) -> Value {
     claim["spec"]["volumeName"] = volume.into();
     claim

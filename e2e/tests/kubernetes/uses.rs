@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::space::{READY, Space, claim, example, of_class, of_volume, on, pod};
 
-/// docs/guide/first-volume.md, as it stands there.
+/// Follows `docs/guide/first-volume.md` to the letter.
 pub fn first_volume(space: &Space) {
     space.kubectl(&["apply", "-f", &example("first-volume.yaml")]);
     space.ready("first");
@@ -17,11 +17,11 @@ pub fn first_volume(space: &Space) {
     assert!((1..bytes).contains(&statistic(space, &node, "used_bytes")));
     let inodes = space.shell("first", "stat -f -c %c /data");
     assert_eq!(statistic(space, &node, "inodes").to_string(), inodes);
-    // Less than the 30 s that a pod is given which does not hear that it is to end.
+    // Shorter than the 30 s grace period, so a pod that ignores SIGTERM fails the test.
     space.kubectl(&["delete", "-f", &example("first-volume.yaml"), "--timeout=25s"]);
 }
 
-/// What a kubelet's metrics say of the namespace's only volume, as soon as they have it.
+/// Waits for a kubelet metric of the namespace's only volume, and returns it.
 fn statistic(space: &Space, node: &str, name: &str) -> u64 {
     let series = format!("kubelet_volume_stats_{name}{{namespace=\"{}\"", space.name);
     let mut value = None;
@@ -103,7 +103,7 @@ pub fn writer(name: &str) -> Value {
     writer
 }
 
-/// No write of [`writer`] failed, hangs or is missing. Says how long it waited at most.
+/// Asserts that no write of [`writer`] failed, hung or was lost. Prints the longest pause.
 pub fn assert_unbroken(space: &Space, pod: &str) {
     let lines = || space.shell(pod, "wc -l </data/log");
     let before = lines();
@@ -148,7 +148,7 @@ pub fn raw_device(space: &Space) {
     space.ready("node-b");
     assert_passed_on(space, "node-b", "node-b");
     assert_eq!(statistic(space, "node-b", "capacity_bytes"), 1 << 30);
-    // Or the look for them at the end would prove nothing.
+    // Otherwise the final check for leftover devices would prove nothing.
     assert!(!space.cluster.node("node-b").volume_devices().is_empty());
     assert!(!loop_devices_below("/var/lib/kubelet/").is_empty());
     space.resize("data", "900Gi");
@@ -171,7 +171,7 @@ pub fn shared_device(space: &Space) {
     assert_passed_on(space, "node-c", "node-a");
 }
 
-/// A retained volume, its claim gone, for whoever claims it next.
+/// Deletes a retained volume's claim and makes the volume available to the next claim.
 fn release(space: &Space, claim: &str) -> String {
     let volume = space.volume_of(claim);
     space.delete(&format!("pvc/{claim}"));
@@ -182,7 +182,7 @@ fn release(space: &Space, claim: &str) -> String {
     volume
 }
 
-/// From now on the volume goes with its claim.
+/// Makes Kubernetes delete the volume together with its claim.
 fn let_go(cluster: &Cluster, volume: &str) {
     let delete = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}).to_string();
     cluster.kubectl(&["patch", "pv", volume, "-p", &delete]);
@@ -252,7 +252,7 @@ pub fn wrong_access(space: &Space) {
     space.told("use volumeMode Block");
 }
 
-/// What is wrong with a class is said in words, and not as a lack of room.
+/// An invalid storage class produces its own error message, not a lack of space.
 pub fn wrong_classes(space: &Space) {
     for (name, parameter, value, reason) in [
         ("mistyped", "replica", "3", "parameter \"replica\" is unknown"),

@@ -1,4 +1,4 @@
-//! Which nodes are asked, and when the next one is.
+//! How the client fails over between endpoints.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -80,7 +80,7 @@ fn the_time_limit_is_that_of_the_command_however_many_nodes_hang() {
         hang.iter().map(|it| format!("http://{}", it.local_addr().unwrap())).collect();
     let start = Instant::now();
     let run = ballastctl(&urls.join(","), "status --timeout 2");
-    // One limit for each would be 6 s.
+    // A separate timeout per node would take 6 s.
     assert!(start.elapsed() < Duration::from_secs(5), "{:?}", start.elapsed());
     assert_eq!((run.code, run.out.as_str()), (1, ""));
     for part in ["no answer in time", "not asked any more", "time is up"] {
@@ -89,14 +89,14 @@ fn the_time_limit_is_that_of_the_command_however_many_nodes_hang() {
     assert!(urls.iter().all(|url| run.err.contains(url)), "{}", run.err);
 }
 
-/// A server that says this to whoever connects, and hangs up when it has read something.
+/// Starts a server that sends `says` to each client and hangs up after its first read.
 fn stranger(says: &'static [u8]) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}", listener.local_addr().unwrap());
     std::thread::spawn(move || {
         for stream in listener.incoming() {
             let mut stream = stream.unwrap();
-            // Whoever has gone already needs no answer.
+            // The client may have disconnected already.
             let _ = stream.write_all(says).and_then(|()| stream.read(&mut [0; 4]).map(drop));
         }
     });
@@ -104,7 +104,7 @@ fn stranger(says: &'static [u8]) -> String {
 }
 
 #[test]
-fn a_port_that_is_not_the_administrations_is_told_so() {
+fn an_endpoint_that_is_not_an_admin_port_is_diagnosed() {
     let (nbd, web) = (stranger(b"NBDMAGICIHAVEOPT\0\x03"), stranger(b"HTTP/1.1 405 No\r\n\r\n"));
     for (url, says) in [(&nbd, "an NBD server answers there"), (&web, "a web server answers there")]
     {

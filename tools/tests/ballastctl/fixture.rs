@@ -228,7 +228,7 @@ impl World {
         self.cluster.replicas_of(volume.group_id).map(replica).collect()
     }
 
-    /// A host that may write does so through node 2; a volume with this name is used without a lease.
+    /// Leased writers use node 2. The volume named "open" also has a writer without a lease.
     fn writers(&self, volume: &ballast_cluster::Volume) -> Vec<v1::Writer> {
         let may_write = volume.leases.iter().filter(|lease| !lease.read_only);
         let leased = may_write.map(|lease| v1::Writer { node: 2, epoch: lease.epoch.get() });
@@ -362,7 +362,7 @@ impl Admin for Fixture {
         Ok(Response::new(v1::CreateVolumeResponse { volume, existed: false }))
     }
 
-    /// A volume that is being created becomes ready after it was looked at.
+    /// A volume that is being created becomes ready after the first poll.
     async fn get_volume(
         &self,
         request: Request<v1::GetVolumeRequest>,
@@ -374,7 +374,7 @@ impl Admin for Fixture {
             replicas: world.replicas(&volume),
             writers: world.writers(&volume),
         };
-        // After two looks of three at this one, somebody else comes first.
+        // On "busy", a competing request advances the lease revision after two polls of three.
         if volume.name == "busy" && volume.lease_revision % 3 != 2 {
             let (host, seen_revision) = ("other".to_owned(), Some(volume.lease_revision));
             let (volume, epoch) = (volume.id, None);
@@ -571,7 +571,7 @@ impl Admin for Fixture {
         Ok(Response::new(answer))
     }
 
-    /// Asked to rise, it is held back.
+    /// Always refuses to raise the level.
     async fn cluster_level(
         &self,
         request: Request<v1::ClusterLevelRequest>,

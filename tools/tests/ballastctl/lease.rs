@@ -1,4 +1,4 @@
-//! Leases between the cluster's state and the service.
+//! Converts leases between the cluster's state and the API.
 
 use ballast_api::v1;
 use ballast_cluster::LeaseMode;
@@ -25,7 +25,7 @@ pub fn lease(volume: &ballast_cluster::Volume, it: &ballast_cluster::Lease) -> v
     shown
 }
 
-/// The mode that is asked for.
+/// Converts a requested mode from the API.
 pub fn lease_mode(mode: v1::LeaseMode) -> LeaseMode {
     match mode {
         v1::LeaseMode::Unspecified => panic!("ballastctl always names a mode"),

@@ -9,7 +9,7 @@ use std::process::{Command, Output, Stdio};
 
 use fixture::Node;
 
-/// What a run of `ballastctl` came to.
+/// The result of a `ballastctl` run.
 struct Run {
     code: i32,
     out: String,
@@ -42,8 +42,8 @@ fn failed(node: &Node, line: &str, code: i32) -> String {
     run.err
 }
 
-/// Compares with `golden/NAME`. With BALLAST_UPDATE_GOLDEN set, writes it: look at the difference
-/// before it is committed; JSON must only gain fields.
+/// Compares with `golden/NAME`, or rewrites it if BALLAST_UPDATE_GOLDEN is set. Review the diff
+/// before committing: JSON must only gain fields.
 fn assert_golden(name: &str, text: &str) {
     let path = format!("{}/tests/ballastctl/golden/{name}", env!("CARGO_MANIFEST_DIR"));
     if std::env::var_os("BALLAST_UPDATE_GOLDEN").is_some() {
@@ -235,7 +235,7 @@ fn refusals_name_the_remedy() {
 }
 
 #[test]
-fn the_level_and_what_holds_it() {
+fn cluster_level_shows_what_blocks_a_raise() {
     let node = Node::start();
     assert_golden("level.txt", &done(&node, "cluster level"));
     assert_golden("level.json", &done(&node, "cluster level -o json"));
@@ -244,7 +244,7 @@ fn the_level_and_what_holds_it() {
 }
 
 #[test]
-fn waiting_has_an_end() {
+fn create_with_wait_times_out() {
     let node = Node::never_ready();
     assert_eq!(
         failed(&node, "--timeout 1 volume create db --size 1GiB --wait", 1),

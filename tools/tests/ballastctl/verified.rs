@@ -1,8 +1,8 @@
-//! What the fixture says of a volume that is verified: in two pieces, and of one named "bad" much.
+//! The fixture's verify responses: two pieces per volume, with many findings for the volume "bad".
 
 use ballast_api::v1;
 
-/// A piece.
+/// The response for the piece at `from_bytes`.
 pub fn piece(volume: &str, size_bytes: u64, from_bytes: u64) -> v1::VerifyVolumeResponse {
     let half = size_bytes / 2;
     let next_bytes = if from_bytes < half { half } else { 0 };

@@ -26,8 +26,9 @@ Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` 
 #[derive(Debug, Parser)]
 #[command(name = "ballastctl", version, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
-    /// Nodes to ask, in turn, until one answers: http://HOST:PORT[,http://HOST:PORT...]. On a storage node it is
-    /// that node, as /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG) has it; else http://127.0.0.1:7431
+    /// Nodes to ask, in turn, until one answers: http://HOST:PORT[,http://HOST:PORT...]. On a
+    /// storage node it is that node, as /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG)
+    /// has it; else http://127.0.0.1:7431
     #[arg(
         long,
         global = true,
@@ -72,7 +73,8 @@ pub enum Format {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create, list, show, delete and resize volumes, map them on this host, attach and detach them, move their leaders
+    /// Create, list, show, delete and resize volumes, map them on this host, attach and detach
+    /// them, move their leaders
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Say which host may use a volume, and in which way

@@ -2,12 +2,12 @@
 
 use std::io::{self, BufRead, IsTerminal, Write};
 
-/// What came of asking.
+/// The outcome of a confirmation prompt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Answer {
-    /// The name was typed.
+    /// The user typed the name.
     Yes,
-    /// Something else was.
+    /// The user typed something else.
     No,
     /// There is nobody to ask: the input is not a terminal.
     Nobody,
@@ -24,7 +24,7 @@ pub fn confirm_delete(volume: &str) -> io::Result<Answer> {
     ask(volume, &mut io::stdin().lock(), &mut io::stderr())
 }
 
-/// Asks whether to give a node's pool up, by having the node's name typed as it was given.
+/// Confirms abandoning a node's pool: the user must type the node's name as given.
 ///
 /// # Errors
 /// When the terminal can't be read or written.
@@ -37,7 +37,7 @@ pub fn confirm_replace(node: &str) -> io::Result<Answer> {
     typed(node, &mut io::stdin().lock(), &mut output)
 }
 
-/// Asks whether to take a volume from the hosts that have it, by having its name typed.
+/// Confirms taking a volume from its current hosts: the user must type its name.
 ///
 /// # Errors
 /// When the terminal can't be read or written.

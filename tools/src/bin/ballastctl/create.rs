@@ -1,7 +1,7 @@
-//! `ballastctl volume create`: the request, and the wait until the volume can be used.
+//! `ballastctl volume create`: sends the request and waits until the volume is usable.
 //!
-//! Never decides that a volume is ready: its phase and its health do. What it still waits for is put into words
-//! from what the nodes said last.
+//! Readiness comes only from the reported phase and health. On timeout, the nodes' last responses
+//! explain what the volume is waiting for.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -14,13 +14,14 @@ use crate::cli::CreateVolume;
 use crate::run::Failure;
 use crate::view::Created;
 
-/// Time between two looks at a volume that is being created.
+/// Polling interval while a volume is being created.
 const WAIT_STEP: Duration = Duration::from_millis(200);
 
-/// How long a volume that can be used is given to be in sync, too.
+/// How long to wait for a usable volume to be fully in sync.
 const SETTLE_MAX: Duration = Duration::from_secs(1);
 
-/// Has the volume made; with `--wait` it can be used then. `timeout` ends at the deadline.
+/// Creates the volume and, with `--wait`, waits until it is usable. `timeout` expires at
+/// `deadline`.
 pub async fn volume(
     client: &Client,
     create: &CreateVolume,
@@ -29,7 +30,7 @@ pub async fn volume(
 ) -> Result<Created, Failure> {
     let CreateVolume { name, size, replicas, prefer, wait } = create;
     if *replicas == 0 {
-        // On the wire 0 asks for the default, and who wrote 0 did not.
+        // On the wire 0 selects the default, which the user did not ask for.
         let message = format!("0 replicas for volume {name:?} are not valid: use 1, 3 or 5");
         return Err(Status::invalid_argument(message).into());
     }
@@ -60,7 +61,8 @@ pub async fn volume(
     Ok(Created { volume: settled(client, ready).await.into(), existed })
 }
 
-/// A majority makes a volume ready, and its last replica follows a moment later: no reason to call it degraded.
+/// Waits briefly for the last replica. A majority makes a volume ready, so it would otherwise be
+/// shown as degraded.
 async fn settled(client: &Client, mut volume: v1::Volume) -> v1::Volume {
     let end = Instant::now() + SETTLE_MAX;
     while volume.health() == v1::VolumeHealth::Degraded && Instant::now() < end {
@@ -75,7 +77,7 @@ fn is_awaited(volume: &v1::Volume) -> bool {
     volume.phase() == v1::VolumePhase::Creating || volume.health() == v1::VolumeHealth::Unavailable
 }
 
-/// Looks at a volume until it is made. A look without an answer is no reason to end the wait.
+/// Polls a volume until it is ready, even while the cluster is unavailable.
 async fn watch(client: &Client, volume: &str, seen: &mut Seen) -> Result<v1::Volume, Failure> {
     loop {
         let request = v1::GetVolumeRequest { volume: volume.to_owned(), fresh: false };
@@ -99,13 +101,13 @@ async fn watch(client: &Client, volume: &str, seen: &mut Seen) -> Result<v1::Vol
     }
 }
 
-/// What was last heard of a volume that is not ready.
+/// The last known state of a volume that is not ready.
 #[derive(Default)]
 struct Seen {
-    /// None: nothing was.
+    /// `None` until a poll succeeds.
     replicas: Option<Vec<v1::Replica>>,
     nodes: BTreeMap<u32, v1::Node>,
-    /// Why there was no answer, when there was none.
+    /// The error of the last failed poll, if any.
     trouble: String,
 }
 
@@ -142,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_missing_is_named() {
+    fn the_timeout_message_names_the_missing_replicas() {
         use v1::ReplicaState::{Creating, Ready};
         let mut seen = Seen { trouble: "no node answered".to_owned(), ..Seen::default() };
         assert_eq!(seen.missing(), "what nobody could say (no node answered)");

@@ -1,14 +1,14 @@
-//! Which daemon to ask when nobody says: that of this host, by its own configuration.
+//! Finds the default endpoint: this host's daemon, according to its configuration.
 //!
-//! A storage node listens on an address of its own. `BALLAST_CONFIG`, or the file where packages and manifests put
-//! it, says on which; in a pod it bears the node's name.
+//! Each storage node has its own listen address. It is read from `BALLAST_CONFIG`, or from the file
+//! that packages and manifests install; in a pod, that file is named after the node.
 
 use std::path::PathBuf;
 
 use ballast_env::network::Address;
 use serde::Deserialize;
 
-/// Asked in this order where there is no such file: the port of the documents, and an earlier one.
+/// Tried in order if there is no configuration: the documented port, then an older one.
 const DEFAULTS: [&str; 2] = ["http://127.0.0.1:7431", "http://127.0.0.1:7400"];
 
 const FOLDER: &str = "/etc/ballast";
@@ -41,7 +41,7 @@ fn of_config(text: &str) -> Option<String> {
         named => return Some(format!("http://{named}")),
     };
     if address.ip().is_unspecified() {
-        // It listens on all addresses, also on the one that nobody else reaches.
+        // The daemon listens on all addresses, so use loopback.
         let loopback = if address.is_ipv4() {
             [127, 0, 0, 1].into()
         } else {
@@ -57,7 +57,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_nodes_configuration_says_where_it_is_asked() {
+    fn the_endpoint_is_derived_from_the_node_configuration() {
         let of =
             |grpc: &str| of_config(&format!("node = 1\n[listen]\nnbd = []\ngrpc = {grpc:?}\n"));
         assert_eq!(of("10.0.0.1:7431").as_deref(), Some("http://10.0.0.1:7431"));

@@ -64,8 +64,8 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
     Ok(show(cli, &Granted { lease, export, uri }))
 }
 
-/// Where a node serves NBD: the one that answers, unless it is too old to say. The lease is granted by now, and is
-/// shown also when nobody answers.
+/// Returns a node's NBD address, preferring the responding node unless its version does not report
+/// one. Failure is no error: the lease is already granted and must be shown.
 async fn server(client: &Client) -> Option<Address> {
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await.ok()?.nodes;
     let doubt =
@@ -84,8 +84,8 @@ pub async fn release(cli: &Cli, client: &Client, it: &ReleaseLease) -> Result<St
     Ok(show(cli, &Released { released }))
 }
 
-/// Asks with the volume's id and the revision of its leases, so that a request that was given up does
-/// nothing after a later one. Asks again when somebody else came first: one of those who compete wins each round.
+/// Sends a request with the volume's id and lease revision, so that an abandoned request cannot
+/// take effect after a later one. Retries on a conflict; one competitor wins each round.
 async fn at_revision<A>(
     cli: &Cli,
     client: &Client,
@@ -105,7 +105,7 @@ async fn at_revision<A>(
     }
 }
 
-/// Asks whether a volume is to be taken from the hosts that have it.
+/// Asks the user to confirm taking a volume from its current hosts.
 pub fn confirm_force(volume: &str, host: &str) -> Result<(), Failure> {
     match confirm::confirm_force(volume, host).map_err(Failure::Terminal)? {
         confirm::Answer::Yes => Ok(()),
@@ -124,7 +124,7 @@ pub struct Lease {
     pub read_only: bool,
     pub epoch: u64,
     pub acquired_at_ms: u64,
-    /// Why by force; `null` when it was not.
+    /// Why the lease was forced; `null` if it was not.
     pub reason: Option<String>,
 }
 
@@ -138,9 +138,9 @@ struct Leases {
 #[derive(Debug, Serialize)]
 struct Granted {
     lease: Lease,
-    /// The NBD export to open under it.
+    /// The NBD export to open under this lease.
     export: String,
-    /// The same at one of the nodes; `null` when no address is known.
+    /// The export's URI at one node; `null` if no address is known.
     uri: Option<String>,
 }
 

@@ -1,8 +1,8 @@
-//! `ballastctl`: what an administrator asks of a running cluster.
+//! `ballastctl`: administers a running cluster.
 //!
-//! Owns the command line, and how answers look to people (tables) and to programs (JSON). Decides
-//! nothing: every answer and every refusal is the cluster's. Exit code 0 = done, 1 = refused or no
-//! answer, 2 = wrong usage. The answer goes to standard output, everything else to standard error.
+//! Parses the command line and formats responses as tables or JSON. The cluster makes all
+//! decisions. Exit code 0 = done, 1 = refused or no response, 2 = wrong usage. The result goes to
+//! standard output, everything else to standard error.
 
 mod cli;
 mod confirm;

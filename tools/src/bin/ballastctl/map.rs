@@ -1,6 +1,6 @@
-//! `ballastctl volume map`, `unmap` and `mapped`: their command lines and answers.
+//! `ballastctl volume map`, `unmap` and `mapped`: their command lines and output.
 //!
-//! The work is the CSI driver's (`ballast_csi_shim::map`).
+//! The CSI driver's code does the work (`ballast_csi_shim::map`).
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -82,7 +82,7 @@ pub async fn run(cli: &Cli, command: &MapCommand) -> Result<String, MapError> {
             let wanted =
                 Wanted { volume, read_only: *read_only, nbd: *nbd, addresses: nbd_address };
             let made = mappings(kept)?.map(endpoints, &wanted).await?;
-            // The device is there, also if nobody can be warned.
+            // The mapping succeeded even if the warning cannot be printed.
             let _ = warn(&made, *nbd);
             Ok(show(cli, &Mapped { mapping: made.mapping.into() }))
         }
@@ -121,7 +121,7 @@ fn warn(made: &Made, asked: Nbd) -> std::io::Result<()> {
 struct Mapping {
     volume: String,
     volume_id: String,
-    /// `null`, as its size, when there is none.
+    /// `null`, like `size_bytes`, if there is no device.
     device: Option<String>,
     size_bytes: Option<u64>,
     read_only: bool,
@@ -174,7 +174,7 @@ impl From<map::Mapping> for Mapping {
 }
 
 impl Answer for Mapped {
-    /// The device alone: scripts take it from there.
+    /// Prints only the device, for use in scripts.
     fn text(&self) -> String {
         format!("{}\n", self.mapping.device.as_deref().unwrap_or_default())
     }

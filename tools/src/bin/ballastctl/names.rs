@@ -1,4 +1,4 @@
-//! Names in tables. Answers call nodes by their numbers; people know them by their names.
+//! Node names for tables. Responses identify nodes by number, but users know them by name.
 
 use std::collections::BTreeMap;
 use std::sync::OnceLock;
@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
 
-/// How long an answer that is there waits for the names: it is of use without them.
+/// How long a finished result waits for the names; it is useful without them.
 const NAMES_MAX: Duration = Duration::from_secs(3);
 
-/// A run of the program speaks to one cluster.
+/// Global, because each invocation talks to one cluster.
 static NODES: OnceLock<BTreeMap<u32, String>> = OnceLock::new();
 
 /// Asks the cluster what its nodes are called.
@@ -20,7 +20,7 @@ pub async fn learn(client: &Client) {
     }
 }
 
-/// A node's name, or its number where that was not learnt.
+/// A node's name, or its number if the name is unknown.
 pub fn node_name(id: u32) -> String {
     let name = NODES.get().and_then(|nodes| nodes.get(&id));
     name.cloned().unwrap_or_else(|| format!("node {id}"))

@@ -1,4 +1,4 @@
-//! Answers as tables for people. Programs read the JSON: these may change at any time.
+//! Human-readable tables. They may change at any time; programs should read the JSON.
 
 use ballast_block::show::show_size;
 use serde::Serialize;
@@ -12,18 +12,18 @@ use crate::view::{
     Reason, Replica, Status, Volume, VolumeDetail, Volumes, Writer,
 };
 
-/// Reasons of one kind that are listed one by one.
+/// Up to this many reasons of one kind are listed individually.
 const REASONS_ALIKE: usize = 3;
 
-/// How the codes of reasons begin from which others follow.
+/// Code prefixes of the reasons that cause other reasons.
 const CAUSES: [&str; 4] = ["node-", "link-", "shard-", "pool-"];
 
-/// An answer: `Serialize` is its form for programs.
+/// A command's result. `Serialize` defines its JSON form.
 pub trait Answer: Serialize {
-    /// Its form for people.
+    /// The human-readable form.
     fn text(&self) -> String;
 
-    /// Its form for programs.
+    /// The JSON form.
     fn json(&self) -> String {
         let mut json = serde_json::to_string_pretty(self).expect("keys are strings");
         json.push('\n');
@@ -207,8 +207,8 @@ impl Answer for Status {
     }
 }
 
-/// Causes first: a node that is down before the volumes that wait for it, although that is worse. Reasons that
-/// many objects share are one line, unless all are wanted.
+/// Lists causes first: a node that is down precedes the volumes that wait for it, although they are
+/// more severe. Unless `detail` is set, a reason shared by many objects takes one line.
 fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
     let mut reasons: Vec<&Reason> = reasons.iter().collect();
     reasons.sort_by_key(|it| !CAUSES.iter().any(|cause| it.code.starts_with(cause)));
@@ -357,7 +357,7 @@ mod tests {
     }
 
     #[test]
-    fn a_given_up_pool_says_how_its_successor_is_made() {
+    fn pool_replace_prints_how_to_format_the_new_pool() {
         let text = |shard, replacement, without_number| {
             let pool = "p".to_owned();
             PoolReplaced { pool, node: 2, shard, replacement, without_number }.text()

@@ -1,4 +1,4 @@
-//! From a command line to requests, and from their answers to text.
+//! Turns a command line into requests, and their responses into text.
 
 use std::time::{Duration, Instant};
 
@@ -14,37 +14,37 @@ use crate::confirm::{self, confirm_delete};
 use crate::render::Answer;
 use crate::{create, find, leases, names, verify, view};
 
-/// Why there is no answer.
+/// Why a command failed.
 #[derive(Debug, Error)]
 pub enum Failure {
-    /// The cluster refused, or nobody answered.
+    /// The cluster refused, or no node responded.
     #[error("{}", status_text(.0))]
     Refused(#[from] Box<Status>),
-    /// As before, of a node that nobody had named.
+    /// The default endpoint is unavailable, and the user gave no other.
     #[error("{}; to ask other nodes, give --endpoint or set BALLAST_ENDPOINT", status_text(.0))]
     NotHere(Box<Status>),
     /// An endpoint can't be used.
     #[error("{0} (--endpoint or BALLAST_ENDPOINT)")]
     Endpoint(#[from] EndpointError),
-    /// An answer lacks what it must have.
+    /// A response lacks a required field.
     #[error("the node's answer has no {0}: ballastctl and ballastd do not fit; use one version")]
     AnswerIncomplete(&'static str),
-    /// Deleting needs a yes.
+    /// Deleting a volume needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not deleted: there is no terminal to ask on; give --yes")]
     NobodyToAsk(String),
-    /// The answer was no.
+    /// The user did not confirm the deletion.
     #[error("volume {0:?} was not deleted: its name was not typed")]
     NotConfirmed(String),
-    /// As for a volume.
+    /// Replacing a pool needs confirmation, but there is no terminal.
     #[error("the pool of {0} was not given up: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
-    /// As for a volume.
+    /// The user did not confirm replacing the pool.
     #[error("the pool of {0} was not given up: the node's name was not typed")]
     PoolNotConfirmed(String),
-    /// As for a volume.
+    /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
     NobodyToAskForForce(String),
-    /// As for a volume.
+    /// The user did not confirm forcing the lease.
     #[error("volume {0:?} was not taken by force: its name was not typed")]
     ForceNotConfirmed(String),
     /// The terminal failed.
@@ -69,19 +69,19 @@ pub enum Failure {
     NotWell {
         /// The volume.
         volume: String,
-        /// What was found, to be printed as any answer.
+        /// The findings, printed like a normal result.
         answer: String,
     },
-    /// `status --exit-code`, with its answer.
+    /// `status --exit-code` found the cluster degraded. Holds the status to print.
     #[error("the cluster is degraded")]
     Degraded(String),
-    /// As before.
+    /// `status --exit-code` found the cluster or a volume unavailable. Holds the status to print.
     #[error("the cluster is unavailable, or a volume is")]
     Unavailable(String),
     /// A volume was not mapped, or not unmapped.
     #[error(transparent)]
     Map(#[from] ballast_csi_shim::map::MapError),
-    /// The process can't run.
+    /// The async runtime could not be started.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] std::io::Error),
     /// The answer can't be printed.
@@ -90,7 +90,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// 2 for wrong usage, else 1.
+    /// 2 for wrong usage, 3 for degraded, 4 for unavailable, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
             Failure::Endpoint(_)
@@ -121,7 +121,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
     let found = if cli.endpoint.is_empty() { find::endpoints() } else { Vec::new() };
     let client = Client::new(if found.is_empty() { &cli.endpoint } else { &found })?;
     confirm_first(&cli.command)?;
-    // Whoever was asked took the time that he wanted.
+    // Time spent at the confirmation prompt does not count towards the timeout.
     let deadline = Instant::now() + cli.timeout;
     let client = client.with_deadline(deadline).with_reason(cli.why.as_deref().unwrap_or_default());
     match &cli.command {
@@ -219,7 +219,7 @@ async fn volume(
     }
 }
 
-/// Asks the person at the terminal, where the command destroys something and does not say `--yes`.
+/// Prompts for confirmation if the command is destructive and lacks `--yes`.
 fn confirm_first(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Volume(VolumeCommand::Delete { volume, yes: false }) => confirm(volume),
@@ -249,7 +249,7 @@ fn confirm_pool(node: &str) -> Result<(), Failure> {
     }
 }
 
-/// As [`show`], for an answer that speaks of nodes.
+/// Like [`show`], but first fetches the node names that a table needs.
 pub async fn show_named(cli: &Cli, client: &Client, answer: &impl Answer) -> String {
     if cli.output == Format::Table {
         names::learn(client).await;
@@ -257,7 +257,7 @@ pub async fn show_named(cli: &Cli, client: &Client, answer: &impl Answer) -> Str
     show(cli, answer)
 }
 
-/// An answer in the form that was asked for.
+/// Renders a result in the requested format.
 pub fn show(cli: &Cli, answer: &impl Answer) -> String {
     match cli.output {
         Format::Table => answer.text(),
@@ -265,12 +265,12 @@ pub fn show(cli: &Cli, answer: &impl Answer) -> String {
     }
 }
 
-/// Each of them as it is shown.
+/// Converts each item to its view type.
 pub fn all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(B::from).collect()
 }
 
-/// The cluster's words; the code only where a node gave none.
+/// The cluster's error message, or the status code if the message is empty.
 fn status_text(status: &Status) -> String {
     match (status.code(), status.message()) {
         (Code::Unimplemented, _) => {

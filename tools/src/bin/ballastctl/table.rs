@@ -45,7 +45,7 @@ fn width(text: &str) -> usize {
     text.chars().count()
 }
 
-/// What comes over the network must not steer a terminal.
+/// Masks control characters, so that text from the network cannot control the terminal.
 fn printable(text: &str) -> String {
     text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
 }

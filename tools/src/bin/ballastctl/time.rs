@@ -1,4 +1,4 @@
-//! Points in time for people.
+//! Human-readable timestamps.
 
 /// Milliseconds since 1970 as `2026-01-31 23:59:59 UTC`.
 pub fn show_time(milliseconds: u64) -> String {

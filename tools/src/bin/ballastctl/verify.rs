@@ -1,4 +1,4 @@
-//! `ballastctl volume verify`: asks for piece after piece, and shows how far it is.
+//! `ballastctl volume verify`: verifies a volume piece by piece, and shows progress.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -14,13 +14,13 @@ use crate::render::Answer;
 use crate::run::{Failure, show_named};
 use crate::table::{fields, table};
 
-/// Blocks that are listed for people; programs get all.
+/// Most blocks of each kind that the table lists; the JSON has them all.
 const LISTED: usize = 20;
 
-/// What verifying a volume came to.
+/// The result of verifying a volume.
 #[derive(Debug, Default, Serialize)]
 pub struct Verified {
-    /// Nothing is wrong, or it was mended, and every replica was read and compared whole.
+    /// Every replica was fully read and compared, none differs, and any damage was repaired.
     pub ok: bool,
     pub size_bytes: u64,
     pub read_bytes: u64,
@@ -32,21 +32,22 @@ pub struct Verified {
     pub left_out: BTreeMap<u32, String>,
 }
 
-/// A block that is damaged on a node and that no other replica could give.
+/// A damaged block on a node that no other replica could supply.
 #[derive(Debug, Serialize)]
 pub struct Unmended {
     pub node: u32,
     pub offset_bytes: u64,
 }
 
-/// A block that replicas have otherwise.
+/// A block that differs between replicas.
 #[derive(Debug, Serialize)]
 pub struct Differing {
     pub offset_bytes: u64,
     pub replicas: Vec<Side>,
 }
 
-/// What a replica has of it; `null`: nothing, or `unknown` says why that is not known.
+/// One replica's version of a block. `write` and `crc` are `null` if the block is unwritten, or if
+/// `unknown` explains why they are not known.
 #[derive(Debug, Serialize)]
 pub struct Side {
     pub node: u32,
@@ -124,7 +125,7 @@ impl Progress {
     fn show(&mut self, done: u64, size: u64) {
         if self.0 {
             let percent = u128::from(done) * 100 / u128::from(size.max(1));
-            // Whoever closed it does not want to know.
+            // Progress is optional: ignore a closed standard error.
             let _ = write!(io::stderr(), "\rverified {}%", percent.min(100));
         }
     }

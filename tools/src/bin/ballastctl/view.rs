@@ -1,5 +1,5 @@
-//! What is shown of an answer. The field names are the JSON's, and are part of the interface: they
-//! are only added. Sizes are bytes, times milliseconds since 1970; `null` is "not known".
+//! The output types. Their field names are the stable JSON interface, so fields are only ever
+//! added. Sizes are bytes, times milliseconds since 1970; `null` means unknown.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ pub struct Volume {
     pub leases: Vec<Lease>,
 }
 
-/// A replica; from `role` on it is what was last heard, `null` when nothing was.
+/// A replica. The fields from `role` on come from its last report, and are unknown without one.
 #[derive(Debug, Serialize)]
 pub struct Replica {
     pub id: u64,
@@ -43,14 +43,14 @@ pub struct Replica {
     pub rebuild: Option<Rebuild>,
 }
 
-/// How far a replica has come that copies blocks from its leader.
+/// The progress of a replica that is copying blocks from its leader.
 #[derive(Debug, Serialize)]
 pub struct Rebuild {
     pub done_bytes: u64,
     pub left_bytes: u64,
     pub bytes_per_second: u64,
     pub seconds_left: Option<u64>,
-    /// For people.
+    /// The human-readable form.
     #[serde(skip)]
     pub text: String,
 }
@@ -98,7 +98,7 @@ pub struct Status {
     pub answering_node: u32,
     pub revision: u64,
     pub counts: Counts,
-    /// For people: a line for each reason.
+    /// Whether the table has a line for every reason.
     #[serde(skip)]
     pub detail: bool,
 }
@@ -111,7 +111,7 @@ pub struct Level {
     pub in_the_way: Vec<String>,
 }
 
-/// Why the cluster is not well.
+/// A reason why the cluster is unhealthy.
 #[derive(Debug, Serialize)]
 pub struct Reason {
     pub severity: &'static str,
@@ -121,7 +121,7 @@ pub struct Reason {
     pub since_ms: Option<u64>,
 }
 
-/// How many there are.
+/// Cluster-wide totals.
 #[derive(Debug, Serialize)]
 pub struct Counts {
     pub nodes: u32,
@@ -143,7 +143,7 @@ pub struct Counts {
 #[derive(Debug, Serialize)]
 pub struct Created {
     pub volume: Volume,
-    /// It was there before, and nothing has changed.
+    /// The volume already existed and is unchanged.
     pub existed: bool,
 }
 
@@ -161,12 +161,12 @@ pub struct VolumeDetail {
     pub writers: Vec<Writer>,
 }
 
-/// Who has a volume open for writing.
+/// A client that has a volume open for writing.
 #[derive(Debug, Serialize)]
 pub struct Writer {
     /// The node that serves it.
     pub node: u32,
-    /// Its lease and the host that has that; `null`: it has the volume open without one.
+    /// The epoch of its lease. `null`, like `host`, if it has no lease.
     pub epoch: Option<u64>,
     pub host: Option<String>,
 }
@@ -192,13 +192,13 @@ pub struct LeaderMoved {
 /// `ballastctl pool replace`.
 #[derive(Debug, Serialize)]
 pub struct PoolReplaced {
-    /// The pool that was given up.
+    /// The abandoned pool.
     pub pool: String,
     pub node: u32,
     pub shard: u32,
-    /// 0 = replaced already, or a new one is made without a number.
+    /// The replacement number; 0 if the pool was already replaced or the new pool needs none.
     pub replacement: u64,
-    /// A new one is to be made without a number.
+    /// The new pool is formatted without a replacement number.
     pub without_number: bool,
 }
 
@@ -253,7 +253,7 @@ impl From<v1::Volume> for Volume {
 }
 
 impl VolumeDetail {
-    /// Of what a node answered about a volume that is there.
+    /// Builds the view from a node's response about an existing volume.
     pub fn new(volume: v1::Volume, replicas: Vec<v1::Replica>, writers: Vec<v1::Writer>) -> Self {
         let volume = Volume::from(volume);
         let writer = |it: v1::Writer| {

@@ -1,7 +1,7 @@
-//! `ballast-inspect export`: writes what one pool has of a volume into an image.
+//! `ballast-inspect export`: writes one pool's replica of a volume to an image.
 //!
-//! Owns the choice of the replica and the way of the data; `report` says what is missing. Never writes
-//! to the pool.
+//! Selects the replica and copies its data; `report` lists what is missing. Never writes to the
+//! pool.
 
 use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
@@ -22,7 +22,7 @@ use futures_util::{StreamExt, stream};
 use crate::image::Image;
 use crate::report::{Report, list};
 
-/// The file was written, and something is missing in it.
+/// Exit code: the file was written but is incomplete.
 const INCOMPLETE: u8 = 3;
 
 /// Blocks that are read at once: a range of the extent map.
@@ -30,10 +30,11 @@ const STEP: u32 = 256;
 /// Steps that are read at the same time.
 const DEPTH: usize = 8;
 
-/// Reads a volume out of one pool, without a cluster: its last copy, maybe. Writes nothing to the pool.
+/// Reads a volume out of one pool, without a cluster: its last copy, maybe. Writes nothing to the
+/// pool.
 ///
-/// Ends with 0 if all of it is there, 3 if something is missing or damaged (it says which bytes; they are
-/// zeroes in the file), 1 if there is no file.
+/// Ends with 0 if all of it is there, 3 if something is missing or damaged (it says which bytes;
+/// they are zeroes in the file), 1 if there is no file.
 #[derive(Clone, Debug, Args)]
 #[command(after_help = "Examples:\n  ballast-inspect export /var/lib/ballast/pool            \
                         (lists the volumes)\n  \
@@ -58,7 +59,7 @@ pub struct Export {
 /// A volume's replica on the pool.
 pub struct Copy {
     pub replica: Replica<Overlay<LinuxEnv>>,
-    /// What it is, or why this program can't tell.
+    /// The volume's state, or why it could not be loaded.
     pub volume: Result<OfflineVolume, String>,
 }
 
@@ -79,7 +80,7 @@ impl Copy {
     }
 }
 
-/// Does what is asked; the exit code says how it went.
+/// Runs the export and returns the exit code.
 pub fn run(asked: Export) -> ExitCode {
     let pool = asked.pool.display().to_string();
     let done = LinuxShard::run(async move |env| export(&env, &asked).await);
@@ -176,7 +177,7 @@ async fn write(copy: &Copy, size: u64, image: &mut Image, report: &mut Report) -
     Ok(())
 }
 
-/// How far it is, on a terminal.
+/// Shows progress if standard error is a terminal.
 struct Progress {
     blocks: u64,
     shown: Option<u64>,
@@ -193,7 +194,7 @@ impl Progress {
             self.shown = Some(percent);
             let mib = |blocks: u64| (blocks * BLOCK_SIZE_U64) >> 20;
             eprint!("\r{percent:3}%  {} of {} MiB", mib(block), mib(self.blocks));
-            // Only a picture: the work goes on without it.
+            // Progress is cosmetic: ignore errors.
             let _ = io::stderr().flush();
         }
     }

@@ -1,6 +1,6 @@
-//! Where a volume that is read out goes: a sparse file, or standard output.
+//! The destination of an export: a sparse file, or standard output.
 //!
-//! Owns the file until it is whole: under its name there is never half a volume.
+//! The file gets its final name only when fully written, so that name never holds half a volume.
 
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
@@ -19,7 +19,7 @@ pub struct Image {
 }
 
 enum Out {
-    /// Written under another name until it is whole.
+    /// Written under a temporary name until complete.
     Sparse {
         file: File,
         begun: PathBuf,
@@ -32,7 +32,7 @@ impl Image {
     /// Begins an image of `size` bytes; `-` is standard output.
     ///
     /// # Errors
-    /// In words for the user: what is there already is only replaced by `force`.
+    /// A message for the user, for example if the file exists and `force` is not set.
     pub fn create(path: &Path, size: u64, force: bool) -> Result<Self, String> {
         if path == Path::new("-") {
             let out = io::stdout();
@@ -61,7 +61,7 @@ impl Image {
         Ok(Self { out: Out::Sparse { file, begun, path: path.to_owned() }, at: 0, size })
     }
 
-    /// The next bytes; what is beyond the volume's end is left out.
+    /// Appends `bytes`, dropping any beyond the volume's end.
     pub fn data(&mut self, bytes: &[u8]) -> io::Result<()> {
         let bytes = &bytes[..self.within(bytes.len() as u64) as usize];
         match &mut self.out {
@@ -72,7 +72,7 @@ impl Image {
         Ok(())
     }
 
-    /// So many zeroes.
+    /// Appends `count` zeroes.
     pub fn zeroes(&mut self, count: u64) -> io::Result<()> {
         let mut left = self.within(count);
         self.at += left;
@@ -91,7 +91,7 @@ impl Image {
         count.min(self.size - self.at)
     }
 
-    /// Gives the file its name, once all of it is on the disk.
+    /// Syncs the file and gives it its final name.
     pub fn finish(self) -> io::Result<()> {
         assert_eq!(self.at, self.size, "an image is written to its end");
         match self.out {

@@ -1,5 +1,5 @@
-//! `ballast-inspect`: looks at a pool that no node uses now, says what lies where and whether it is
-//! whole, and reads volumes out of it (`export`). Never writes to a pool.
+//! `ballast-inspect`: reports the layout and integrity of an offline pool, and exports volumes from
+//! it (`export`). Never writes to a pool.
 
 mod export;
 mod image;

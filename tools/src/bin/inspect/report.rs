@@ -1,4 +1,4 @@
-//! What an export says: how far the copy reaches, and what is missing in it.
+//! The report of an export: how recent the copy is, and what is missing from it.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -13,12 +13,12 @@ use serde_json::{Value, json};
 
 use crate::export::Copy;
 
-/// Bytes with one thing wrong with them.
+/// A byte range with a single problem.
 struct Gap {
     offset: u64,
     bytes: u64,
     problem: String,
-    /// They are in the file, but later writes may be missing.
+    /// The range is in the file, but may lack later writes.
     kept: bool,
 }
 
@@ -55,7 +55,7 @@ impl Report {
         }
     }
 
-    /// Something is wrong with these bytes; they come in order.
+    /// Records a problem with a byte range. Ranges must arrive in ascending order.
     pub fn note(&mut self, offset: u64, bytes: u64, problem: String, kept: bool) {
         match self.gaps.last_mut() {
             Some(last)
@@ -72,7 +72,7 @@ impl Report {
         self.doubts.is_empty() && self.gaps.is_empty()
     }
 
-    /// To standard output, or to standard error where the image went there.
+    /// Prints to standard output, or to standard error if the image went to standard output.
     pub fn print(&self, file: &Path, output: &str) {
         let text =
             if output == "json" { format!("{:#}\n", self.json(file)) } else { self.text(file) };
@@ -138,7 +138,7 @@ fn entry(id: &Option<LogId>) -> String {
     id.map_or("none".into(), |id| format!("{} of term {}", id.index, term_of(&id)))
 }
 
-/// Entries up to this one.
+/// The number of entries up to and including `id`.
 fn index(id: &Option<LogId>) -> u64 {
     id.map_or(0, |id| id.index + 1)
 }

@@ -1,7 +1,7 @@
 //! A minimal NBD client: fixed newstyle, NBD_OPT_GO, simple replies, over TCP.
 //!
-//! Owns the wire format as the NBD protocol document has it, written down a second time so that a
-//! mistake of our server cannot cancel out. Never retries and never interprets data.
+//! Implements the NBD specification independently of our server, so that their mistakes cannot
+//! cancel out. Never retries and never interprets data.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -23,10 +23,10 @@ const REPLY_ERROR: u32 = 1 << 31;
 const INFO_EXPORT: u16 = 0;
 const FLAG_READ_ONLY: u16 = 1 << 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long one wait for bytes lasts before the waiter looks whether it should give up.
+/// How long a read blocks before the receiver checks whether to give up.
 pub const TICK: Duration = Duration::from_millis(250);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// Longest option reply that is believed, in bytes.
+/// Longest accepted option reply, in bytes.
 const MAX_OPTION_REPLY: u32 = 64 << 10;
 
 /// NBD's errno for lack of space.
@@ -40,15 +40,15 @@ pub enum ClientError {
     Connection {
         /// The address.
         uri: String,
-        /// What the system said.
+        /// The I/O error.
         problem: io::Error,
     },
-    /// The server said something that the protocol does not allow here.
+    /// The server refused the export or violated the protocol.
     #[error("{uri}: {problem}")]
     Protocol {
         /// The address.
         uri: String,
-        /// What it said.
+        /// A description of the response.
         problem: String,
     },
 }
@@ -83,15 +83,15 @@ impl FromStr for NbdUri {
 /// What a request does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Command {
-    /// Data comes back.
+    /// The reply carries data.
     Read = 0,
-    /// Data goes along.
+    /// The request carries data.
     Write = 1,
     /// No answer; the server closes.
     Disconnect = 2,
     /// Everything answered before is durable.
     Flush = 3,
-    /// The range holds nothing of interest.
+    /// Discards the range.
     Trim = 4,
     /// The range holds zeroes.
     WriteZeroes = 6,
@@ -99,7 +99,7 @@ pub enum Command {
 
 /// A connection in transmission phase.
 pub struct Client {
-    /// Where it leads.
+    /// The server and export.
     pub uri: NbdUri,
     /// Size of the export in bytes.
     pub size: u64,
@@ -159,7 +159,7 @@ impl Client {
         self.stream.write_all(&message)
     }
 
-    /// Says goodbye; a server that is already gone is fine.
+    /// Disconnects cleanly, ignoring a server that is already gone.
     pub fn disconnect(mut self) {
         let _ = self.send(Command::Disconnect, 0, 0, 0, &[]);
         let _ = self.stream.shutdown(Shutdown::Write);
@@ -177,10 +177,10 @@ pub struct Receiver {
 }
 
 impl Receiver {
-    /// The next answer: cookie and errno (0 for success).
+    /// Returns the next reply's cookie and errno (0 for success).
     ///
     /// # Errors
-    /// When the connection ends or breaks, or `give_up`, asked every [`TICK`], says so.
+    /// When the connection ends or breaks, or `give_up`, polled every [`TICK`], returns true.
     pub fn reply(&mut self, give_up: &dyn Fn() -> bool) -> io::Result<(u64, u32)> {
         let mut header = [0; 16];
         self.fill(&mut header, give_up)?;
@@ -223,7 +223,7 @@ fn take<const N: usize>(stream: &mut TcpStream) -> io::Result<[u8; N]> {
     Ok(bytes)
 }
 
-/// Size and transmission flags of the export; the inner error is what the server refused.
+/// Returns the export's size and transmission flags. The inner error is a refusal or a bad reply.
 fn negotiate(stream: &mut TcpStream, export: &str) -> io::Result<Result<(u64, u16), String>> {
     let magic = u64::from_be_bytes(take(stream)?);
     let option_magic = u64::from_be_bytes(take(stream)?);

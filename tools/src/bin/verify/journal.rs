@@ -15,11 +15,11 @@ const KEPT: usize = 20;
 #[derive(Debug, Clone, Default)]
 struct Block {
     allowed: Vec<Content>,
-    /// Nothing is known: never written by us, and not said to be zero.
+    /// The content is unknown: we never wrote the block and do not expect zeroes.
     unknown: bool,
 }
 
-/// A write that got no answer, and was not looked at since.
+/// An unanswered write that has not been read back yet.
 #[derive(Debug, Clone)]
 pub struct Unanswered {
     /// Its blocks.
@@ -53,14 +53,14 @@ impl Journal {
         }
     }
 
-    /// A write was acknowledged: from now on it, and nothing else, is there.
+    /// Records an acknowledged write: its blocks may now hold only this content.
     pub fn acknowledged(&mut self, blocks: Range<usize>, content: Content) {
         for block in &mut self.blocks[blocks] {
             *block = Block { allowed: vec![content], unknown: false };
         }
     }
 
-    /// A write got no answer: it may be there, or come later, until it is looked at.
+    /// Records an unanswered write, which may have landed or may still land until it is read back.
     pub fn unanswered(&mut self, blocks: Range<usize>, content: Content) {
         for block in &mut self.blocks[blocks.clone()] {
             block.allowed.push(content);
@@ -69,12 +69,12 @@ impl Journal {
         self.unsettled.push(Unanswered { blocks, content });
     }
 
-    /// The writes to look at before the next write is sent.
+    /// The writes to read back before the next write is sent.
     pub fn unsettled(&self) -> Vec<Unanswered> {
         self.unsettled.clone()
     }
 
-    /// A read over all blocks of an unanswered write: it must be there whole, or not at all.
+    /// Checks the read-back of an unanswered write: it must have landed entirely or not at all.
     pub fn settle(&mut self, write: &Unanswered, found: &[Content]) {
         let states = &self.blocks[write.blocks.clone()];
         let only_new = |(block, content): (&Block, &Content)| {
@@ -95,7 +95,7 @@ impl Journal {
         self.unsettled.retain(|w| w.blocks != write.blocks || w.content != write.content);
     }
 
-    /// A read answered with this: it must be allowed, and stays.
+    /// Checks that a read returned allowed content, which then becomes the only possibility.
     pub fn observed(&mut self, index: usize, content: Content) {
         let block = &mut self.blocks[index];
         let fine = block.allowed.contains(&content)
@@ -115,7 +115,7 @@ impl Journal {
         self.violation(format!("{kind}: block {index} holds {content:?}, not one of {allowed:?}"));
     }
 
-    /// Records something that must not happen.
+    /// Records a violation.
     pub fn violation(&mut self, what: String) {
         self.violation_count += 1;
         if self.violations.len() < KEPT {
@@ -123,7 +123,7 @@ impl Journal {
         }
     }
 
-    /// How many violations there were, and the first of them.
+    /// The number of violations, and the details of the first few.
     pub fn violations(&self) -> (u64, &[String]) {
         (self.violation_count, &self.violations)
     }
@@ -180,7 +180,7 @@ mod tests {
     }
 
     #[test]
-    fn a_late_write_behind_a_newer_one_is_a_ghost() {
+    fn a_late_write_after_a_newer_one_is_a_ghost() {
         let mut journal = Journal::new(1, true);
         journal.unanswered(0..1, Write(1));
         let write = journal.unsettled().remove(0);

@@ -19,7 +19,7 @@ const ATTEMPTS: usize = 8;
 /// One request of this many is a flush.
 const FLUSH_EVERY: u64 = 100;
 
-/// How to load.
+/// Workload parameters.
 #[derive(Debug, Clone)]
 pub struct Settings {
     /// Blocks of the region.
@@ -32,7 +32,7 @@ pub struct Settings {
     pub read_percent: u32,
     /// Share of trims and zeroes, in percent.
     pub zero_percent: u32,
-    /// Of offsets, sizes and contents.
+    /// Seed for offsets, sizes and contents.
     pub seed: u64,
     /// Whether the region holds zeroes at the start.
     pub expect_zeroes: bool,
@@ -42,10 +42,10 @@ pub struct Settings {
     pub patience: Duration,
 }
 
-/// Why [`Load::run`] came back.
+/// Why [`Load::run`] returned.
 #[derive(Debug)]
 pub enum Ended {
-    /// It was asked to stop, and all answers are there.
+    /// The load was stopped, and every request was answered.
     Stopped,
     /// The connection broke, for this reason.
     Lost(String),
@@ -82,7 +82,7 @@ pub struct State {
 
 /// A load, over as many connections as it takes.
 pub struct Load {
-    /// How it was asked to run.
+    /// The workload parameters.
     pub settings: Settings,
     state: Mutex<State>,
     changed: Condvar,

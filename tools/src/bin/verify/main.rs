@@ -1,12 +1,12 @@
-//! `ballast-verify`: loads a volume over NBD, remembers what was acknowledged, and proves it.
+//! `ballast-verify`: puts a volume under load over NBD and checks every acknowledged write.
 //!
-//! Every written block says which write it came from. Connections may break at any moment: the
-//! tool reconnects to any of the addresses that it was given and goes on. In the end each block
-//! must hold its last acknowledged write, or one that got no answer and was never observed
-//! undone. Anything else is a violation: lost, ghost, torn, misplaced or corrupt.
+//! Every written block identifies its write. Connections may break at any moment: the tool
+//! reconnects to any of its addresses and continues. In the end each block must hold its last
+//! acknowledged write, or an unanswered write that no read has found absent. Anything else is a
+//! violation: lost, ghost, torn, misplaced or corrupt.
 //!
-//! Never trusts the server about anything but sizes, and needs no library of the project, so that
-//! no bug of theirs can hide in it.
+//! Trusts the server only about sizes, and uses none of the project's libraries, so it cannot share
+//! their bugs.
 
 mod client;
 mod journal;
@@ -88,7 +88,7 @@ fn main() -> ExitCode {
     }
 }
 
-/// Loads, reads back, reports; whether everything held.
+/// Runs the load, reads back and reports. Returns whether all checks passed.
 fn run(arguments: &Arguments, reporter: &Reporter) -> Result<bool, client::ClientError> {
     let patience = Duration::from_secs(arguments.patience);
     let mut next = 0;
@@ -118,7 +118,7 @@ fn run(arguments: &Arguments, reporter: &Reporter) -> Result<bool, client::Clien
     Ok(reporter.finish(&load))
 }
 
-/// A new connection on which every unanswered write has been looked at.
+/// Reconnects and reads back every unanswered write.
 fn settled(
     arguments: &Arguments,
     load: &Load,
@@ -157,7 +157,7 @@ fn stop_later(arguments: &Arguments, load: &Arc<Load>) {
     let until_closed = arguments.until_stdin_closes;
     std::thread::spawn(move || {
         if until_closed {
-            // What is written there means nothing; an error ends the load like a close.
+            // The input is ignored; an error ends the load like a close.
             let _ = std::io::stdin().read_to_end(&mut Vec::new());
         } else {
             std::thread::sleep(Duration::from_secs(seconds));
@@ -179,7 +179,7 @@ fn reconnect(
         match Client::connect(uri) {
             Ok(client) => return Ok(client),
             Err(error) if start.elapsed() > patience => return Err(error),
-            // A refused connection returns at once: leave the machine to those that recover.
+            // A refused connection returns at once: leave the CPU to the recovering nodes.
             Err(_) => std::thread::sleep(Duration::from_millis(10)),
         }
     }

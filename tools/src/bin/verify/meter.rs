@@ -22,7 +22,7 @@ pub struct Stall {
 pub struct Meter {
     /// Writes, trims and zeroes acknowledged.
     pub writes: u64,
-    /// Bytes of them.
+    /// Their total bytes.
     pub bytes: u64,
     /// Reads answered and checked.
     pub reads: u64,
@@ -55,7 +55,7 @@ impl Meter {
         }
     }
 
-    /// A request that was sent then was completed now.
+    /// Records the completion of a request sent at `sent`.
     pub fn completed(&mut self, sent: Instant) {
         self.longest_us = self.longest_us.max(sent.elapsed().as_micros() as u64);
         self.close();

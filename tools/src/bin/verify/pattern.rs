@@ -1,6 +1,6 @@
-//! What a written block holds: who wrote it, where, and bytes that follow from that.
+//! The content of a written block: a header with its write and position, then derived bytes.
 //!
-//! Never holds state: the content of a block is a function of seed, write number and block number.
+//! Stateless: the content is a function of seed, write number and block number.
 
 /// Bytes in a block, the unit of bookkeeping.
 pub const BLOCK: usize = 4096;
@@ -12,9 +12,9 @@ const HEAD: usize = 32;
 pub enum Content {
     /// Zeroes all over.
     Zero,
-    /// What the write of this number put into this block of this run.
+    /// The data that this numbered write stored in this block during this run.
     Write(u64),
-    /// A well-formed block that belongs elsewhere: other block (given), or other run.
+    /// A well-formed block from another position or run, with the block number that it carries.
     Misplaced(u64),
     /// None of these.
     Garbage,
@@ -36,7 +36,7 @@ pub fn fill(buffer: &mut [u8], seed: u64, write: u64, block: u64) {
     }
 }
 
-/// Says what a block holds, all of its bytes checked.
+/// Identifies a block's content, checking every byte.
 pub fn recognise(buffer: &[u8], seed: u64, block: u64) -> Content {
     if buffer.iter().all(|byte| *byte == 0) {
         return Content::Zero;

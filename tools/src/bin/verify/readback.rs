@@ -1,5 +1,5 @@
-//! Reads what the journal has to say something about: after a broken connection the writes that
-//! got no answer, in the end everything.
+//! Reads blocks back and checks them against the journal: unanswered writes after a broken
+//! connection, and everything at the end.
 //!
 //! One request at a time; never writes.
 
@@ -14,10 +14,10 @@ use crate::pattern::{self, BLOCK, Content};
 /// Blocks in one read of the final pass: 1 MiB.
 const RUN: usize = 256;
 
-/// Looks at every write that got no answer on an earlier connection.
+/// Reads back every write left unanswered on an earlier connection.
 ///
 /// # Errors
-/// When this connection breaks too; what was not looked at stays to be done.
+/// When this connection breaks too; the remaining writes stay unsettled.
 pub fn settle(load: &Load, client: &mut Client) -> Result<(), ClientError> {
     let unsettled = load.state().journal.unsettled();
     let mut reader = Reader::new(load, client)?;

@@ -1,6 +1,6 @@
-//! What happens, as one JSON object per line on standard output, for programs and for people.
+//! Prints events to standard output, one JSON object per line.
 //!
-//! Never decides anything but the exit status: all well means no violation.
+//! Decides only the exit status: success means no violation.
 
 use std::io::Write;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use crate::load::Load;
 use crate::meter::unix_ms;
 
-/// How often progress is told.
+/// Interval between progress lines.
 const EVERY: Duration = Duration::from_millis(100);
 
 /// Writes the lines.
@@ -27,12 +27,12 @@ impl Reporter {
         value["event"] = event.into();
         value["unix_ms"] = unix_ms().into();
         let mut out = std::io::stdout().lock();
-        // A reader that went away wants no more lines; the load goes on to its end.
+        // If the reader has gone, drop the line and let the load finish.
         let _ = writeln!(out, "{value}");
         let _ = out.flush();
     }
 
-    /// A connection stands.
+    /// A connection was established.
     pub fn connected(&self, uri: &str) {
         self.line("connected", json!({ "uri": uri }));
     }
@@ -47,7 +47,7 @@ impl Reporter {
         self.line("failed", json!({ "reason": reason }));
     }
 
-    /// Tells progress for as long as the process lives.
+    /// Reports progress until the process exits.
     pub fn watch(&self, load: &Load) {
         loop {
             let (meter, violations) = {
@@ -64,7 +64,7 @@ impl Reporter {
         }
     }
 
-    /// The final word; whether all was well.
+    /// Prints the final report, and returns true if there was no violation.
     pub fn finish(&self, load: &Load) -> bool {
         let state = load.state();
         let meter = &state.meter;
