@@ -5,7 +5,7 @@ use std::error::Error;
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(["ballast/v1/admin.proto"], ["proto"])?;
-    // The labels go into tables and JSON in this order.
+    // Ordered maps keep labels sorted in tables and JSON.
     tonic_prost_build::configure().btree_map(".").compile_fds(files)?;
     Ok(())
 }

@@ -1,7 +1,7 @@
-//! A client that asks the nodes in turn until one answers.
+//! A client that tries the nodes in turn until one answers.
 //!
-//! Right because every request may be repeated (see the proto): one whose outcome is unknown is
-//! asked again at the next node. A node that answers with anything but "unavailable" has answered.
+//! Every request is idempotent (see the proto), so one whose outcome is unknown can safely be
+//! retried on the next node. Any answer from a node other than "unavailable" is final.
 
 use std::future::Future;
 use std::path::Path;
@@ -21,31 +21,31 @@ use crate::{probe, v1};
 /// and the next node is waiting to be asked.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long one node may take to answer, unless told otherwise: longer than a node itself waits for
-/// a new volume to become usable, or for a leader to move.
+/// Default time that one node may take to answer: longer than the node itself waits for a new
+/// volume to become usable, or for a leader to move.
 pub const CALL_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// While a request is out, its node is asked this often whether it is alive...
+/// Interval of keep-alive pings while a request is outstanding.
 const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// ...and is left when it has not said so for this long: a process that is stopped or cut off holds
-/// a request no longer, one that is only slow is waited for.
+/// The client abandons a node that leaves a ping unanswered this long. So a stopped or cut-off
+/// process can't hold a request up, while a slow one is still waited for.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The key of the metadata that says why a change is asked for.
+/// The metadata key that carries the reason for a change.
 pub const REASON_KEY: &str = "ballast-reason-bin";
 
-/// Said of a node that did not answer.
+/// The error text for a node that did not answer.
 const NO_ANSWER: &str = "no answer in time";
 
-/// Largest answer that is taken in, in bytes: the leases of a hundred thousand volumes. Volumes come
-/// in pages.
+/// Largest accepted response, in bytes: the leases of a hundred thousand volumes. Volume lists are
+/// paged.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 /// A list of endpoints that can't be used.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum EndpointError {
-    /// Nothing to ask.
+    /// The list is empty.
     #[error("no endpoint was given: give at least one, such as http://127.0.0.1:7431")]
     None,
     /// Not a URL of a node.
@@ -56,7 +56,7 @@ pub enum EndpointError {
     Tls(String),
 }
 
-/// Asks the nodes in turn, first the one that answered last. Clones share that memory.
+/// Tries the nodes in turn, starting with the one that answered last. Clones share that choice.
 #[derive(Clone)]
 pub struct Client {
     nodes: Arc<[Node]>,
@@ -73,11 +73,11 @@ struct Node {
     admin: AdminClient<Channel>,
 }
 
-/// A node that was asked in vain.
+/// A failed attempt on one node.
 struct Failure<'a> {
     node: &'a Node,
     status: Status,
-    /// What answers there instead of a node, if that is known.
+    /// The service that answers at that address instead, if it was recognised.
     stranger: Option<&'static str>,
 }
 
@@ -110,14 +110,14 @@ impl Client {
         self
     }
 
-    /// Sets when every call ends, however many nodes it asks. In place of a time for each: one that is
-    /// alive may take all that is left.
+    /// Sets a deadline for every call, however many nodes it tries. It replaces the per-node
+    /// timeout: a live node may use all the remaining time.
     pub fn with_deadline(mut self, deadline: Instant) -> Self {
         self.deadline = Some(deadline);
         self
     }
 
-    /// Says why changes are asked for: the nodes log it.
+    /// Sets the reason for changes, which the nodes log.
     pub fn with_reason(mut self, reason: &str) -> Self {
         self.reason = Some(BinaryMetadataValue::from_bytes(reason.as_bytes()));
         self
@@ -189,7 +189,7 @@ impl Client {
         left.unwrap_or(self.call_timeout)
     }
 
-    /// What answers at a node's address, where a connection was made and came to nothing.
+    /// Identifies the service at a node's address, if a connection was made but then broke.
     async fn stranger(&self, node: &Node, status: &Status) -> Option<&'static str> {
         let broke = matches!(status.code(), Code::Cancelled | Code::Unknown | Code::Internal);
         if !broke || self.time_left().is_zero() {
@@ -198,7 +198,8 @@ impl Client {
         self.in_time(async { Ok(probe::stranger(&node.address).await) }).await.ok().flatten()
     }
 
-    /// The request's own timeout begins when there is a connection: the deadline does not wait for one.
+    /// Enforces the deadline, including the time to connect. The request's own timeout starts only
+    /// once there is a connection.
     async fn in_time<A>(
         &self,
         asked: impl Future<Output = Result<A, Status>>,
@@ -211,11 +212,11 @@ impl Client {
 
 macro_rules! calls {
     ($($(#[$doc:meta])* $name:ident($request:ident) -> $response:ident;)*) => {
-        /// The calls of the service, each asked of the nodes in turn.
+        /// The service's calls. Each tries the nodes in turn.
         ///
         /// # Errors
-        /// The status a node answered with; `UNAVAILABLE`, with what each node said, when none
-        /// answered: then the outcome is unknown, and it is right to try again.
+        /// The status that a node returned, or `UNAVAILABLE` with each node's failure if none
+        /// answered. In that case the outcome is unknown, and a retry is safe.
         impl Client {
             $($(#[$doc])*
             pub async fn $name(&self, request: v1::$request) -> Result<v1::$response, Status> {
@@ -229,7 +230,7 @@ macro_rules! calls {
 }
 
 calls! {
-    /// Creates a volume, or finds the same one.
+    /// Creates a volume, or returns an identical existing one.
     create_volume(CreateVolumeRequest) -> CreateVolumeResponse;
     /// One volume with its replicas.
     get_volume(GetVolumeRequest) -> GetVolumeResponse;
@@ -245,7 +246,7 @@ calls! {
     release_lease(ReleaseLeaseRequest) -> ReleaseLeaseResponse;
     /// Leases of a volume, of a host, or all.
     list_leases(ListLeasesRequest) -> ListLeasesResponse;
-    /// What a volume holds, and makes it say so.
+    /// Reads or sets the record of what a volume holds.
     set_volume_content(SetVolumeContentRequest) -> SetVolumeContentResponse;
     /// Moves a volume's leader.
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
@@ -259,17 +260,17 @@ calls! {
     get_node(GetNodeRequest) -> GetNodeResponse;
     /// Pools of a node, or all.
     list_pools(ListPoolsRequest) -> ListPoolsResponse;
-    /// Gives a pool up, for a new one to take its place.
+    /// Abandons a pool, so that a new one can replace it.
     replace_pool(ReplacePoolRequest) -> ReplacePoolResponse;
     /// The cluster's feature level; raises it when asked to.
     cluster_level(ClusterLevelRequest) -> ClusterLevelResponse;
-    /// How the cluster is.
+    /// The cluster's health.
     get_status(GetStatusRequest) -> GetStatusResponse;
-    /// How the first node that answers is.
+    /// The health of the first node that answers.
     health(HealthRequest) -> HealthResponse;
 }
 
-/// The program that asks, and who runs it where: for the nodes' logs.
+/// The user agent for the nodes' logs: the calling program, its user and its host.
 fn asker() -> String {
     let program = std::env::args_os().next().unwrap_or_default();
     let program = Path::new(&program).file_name().unwrap_or_default();
@@ -277,7 +278,7 @@ fn asker() -> String {
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let version = env!("CARGO_PKG_VERSION");
     let text = format!("{}/{version} ({user}@{})", program.to_string_lossy(), host.trim());
-    // A header holds nothing else.
+    // A header may hold only printable ASCII.
     text.chars().filter(|letter| letter.is_ascii_graphic() || *letter == ' ').collect()
 }
 
@@ -313,11 +314,11 @@ impl Node {
     }
 }
 
-/// Whether the request may be asked of another node: this one did not answer, or can't.
+/// Whether to try the next node: this one did not answer, or can't serve the request.
 fn is_no_answer(status: &Status) -> bool {
     match status.code() {
         Code::Unavailable | Code::DeadlineExceeded | Code::Cancelled => true,
-        // A connection that broke: such a status was made here, from the transport's error.
+        // A status with a source was built locally from a transport error: the connection broke.
         Code::Unknown | Code::Internal => std::error::Error::source(status).is_some(),
         _ => false,
     }
@@ -345,7 +346,8 @@ impl Failure<'_> {
     }
 }
 
-/// Whether a node said so itself. What was made here has the transport's error behind it.
+/// Whether the node itself returned `UNAVAILABLE`. A locally built status has a transport error as
+/// its source.
 fn is_own_word(status: &Status) -> bool {
     status.code() == Code::Unavailable && std::error::Error::source(status).is_none()
 }

@@ -1,20 +1,20 @@
-//! What answers at an address that gives no gRPC answer: for the words of an error only.
+//! Identifies the service at an address that gives no gRPC answer, to improve the error message.
 //!
-//! The ports of a node are next to each other in its configuration, and each is mistaken for another
-//! one soon. Never decides whether a node is asked.
+//! A node's ports are next to each other in its configuration and easily confused. The result never
+//! decides whether a node is tried.
 
 use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// How long one look may take: who has something to say says so at once.
+/// Time limit of a probe: a server that answers at all does so at once.
 const PROBE_MAX: Duration = Duration::from_secs(1);
 
-/// What every HTTP/2 client says first.
+/// The first bytes that every HTTP/2 client sends.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
-/// What speaks at `HOST:PORT`, if it is known and something else than gRPC.
+/// Describes the service at `HOST:PORT`, if it is a recognised one other than gRPC.
 pub(crate) async fn stranger(address: &str) -> Option<&'static str> {
     let first = tokio::time::timeout(PROBE_MAX, first_bytes(address)).await.ok()?.ok()?;
     match &first {
@@ -32,7 +32,7 @@ pub(crate) async fn stranger(address: &str) -> Option<&'static str> {
 
 async fn first_bytes(address: &str) -> std::io::Result<[u8; 8]> {
     let mut stream = TcpStream::connect(address).await?;
-    // One that speaks first may have closed already; what it said is there all the same.
+    // A server that sends first may have closed already; its greeting can still be read.
     let _ = stream.write_all(PREFACE).await;
     let mut first = [0; 8];
     stream.read_exact(&mut first).await?;

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tonic::Request;
 
-/// What gRPC's header says, if the caller sent it.
+/// The timeout in the `grpc-timeout` header, if the caller sent one.
 pub fn timeout_of<T>(request: &Request<T>) -> Option<Duration> {
     let header = request.metadata().get("grpc-timeout")?.to_str().ok()?;
     parse(header)

@@ -89,7 +89,7 @@ impl AlignedBuf {
         self.memory.as_ref().expect("present until drop")
     }
 
-    /// Changes how many bytes are in use; what is new in sight holds old contents.
+    /// Changes how many bytes are in use. Newly exposed bytes keep their old contents.
     ///
     /// # Panics
     /// When `len` is above the capacity: a bug of the caller.
@@ -98,7 +98,8 @@ impl AlignedBuf {
         self.len = len;
     }
 
-    /// Shares it, immutable from now on; its memory returns to its pool with the last reference.
+    /// Makes the buffer shared and immutable. Its memory returns to its pool when the last
+    /// reference is dropped.
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)
     }

@@ -16,8 +16,8 @@ pub fn block_crcs(payload: &[u8]) -> impl Iterator<Item = u32> + '_ {
     payload.chunks_exact(BLOCK_SIZE).map(crc32)
 }
 
-/// One CRC-32 for each block that `bytes` touch which lie at byte `offset` of a volume: of the part of
-/// the block that they fill.
+/// One CRC-32 for each block that `bytes` touch when placed at byte `offset` of a volume. The
+/// checksum of a partial block covers only that part.
 pub fn crcs_at(offset: u64, bytes: &[u8]) -> impl Iterator<Item = u32> + '_ {
     let to_border = (offset.next_multiple_of(BLOCK_SIZE_U64) - offset) as usize;
     let (head, rest) = bytes.split_at(to_border.min(bytes.len()));

@@ -1,4 +1,4 @@
-//! What a host asks of a volume, and what it gets: the same for every protocol.
+//! A host's commands to a volume and their replies, independent of the protocol.
 
 use bytes::Bytes;
 use thiserror::Error;
@@ -15,28 +15,28 @@ pub enum IoCommand {
     },
     /// Write bytes: durable on a majority when answered.
     Write {
-        /// Where; its length is that of `data`.
+        /// The range to write, as long as `data`.
         range: ByteRange,
-        /// What; block-aligned memory, exactly `range.length` bytes.
+        /// The data, in block-aligned memory: exactly `range.length` bytes.
         data: AlignedBuf,
     },
     /// Read as zeroes from now on; the space is freed.
     Trim {
-        /// What; parts of blocks are zeroed, whole blocks unmapped.
+        /// The range to trim: partial blocks are zeroed, whole blocks unmapped.
         range: ByteRange,
     },
-    /// Zeroes.
+    /// Write zeroes.
     WriteZeroes {
-        /// Where.
+        /// The range to zero.
         range: ByteRange,
         /// Whether the space may be freed. Ballast keeps no reservation either way.
         may_unmap: bool,
     },
-    /// Durability of what was completed: nothing to do, every completed write is durable.
+    /// Make completed writes durable. A no-op: they already are.
     Flush,
     /// Which parts hold data.
     BlockStatus {
-        /// What to look at.
+        /// The range to query.
         range: ByteRange,
     },
 }
@@ -118,8 +118,8 @@ pub enum IoError {
 }
 
 impl IoError {
-    /// Whether it speaks of the attachment and not of the command: the host's session has ended, its
-    /// connection is to be closed and the command not answered. The host asks again where it may.
+    /// Whether the error concerns the attachment rather than the command. If so, the session has
+    /// ended: close the connection without answering the command. The host retries where it can.
     pub fn ends_session(&self) -> bool {
         matches!(self, IoError::Fenced | IoError::ShuttingDown)
     }

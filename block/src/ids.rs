@@ -33,12 +33,12 @@ macro_rules! uuid_id {
                 Self(uuid::Builder::from_random_bytes(bytes).into_uuid())
             }
 
-            /// The 16 bytes as they stand on disk and on the wire.
+            /// The 16 bytes as stored on disk and sent on the wire.
             pub fn as_bytes(&self) -> &[u8; 16] {
                 self.0.as_bytes()
             }
 
-            /// From the 16 bytes as they stand on disk and on the wire.
+            /// From the 16 bytes as stored on disk and sent on the wire.
             pub fn from_bytes(bytes: [u8; 16]) -> Self {
                 Self(Uuid::from_bytes(bytes))
             }
@@ -65,17 +65,17 @@ uuid_id!(
     VolumeId
 );
 
-/// A storage node, numbered by the administrator from 1. Shown by its name, where the process has
-/// said [`NodeId::show_as`].
+/// A storage node, numbered by the administrator from 1. Displayed by name once the process has
+/// called [`NodeId::show_as`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct NodeId(pub u32);
 
-/// For the whole process, as its logger is: any layer's errors and log lines name nodes, and few layers
+/// Process-wide, like the logger: errors and log lines in every layer name nodes, but few layers
 /// know the configuration.
 static NODE_NAMES: OnceLock<BTreeMap<NodeId, String>> = OnceLock::new();
 
 impl NodeId {
-    /// Gives nodes the names that people know them by. Only the first call of a process has an effect.
+    /// Sets the nodes' display names. Only the first call in a process has an effect.
     pub fn show_as(names: impl IntoIterator<Item = (NodeId, String)>) {
         NODE_NAMES.get_or_init(|| names.into_iter().collect());
     }
@@ -85,7 +85,7 @@ impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match NODE_NAMES.get().map(|names| names.get(self)) {
             Some(Some(name)) => f.write_str(name),
-            // With a hyphen it might be another node's name.
+            // No hyphen: `node-2` might be another node's name.
             Some(None) => write!(f, "node {}", self.0),
             None => write!(f, "node-{}", self.0),
         }
@@ -98,19 +98,19 @@ number_id!(
     ShardId(u32), "shard-"
 );
 number_id!(
-    /// A family: a volume, its snapshots and clones; one Raft group. 0 is the cluster group.
+    /// The Raft group of a volume, with its snapshots and clones. 0 is the cluster group.
     GroupId(u64), "family-"
 );
 number_id!(
-    /// One node's copy of a family; also its Raft member id. Allocated once, never used twice.
+    /// One node's copy of a volume; also its Raft member id. Allocated once, never used twice.
     ReplicaId(u64), "replica-"
 );
 number_id!(
-    /// A family's write counter, part of its replicated state. 48 bits on disk.
+    /// A volume's write counter, part of its replicated state. 48 bits on disk.
     Sequence(u64), "seq-"
 );
 number_id!(
-    /// A line of versions within a family; a volume's head is one. 24 bits on disk.
+    /// A line of versions within a volume group, such as the volume's head. 24 bits on disk.
     BranchId(u32), "branch-"
 );
 number_id!(
@@ -118,7 +118,7 @@ number_id!(
     AttachmentId(u64), "attachment-"
 );
 number_id!(
-    /// Counts the attachments of a family; an entry under an older one is refused at apply.
+    /// Counts a volume's attachments. Apply rejects an entry from a replaced generation.
     Generation(u64), "generation-"
 );
 

@@ -1,16 +1,16 @@
 //! The feature level: what all nodes of a cluster understand, and so what may be written and sent.
 //!
-//! The one list of features with their levels. Whoever writes a form that older programs do not know asks
-//! the cluster's level here ([`Level::has`]); nothing else compares versions. A feature that is added takes
-//! a level of its own, above [`Level::NEWEST`], once a program with that one has been released.
+//! This is the only list of features and their levels. Code that writes a format unknown to older
+//! versions checks the cluster's level first ([`Level::has`]); nothing else compares versions. Once
+//! a version with [`Level::NEWEST`] has been released, a new feature needs a higher level.
 
 use std::fmt;
 
-/// A feature level. It only rises, once for all nodes.
+/// A feature level. It only rises, and for all nodes at once.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(pub u32);
 
-/// What may be written and sent from some level on.
+/// A format that may be written and sent only from some level on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Feature {
     /// The level itself, in the cluster's state and in superblocks, and cluster commands of reader
@@ -21,7 +21,7 @@ pub enum Feature {
 }
 
 impl Feature {
-    /// The level from which on it may be used.
+    /// The lowest level that allows the feature.
     pub const fn since(self) -> Level {
         match self {
             Feature::RaisedLevel | Feature::WidestEntries => Level(2),
@@ -30,18 +30,18 @@ impl Feature {
 }
 
 impl Level {
-    /// What programs write that know no levels.
+    /// The level of versions that predate feature levels.
     pub const FIRST: Level = Level(1);
-    /// The highest that this program knows.
+    /// The highest level that this version knows.
     pub const NEWEST: Level = Level(2);
 
-    /// From its number as sent and stored, where programs that know no levels leave 0.
+    /// Decodes a stored or received level. Versions that predate levels leave the number at 0.
     pub fn from_number(number: u32) -> Self {
         Level(number).max(Self::FIRST)
     }
 
-    /// The reverse of [`Level::from_number`]: at the first level nothing is written that older programs
-    /// did not write.
+    /// The reverse of [`Level::from_number`]. The first level is encoded as 0, to match what older
+    /// versions write.
     pub fn number(self) -> u32 {
         if self == Self::FIRST { 0 } else { self.0 }
     }
@@ -51,7 +51,7 @@ impl Level {
         self >= feature.since()
     }
 
-    /// The newest cluster commands and states that every node understands.
+    /// The highest reader version of cluster commands and states that every node understands.
     pub const fn reader_version(self) -> u32 {
         self.0 + 5
     }

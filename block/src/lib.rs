@@ -1,6 +1,7 @@
 //! The nouns of Ballast: ids, geometry, commands, buffers, checksums, limits.
 //!
-//! Owns no state but the names that nodes are shown by, does no I/O, knows no other Ballast crate. Every other crate may use it.
+//! Owns no state but the names that nodes are shown by, does no I/O, knows no other Ballast crate.
+//! Every other crate may use it.
 
 pub mod buffer;
 pub mod checksum;

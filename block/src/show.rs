@@ -1,10 +1,10 @@
-//! Sizes and spans of time as people read them.
+//! Human-readable sizes and durations.
 
 /// Units of size with their bytes, largest first.
 pub const UNITS: [(&str, u64); 4] =
     [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
-/// A size for people: `16 GiB`, `1.5 TiB`; exact numbers are in the JSON.
+/// A human-readable size: `16 GiB`, `1.5 TiB`. Exact numbers are in the JSON.
 pub fn show_size(bytes: u64) -> String {
     let Some((unit, scale)) = UNITS.into_iter().find(|(_, scale)| bytes >= *scale) else {
         return format!("{bytes} B");
@@ -12,12 +12,12 @@ pub fn show_size(bytes: u64) -> String {
     if bytes.is_multiple_of(scale) {
         return format!("{} {unit}", bytes / scale);
     }
-    // Rounded down: what is shown as free must be there.
+    // Round down, so that free space is never overstated.
     let tenths = u128::from(bytes) * 10 / u128::from(scale);
     format!("{}.{} {unit}", tenths / 10, tenths % 10)
 }
 
-/// A span of time for people, rounded down: `40 s`, `12 min`, `3 h`, `2 days`.
+/// A human-readable duration, rounded down: `40 s`, `12 min`, `3 h`, `2 days`.
 pub fn show_seconds(seconds: u64) -> String {
     let units = [("days", 86_400), ("h", 3600), ("min", 60)];
     let (unit, scale) =
@@ -30,13 +30,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn spans_for_people() {
+    fn durations_are_human_readable() {
         let shown = [0, 119, 120, 7199, 7200, 172_800].map(show_seconds);
         assert_eq!(shown, ["0 s", "119 s", "2 min", "119 min", "2 h", "2 days"]);
     }
 
     #[test]
-    fn sizes_for_people() {
+    fn sizes_are_human_readable() {
         for (bytes, text) in [
             (0, "0 B"),
             (1023, "1023 B"),

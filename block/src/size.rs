@@ -1,4 +1,4 @@
-//! Sizes as people write them. Never ambiguous: only units of 1024 are known.
+//! Parses human-readable sizes. To avoid ambiguity, only powers of 1024 are accepted as units.
 
 use thiserror::Error;
 
@@ -32,8 +32,8 @@ pub fn parse_size(text: &str) -> Result<u64, SizeError> {
     parse(text, unit_scale)
 }
 
-/// As [`parse_size`], with the short forms of `ballastd`'s configuration: a bare number counts bytes,
-/// and `K`, `M`, `G` and `T` are powers of 1024.
+/// As [`parse_size`], with the short forms of `ballastd`'s configuration: a bare number counts
+/// bytes, and `K`, `M`, `G` and `T` are powers of 1024.
 ///
 /// # Errors
 /// [`SizeError`].

@@ -1,19 +1,20 @@
-//! A pool's report that it has started, and what the cluster makes of it.
+//! How the cluster handles a pool's report that it has started.
 //!
-//! For a pool that is known on that node and shard, the first row that fits decides. [`Past`] compares
-//! the reported start with the one accepted last.
+//! For a pool that is known on that node and shard, the first row that fits decides. [`Past`]
+//! compares the reported start with the one accepted last.
 //!
 //! | row | the start | the pool | answer |
 //! |---|---|---|---|
-//! | B1 | rolled back, and the process was not told so yet | not lost | `PoolOlder`; nothing changes |
+//! | B1 | rolled back, not yet confirmed by the process | not lost | `PoolOlder`; nothing changes |
 //! | B2 | rolled back | any | `PoolRolledBack`; the pool is lost |
 //! | B3 | any other | lost | refused: `PoolLost` |
 //! | B4 | the accepted one again | | done; nothing changes |
 //! | B5 | builds on a start that is unknown here | | refused: `PoolAhead` |
 //! | B6 | a later one | | accepted |
 //!
-//! B1 comes before B2 because the report of a dead process may arrive late; only a living one can
-//! repeat it with what it was told. B2 comes before B3 so that a retry gets the same answer.
+//! B1 comes before B2 because a dead process's report may arrive late; only a live process can
+//! confirm its report by echoing the answer. B2 comes before B3 so that a retry gets the same
+//! answer.
 
 use ballast_block::ShardId;
 use ballast_block::limits::NODE_POOLS_MAX;
@@ -80,7 +81,7 @@ impl ClusterState {
         }
     }
 
-    /// A pool that was never seen: the shard's first, or one that was made to replace a lost one.
+    /// Adds an unknown pool: the shard's first, or the replacement for a lost one.
     fn add_pool(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
         self.check_start_level(command)?;
         let NodeBooted { node, pool: id, shard, boot_counter, incarnation, space, offered, .. } =
@@ -91,8 +92,8 @@ impl ClusterState {
         let others: Vec<Pool> = self.pools_of(node, shard).copied().collect();
         let serving = others.iter().find(|pool| pool.state != PoolState::Lost);
         let replaces = if shard == ShardId(0) {
-            // A pool with a member of the cluster group is the shard's only one: a second one with
-            // the same member would have forgotten what the first one promised (hazard **amnesia**).
+            // A pool that holds a cluster group member must be the shard's only one. A second pool
+            // with the same member would not know what the first promised (hazard **amnesia**).
             let expected = self.nodes.get(&node).is_some_and(|known| {
                 known.replacing && known.member.is_some() && known.member == command.member
             });
@@ -105,7 +106,7 @@ impl ClusterState {
             }
             expected
         } else {
-            // It must not silently stand in for one that has the shard's replicas.
+            // A new pool must not silently replace the one that holds the shard's replicas.
             if let Some(serving) = serving {
                 return Err(Refusal::PoolNotExpected { node, pool: id, known: serving.id });
             }
@@ -119,8 +120,8 @@ impl ClusterState {
         if replaces {
             self.replace_replicas(node, shard, id);
         }
-        // Of a shard that any new pool may be added to the lost ones are kept: one of them that comes
-        // back is known then.
+        // Other shards accept any new pool, so they keep their lost pools on record to recognise
+        // one that comes back.
         if shard == ShardId(0) {
             let lost = others.iter().filter(|pool| pool.state == PoolState::Lost);
             lost.for_each(|pool| self.forget_empty(pool.id));

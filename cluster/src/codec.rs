@@ -1,5 +1,5 @@
-//! The state as bytes, for checkpoints and for bringing a member up:
-//! `"BLSTCLU1"`, CRC-32 of the rest (little-endian), then a `StateRecord`.
+//! The state as bytes, for checkpoints and for catching a member up: `"BLSTCLU1"`, CRC-32 of the
+//! rest (little-endian), then a `StateRecord`.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ const HEADER_BYTES: usize = MAGIC.len() + 4;
 /// Bytes that are not a state this build can use.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StateError {
-    /// Too short, or something else.
+    /// The bytes are too short, or have the wrong magic number.
     #[error("cluster state is not one (its first bytes are wrong): give the right file")]
     NotAState,
     /// Damaged.
@@ -84,7 +84,7 @@ pub enum StateProblem {
     /// A replica is being removed and its volume is not being deleted, or the reverse.
     #[error("a replica is in a state that its volume's phase rules out")]
     PhaseMismatch,
-    /// A volume's leases can't stand beside each other, or have an epoch that was not given out.
+    /// A volume's leases are incompatible, or one has an epoch that was never issued.
     #[error("a volume's leases contradict each other")]
     LeaseMismatch,
 }
@@ -119,12 +119,12 @@ impl ClusterState {
         bytes
     }
 
-    /// What is older must not meet what it would drop.
+    /// The oldest reader version that can load this state without dropping any of it.
     fn min_reader(&self) -> u32 {
         let marked = self.pools.values().any(|pool| pool.mark != 0);
         let replaced = self.nodes.values().any(|node| node.member.is_some());
-        // A volume's pools have its shard: looking at the pools is enough.
-        // An older program takes an epoch for one that counts the leases of its volume.
+        // Checking the pools' shards is enough, since a volume has the shard of its pools. Readers
+        // before version 6 assume that an epoch counts the leases of one volume.
         if self.level.has(Feature::RaisedLevel) {
             self.level.reader_version()
         } else if self
@@ -144,10 +144,10 @@ impl ClusterState {
         }
     }
 
-    /// From what [`ClusterState::encode`] gave.
+    /// Decodes the output of [`ClusterState::encode`].
     ///
     /// # Errors
-    /// [`StateError`]: the bytes are damaged, of a newer build, or contradict themselves.
+    /// [`StateError`]: the bytes are damaged, from a newer version, or inconsistent.
     pub fn decode(bytes: &[u8]) -> Result<Self, StateError> {
         let (magic, rest) = bytes.split_first_chunk().ok_or(StateError::NotAState)?;
         if *magic != MAGIC {
@@ -196,7 +196,7 @@ impl ClusterState {
         Ok(state)
     }
 
-    /// Checks what holds after every command.
+    /// Checks the invariants that hold after every command.
     ///
     /// # Errors
     /// The first [`StateProblem`] found.

@@ -1,4 +1,4 @@
-//! What can be asked of the cluster group, and its replicated form.
+//! The cluster group's commands, and their replicated form.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,112 +9,114 @@ use thiserror::Error;
 use crate::view::{LeaseMode, PoolSpace, PoolState};
 use crate::wire::{CommandKind, CommandRecord};
 
-/// The newest commands and states that this build understands.
+/// The highest reader version of commands and states that this build understands.
 pub const READER_VERSION: u32 = Level::NEWEST.reader_version();
 
-/// One entry of the cluster group's log. Each may be applied twice: the second time changes nothing.
+/// One entry of the cluster group's log. Each may be applied twice: the second time changes
+/// nothing.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Command {
-    /// Make a node known, or change its address and labels. Same id and name = the same node.
+    /// Register a node, or change its address and labels. Id and name together identify the node.
     RegisterNode(RegisterNode),
-    /// A node's process opened a pool, before it uses any replica of it.
+    /// A node reports that it has opened a pool, before it uses any replica there.
     NodeBooted(NodeBooted),
-    /// Give up a node's pool and let a freshly made one take its place. The pool named is lost from
-    /// then on. Asked again with the same pool = the same answer. One of shard 0 takes a member of
-    /// the cluster group with it: its successor needs the new one that is answered.
+    /// Mark a node's pool as lost, so that a freshly formatted one can replace it. A retry gets the
+    /// same reply. A pool of shard 0 takes its cluster group member with it, so its replacement
+    /// needs the new member id from the reply.
     ReplacePool {
-        /// Whose.
+        /// The pool's node.
         node: NodeId,
-        /// The pool that is given up.
+        /// The pool to abandon.
         pool: PoolId,
-        /// Refused if a volume, or the cluster group, has no majority without it. Not set: somebody
-        /// takes that loss on purpose; and so did every build before reader version 5.
+        /// Refuse if a volume or the cluster group would have no majority without the pool. False
+        /// if the caller accepts that loss, and in all entries before reader version 5.
         guarded: bool,
     },
-    /// A replica can't be mended: its vote or its extent map is lost. One with a new id takes its
-    /// place in the same pool. One that was replaced is no change.
+    /// Replace a replica that can't be repaired, because its vote or extent map is lost, by one
+    /// with a new id in the same pool. A no-op if it was replaced already.
     ReplaceReplica {
-        /// Which.
+        /// The replica to replace.
         replica: ReplicaId,
     },
     /// A pool's use or health changed.
     ReportPool {
-        /// Which.
+        /// The pool.
         pool: PoolId,
         /// Its size and use now.
         space: PoolSpace,
         /// Its health now. `Lost` is final and loses its replicas.
         state: PoolState,
     },
-    /// Create a volume and place its replicas. Same name, size and replica count = the same volume.
+    /// Create a volume and place its replicas. Returns the existing volume if name, size and
+    /// replica count match.
     CreateVolume(CreateVolume),
     /// A node has made a replica in its pool.
     ReplicaReady {
-        /// Which.
+        /// The new replica.
         replica: ReplicaId,
     },
-    /// The Raft group of a family was initialised.
+    /// A volume's Raft group was initialised.
     GroupFormed {
-        /// Which.
+        /// The group.
         group_id: GroupId,
     },
-    /// Grow a volume. The size it has already is no change.
+    /// Grow a volume. A no-op if it has that size already.
     ResizeVolume {
-        /// Which.
+        /// The volume.
         volume: VolumeId,
         /// Its new size in bytes.
         size_bytes: u64,
     },
-    /// Delete a volume that nobody has a lease of. One that is gone is no change.
+    /// Delete a volume that has no leases. A no-op if it is gone already.
     DeleteVolume {
-        /// Which.
+        /// The volume.
         volume: VolumeId,
     },
     /// A pool holds nothing of a removed replica any more.
     ReplicaRemoved {
-        /// Which.
+        /// The removed replica.
         replica: ReplicaId,
     },
-    /// Let a host use a volume. Same host, mode and access = the same lease.
+    /// Let a host use a volume. Returns the existing lease if host, mode and access match.
     AcquireLease(AcquireLease),
-    /// A host does not use a volume any more. What is not there is no change, nor is a lease that is
-    /// not the one named: a release that comes late must not end a later lease.
+    /// End a host's lease. Ends nothing if the host has none, or one with another epoch: a delayed
+    /// release must not end a later lease.
     ReleaseLease {
-        /// Of which volume.
+        /// The leased volume.
         volume: VolumeId,
-        /// Whose.
+        /// The lease's holder.
         host: String,
-        /// Which one; 0 = whichever the host has.
+        /// The lease to end; `None` = whichever the host has.
         epoch: Option<Epoch>,
-        /// The [`crate::Volume::lease_revision`] that the asker goes by: where it has moved on, nothing
-        /// is done, else it moves on, also when there is nothing to end. So of what was asked before,
-        /// nothing is granted after. None = end it whatever happened meanwhile.
+        /// The [`crate::Volume::lease_revision`] that the caller saw. If it has changed, the
+        /// command is refused. Otherwise it is raised, even with no lease to end, so that no
+        /// earlier request is granted afterwards. `None` = release unconditionally.
         seen_revision: Option<u64>,
     },
-    /// Let forms be written and sent that programs below a level do not know. Refused unless these are the
-    /// newest starts of all pools that are not lost: then no node can have gone back to an older program
-    /// since its process said that it knows the level. A level that was reached is no change.
+    /// Raise the feature level, allowing formats that older versions don't know. Refused unless
+    /// `starts` has the latest start of every pool that is not lost, which proves that no node was
+    /// downgraded after it reported support for the level. A no-op if the level is reached already.
     RaiseLevel {
         /// The level.
         to: Level,
         /// The starts, each by a process that knows the level and has raised its pool to it.
         starts: BTreeMap<PoolId, PoolStart>,
     },
-    /// Go on without pools that hold majorities, the cluster group's among them. Never proposed: a
-    /// recovery writes it into what is left of the log. The copy of the state that goes on may lack the
-    /// last changes.
+    /// Continue without pools that majorities depend on, including the cluster group's. Never
+    /// proposed: recovery writes it directly into the surviving log. The surviving copy of the
+    /// state may lack the latest changes.
     Recover {
-        /// The cluster's after it. One that was reached is no change.
+        /// The cluster's generation after the recovery. A no-op if it is reached already.
         generation: u64,
         /// The pools, lost from then on.
         lost: BTreeSet<PoolId>,
     },
-    /// A volume's group goes on without replicas that are lost, since a recovery took them out: they are
-    /// forgotten, and what the volume lacks is made anew where there is a place.
+    /// A recovery has removed lost replicas from a volume's group. Forget them, and place new
+    /// replicas where possible.
     ReplicasLeft {
-        /// The volume's.
+        /// The volume's group.
         group_id: GroupId,
-        /// The members that the group has, as its leader says.
+        /// The group's current members, as reported by its leader.
         members: BTreeSet<ReplicaId>,
     },
 }
@@ -134,14 +136,14 @@ pub struct RegisterNode {
 
 /// See [`Command::NodeBooted`].
 ///
-/// A counter that is not newer than the one known says that the pool's contents went back in time
-/// (hazard **amnesia**): the pool and its replicas are lost. So that a *repeated* report is not taken for
-/// that, it names its process. And a report of an earlier process may arrive after the one of a
-/// later: so it is first answered with what is known, and only a process that is alive to repeat
-/// that ([`NodeBooted::told`]) loses its pool.
+/// A counter that is not newer than the known one means that the pool's contents were rolled back
+/// (hazard **amnesia**): the pool and its replicas are lost. Two cases must not be mistaken for
+/// that. A *repeated* report is recognised because it names its process. A *delayed* report may
+/// come from an earlier process, so the cluster first replies with the start it knows, and the pool
+/// is lost only if the process is alive to echo it ([`NodeBooted::told`]).
 ///
-/// The counter alone is not enough: it grows with each start, also of a pool that was refused. The
-/// marks do not: see [`crate::view::Pool::mark`] and docs/disk-format.md.
+/// The counter alone is not enough: it grows with each start, even of a pool that was refused. The
+/// marks do not: see [`crate::view::Pool::mark`] and `docs/disk-format.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeBooted {
     /// The node.
@@ -160,13 +162,13 @@ pub struct NodeBooted {
     pub settled: u64,
     /// The boot counter of the start that was accepted with it.
     pub settled_boot: u64,
-    /// The mark that it offers; 0 = an older program reports.
+    /// The mark that the pool offers; 0 from versions without marks.
     pub offered: u64,
     /// The pool's member of the cluster group, if it has one: only pools of shard 0 do.
     pub member: Option<ReplicaId>,
-    /// The start that this process was told is known of its pool: it is alive after that one.
+    /// The start from a `PoolOlder` reply, echoed to prove that this process is alive after it.
     pub told: Option<PoolStart>,
-    /// The pool's feature level, as its superblocks say; programs that know no levels say the first.
+    /// The feature level in the pool's superblocks; the first from versions without levels.
     pub level: Level,
 }
 
@@ -190,10 +192,10 @@ pub struct CreateVolume {
     pub size_bytes: u64,
     /// 1, 3 or 5.
     pub replicas: u32,
-    /// The proposer's wall clock, milliseconds since 1970. For people only.
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
     pub created_at_ms: u64,
-    /// Nodes where replicas are to lie if a pool there has room, the most wanted first. A wish: never
-    /// a reason to refuse, and no part of what makes a volume the same.
+    /// Nodes that should get replicas if they have space, most preferred first. Only a hint: it
+    /// never causes a refusal, and is ignored when comparing with an existing volume.
     pub preferred: Vec<NodeId>,
     /// Nodes that did not answer when the volume was asked for: they get a replica only where there
     /// are not enough others.
@@ -203,26 +205,26 @@ pub struct CreateVolume {
 /// See [`Command::AcquireLease`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AcquireLease {
-    /// Of which volume.
+    /// The volume to lease.
     pub volume: VolumeId,
-    /// Who is to use it.
+    /// The host that will use it.
     pub host: String,
-    /// How, and beside whom.
+    /// How the host uses the volume, and whether others may too.
     pub mode: LeaseMode,
     /// Whether its writes are to be refused. Readers never write, whatever this says.
     pub read_only: bool,
-    /// Take it from the hosts that stand in the way.
+    /// End other hosts' conflicting leases.
     pub force: bool,
-    /// Why by force; means nothing without.
+    /// The reason for `force`; ignored without it.
     pub reason: String,
-    /// The proposer's wall clock, milliseconds since 1970. For people only.
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
     pub at_ms: u64,
-    /// Whether its epoch is unique in the whole cluster, as every program since reader version 6 asks.
-    /// An entry of an earlier one is applied as that would: with the next epoch of its volume.
+    /// Whether the epoch must be unique in the whole cluster; always set since reader version 6. An
+    /// older entry gets its volume's next epoch, as it would on the version that wrote it.
     pub unique_epoch: bool,
-    /// The [`crate::Volume::lease_revision`] that the asker goes by: where it has moved on, nothing is
-    /// granted. So what comes late, when its asker has gone and others came, does nothing. None = grant
-    /// it whatever happened meanwhile.
+    /// The [`crate::Volume::lease_revision`] that the caller saw. If it has changed, nothing is
+    /// granted, so a delayed request has no effect once others have followed it. `None` = grant
+    /// unconditionally.
     pub seen_revision: Option<u64>,
 }
 
@@ -269,9 +271,10 @@ impl Command {
         }
     }
 
-    /// The oldest reader version that applies it as meant. A command whose meaning changes gets a
-    /// higher one: a node that is older halts when it meets one. From 7 on, none is proposed before the
-    /// cluster's level says that all nodes understand it ([`crate::ClusterState::check_level`]).
+    /// The oldest reader version that applies the command correctly; an older node halts at it. A
+    /// command whose meaning changes gets a higher version. From 7 on, a command is proposed only
+    /// once the feature level shows that all nodes understand it
+    /// ([`crate::ClusterState::check_level`]).
     pub fn min_reader(&self) -> u32 {
         match self {
             Command::RaiseLevel { to, .. } => to.reader_version(),

@@ -1,4 +1,4 @@
-//! Commands to and from their replicated form, which `wire` has. Decides nothing.
+//! Converts commands to and from their replicated form, defined in `wire`. Decides nothing.
 
 use std::collections::BTreeMap;
 

@@ -17,17 +17,17 @@ use crate::view::LeaseMode;
 /// The kind of a refusal; each is the gRPC status code of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalCode {
-    /// The command can never be right.
+    /// The command is invalid in any state.
     InvalidArgument,
-    /// What it names does not exist.
+    /// The named object does not exist.
     NotFound,
-    /// It exists and is different.
+    /// The object exists, with different parameters.
     AlreadyExists,
     /// The cluster must be changed first.
     FailedPrecondition,
     /// A limit or the space is used up.
     ResourceExhausted,
-    /// What it goes by is not so any more: look again.
+    /// The state that the caller saw has changed: read it again.
     Aborted,
 }
 
@@ -59,7 +59,7 @@ pub enum Refusal {
         replicas: u32,
         asked_replicas: u32,
     },
-    /// The proposer's random id is in use: it drew badly, or retries under a new name.
+    /// The proposer's random id is in use: a collision, or a retry under a new name.
     #[error("volume id {volume} belongs to volume {name:?}: try again with a new id")]
     VolumeIdTaken { volume: VolumeId, name: String },
     /// See the message.
@@ -83,7 +83,7 @@ pub enum Refusal {
         counted(*usable, "node has", "nodes have")
     )]
     NoSpace { name: String, wanted: u32, usable: u32 },
-    /// Pools on different shards can't be put together; see the message.
+    /// A volume can't use pools of different shards; see the message.
     #[error(
         "volume {name:?} wants {wanted} replicas, all on pools of one shard number, and none has \
          that many nodes with a working pool ({}): bring back the failed pools (see `ballastctl \
@@ -91,7 +91,7 @@ pub enum Refusal {
         nodes_per_shard(usable)
     )]
     TooFewUsableNodesOnOneShard { name: String, wanted: u32, usable: BTreeMap<ShardId, u32> },
-    /// Pools on different shards can't be put together; see the message.
+    /// A volume can't use pools of different shards; see the message.
     #[error(
         "volume {name:?} wants {wanted} replicas, all on pools of one shard number, and none has \
          that many nodes with a pool with free space ({}): delete volumes or add pools",
@@ -231,7 +231,7 @@ pub enum Refusal {
          {LEASE_REASON_BYTES_MAX} bytes without control characters: it is kept with the lease"
     )]
     LeaseReasonInvalid { name: String },
-    /// Another host's lease is in the way. `asked` says of what, and so what to do.
+    /// Another host's lease blocks the operation. `asked` names the operation and its remedy.
     #[error("volume {name:?} is leased to host {host:?} ({mode}): {asked}")]
     VolumeLeased { name: String, host: String, mode: LeaseMode, asked: Leased },
     /// See the message.
@@ -348,10 +348,10 @@ pub enum SizeProblem {
     TooLarge,
 }
 
-/// What another host's lease stands in the way of.
+/// The operation that another host's lease blocks.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
 pub enum Leased {
-    /// A lease that can't stand beside it.
+    /// Acquiring an incompatible lease.
     #[error(
         "release it there first (unpublish it), or, if that host is gone or cut off, take it over \
          by force, with a reason"
@@ -389,7 +389,7 @@ fn counted(count: u32, one: &str, several: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { several })
 }
 
-/// In the largest unit that needs no rounding: two sizes that differ must not look alike.
+/// Formats a size in the largest unit that needs no rounding: different sizes must not look alike.
 fn exact(bytes: u64) -> String {
     let fits = |(_, scale): &(&str, u64)| bytes > 0 && bytes.is_multiple_of(*scale);
     let (unit, scale) = UNITS.into_iter().find(fits).unwrap_or(("bytes", 1));

@@ -1,7 +1,7 @@
-//! Whether a pool may be given up: what was acknowledged must be on a majority without it.
+//! Whether a pool may be abandoned: acknowledged writes must remain on a majority without it.
 //!
-//! Owns what the cluster's own records say of that. Whether the other replicas are in sync is not in
-//! them: whoever asks the cluster looks at it before (`daemon/src/admin/pools.rs`).
+//! Checks only the cluster's own records. They don't show whether the other replicas are in sync,
+//! so the proposer checks that first (`daemon/src/admin/pools.rs`).
 
 use ballast_block::ShardId;
 
@@ -10,8 +10,8 @@ use crate::state::ClusterState;
 use crate::view::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 
 impl ClusterState {
-    /// Refuses what would leave a volume that was ever usable, or the cluster group, without a
-    /// majority: nobody could say any more what was acknowledged.
+    /// Refuses if losing `pool` would leave a ready volume, or the cluster group, without a
+    /// majority. There would be no way left to know which writes were acknowledged.
     pub(crate) fn check_can_be_given_up(&self, pool: &Pool) -> Result<(), Refusal> {
         for volume in self.volumes.values() {
             let replicas = || volume.replicas.iter().map(|id| &self.replicas[id]);
@@ -35,7 +35,7 @@ impl ClusterState {
         Ok(())
     }
 
-    /// Nodes whose member of the cluster group is on another pool than that, and not given up.
+    /// Counts the nodes that would still have a cluster group member without `pool`.
     fn members_without(&self, pool: &Pool) -> usize {
         let has_one = |node: &&Node| {
             let mut pools = self.pools_of(node.id, ShardId(0));

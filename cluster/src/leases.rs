@@ -1,7 +1,7 @@
-//! Commands about leases: who may use a volume, in which mode, under which epoch.
+//! Lease commands: which hosts may use a volume, in which mode, under which epoch.
 //!
-//! Decides who has a lease; never fences. That is the work of the volume's own group, which takes
-//! its grants from here by a committed entry of its own log (guarantees **fenced**, **one-writer**).
+//! This module grants leases but never fences. The volume's group does that, after adopting the
+//! grants through a committed entry of its own log (guarantees **fenced**, **one-writer**).
 
 use ballast_block::limits::{HOST_NAME_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX};
 use ballast_block::{Epoch, VolumeId};
@@ -11,7 +11,7 @@ use crate::error::{Leased, Refusal};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::view::{Lease, LeaseMode, Volume, VolumePhase};
 
-/// Checks a host's name: what a node of a cluster is called, in upper case, too.
+/// Checks a host's name: like a node name, but upper case and `_` are allowed too.
 ///
 /// # Errors
 /// [`Refusal::HostInvalid`].
@@ -71,8 +71,8 @@ impl ClusterState {
         }
         check_seen(volume, command.seen_revision)?;
         volume.leases.retain(|lease| lease.mode.goes_with(mode));
-        // Each grant raises the revision of the whole state: no other grant of the cluster, ever, had
-        // or will have its number, and none of an earlier program a higher one.
+        // Every grant raises the state's revision, so the revision is an epoch that is unique in
+        // the cluster for ever. No epoch that an older version granted is higher.
         let number =
             if command.unique_epoch { revision } else { Epoch::encode(volume.last_epoch) + 1 };
         let epoch = Epoch::new(number).expect("one was added");
@@ -102,14 +102,14 @@ impl ClusterState {
         if let Some(place) = place {
             volume.leases.remove(place);
         }
-        // Also with nothing to end: a lease that its asker gave up before it was granted must not be
-        // granted after this, for nobody would release it.
+        // Raise the revision even if no lease ended. A request that its caller has abandoned must
+        // not be granted after this, because nobody would release that lease.
         volume.lease_revision += 1;
         Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
     }
 }
 
-/// Whether the volume's leases are those that the asker goes by.
+/// Refuses if the volume's leases have changed since the caller saw them.
 fn check_seen(volume: &Volume, seen: Option<u64>) -> Result<(), Refusal> {
     let now = volume.lease_revision;
     match seen {
@@ -124,7 +124,7 @@ fn as_it_is(volume: &Volume) -> Outcome {
     Outcome { reply: Reply::Volume(volume.clone()), changed: false }
 }
 
-/// Whether a volume's leases are as the commands leave them.
+/// Whether a volume's leases satisfy the invariants that the commands maintain.
 pub(crate) fn are_sound(volume: &Volume) -> bool {
     let leases = &volume.leases;
     let by_host = leases.is_sorted_by(|a, b| a.host < b.host);

@@ -1,9 +1,9 @@
-//! The cluster's feature level: when it may rise, and what it keeps out.
+//! The cluster's feature level: when it may rise, and which commands and pools it refuses.
 //!
-//! An entry of the log raises it, so all members decide alike: by the starts of pools, which every state
-//! has had since the first version. What nodes say of their programs is asked for before
-//! ([`ClusterState::next_level`]) and is no part of the state: members that run an older program would not
-//! keep it.
+//! A log entry raises the level, so all members must decide alike. They use only the pools' starts,
+//! which every version keeps in its state. The levels that nodes support are checked beforehand
+//! ([`ClusterState::next_level`]) and are not part of the state, because members on an older
+//! version would drop them.
 
 use std::collections::BTreeMap;
 
@@ -15,10 +15,10 @@ use crate::error::Refusal;
 use crate::state::{ClusterState, Outcome};
 use crate::view::{Pool, PoolState};
 
-/// What a node's process says when the level is to rise.
+/// What a node reports before the level is raised.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeLevel {
-    /// The highest level that its program knows.
+    /// The highest level that its version knows.
     pub known: Level,
     /// The highest that its configuration lets the cluster rise to.
     pub level_max: Level,
@@ -29,7 +29,7 @@ pub struct NodeLevel {
 }
 
 impl NodeLevel {
-    /// For a process that knows no levels, and so can't say.
+    /// The report assumed for a node whose version predates levels and can't send one.
     pub fn of_old_program() -> Self {
         let (known, level_max) = (Level::FIRST, Level::FIRST);
         Self { known, level_max, running_ms: 0, starts: BTreeMap::new() }
@@ -39,28 +39,28 @@ impl NodeLevel {
 /// What keeps the level from rising.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum InTheWay {
-    /// Nothing is known of its program.
+    /// The node does not answer, so its version is unknown.
     #[error("{0} does not answer: start it")]
     Silent(NodeId),
-    /// It would halt.
+    /// The node's version is too old and would halt.
     #[error("{0} runs a program that knows {1}: update it")]
     OldProgram(NodeId, Level),
-    /// Somebody wants to be able to go back.
+    /// The node's configuration caps the level, to keep a downgrade possible.
     #[error("{0} allows {1} at most: see `level_max` in its configuration")]
     Configured(NodeId, Level),
-    /// Its process has not opened it, or another one has.
+    /// The node's process has not opened the pool, or another process has.
     #[error("pool {1} of {0} does not serve: see to its disk, or give it up")]
     PoolAway(NodeId, PoolId),
 }
 
 impl ClusterState {
-    /// What all nodes understand: what is newer is neither written nor sent.
+    /// The level that all nodes understand. Newer formats are neither written nor sent.
     pub fn level(&self) -> Level {
         self.level
     }
 
-    /// The level that the cluster can rise to next, and what is in the way of it. `said`: by all nodes of
-    /// the cluster, `None` where one does not answer.
+    /// The level that the cluster can rise to next, and what blocks that. `said` has the report of
+    /// every node, or `None` for a node that does not answer.
     pub fn next_level(&self, said: &BTreeMap<NodeId, Option<NodeLevel>>) -> (Level, Vec<InTheWay>) {
         let highest = |node: &NodeLevel| node.known.min(node.level_max);
         let common = said.values().flatten().map(highest).min().unwrap_or(Level::FIRST);
@@ -111,8 +111,8 @@ impl ClusterState {
         Ok(Outcome::done(true))
     }
 
-    /// Refuses a pool that was never seen and is below the level: an older program may serve it, or may yet.
-    /// Those that were known when the cluster rose had risen before.
+    /// Refuses a new pool below the cluster's level: an older version may be serving it, or may do
+    /// so later. Known pools were raised before the cluster was.
     pub(crate) fn check_start_level(&self, start: &NodeBooted) -> Result<(), Refusal> {
         if start.level >= self.level {
             return Ok(());
@@ -122,7 +122,7 @@ impl ClusterState {
     }
 }
 
-/// Whether the pool's newest start is among these. One that is lost never starts again.
+/// Whether `starts` has the pool's latest start. True for a lost pool, which never starts again.
 fn is_started(pool: &Pool, starts: &BTreeMap<PoolId, PoolStart>) -> bool {
     let newest = PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation };
     pool.state == PoolState::Lost || starts.get(&pool.id) == Some(&newest)

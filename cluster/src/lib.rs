@@ -1,13 +1,13 @@
-//! The cluster group's replicated state: nodes, pools, volumes, replicas, where they lie,
-//! and who may use them.
+//! The cluster group's replicated state: nodes, pools, volumes, replicas, placement and leases.
 //!
-//! Owns the commands, what each does to the state, placement, and the format of both. A pure state
-//! machine: [`ClusterState::apply`] is a function of state and [`Command`] only, so that every
-//! replica decides alike. Never does I/O, never reads a clock, draws no random number (ids that must
-//! be random come in the command), and knows nothing of the consensus library. Not on the write path.
+//! Owns the commands, their effect on the state, placement, and the format of commands and state. A
+//! pure state machine: [`ClusterState::apply`] is a function of state and [`Command`] only, so that
+//! every replica decides alike. Never does I/O, never reads a clock, draws no random number (ids
+//! that must be random come in the command), and knows nothing of the consensus library. Not on the
+//! write path.
 //!
-//! The cluster group holds *intent*; which replicas are members of a family's Raft group is for that
-//! family's own log to say. Nothing here is deleted before every pool concerned has confirmed it.
+//! The cluster group holds *intent*; a volume's own log decides which replicas are members of its
+//! Raft group. Nothing here is deleted before every pool concerned has confirmed it.
 
 mod boots;
 mod codec;

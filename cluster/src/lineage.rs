@@ -1,12 +1,12 @@
-//! Whether a pool that comes up has the past that the cluster knows (hazard **amnesia**).
+//! Whether a starting pool has the history that the cluster knows (hazard **amnesia**).
 //!
-//! A pool whose contents went back in time starts again and again, each time with a higher counter:
-//! the counter alone would let it in at last. Its marks stay those of the past it comes from.
+//! A rolled-back pool raises its boot counter on every restart, so the counter alone would
+//! eventually let it in. Its marks, however, remain those of the old copy.
 
 use crate::command::NodeBooted;
 use crate::view::Pool;
 
-/// What a pool says of its past; docs/disk-format.md, superblock.
+/// What a pool reports about its history; see the superblock in `docs/disk-format.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Marks {
     /// The last mark that it knows to be accepted; 0 = none.
@@ -17,19 +17,19 @@ pub struct Marks {
     pub offered: u64,
 }
 
-/// What comparing says.
+/// How a pool's start relates to the last accepted one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Past {
     /// It is the pool that was accepted last, or a later start of it.
     Same,
-    /// It is an older copy, for certain: also when what is known here is not the newest.
+    /// The pool is certainly an older copy, even if this copy of the cluster state is stale.
     RolledBack,
-    /// It knows of a start that is not known here.
+    /// The pool records an accepted start that is not known here.
     Unknown,
 }
 
 impl Marks {
-    /// Those of a report.
+    /// The marks in a start report.
     pub fn of(command: &NodeBooted) -> Self {
         let NodeBooted { settled, settled_boot, offered, .. } = *command;
         Self { settled, settled_boot, offered }
@@ -49,7 +49,8 @@ impl Pool {
         if marks.settled_boot > self.boot_counter {
             return Past::Unknown;
         }
-        // Accepted with the mark it offered, but it did not live to note it: else what it noted.
+        // If the process died before it recorded the acceptance, the accepted mark is still the
+        // offered one. Otherwise it is the settled one.
         let noted = marks.settled_boot == self.boot_counter;
         let mark = if noted { marks.settled } else { marks.offered };
         if mark == self.mark { Past::Same } else { Past::RolledBack }

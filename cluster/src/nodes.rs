@@ -41,7 +41,7 @@ impl ClusterState {
         Ok(Outcome::done(true))
     }
 
-    /// Gives a node's pool up; answers which member of the cluster group its next pool must have, if
+    /// Abandons a node's pool. Returns the cluster group member that its replacement must have, if
     /// any.
     pub(crate) fn replace_pool(
         &mut self,
@@ -70,14 +70,14 @@ impl ClusterState {
         Ok(self.give_up(&pool))
     }
 
-    /// Loses a pool, and names the member that its node's next one has, if it had one.
+    /// Marks a pool as lost. On shard 0, also allocates the member id for its replacement.
     pub(crate) fn give_up(&mut self, pool: &Pool) -> Outcome {
         if pool.shard != ShardId(0) {
             return Outcome { changed: self.lose_pool(pool.id), reply: Reply::GivenUp };
         }
         let next = ReplicaId(self.next_replica);
         let node = self.nodes.get_mut(&pool.node).expect("pools and nodes agree");
-        // A member that no pool was seen with yet is still to be used.
+        // Reuse a member id that no pool has started with yet.
         if let Some(member) = node.member.filter(|_| node.replacing) {
             return Outcome { reply: Reply::Replacing { member }, changed: false };
         }
@@ -88,9 +88,8 @@ impl ClusterState {
         Outcome { reply: Reply::Replacing { member: next }, changed: true }
     }
 
-    /// Replicas with new ids, on the shard's new pool, in the place of those that were lost: of
-    /// every family that has a majority of its replicas left. Of the others nobody could say what
-    /// they held: they stay lost.
+    /// Replaces the shard's lost replicas by ones with new ids on its new pool, for every volume
+    /// that still has a majority. The others stay lost, because their contents can't be determined.
     pub(crate) fn replace_replicas(&mut self, node: NodeId, shard: ShardId, pool: PoolId) {
         if shard == ShardId(0) {
             self.nodes.get_mut(&node).expect("the caller found it").replacing = false;
@@ -105,7 +104,7 @@ impl ClusterState {
         }
     }
 
-    /// A replica that can't be mended gets a successor in its own pool.
+    /// Replaces a replica that can't be repaired by a new one in the same pool.
     pub(crate) fn replace_replica(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
         let Some(&old) = self.replicas.get(&id) else { return Ok(Outcome::done(false)) };
         match old.state {
@@ -118,16 +117,16 @@ impl ClusterState {
         }
     }
 
-    /// Puts a replica with a new id in the place of one that has forgotten something, if a majority
-    /// of the family's replicas is left without it. Answers whether.
+    /// Replaces `old`, which has lost data, by a replica with a new id, provided that the volume
+    /// has a majority without it. Returns whether it did.
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
         let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
         let volume = self.volumes.get_mut(volume).expect("families and volumes agree");
         let replicas = &self.replicas;
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
         let kept = volume.replicas.iter().filter(kept).count();
-        // The replicas of a new volume each write its first members into their logs, and must agree on them
-        // (`node/src/groups/forming.rs`).
+        // Not while the volume is being created: each replica writes the initial membership to its
+        // own log, and all must agree on it (`node/src/groups/forming.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
             return false;
         }
@@ -138,13 +137,13 @@ impl ClusterState {
         self.replicas.remove(&old.id);
         self.replicas.insert(id, Replica { id, group_id, node, pool, state });
         volume.replicas.retain(|&replica| replica != old.id);
-        // Ids rise: the new one is the last.
+        // The new id is the highest, so the list stays sorted.
         volume.replicas.push(id);
         true
     }
 
-    /// Forgets a lost pool that no replica refers to any more. One that still comes up is unknown
-    /// then, and refused as such.
+    /// Forgets a lost pool that no replica refers to any more. If the pool starts again, it is
+    /// refused as unknown.
     pub(crate) fn forget_empty(&mut self, id: PoolId) {
         if !self.replicas.values().any(|replica| replica.pool == id) {
             self.pools.remove(&id);
@@ -171,8 +170,8 @@ impl ClusterState {
         Ok(Outcome::done(changed))
     }
 
-    /// Marks a pool and its replicas lost. What was to be removed there counts as removed: nothing
-    /// of a lost pool ever serves again. Returns whether anything changed.
+    /// Marks a pool and its replicas as lost. Replicas that awaited removal count as removed, since
+    /// a lost pool never serves again. Returns whether anything changed.
     pub(crate) fn lose_pool(&mut self, id: PoolId) -> bool {
         let pool = self.pools.get_mut(&id).expect("the caller found it");
         if pool.state == PoolState::Lost {
@@ -207,8 +206,9 @@ impl ClusterState {
         self.pools.values().filter(move |pool| pool.node == node)
     }
 
-    /// The pools of a node's shard, by id: one that may serve (more on shard 0, if programs reported
-    /// them that knew no members), and lost ones that are not forgotten yet.
+    /// The pools of a node's shard, by id: one that may serve, and lost ones that are still on
+    /// record. Shard 0 may have several that serve, if older versions reported them without a
+    /// member.
     pub fn pools_of(&self, node: NodeId, shard: ShardId) -> impl Iterator<Item = &Pool> {
         self.pools_on(node).filter(move |pool| pool.shard == shard)
     }

@@ -1,5 +1,5 @@
-//! Where the replicas of a new volume go: on different nodes, on pools of one shard number, the same
-//! choice on every replica of the cluster group.
+//! Where the replicas of a new volume go: on different nodes, on pools of one shard number, the
+//! same choice on every replica of the cluster group.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,21 +12,20 @@ use crate::error::Refusal;
 use crate::state::ClusterState;
 use crate::view::{Pool, PoolState, ReplicaState, Volume};
 
-/// What a pool is chosen by, the best one least.
+/// A pool's sort key; the lowest is best.
 type Rank = (Reverse<u64>, usize, NodeId, PoolId);
 
-/// What a shard number is chosen by, the best one least: the absent nodes that it would take, the
-/// preferred nodes that it would leave out (the first of them first), the free space of the worst pool that it would give, the replicas in
-/// all that it would give, its number.
+/// A shard number's sort key; the lowest is best. In order: absent nodes used, preferred nodes left
+/// out (most preferred first), free space of the worst chosen pool, replicas already on the chosen
+/// pools, and the number itself.
 type ShardRank = (usize, Vec<bool>, Reverse<u64>, usize, ShardId);
 
-/// The nodes with a working pool of a shard number, each with its best pool that has space.
+/// For one shard number: the nodes with a working pool, each with its best pool that has space.
 type Candidates = BTreeMap<NodeId, Option<Rank>>;
 
-/// Chooses a shard number, and a pool of it on each of as many different nodes as replicas are
-/// wanted. Absent nodes come last, preferred ones first, as far as they have a pool with space. Among pools: most free
-/// space first, then fewest replicas, then by id; among shard numbers the one with the best pools by
-/// the same measure.
+/// Chooses a shard number, and for each replica a pool of that shard on a different node. Among
+/// nodes with space, preferred ones come first and absent ones last. Pools rank by most free space,
+/// then fewest replicas, then id. The shard number with the best pools wins.
 ///
 /// Volumes are thin, so a pool needs some free space, not the volume's size.
 pub fn choose(
@@ -62,8 +61,8 @@ pub fn choose(
     Ok((shard, ranks.into_iter().map(|(_, _, node, pool)| (node, pool)).collect()))
 }
 
-/// Chooses a pool for one more replica of a volume that has fewer than it is to have, by the same measure;
-/// `None` if it has them, or no node without one has a place.
+/// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has
+/// all its replicas, or no other node has a suitable pool.
 pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, PoolId)> {
     if count(volume.replicas.len()) >= volume.replica_count {
         return None;
@@ -75,7 +74,7 @@ pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, 
     Some((node, pool))
 }
 
-/// Nodes that nobody prefers come after all that somebody does.
+/// The position of `node` in `preferred`. Unlisted nodes come last.
 fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
     preferred.iter().position(|it| *it == node).unwrap_or(preferred.len())
 }
@@ -93,7 +92,7 @@ fn candidates(state: &ClusterState) -> BTreeMap<ShardId, Candidates> {
     shards
 }
 
-/// Why no shard number has enough: too few pools at all, or too few that go together.
+/// Explains why placement failed: too few pools overall, or too few with the same shard number.
 fn shortage(shards: &BTreeMap<ShardId, Candidates>, name: &str, wanted: u32) -> Refusal {
     let name = name.to_owned();
     let nodes = |counts: &dyn Fn(&Option<Rank>) -> bool| -> (u32, BTreeMap<ShardId, u32>) {
@@ -127,8 +126,8 @@ fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
     usable.then(|| (Reverse(free_step(free)), replicas, pool.node, pool.id))
 }
 
-/// Free space in steps of an eighth to a sixteenth of itself: between reports the numbers stand
-/// still, and without steps the pool that is ahead by a byte would take every volume until then.
+/// Rounds free space down to steps of an eighth to a sixteenth of itself. The numbers are fixed
+/// between reports, so otherwise a pool that is ahead by one byte would get every new volume.
 fn free_step(free: u64) -> u64 {
     let drop_bits = (u64::BITS - free.leading_zeros()).saturating_sub(4);
     free >> drop_bits << drop_bits

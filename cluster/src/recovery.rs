@@ -1,7 +1,7 @@
-//! A cluster that goes on without its majority, because an administrator says that it is lost.
+//! Recovery of a cluster after an administrator has declared its majority lost.
 //!
-//! Decides what of the state must not be believed any more, and where the replicas go that volumes lack
-//! after that. Who is left of a volume's group its leader says.
+//! Decides which parts of the state can no longer be trusted, and where to place the replicas that
+//! volumes then lack. Each volume's leader reports which of its members remain.
 
 use std::collections::BTreeSet;
 
@@ -11,13 +11,13 @@ use crate::placement;
 use crate::state::{ClusterState, Outcome};
 use crate::view::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
-/// Numbers that the lost end of the log may have given out: ids, epochs, revisions. Far more than there
-/// can have been in the moments that the copy which is left lacks.
+/// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
+/// issued some. Far more than fit in the moments that the surviving copy lacks.
 const SKIPPED: u64 = 1 << 20;
 
 impl ClusterState {
-    /// Gives pools up although they hold majorities. Once per generation: several copies of the state
-    /// may have been told so.
+    /// Abandons pools even though majorities depend on them. Acts once per generation, because the
+    /// command may have been written to several copies of the log.
     pub(crate) fn recover(&mut self, generation: u64, lost: &BTreeSet<PoolId>) -> Outcome {
         if generation <= self.generation {
             return Outcome::done(false);
@@ -28,7 +28,7 @@ impl ClusterState {
         self.next_group += SKIPPED;
         self.next_replica += SKIPPED;
         for volume in self.volumes.values_mut() {
-            // The volume's own group may know a later state of its leases than this one.
+            // The volume's group may know a later lease revision than this copy does.
             volume.lease_revision += SKIPPED;
         }
         for pool in lost {
@@ -39,8 +39,8 @@ impl ClusterState {
         Outcome::done(true)
     }
 
-    /// The leases of a volume that are older than a recovery which its group, at `lease_revision`, has not
-    /// heard of. The lost end of the log may have ended them.
+    /// A volume's leases that predate a recovery, if its group (at `lease_revision`) has not seen
+    /// that recovery yet. The lost tail of the log may have ended them.
     pub fn leases_in_doubt(&self, volume: &Volume, lease_revision: u64) -> Vec<Lease> {
         let is_recovered = volume.lease_revision > lease_revision + SKIPPED / 2;
         let is_older =
@@ -48,13 +48,14 @@ impl ClusterState {
         volume.leases.iter().filter(is_older).cloned().collect()
     }
 
-    /// Whether an id was ever a replica's, or a member's of the cluster group, as far as this copy knows.
+    /// Whether `id` was ever issued to a replica or a cluster group member, as far as this copy
+    /// knows.
     pub fn has_given_out(&self, id: ReplicaId) -> bool {
         id.0 < self.next_replica
     }
 
-    /// Whether a volume lacks replicas for good, and [`crate::Command::ReplicasLeft`] would mend that:
-    /// `members` are those that its group has.
+    /// Whether a volume permanently lacks replicas and [`crate::Command::ReplicasLeft`] would fix
+    /// that. `members` are its group's current members.
     pub fn lacks_replicas(&self, group_id: GroupId, members: &BTreeSet<ReplicaId>) -> bool {
         let Some(volume) = self.volume_of_group(group_id) else { return false };
         volume.phase == VolumePhase::Ready
@@ -63,8 +64,8 @@ impl ClusterState {
                 || placement::choose_further(self, volume).is_some())
     }
 
-    /// Whether a replica is lost whose node has another pool in the place of the lost one: when that came, too few
-    /// others were there to give the replica a successor.
+    /// Whether a replica is still lost although its pool has been replaced. That happens if too few
+    /// other replicas remained to give it a successor when the new pool started.
     pub fn is_left_behind(&self, id: ReplicaId) -> bool {
         let lost = self.replicas.get(&id).filter(|it| it.state == ReplicaState::Lost);
         lost.is_some_and(|replica| {
@@ -83,7 +84,7 @@ impl ClusterState {
         volume.replicas.iter().copied().filter(move |id| lost(id) && !members.contains(id))
     }
 
-    /// Forgets lost replicas that a volume's group does without, and places as many new ones as it lacks.
+    /// Forgets the lost replicas that have left a volume's group, and places the missing ones.
     pub(crate) fn replicas_left(
         &mut self,
         group_id: GroupId,

@@ -9,7 +9,7 @@ use crate::error::Refusal;
 use crate::leases::are_sound;
 use crate::view::{Node, Pool, Replica, Volume};
 
-/// Families are numbered from 1: 0 is the cluster group.
+/// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
 
 /// Replicas are numbered from 1000, so that none is mistaken for a node's number, which is the
@@ -35,20 +35,21 @@ pub struct ClusterState {
     pub(crate) volume_groups: BTreeMap<GroupId, VolumeId>,
 }
 
-/// What a command came to.
+/// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// It is so now, or was so before.
+    /// The command took effect, now or earlier.
     Done,
     /// The volume that was created, resized, leased, or existed already, as it is now.
     Volume(Volume),
-    /// A later start of the pool is known. If the process that reported this one lives, its pool went
-    /// back in time: it says so by repeating its report with what it was told. Nothing was changed.
+    /// The cluster knows a later start of the pool; nothing was changed. If the reporting process
+    /// is still alive, its pool was rolled back. It confirms that by repeating its report with
+    /// `known`.
     PoolOlder {
         /// The start that is known.
         known: PoolStart,
     },
-    /// The pool's contents went back in time: it and its replicas are lost. Its node must not use
+    /// The pool's contents were rolled back: it and its replicas are lost. Its node must not use
     /// it; a new pool may be made on its disk.
     PoolRolledBack {
         /// The pool.
@@ -57,16 +58,15 @@ pub enum Reply {
         known: u64,
         /// The start that was reported.
         reported: u64,
-        /// Its replicas that are lost, now or since before.
+        /// Its lost replicas, including those lost earlier.
         lost: Vec<ReplicaId>,
     },
-    /// The node's pool is given up; a pool made with this member of the cluster group replaces it.
+    /// The pool is abandoned. Its replacement must be formatted with this cluster group member.
     Replacing {
         /// The id of the node's next member of the cluster group.
         member: ReplicaId,
     },
-    /// The node's pool is given up; a pool made without a member of the cluster group replaces it:
-    /// it is not of shard 0.
+    /// The pool is abandoned. It is not on shard 0, so its replacement has no cluster group member.
     GivenUp,
     /// Nothing was changed.
     Refused(Refusal),
@@ -103,9 +103,9 @@ impl ClusterState {
         }
     }
 
-    /// Applies a committed command. Raises the revision if it changed anything. To apply a command
-    /// twice in a row is to apply it once; the second answer is a refusal where the command names a
-    /// revision of leases that the first time left behind.
+    /// Applies a committed command, and raises the revision if anything changed. Applying a command
+    /// twice in a row has the effect of applying it once. The second reply may be a refusal, if the
+    /// command names a lease revision that the first application raised.
     pub fn apply(&mut self, command: Command) -> Reply {
         let before = self.counters();
         let outcome = match command {
@@ -143,12 +143,13 @@ impl ClusterState {
         }
     }
 
-    /// The numbers that must never go back, because what was given out under them may still exist.
+    /// The counters that must never decrease, because numbers issued from them may still be in use.
     fn counters(&self) -> [u64; 5] {
         [self.generation, self.revision, self.level.0.into(), self.next_group, self.next_replica]
     }
 
-    /// Holds after every command. Its cost does not grow with the cluster; decoding checks the rest.
+    /// Asserts, after every command, the invariants whose cost does not grow with the cluster.
+    /// Decoding checks the rest.
     fn assert_sound(&self, before: [u64; 5], reply: &Reply) {
         let after = self.counters();
         assert!(before.iter().zip(&after).all(|(old, new)| old <= new), "{before:?} to {after:?}");
@@ -224,7 +225,7 @@ impl ClusterState {
             .or_else(|| self.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?)))
     }
 
-    /// The volume of a family, also one being deleted.
+    /// The volume of a group, also one being deleted.
     pub fn volume_of_group(&self, group_id: GroupId) -> Option<&Volume> {
         self.volume(*self.volume_groups.get(&group_id)?)
     }
@@ -239,25 +240,25 @@ impl ClusterState {
         self.replicas.get(&replica)
     }
 
-    /// The replicas of a family, by id; none if there is no such family.
+    /// The replicas of a volume group, by id; empty if there is no such group.
     pub fn replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
         let volume = self.volume_of_group(group_id);
         let ids = volume.map(|volume| volume.replicas.as_slice()).unwrap_or_default();
         ids.iter().map(|id| &self.replicas[id])
     }
 
-    /// The replicas on a node, by id: what the node compares its pools with.
+    /// The replicas on a node, by id. The node reconciles its pools with this list.
     pub fn replicas_on(&self, node: NodeId) -> impl Iterator<Item = &Replica> {
         self.replicas.values().filter(move |replica| replica.node == node)
     }
 
-    /// The replicas in the pools of a node's shard, by id: what that shard compares its pool with.
+    /// The replicas on a node's shard, by id. The shard reconciles its pool with this list.
     pub fn replicas_on_shard(
         &self,
         node: NodeId,
         shard: ShardId,
     ) -> impl Iterator<Item = &Replica> {
-        // Mostly one: cheaper to compare with than to look up each replica's pool.
+        // Usually a single pool, so comparing ids is cheaper than looking up each replica's pool.
         let pools: Vec<PoolId> = self.pools_of(node, shard).map(|pool| pool.id).collect();
         self.replicas_on(node).filter(move |replica| pools.contains(&replica.pool))
     }

@@ -1,4 +1,4 @@
-//! Checks of what comes in commands, for the state machine and for whoever wants to refuse early.
+//! Validates command arguments, for the state machine and for callers that want to refuse early.
 
 use std::collections::BTreeMap;
 
@@ -52,7 +52,7 @@ pub(crate) fn check_create_volume(command: &CreateVolume) -> Result<(), Refusal>
     Ok(())
 }
 
-/// Whether a node may be called that: as Kubernetes calls nodes.
+/// Whether `name` is a valid node name, by the rules of Kubernetes.
 pub fn is_node_name(name: &str) -> bool {
     is_dns_subdomain(name)
 }
@@ -116,7 +116,7 @@ fn are_labels_in_bounds(labels: &BTreeMap<String, String>) -> bool {
         })
 }
 
-/// A hostile name must not make a hostile message.
+/// Truncates a name, so that hostile input can't blow up an error message.
 fn shortened(name: &str) -> String {
     name.chars().take(NAME_BYTES_MAX + 1).collect()
 }

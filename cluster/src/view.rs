@@ -13,14 +13,14 @@ pub struct Node {
     pub name: String,
     /// Where its peers reach it: `host:port`.
     pub peer_address: String,
-    /// Topology and whatever else the administrator says of it.
+    /// Topology and other labels from the administrator.
     pub labels: BTreeMap<String, String>,
-    /// How far it got.
+    /// Its lifecycle state.
     pub state: NodeState,
-    /// The id of its member in the cluster group, where that is not its number: the node has lost
-    /// its first pool.
+    /// Its member id in the cluster group, if that differs from its number because the node has
+    /// lost its first pool.
     pub member: Option<ReplicaId>,
-    /// Its pool was given up, and no pool with the new `member` was seen yet.
+    /// Its pool was abandoned, and no pool with the new `member` has started yet.
     pub replacing: bool,
 }
 
@@ -31,7 +31,7 @@ impl Node {
     }
 }
 
-/// How far a node got. Whether it is alive now is not replicated: that is for its peers to see.
+/// A node's lifecycle state. Liveness is not replicated: each peer observes it for itself.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeState {
     /// Known by name, has never started with a pool.
@@ -45,7 +45,7 @@ pub enum NodeState {
 pub struct Pool {
     /// Its id, from its superblock.
     pub id: PoolId,
-    /// The node it lies on.
+    /// The node that holds it.
     pub node: NodeId,
     /// The node's shard that serves it, as at its first start. Never changes.
     pub shard: ShardId,
@@ -53,8 +53,8 @@ pub struct Pool {
     pub boot_counter: u64,
     /// The process that reported that start; tells a repeated report from a second start.
     pub incarnation: u64,
-    /// The mark that was last accepted for it: a pool that has it neither as settled nor as offered
-    /// went back in time (hazard **amnesia**). 0 = none: an older program reported it.
+    /// The last accepted mark. A pool that has it neither as settled nor as offered was rolled back
+    /// (hazard **amnesia**). 0 if a version without marks reported the pool.
     pub mark: u64,
     /// Its size and use, as last reported.
     pub space: PoolSpace,
@@ -62,7 +62,7 @@ pub struct Pool {
     pub state: PoolState,
 }
 
-/// Size and use of a pool, coarse: for placement and for people, not for admission.
+/// Approximate size and use of a pool: for placement and display, not for admission.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PoolSpace {
     /// Bytes that volumes can ever use: reserves are subtracted.
@@ -106,10 +106,10 @@ pub struct Volume {
     pub name: String,
     /// Its size in bytes: whole blocks.
     pub size_bytes: u64,
-    /// The size that it was created with: every replica starts from it, also one that is made long
-    /// after, or it would decide otherwise on what the log holds.
+    /// The size at creation. Every replica starts from it, even one created much later; otherwise
+    /// replicas would apply the same log differently.
     pub founded_bytes: u64,
-    /// Its family: the Raft group that replicates it.
+    /// The Raft group that replicates it.
     pub group_id: GroupId,
     /// The shard, on every node, that its replicas' pools belong to. Never changes.
     pub shard: ShardId,
@@ -119,14 +119,14 @@ pub struct Volume {
     pub replicas: Vec<ReplicaId>,
     /// When its creation was asked for, milliseconds since 1970 by the proposer's wall clock.
     pub created_at_ms: u64,
-    /// How far it got.
+    /// Its lifecycle phase.
     pub phase: VolumePhase,
-    /// Who may use it, by host.
+    /// Its leases, sorted by host.
     pub leases: Vec<Lease>,
     /// The epoch of its last lease, if it ever had one. Only grows.
     pub last_epoch: Option<Epoch>,
-    /// Raised with every change of `leases`, so that of two copies the newer one is known, and by a
-    /// release that names it.
+    /// Raised by every change of `leases`, to tell which of two copies is newer, and by every
+    /// release that names the current revision.
     pub lease_revision: u64,
 }
 
@@ -147,22 +147,22 @@ impl Volume {
 pub struct Lease {
     /// The host: in Kubernetes, the node that the pod runs on.
     pub host: String,
-    /// In which way, and beside whom.
+    /// How the host uses the volume, and whether others may too.
     pub mode: LeaseMode,
     /// Whether its writes are refused.
     pub read_only: bool,
-    /// Names the lease in the whole cluster, for ever, also when its volume is gone: a later one, of
-    /// whichever volume, has a higher epoch. What programs before reader version 6 gave out is unique
-    /// within its volume.
+    /// The fencing token. It is unique in the cluster for ever, even after the volume is deleted:
+    /// any later lease of any volume has a higher epoch. Epochs from before reader version 6 are
+    /// unique only within their volume.
     pub epoch: Epoch,
-    /// When it was asked for, milliseconds since 1970 by the proposer's wall clock. For people only.
+    /// When it was requested, milliseconds since 1970 by the proposer's wall clock. For display
+    /// only.
     pub acquired_at_ms: u64,
     /// Why it was taken by force; else empty.
     pub reason: String,
 }
 
-/// What a lease is for. Only leases of one of the last two modes may stand beside each other, and
-/// only with their like.
+/// A lease's access mode. Leases can coexist only if all are `Readers` or all are `Writers`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LeaseMode {
     /// One host, one use of it there.
@@ -183,12 +183,12 @@ impl LeaseMode {
         matches!(self, LeaseMode::Readers | LeaseMode::Writers)
     }
 
-    /// Whether a lease of this mode may stand beside another host's of that mode.
+    /// Whether a lease of this mode can coexist with another host's lease of mode `other`.
     pub fn goes_with(self, other: LeaseMode) -> bool {
         self == other && self.is_shared()
     }
 
-    /// Its name, for people and for the command line.
+    /// Its name in messages and on the command line.
     pub fn name(self) -> &'static str {
         match self {
             LeaseMode::SingleNodeWriter => "single-node-writer",
@@ -206,7 +206,7 @@ impl std::fmt::Display for LeaseMode {
     }
 }
 
-/// How far a volume got.
+/// A volume's lifecycle phase.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VolumePhase {
     /// Placed; its Raft group is not formed yet.
@@ -217,33 +217,33 @@ pub enum VolumePhase {
     Deleting,
 }
 
-/// A replica: one node's copy of a family.
+/// A replica: one node's copy of a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Replica {
     /// Its id, which is its Raft member id too.
     pub id: ReplicaId,
-    /// Its family.
+    /// Its volume's group.
     pub group_id: GroupId,
-    /// The node it lies on.
+    /// The node that holds it.
     pub node: NodeId,
-    /// The pool it lies in.
+    /// The pool that holds it.
     pub pool: PoolId,
-    /// How far it got.
+    /// Its lifecycle state.
     pub state: ReplicaState,
 }
 
-/// How far a replica got.
+/// A replica's lifecycle state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ReplicaState {
-    /// Its node is to make it.
+    /// Its node has yet to create it.
     Creating,
     /// It exists in its pool.
     Ready,
     /// Its pool was lost. It never votes again.
     Lost,
-    /// Its node is to remove it, then to confirm.
+    /// Its node has yet to remove it and confirm that.
     Removing,
-    /// Its pool confirmed the removal. Kept until all replicas of the family got here, so that a
-    /// node that was away learns of the removal.
+    /// Its pool confirmed the removal. Kept until all of the volume's replicas are removed, so that
+    /// a node that was away learns of the removal.
     Removed,
 }

@@ -66,7 +66,8 @@ impl ClusterState {
         }
     }
 
-    /// The report of a fact: accepted whatever became of the replicas meanwhile.
+    /// Marks the volume as ready. The command reports a fact, so it is accepted whatever has
+    /// happened to the replicas since.
     pub(crate) fn group_formed(&mut self, group_id: GroupId) -> Result<Outcome, Refusal> {
         let id = *self.volume_groups.get(&group_id).ok_or(Refusal::UnknownGroup { group_id })?;
         let volume = self.volumes.get_mut(&id).expect("families and volumes agree");

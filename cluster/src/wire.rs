@@ -1,5 +1,6 @@
 //! The replicated and checkpointed form, as protobuf. Frozen: tags are never re-used, types never
-//! changed; fields are only added, and a reader that must not ignore one is kept out by `min_reader`.
+//! changed; fields are only added, and a reader that must not ignore one is kept out by
+//! `min_reader`.
 
 use std::collections::BTreeMap;
 

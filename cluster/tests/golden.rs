@@ -1,5 +1,5 @@
-//! The formats, held by files that were written once. A difference is a new format: keep reading
-//! the old one, and add a file.
+//! Pins the formats with frozen golden files. A changed encoding is a new format: keep reading the
+//! old one, and add a file.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ fn one_of_everything() -> ClusterState {
     state
 }
 
-/// What came with reader version 2.
+/// The commands of reader version 2.
 fn one_of_each_2() -> Vec<Command> {
     let Command::NodeBooted(mut booted) = booted(2, 7, 0x1122_3344_5566_7788, 1 << 40) else {
         unreachable!()
@@ -82,7 +82,7 @@ fn unhex(line: &str) -> Vec<u8> {
 }
 
 fn compare_commands(golden: &str, now: Vec<Command>) {
-    // The file as it would be now, for whoever adds a format: printed when a comparison fails.
+    // Build the whole file, so that a failure prints the contents to save for a new format.
     let file: String =
         now.iter().map(|it| format!("{} {}\n", it.name(), hex(&it.encode()))).collect();
     assert_eq!(golden, file);
@@ -102,7 +102,7 @@ fn commands_v2() {
     compare_commands(COMMANDS_2, one_of_each_2());
 }
 
-/// What came with reader version 3: a shard that is not 0.
+/// Reader version 3: shards other than 0.
 #[test]
 fn commands_v3() {
     let booted = on_shard(1, booted(2, 7, 0x1122_3344_5566_7788, 1 << 40));
@@ -114,7 +114,7 @@ fn commands_v3() {
     compare_commands(COMMANDS_3, vec![booted, older]);
 }
 
-/// What came with reader version 4: leases, and nodes that are preferred.
+/// Reader version 4: leases and preferred nodes.
 #[test]
 fn commands_v4() {
     let reader = AcquireLease { read_only: true, ..acquire(3, "n2", LeaseMode::Readers) };
@@ -129,8 +129,7 @@ fn commands_v4() {
     compare_commands(COMMANDS_4, commands);
 }
 
-/// What came with reader version 5: a pool that is given up only if it can be missed, nodes that did
-/// not answer.
+/// Reader version 5: guarded pool replacement and absent nodes.
 #[test]
 fn commands_v5() {
     let guarded = Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded: true };
@@ -141,8 +140,7 @@ fn commands_v5() {
     compare_commands(COMMANDS_5, commands);
 }
 
-/// What came with reader version 6: epochs that are unique in the cluster, and asking of leases as they
-/// were seen.
+/// Reader version 6: cluster-wide epochs, and lease commands that are conditional on a revision.
 #[test]
 fn commands_v6() {
     let acquire = Command::AcquireLease(acquire(3, "n1", LeaseMode::Writers));
@@ -157,15 +155,14 @@ fn commands_v6() {
     compare_commands(COMMANDS_6, commands);
 }
 
-/// Every start of the pools of `cluster_of(3)`, which a level takes to rise.
+/// Raises `cluster_of(3)` to level 2, naming the starts of all its pools.
 fn risen() -> Command {
     let start = |node| PoolStart { boot_counter: 1, incarnation: u64::from(node) };
     let starts: BTreeMap<_, _> = (1..=3).map(|node| (pool_id(node), start(node))).collect();
     Command::RaiseLevel { to: Level(2), starts }
 }
 
-/// What came with reader version 7, which is level 2: the level, the level of a pool that starts, and
-/// recovery.
+/// Reader version 7 (level 2): raising the level, a starting pool's level, and recovery.
 #[test]
 fn commands_v7() {
     let Command::NodeBooted(booted) = booted(2, 7, 5, 1 << 40) else { unreachable!() };
@@ -299,7 +296,7 @@ fn damage_is_found() {
 }
 
 #[test]
-fn what_is_too_new_is_not_skipped() {
+fn a_command_that_is_too_new_is_not_skipped() {
     // min_reader (field 1) = 8, and a kind (field 99) that nobody knows.
     let newer = [0x08, 8, 0x9a, 0x06, 0];
     assert_eq!(Command::decode(&newer), Err(CommandError::TooNew { needs: 8 }));

@@ -92,7 +92,7 @@ fn a_second_host_is_refused_and_told_what_to_do() {
 }
 
 #[test]
-fn only_their_like_stand_beside_readers_and_writers() {
+fn only_leases_of_the_same_shared_mode_coexist() {
     for (first, second) in MODES.into_iter().flat_map(|it| MODES.map(|other| (it, other))) {
         let mut state = leasable();
         take(&mut state, acquire(1, "n1", first));
@@ -113,7 +113,7 @@ fn only_their_like_stand_beside_readers_and_writers() {
 }
 
 #[test]
-fn force_takes_what_is_in_the_way_and_wants_a_reason() {
+fn force_ends_conflicting_leases_and_needs_a_reason() {
     let mut state = leasable();
     for host in ["n1", "n2", "n3"] {
         take(&mut state, acquire(1, host, Writers));
@@ -135,7 +135,7 @@ fn force_takes_what_is_in_the_way_and_wants_a_reason() {
 }
 
 #[test]
-fn what_can_not_be_leased() {
+fn a_lease_needs_a_valid_host_and_a_ready_volume() {
     let mut state = leasable();
     let refusal = refused(take(&mut state, acquire(1, "a b", Writers)));
     assert_eq!(refusal.code(), RefusalCode::InvalidArgument, "{refusal}");
@@ -184,8 +184,8 @@ fn leases_have_a_limit() {
     assert_eq!(state.check(), Ok(()));
 }
 
-/// A deleted volume's successor has its name, and none of its epochs (guarantee **fenced**): a host
-/// that comes back names a volume and an epoch.
+/// A volume that reuses a deleted volume's name reuses none of its epochs (guarantee **fenced**): a
+/// returning host identifies its lease by volume name and epoch.
 #[test]
 fn no_epoch_of_a_deleted_volume_is_one_of_its_successor() {
     let mut state = leasable();
@@ -205,9 +205,9 @@ fn no_epoch_of_a_deleted_volume_is_one_of_its_successor() {
     }
 }
 
-/// What an earlier program proposed is applied as it applies it, between what this one proposes.
+/// Entries from an older version keep their meaning, even between entries from this version.
 #[test]
-fn entries_of_earlier_programs_count_the_leases_of_their_volume() {
+fn entries_from_older_versions_get_per_volume_epochs() {
     let mut state = leasable();
     let of_earlier = |host| of_volume(acquire(1, host, Writers));
     for (host, epoch) in [("n1", 1), ("n2", 2)] {
@@ -222,9 +222,9 @@ fn entries_of_earlier_programs_count_the_leases_of_their_volume() {
     assert!(last > next);
 }
 
-/// What is asked of leases that have changed meanwhile does nothing, however late it comes.
+/// A request based on an outdated lease revision does nothing, however late it arrives.
 #[test]
-fn what_comes_late_is_refused() {
+fn a_request_with_an_outdated_lease_revision_is_refused() {
     let mut state = leasable();
     let ask = |host| Command::AcquireLease(acquire(1, host, SingleNodeWriter));
     let by_force = Command::AcquireLease(forced(acquire(1, "n2", SingleNodeWriter), "cut off"));
@@ -247,12 +247,12 @@ fn what_comes_late_is_refused() {
     assert_eq!(state.apply(seen(1, by_force.clone())), moved_on(1, 2));
     assert_eq!(state, before);
 
-    // A release with nothing to end: of what was asked before it, nothing is granted after it.
+    // Even a release that ends no lease keeps earlier requests from being granted.
     assert_eq!(created(state.apply(seen(2, release(1, "n1", 0)))).lease_revision, 3);
     assert_eq!(state.apply(seen(2, ask("n1"))), moved_on(2, 3));
     assert_eq!(state.apply(seen(2, release(1, "n1", 0))), moved_on(2, 3), "done already");
 
-    // A late release by a host's name, a late force.
+    // A delayed release by host name and a delayed forced acquire are both refused.
     let again = created(state.apply(seen(3, ask("n1"))));
     assert_eq!(state.apply(seen(3, release(1, "n1", 0))), moved_on(3, 4));
     assert_eq!(state.apply(seen(3, by_force.clone())), moved_on(3, 4));
@@ -269,7 +269,7 @@ enum Ask {
         read_only: bool,
         force: bool,
     },
-    /// Of the lease that was granted so many grants after the first; 0 = whichever there is.
+    /// Releases the `grant`th lease that was granted, from 1; 0 = whichever the host has.
     Release {
         host: u8,
         grant: usize,
@@ -288,7 +288,7 @@ fn ask() -> impl Strategy<Value = Ask> {
     ]
 }
 
-/// Who holds what, the dumb way: host to (mode, read-only, epoch).
+/// A naive model of the leases: host to (mode, read-only, epoch).
 #[derive(Default)]
 struct Model {
     held: BTreeMap<u8, (LeaseMode, bool, u64)>,
@@ -304,7 +304,7 @@ impl Model {
         }
     }
 
-    /// Whether it is carried out (also when nothing changes), or refused. `next`: the epoch that a
+    /// Applies `ask` and returns whether it is accepted, even as a no-op. `next`: the epoch that a
     /// new lease would get.
     fn carries_out(&mut self, ask: &Ask, next: u64) -> bool {
         match *ask {

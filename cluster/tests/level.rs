@@ -19,7 +19,7 @@ fn starts(state: &ClusterState) -> BTreeMap<PoolId, PoolStart> {
     state.pools().map(start).collect()
 }
 
-/// What nodes of this program say while all is well.
+/// The reports of healthy nodes that run this version.
 fn well(state: &ClusterState) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let all = starts(state);
     let said = |node| {
@@ -31,10 +31,10 @@ fn well(state: &ClusterState) -> BTreeMap<NodeId, Option<NodeLevel>> {
 }
 
 #[test]
-fn it_rises_by_the_newest_starts_of_all_pools() {
+fn raising_the_level_needs_the_latest_start_of_every_pool() {
     let mut state = cluster_of(3);
     let before = starts(&state);
-    // Node 2 was started anew, perhaps with the old program.
+    // Node 2 has restarted, perhaps with the old version.
     assert_eq!(state.apply(booted(2, 2, 77, 1 << 30)), Reply::Done);
     let raise = |starts| Command::RaiseLevel { to: NEXT, starts };
     let refusal = refused(state.apply(raise(before.clone())));
@@ -46,7 +46,7 @@ fn it_rises_by_the_newest_starts_of_all_pools() {
     let revision = state.revision();
     assert_eq!(state.apply(raise(starts(&state))), Reply::Done);
     assert_eq!((state.level(), state.revision()), (NEXT, revision + 1));
-    // Whoever asks late finds it done.
+    // A late request succeeds and changes nothing.
     assert_eq!(state.apply(raise(before)), Reply::Done);
     assert_eq!((state.level(), state.revision()), (NEXT, revision + 1));
 }
@@ -82,7 +82,7 @@ fn nodes_in_the_way_are_named() {
 }
 
 #[test]
-fn a_new_pool_comes_with_the_level() {
+fn a_new_pool_below_the_clusters_level_is_refused() {
     let mut state = cluster_of(2);
     assert_eq!(state.apply(register(3)), Reply::Done);
     assert_eq!(state.apply(Command::RaiseLevel { to: NEXT, starts: starts(&state) }), Reply::Done);
@@ -93,9 +93,9 @@ fn a_new_pool_comes_with_the_level() {
     assert_eq!(state.apply(Command::NodeBooted(risen)), Reply::Done);
 }
 
-/// What programs without levels read is what the first level allows.
+/// The first level allows exactly what versions without levels can read.
 #[test]
-fn the_first_level_is_what_was_there_before() {
+fn the_first_level_matches_versions_without_levels() {
     assert_eq!(Level::FIRST.reader_version(), 6);
     let state = cluster_of(1);
     let raise = Command::RaiseLevel { to: NEXT, starts: BTreeMap::new() };

@@ -1,6 +1,6 @@
-//! The state machine of the cluster: what commands answer, and its stored forms.
+//! Tests of the cluster's state machine: replies to commands, and stored formats.
 //!
-//! One program: each further one would build and link all that is tested again.
+//! They form one binary, because each further one would build and link the tested code again.
 
 mod common;
 mod golden;

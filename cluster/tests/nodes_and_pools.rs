@@ -101,7 +101,7 @@ fn a_counter_that_is_not_newer_loses_the_pool_and_its_replicas() {
         assert_eq!(states, [ReplicaState::Ready, ReplicaState::Lost, ReplicaState::Ready]);
         assert_eq!(state.pool(pool_id(2)).unwrap().state, PoolState::Lost);
 
-        // It never comes back: not by a newer start, a report, or its replica's word.
+        // Nothing revives the pool: not a newer start, a pool report, or a replica reported ready.
         let lost = Refusal::PoolLost { pool: pool_id(2) };
         assert_eq!(refused(state.apply(booted(2, 9, 99, 1 << 30))), lost);
         assert_eq!(refused(state.apply(report(2, PoolState::Ok, 100, 0))), lost);
@@ -119,7 +119,7 @@ fn a_report_that_arrives_late_loses_no_pool() {
     let before = state.clone();
     let Reply::PoolOlder { known } = state.apply(late.clone()) else { panic!("believed at once") };
     assert_eq!((known.boot_counter, known.incarnation), (3, 78));
-    // What it was told is no proof once a later start is known.
+    // Echoing the reply proves nothing once the cluster knows a still later start.
     assert_eq!(state, before);
     assert_eq!(state.apply(booted(2, 4, 79, 1 << 30)), Reply::Done);
     let Command::NodeBooted(late) = late else { unreachable!() };
@@ -148,12 +148,12 @@ fn an_older_copy_is_refused_however_often_it_starts() {
         assert_eq!(state.apply(marked(1, 1, 2, (11, 1), 12)), Reply::Done);
         state
     };
-    // Copied after start 1, put back after start 2: 3, 4 ... are newer counters, and no help.
+    // The pool was copied after start 1 and restored after start 2. Higher counters don't help it.
     for boot in 3..9 {
         let reply = alive(&mut known(), marked(1, 1, boot, (11, 1), 77));
         assert!(matches!(reply, Reply::PoolRolledBack { .. }), "start {boot}: {reply:?}");
     }
-    // An answer that was lost is no roll back: the same mark is offered again.
+    // A lost reply is not a rollback: the pool offers the same mark again.
     let mut state = known();
     assert_eq!(state.apply(marked(1, 1, 3, (11, 1), 12)), Reply::Done);
     assert_eq!(state.apply(marked(1, 1, 5, (12, 3), 15)), Reply::Done);
@@ -161,7 +161,7 @@ fn an_older_copy_is_refused_however_often_it_starts() {
     // A pool from before marks were kept.
     let reply = alive(&mut state, marked(1, 1, 9, (0, 0), 99));
     assert!(matches!(reply, Reply::PoolRolledBack { .. }), "{reply:?}");
-    // A cluster group that went back in time does not take its pools for lost.
+    // A cluster group that was itself rolled back does not declare its pools lost.
     let refusal = refused(known().apply(marked(1, 1, 9, (15, 7), 19)));
     assert!(matches!(refusal, Refusal::PoolAhead { .. }), "{refusal}");
     assert_eq!(ClusterState::decode(&known().encode()), Ok(known()));
@@ -172,7 +172,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     let mut state = cluster_of(3);
     let many = ready_volume(&mut state, "many", 1, 3);
     let single = loop {
-        // Volumes with one replica go around the nodes.
+        // Single-replica volumes are placed on the nodes in turn.
         let name = format!("single-{}", state.volumes().count());
         let id = 10 + state.volumes().count() as u8;
         let volume = ready_volume(&mut state, &name, id, 1);
@@ -186,7 +186,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
         (it.offered, it.member) = (9, Some(ReplicaId(member)));
         Command::NodeBooted(it)
     };
-    // Without an administrator's word no other pool comes in.
+    // No other pool is accepted until an administrator asks for a replacement.
     assert!(matches!(refused(state.apply(fresh(2))), Refusal::PoolNotExpected { .. }));
     let replace = |guarded| Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded };
     let refusal = refused(state.apply(replace(true)));
@@ -205,7 +205,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
     assert!(last.id > member && last.pool == pool_id(22) && last.node == NodeId(2));
     assert_eq!(last.state, ReplicaState::Creating);
     assert!(state.replica(many.replicas[1]).is_none(), "the old id is gone for good");
-    // Nobody has what the only replica held.
+    // A volume's only replica has no copy to be rebuilt from.
     assert_eq!(state.replica(single.id).unwrap().state, ReplicaState::Lost);
     assert_eq!(state.apply(replace), Reply::Done);
     assert_eq!(ClusterState::decode(&state.encode()), Ok(state.clone()));
@@ -220,7 +220,7 @@ fn a_fresh_pool_takes_the_place_of_a_lost_one() {
 }
 
 #[test]
-fn a_pool_that_a_majority_needs_is_given_up_by_force_only() {
+fn a_pool_that_a_majority_needs_is_abandoned_only_by_force() {
     let mut state = cluster_of(3);
     let replace = |node: u32, guarded| {
         let pool = pool_id(node as u8);

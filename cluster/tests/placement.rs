@@ -1,4 +1,4 @@
-//! Placement against a dumb model: every choice is compared with one that is made by trying all.
+//! Compares every placement with that of a brute-force model.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,8 +24,7 @@ fn step(free: u64) -> u64 {
 
 type Rank = (Reverse<u64>, usize, NodeId, PoolId);
 
-/// What the best pools of those given are, one of each node, best first: all there was before nodes
-/// had shards.
+/// The `wanted` best of `pools`, at most one per node, best first. Ignores shards.
 fn best_of_each_node<'a>(
     state: &ClusterState,
     pools: impl Iterator<Item = &'a Pool>,
@@ -99,12 +98,12 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn one_shard_is_placed_as_ever(
+    fn with_one_shard_the_best_pools_are_chosen(
         pools in pools(1),
         wanted in prop::collection::vec(prop::sample::select(vec![1, 3, 5]), 1..12),
     ) {
         let state = cluster(&pools);
-        // With one shard the shards' own rank has no say: `expected` is the old choice.
+        // With one shard, `expected` depends only on the ranking of pools.
         prop_assert!(state.pools().all(|pool| pool.shard == ShardId(0)));
         compare(state, &wanted);
     }
@@ -129,7 +128,7 @@ fn preferred_nodes_come_first_and_are_no_reason_to_fail() {
     assert_eq!(nodes(&state, reply), [3]);
     let reply = state.apply(preferring(&[4, 2], create("b", 2, 3)));
     assert_eq!(nodes(&state, reply), [4, 2, 1], "in their order, then as ever");
-    // Unknown ones, repeated ones and more than replicas.
+    // The list may have unknown nodes, duplicates, and more nodes than replicas.
     let reply = state.apply(preferring(&[9, 3, 3, 2, 1], create("c", 3, 1)));
     assert_eq!(nodes(&state, reply), [3]);
     state.apply(report(30, PoolState::Failed, 1 << 30, 0));
@@ -163,7 +162,7 @@ fn absent_nodes_are_taken_last_even_if_preferred() {
 #[test]
 fn preferred_nodes_choose_the_shard() {
     let mut state = cluster_of_shards(3, 2);
-    // Shard 0 is better by space, and can't do without node 3.
+    // Shard 0 has more space, but no working pool on node 3.
     for pool in [10, 20] {
         state.apply(report(pool, PoolState::Ok, 1 << 31, 0));
     }
@@ -210,7 +209,7 @@ fn pools_of_different_shards_do_not_add_up() {
     assert!(matches!(refusal, Refusal::NoSpaceOnOneShard { .. }), "{refusal}");
     assert!(refusal.to_string().contains("(shard-0: 2, shard-1: 2)"), "{refusal}");
 
-    // Too few altogether: shards have nothing to do with it.
+    // With too few pools overall, the refusal does not mention shards.
     for pool in [10, 11] {
         state.apply(report(pool, PoolState::Ok, 1 << 30, 1 << 30));
     }

@@ -1,4 +1,4 @@
-//! Random command sequences against what must always hold.
+//! Checks the invariants under random command sequences.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -18,7 +18,7 @@ const MODES: [LeaseMode; 5] = [
     LeaseMode::Writers,
 ];
 
-/// Few nodes, pools, names and counters, so that commands meet.
+/// Uses few nodes, pools, names and counters, so that commands interact.
 fn command() -> impl Strategy<Value = Command> {
     let pool_state = prop_oneof![
         6 => Just(PoolState::Ok),
@@ -34,12 +34,12 @@ fn command() -> impl Strategy<Value = Command> {
             }),
         4 => (1..6_u32, 1..16_u8, 0..40_u64, 0..3_u64, 0..4_u64)
             .prop_map(|(node, pool, counter, incarnation, free)| {
-                // Mostly the pool's own shard: else nothing but refusals.
+                // Usually pick the pool's own shard, or nearly every start would be refused.
                 let shard = if counter % 8 == 7 { 1 + pool % 2 } else { pool % 3 };
                 let shard = u32::from(shard);
                 on_shard(shard, booted_with(node, pool, counter, incarnation, free << 30))
             }),
-        // None of shard 0: without a member of the cluster group it may have several pools.
+        // Avoid shard 0, which may have several pools if they have no cluster group member.
         1 => (1..6_u32, prop::sample::select(vec![8, 10, 11, 13, 14]), any::<bool>())
             .prop_map(|(node, pool, guarded)| {
                 Command::ReplacePool { node: NodeId(node), pool: pool_id(pool), guarded }
@@ -74,7 +74,7 @@ fn command() -> impl Strategy<Value = Command> {
     ]
 }
 
-/// What was ever seen, to compare each new state with.
+/// A record of all earlier states, to compare each new state with.
 #[derive(Default)]
 struct History {
     volume_groups: BTreeMap<GroupId, ballast_block::VolumeId>,
@@ -94,7 +94,7 @@ impl History {
             let nodes: BTreeSet<_> = state.replicas_of(volume.group_id).map(|it| it.node).collect();
             assert_eq!(nodes.len(), volume.replicas.len(), "replicas share a node");
             let (has, wanted) = (volume.replicas.len(), volume.replica_count as usize);
-            // Only a recovery takes any out, and not the last one.
+            // Only a recovery removes replicas, and never the last one.
             let recovered = self.replicas.keys().any(|id| self.gone.contains(id));
             assert!(has == wanted || recovered && (1..wanted).contains(&has), "{has} of {wanted}");
             for replica in state.replicas_of(volume.group_id) {
@@ -167,7 +167,7 @@ proptest! {
             let bytes = state.encode();
             let decoded = ClusterState::decode(&bytes);
             prop_assert_eq!(decoded.as_ref(), Ok(&state));
-            // A replica that was brought up by a checkpoint goes on like one that saw it all.
+            // A replica restored from a checkpoint behaves like one that applied every command.
             other = if bytes.len().is_multiple_of(2) { decoded.expect("compared") } else {
                 other.apply(command);
                 other

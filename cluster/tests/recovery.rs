@@ -1,4 +1,4 @@
-//! A cluster that goes on without its majority, and volumes that get replicas again.
+//! Recovery of a cluster that lost its majority, and of its volumes' replicas.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +8,7 @@ use ballast_cluster::{
     ClusterState, Command, LeaseMode, NodeBooted, PoolState, ReplicaState, Reply,
 };
 
-/// Three nodes, of which the first two lost their disks; a volume on all, leased.
+/// Three nodes that share a leased volume, recovered after the first two lost their disks.
 fn recovered() -> ClusterState {
     let mut state = cluster_of(3);
     let volume = ready_volume(&mut state, "db", 1, 3);
@@ -21,7 +21,7 @@ fn recovered() -> ClusterState {
         (state.generation(), state.level(), &now.leases),
         (2, Level(2), { &before.volume(volume.id).unwrap().leases })
     );
-    // Nothing that the lost end of the log may have given out is given again.
+    // No number that the lost tail of the log may have issued is issued again.
     assert!(state.revision() > before.revision() + 1_000_000);
     assert!(now.lease_revision > 1_000_000);
     let once = state.clone();
@@ -35,7 +35,7 @@ fn left(members: &[u64]) -> Command {
     Command::ReplicasLeft { group_id: GroupId(1), members }
 }
 
-/// The node comes with the pool that it was told to make.
+/// Starts the node with a replacement pool that has the member id assigned to it.
 fn replace(state: &mut ClusterState, node: u32, pool: u8) {
     let member = state.node(NodeId(node)).unwrap().member;
     assert!(member.is_some_and(|member| member.0 > 1_000_000), "{member:?}");
@@ -45,7 +45,7 @@ fn replace(state: &mut ClusterState, node: u32, pool: u8) {
 }
 
 #[test]
-fn volumes_get_replicas_as_disks_come() {
+fn volumes_regain_replicas_as_pools_are_replaced() {
     let mut state = recovered();
     let nodes = |state: &ClusterState| -> Vec<(u32, ReplicaState)> {
         state.replicas_of(GroupId(1)).map(|it| (it.node.0, it.state)).collect()
@@ -71,10 +71,10 @@ fn volumes_get_replicas_as_disks_come() {
 }
 
 #[test]
-fn only_lost_replicas_that_the_group_does_without_are_forgotten() {
+fn only_lost_replicas_that_left_the_group_are_forgotten() {
     let mut state = recovered();
     let before = state.clone();
-    // Who votes still, of whom nobody is left, and what does not exist.
+    // The lost replicas are still members; no member is known; there are no members.
     for members in [&[1000, 1001, 1002][..], &[7], &[]] {
         state.apply(left(members));
         assert_eq!(state, before);

@@ -1,11 +1,11 @@
-//! Replies on their way from the node that leads the cluster group.
+//! The encoding of replies that the cluster group's leader sends to other nodes.
 
 use crate::common::{cluster_of, create, pool_id};
 use ballast_block::ReplicaId;
 use ballast_cluster::{Refusal, RefusalCode, Reply};
 
 #[test]
-fn replies_survive_the_way() {
+fn replies_round_trip() {
     let mut state = cluster_of(3);
     let pool = pool_id(7);
     let rolled_back =
@@ -18,7 +18,7 @@ fn replies_survive_the_way() {
 }
 
 #[test]
-fn a_refusal_keeps_code_and_words() {
+fn a_forwarded_refusal_keeps_its_code_and_message() {
     let original = Refusal::UnknownPool { pool: pool_id(7) };
     let refused = Reply::Refused(original.clone());
     let Ok(Reply::Refused(forwarded)) = Reply::decode(&refused.encode()) else { panic!() };

@@ -1,4 +1,4 @@
-//! Nodes with several shards: which pools come in, what replaces a lost one, what goes together.
+//! Nodes with several shards: which pools are accepted, replace a lost one, or can be combined.
 
 use crate::common::{
     alive, booted_with, cluster_of_shards, create, on_shard, pool_id, ready_volume, refused, report,
@@ -28,7 +28,7 @@ fn ids(state: &ClusterState, shard: u32) -> Vec<PoolId> {
     state.pools_of(NODE, ShardId(shard)).map(|pool| pool.id).collect()
 }
 
-/// On each shard a ready volume of three replicas.
+/// A cluster with one ready three-replica volume on each shard.
 fn with_volumes(shards: u32) -> (ClusterState, Vec<Volume>) {
     let mut state = cluster_of_shards(3, shards);
     let names = ["first", "second", "third"];
@@ -60,7 +60,7 @@ fn a_pool_keeps_its_shard() {
 }
 
 #[test]
-fn what_a_shard_can_not_be() {
+fn invalid_shards_and_members_outside_shard_0_are_refused() {
     let mut state = cluster_of_shards(3, 1);
     let before = state.clone();
     for shard in [NODE_SHARDS_MAX as u32, u32::MAX] {
@@ -98,11 +98,11 @@ fn a_shards_lost_pool_is_replaced_without_a_member() {
     assert_eq!(state.node(NODE).cloned(), node, "no member is involved");
     assert_eq!(state.pool(pool_id(21)).map(|it| it.state), Some(PoolState::Lost));
     assert_eq!(refused(state.apply(start(1, 21, 2))), Refusal::PoolLost { pool: pool_id(21) });
-    // Another shard's pool, lost too: what was in it waits for that shard's new pool.
+    // Lose another shard's pool too: its replicas must wait for that shard's own new pool.
     assert_eq!(state.apply(replace(22)), Reply::GivenUp);
 
     assert_eq!(state.apply(start(1, 99, 1)), Reply::Done);
-    // The lost one stays known: it must not come back as a new one when this one is lost, too.
+    // The lost pool stays on record, so that it can't return as new if its successor is lost too.
     assert_eq!(ids(&state, 1), [pool_id(21), pool_id(99)]);
     assert_eq!(refused(state.apply(start(1, 21, 3))), Refusal::PoolLost { pool: pool_id(21) });
     let on_new: Vec<_> = state.replicas_on_shard(NODE, ShardId(1)).copied().collect();
@@ -118,9 +118,9 @@ fn a_shards_lost_pool_is_replaced_without_a_member() {
 }
 
 #[test]
-fn a_replaced_pool_that_is_still_known_is_done() {
+fn replacing_an_already_replaced_pool_changes_nothing() {
     let (mut state, _) = with_volumes(2);
-    // With one replica nobody has what it held: it keeps the lost pool known.
+    // A volume's only replica can't be rebuilt, so it keeps the lost pool on record.
     let single = loop {
         let id = 10 + state.volumes().count() as u8;
         let volume = ready_volume(&mut state, &format!("single-{id}"), id, 1);
@@ -134,7 +134,7 @@ fn a_replaced_pool_that_is_still_known_is_done() {
     assert_eq!(state.apply(replace(21)), Reply::Done);
     assert_eq!(state.replica(single.replicas[0]).unwrap().state, ReplicaState::Lost);
     assert_eq!(ids(&state, 1), [pool_id(21), pool_id(99)]);
-    // Its successor can be given up in its turn, and is the one that counts.
+    // The successor can be abandoned in turn, and then determines the reply for both pools.
     assert_eq!(state.apply(replace(99)), Reply::GivenUp);
     assert_eq!(state.apply(replace(21)), Reply::GivenUp);
 }
@@ -143,13 +143,13 @@ fn a_replaced_pool_that_is_still_known_is_done() {
 fn the_first_pools_replacement_leaves_other_shards_alone() {
     let (mut state, volumes) = with_volumes(2);
     state.apply(report(21, PoolState::Lost, 1 << 30, 0));
-    // A pool that serves on another shard says nothing of shard 0.
+    // A pool that serves on another shard has no bearing on shard 0.
     let Reply::Replacing { member } = state.apply(replace(20)) else { panic!() };
     assert_eq!(state.apply(replace(20)), Reply::Replacing { member });
     let stranger = refused(state.apply(with_member(start(0, 98, 1), 2)));
     assert!(matches!(stranger, Refusal::PoolNotExpected { .. }), "{stranger}");
 
-    // Shard 1's new pool is not the one that the member is awaited with.
+    // Shard 1's new pool does not complete the replacement on shard 0.
     assert_eq!(state.apply(start(1, 99, 1)), Reply::Done);
     assert!(state.node(NODE).unwrap().replacing);
     let lost: Vec<_> = state.replicas_on_shard(NODE, ShardId(0)).map(|it| it.state).collect();
@@ -188,7 +188,7 @@ fn a_rolled_back_pool_loses_its_shard_only() {
 }
 
 #[test]
-fn a_volume_keeps_its_shard_through_creation_asked_again() {
+fn a_volume_keeps_its_shard_when_creation_is_retried() {
     let (mut state, volumes) = with_volumes(2);
     let again = state.apply(create("second", 77, 3));
     assert_eq!(again, Reply::Volume(volumes[1].clone()));

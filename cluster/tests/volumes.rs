@@ -34,7 +34,7 @@ fn creation_to_ready() {
 }
 
 #[test]
-fn creation_is_idempotent_by_name_and_names_the_resync() {
+fn creation_is_idempotent_by_name_and_reports_a_mismatch() {
     let mut state = cluster_of(3);
     let first = created(state.apply(create("data", 1, 3)));
     let revision = state.revision();

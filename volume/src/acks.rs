@@ -1,10 +1,10 @@
-//! When the members of a group last followed its leader, and with how much of its log: what a read
-//! lease rests on (hazard F4), and who is in sync.
+//! Tracks when each member last acknowledged the leader, and how much of the log it had. The read
+//! lease (hazard **stale-lease-read**) and the in-sync check depend on this.
 //!
-//! Ours, because the consensus library dates an answer by the last request that it made for the same
-//! log position, which may be one that was made, or sent, long after the one that is answered.
+//! openraft's own timestamps won't do: it dates an answer by its latest request for the same log
+//! position, which may have been created or sent long after the request that was answered.
 //!
-//! Besides, the way back: the network learns here up to where the log is to go (hazard F8).
+//! The network also reads from here how far the log should be purged (hazard **unbounded-log**).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -16,56 +16,58 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::types::{LogId, term_of};
 use tokio::sync::Notify;
 
-/// Who is level has acknowledged all that was committed so long ago: longer than what is on its way
-/// under load, and than a few heartbeats; short against what anybody decides by it.
+/// A caught-up member has acknowledged everything that was committed this long ago. Longer than a
+/// few heartbeats and than entries stay in flight under load, yet short for the decisions based on
+/// it.
 pub const LEVEL_WITHIN: Duration = Duration::from_secs(1);
 
-/// Least time between two notes of how far the leader has committed: bounds them to a dozen.
+/// Minimum interval between samples of the leader's commit index: bounds them to a dozen.
 const COMMIT_STEP: Duration = Duration::from_millis(100);
 
-/// Least time until a member is told again that it has forgotten something: it may not know the call.
+/// Minimum interval between notices to a member that it has lost entries: its version may not know
+/// the call.
 const TELL_AGAIN: Duration = Duration::from_secs(1);
 
-/// What a member answered to the leader of a term.
+/// A member's acknowledgement to a leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Answer {
-    /// That term.
+    /// The leader's term.
     pub term: u64,
-    /// When the request that it answers was sent, or earlier.
+    /// When the acknowledged request was sent, or earlier.
     pub sent: Instant,
-    /// Up to where its log is the leader's, and on its disk.
+    /// The member's log matches the leader's, and is durable, up to this entry.
     pub matched: Option<LogId>,
-    /// Whether it says that it holds all that it ever acknowledged and can read it.
+    /// Whether the member reports that it holds, and can read, everything it ever acknowledged.
     pub whole: bool,
 }
 
-/// Per member its newest answer, and the furthest of that term. Clones share it: the network notes,
-/// the read gate asks.
+/// Each member's newest answer, and its highest match in that term. Clones share the state: the
+/// network writes it and the read gate reads it.
 #[derive(Clone, Default)]
 pub struct Acks {
     members: Rc<RefCell<BTreeMap<u64, Answer>>>,
-    /// When the leader said how far it had committed, oldest first.
+    /// Samples of the leader's commit index, oldest first.
     commits: Rc<RefCell<VecDeque<(Instant, u64)>>>,
-    /// When members were told that they have forgotten something.
+    /// When each member was last notified that it has lost entries.
     told: Rc<RefCell<BTreeMap<u64, Instant>>>,
     wanted_gone: Rc<Cell<u64>>,
     unsendable: Rc<Cell<Option<u64>>>,
     heard: Rc<Notify>,
 }
 
-/// A network that notes the answers of members.
+/// A network that records members' acknowledgements.
 pub trait NotesAcks {
-    /// Where it notes them.
+    /// The recorded acknowledgements.
     fn acks(&self) -> Acks;
 }
 
 impl Acks {
-    /// `member` took a request of this replica as its leader.
+    /// Records that `member` accepted a request from this replica as its leader.
     pub fn note(&self, member: ReplicaId, answer: Answer) {
         let mut members = self.members.borrow_mut();
         let known = members.entry(member.0).or_insert(answer);
         if (answer.term, answer.sent) < (known.term, known.sent) {
-            // It was overtaken.
+            // A newer answer has overtaken this one.
             if answer.term == known.term {
                 known.matched = known.matched.max(answer.matched);
             }
@@ -87,8 +89,8 @@ impl Acks {
         members.get(&member.0).filter(|answer| answer.term == term)?.matched
     }
 
-    /// `member` lacks what it acknowledged to this replica as the leader of `term`: it is not level any
-    /// more. Answers whether to tell it, which is once in a while.
+    /// Records that `member` lacks entries it acknowledged to this replica in `term`, so it no
+    /// longer counts as caught up. Returns whether to notify the member; notices are rate-limited.
     pub fn note_forgotten(&self, member: ReplicaId, term: u64, now: Instant) -> bool {
         let mut members = self.members.borrow_mut();
         if let Some(answer) = members.get_mut(&member.0).filter(|answer| answer.term == term) {
@@ -102,7 +104,7 @@ impl Acks {
         is_due
     }
 
-    /// This replica leads, and has committed up to `index`.
+    /// Records that this replica, as leader, has committed up to `index`.
     pub fn note_commit(&self, now: Instant, index: u64) {
         let mut commits = self.commits.borrow_mut();
         if commits.back().is_some_and(|&(last, _)| now.since(last) < COMMIT_STEP) {
@@ -114,9 +116,9 @@ impl Acks {
         }
     }
 
-    /// Whether `member` has everything: it answered a request of the leader of `term` that was sent
-    /// at `since` or later, says that it is whole, and has acknowledged in that term all that was
-    /// committed [`LEVEL_WITHIN`] ago.
+    /// Whether `member` is caught up: it answered a request that the leader of `term` sent at
+    /// `since` or later, reports no lost data, and has acknowledged in that term everything that
+    /// was committed [`LEVEL_WITHIN`] ago.
     pub fn is_level(&self, member: ReplicaId, term: u64, since: Instant, now: Instant) -> bool {
         let commits = self.commits.borrow();
         let then = commits.iter().rev().find(|(at, _)| now.since(*at) >= LEVEL_WITHIN);
@@ -124,36 +126,37 @@ impl Acks {
         let members = self.members.borrow();
         let answer = members.get(&member.0).filter(|answer| answer.term == term);
         answer.is_some_and(|answer| {
-            // With an entry of this term it has all that was committed before the term.
+            // A member with an entry of this term has everything committed in earlier terms.
             let has = |id: LogId| term_of(&id) == term && id.index >= wanted;
             answer.whole && answer.sent >= since && answer.matched.is_some_and(has)
         })
     }
 
-    /// The log up to this index is more than may be kept: no request should hold on to it that a
-    /// member does not answer (hazard F8).
+    /// Marks the log up to `index` as beyond retention. Requests to an unresponsive member should
+    /// not delay its purge (hazard **unbounded-log**).
     pub fn want_gone(&self, index: u64) {
         self.wanted_gone.set(self.wanted_gone.get().max(index));
     }
 
-    /// Up to which index the log is to go.
+    /// The index up to which the log should be purged.
     pub fn wanted_gone(&self) -> u64 {
         self.wanted_gone.get()
     }
 
-    /// The entry at this index can't be read here, and won't be: no stream should wait for it or for
-    /// one before it. 0: all can be read.
+    /// Marks the entry at `index` as permanently unreadable here: no stream should wait for it or
+    /// for an earlier one. `None` means that all entries are readable.
     pub fn set_unsendable(&self, index: Option<u64>) {
         self.unsendable.set(index);
     }
 
-    /// The entry that can't be sent, or 0.
+    /// The index of the entry that can't be sent, if any.
     pub fn unsendable(&self) -> Option<u64> {
         self.unsendable.get()
     }
 
-    /// Until when a majority of each of the `configs` certainly followed the leader `own` of `term`;
-    /// itself it follows `now`. None if some majority never answered in that term.
+    /// The latest time at which a majority of each of `configs` certainly followed `own`, the
+    /// leader of `term`. The leader counts itself as of `now`. `None` if one of the majorities has
+    /// not answered in that term.
     pub fn quorum(
         &self,
         own: ReplicaId,
@@ -238,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn who_has_all_that_was_committed_a_second_ago_is_level() {
+    fn a_member_with_everything_committed_a_second_ago_is_caught_up() {
         const SECOND: u64 = 1_000_000_000;
         let acks = Acks::default();
         let is_level = |now: u64| {

@@ -1,11 +1,14 @@
-//! Rounds of small writes on the leader. Step 4 of a write, in front of the proposal.
+//! Batching of small writes on the leader. Step 4 of a write, just before the proposal.
 //!
-//! What is proposed together shares a frame to each follower, a disk write and an answer on every
-//! node. So a family's small writes go in rounds: who comes while one is under way waits for its
-//! end, and then a moment longer for the hosts that it answered, whose next writes are on their way.
-//! So many that more would save nothing wait for nobody. Where nobody comes in that moment, writes
-//! go as they come for a while. A write that is alone waits for nobody. Never refuses, and never
-//! changes the order of a host's own writes, which has none but by their answers.
+//! Writes that are proposed together share one frame to each follower, and one disk write and
+//! answer on every node. So a small write that arrives while a batch is in flight waits for that
+//! batch to finish, and then briefly for the next writes of the hosts that were just answered.
+//!
+//! A lone write does not wait, nor does a batch so large that more writes would save nothing. If
+//! the expected writes don't arrive in time, batching is disabled for a while. The batcher never
+//! refuses a write. Nor does it reorder a host's writes, which are ordered only by their replies.
+//!
+//! Before: `volume/src/write.rs`. After: `volume/src/group.rs`.
 
 use std::cell::RefCell;
 use std::rc::{Rc, Weak};
@@ -24,11 +27,11 @@ use tokio::sync::Notify;
 use crate::group::{Group, Proposal, ProposeError};
 use crate::volume_group::Inner;
 
-/// The rounds of a family.
+/// Batches the small writes of one volume.
 #[derive(Default)]
 pub(crate) struct WriteBatcher {
     state: RefCell<State>,
-    /// For the task that ends rounds in which nobody comes any more.
+    /// Wakes the timer task, which proposes a batch when no more writes arrive.
     changed: Notify,
 }
 
@@ -39,45 +42,45 @@ struct State {
     next: u64,
 }
 
-/// What becomes of a write that has come.
+/// What happens to an arriving write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Arrival {
     /// It is proposed by itself.
     Goes,
-    /// It waits for the round to be complete.
+    /// It waits for its batch to be complete.
     Waits,
-    /// With it the round is complete.
+    /// It completes its batch.
     Completes,
 }
 
-/// What a round that has not begun waits for.
+/// When the held writes should be proposed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Due {
-    /// Nothing is held, or a round is under way.
+    /// No write is held, or a batch is still in flight.
     Nothing,
-    /// It is complete, or its time has passed.
+    /// The batch is complete or has timed out.
     Now,
-    /// It is until then.
+    /// The batch times out at this instant.
     At(Instant),
 }
 
-/// Who is under way, who waits, who is expected. Pure.
+/// Counts the writes that are in flight, held and expected. Pure.
 #[derive(Default)]
 struct Batches {
     /// Proposed and not answered.
     in_flight: usize,
     held: usize,
-    /// Answered since the last round began.
+    /// Writes answered since the last batch began: their hosts are expected to write again.
     expected: usize,
-    /// Came since the first of these answers.
+    /// Writes that arrived since the first of those answers.
     came: usize,
-    /// When somebody was answered or came last.
+    /// When a write last arrived or was answered.
     last: Instant,
-    /// When the last one under way was answered.
+    /// When a write in flight was last answered.
     ended: Instant,
-    /// So many writes go as they come.
+    /// How many more writes bypass batching.
     free: u32,
-    /// How many that are after the next round that waited in vain.
+    /// The back-off: determines `free` after the next batch that times out.
     penalty: u32,
 }
 
@@ -87,7 +90,7 @@ impl Batches {
         self.held >= BATCHING_WRITES_ENOUGH || (self.held > 0 && all_came)
     }
 
-    /// When who is held waits no longer.
+    /// When the held writes stop waiting.
     fn limit(&self) -> Instant {
         let pause = self.last.after(Duration::from_micros(BATCHING_PAUSE_US_MAX));
         pause.min(self.ended.after(Duration::from_micros(BATCHING_US_MAX)))
@@ -109,7 +112,7 @@ impl Batches {
         if self.is_complete() { Arrival::Completes } else { Arrival::Waits }
     }
 
-    /// One that was under way was answered, or given up.
+    /// Records that a write in flight was answered or cancelled.
     fn answer(&mut self, now: Instant) {
         self.in_flight -= 1;
         if self.free == 0 {
@@ -118,10 +121,10 @@ impl Batches {
         (self.last, self.ended) = (now, now);
     }
 
-    /// All that are held are proposed.
+    /// Records that all held writes are being proposed.
     fn begin(&mut self) {
         if self.is_complete() {
-            // Slowly: at most one round in fifty may wait in vain.
+            // Decay slowly: at most one batch in fifty may time out.
             self.penalty = (self.penalty - self.penalty / 64).saturating_sub(1);
         } else {
             self.penalty =
@@ -144,7 +147,7 @@ impl Batches {
     }
 }
 
-/// A write that is held or under way: counted until it is dropped.
+/// Counts a write as held or in flight until it is dropped.
 struct Turn<'a, E: Env> {
     batcher: &'a WriteBatcher,
     env: &'a E,
@@ -156,7 +159,7 @@ impl<E: Env> Drop for Turn<'_, E> {
         let mut state = self.batcher.state.borrow_mut();
         let State { batches, held, .. } = &mut *state;
         match held.iter().position(|(number, _)| *number == self.number) {
-            // Given up before it was proposed.
+            // The write was cancelled before it was proposed.
             Some(at) => {
                 held.remove(at);
                 batches.held -= 1;
@@ -170,7 +173,7 @@ impl<E: Env> Drop for Turn<'_, E> {
 }
 
 impl WriteBatcher {
-    /// Proposes `command` with the round that it belongs to, and waits until it is applied here.
+    /// Proposes `command` as part of a batch, and waits until it is applied here.
     pub(crate) async fn propose<E: Env>(
         &self,
         group: &Group<E>,
@@ -205,7 +208,7 @@ impl WriteBatcher {
         (Turn { batcher: self, env, number }, arrival)
     }
 
-    /// Proposes all that are held.
+    /// Proposes all held writes.
     async fn begin<E: Env>(&self, group: &Group<E>, arrival: Arrival) {
         let held = {
             let mut state = self.state.borrow_mut();
@@ -221,7 +224,7 @@ impl WriteBatcher {
     }
 }
 
-/// Ends the rounds in which nobody comes any more.
+/// Proposes a held batch when no more writes arrive for it.
 pub(crate) async fn run_timer<E: Env>(member: Weak<Inner<E>>, batcher: Rc<WriteBatcher>) {
     loop {
         batcher.changed.notified().await;
@@ -255,7 +258,7 @@ mod tests {
         Instant::default().after(Duration::from_micros(micros))
     }
 
-    /// A round of `count` that begins at 0, of hosts that had been answered before.
+    /// A batch of `count` writes that has been in flight since time 0.
     fn under_way(count: usize) -> Batches {
         let mut batches = Batches { held: count, ..Batches::default() };
         batches.begin();
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_write_that_is_alone_waits_for_nobody() {
+    fn a_lone_write_does_not_wait() {
         let mut batches = Batches::default();
         for round in 0..10 {
             assert_eq!(batches.arrive(at(round * 100)), Arrival::Completes);
@@ -274,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn those_who_come_during_a_batch_wait_for_those_whom_it_answers() {
+    fn writes_arriving_during_a_batch_wait_for_its_hosts_to_write_again() {
         let mut batches = under_way(2);
         assert_eq!(batches.arrive(at(10)), Arrival::Waits);
         batches.answer(at(500));
@@ -288,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn who_does_not_come_is_waited_for_once_and_then_not_for_a_while() {
+    fn a_batch_that_times_out_disables_batching_for_a_while() {
         let mut batches = under_way(2);
         batches.arrive(at(10));
         batches.answer(at(500));
@@ -309,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_come_one_by_one_are_waited_for_so_long_and_no_longer() {
+    fn trickling_writes_do_not_extend_a_batch_past_its_time_limit() {
         let mut batches = under_way(20);
         for _ in 0..20 {
             batches.answer(at(0));
@@ -321,7 +324,7 @@ mod tests {
     }
 
     #[test]
-    fn enough_go_while_others_are_under_way() {
+    fn a_full_batch_is_proposed_while_another_is_in_flight() {
         let mut batches = under_way(8);
         for nth in 1..BATCHING_WRITES_ENOUGH {
             assert_eq!(batches.arrive(at(10)), Arrival::Waits, "{nth}");
@@ -332,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn hosts_that_rest_are_not_expected_for_ever() {
+    fn idle_hosts_are_not_expected_for_ever() {
         let mut batches = under_way(8);
         for _ in 0..8 {
             batches.answer(at(100));

@@ -1,4 +1,5 @@
-//! Control commands of a family's log: protobuf, fields are only ever added (hazard 32).
+//! Control commands in a volume's log. Protobuf; fields are only ever added
+//! (hazard **schema-change**).
 
 use ballast_block::{AttachmentId, Epoch, Generation, NodeId};
 use bytes::Bytes;
@@ -6,15 +7,15 @@ use prost::Message;
 
 use crate::content::Content;
 
-/// A control command as it stands in the log.
+/// A control command as stored in the log.
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCommandV1 {
-    /// What is asked; an unknown command halts the replica, it is never skipped.
+    /// The command. A replica halts at an unknown one and never skips it.
     #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7")]
     pub command: Option<VolumeCommand>,
 }
 
-/// What a control command asks.
+/// The kinds of control command.
 #[derive(Clone, PartialEq, prost::Oneof)]
 pub enum VolumeCommand {
     /// Makes an attachment the volume's writer.
@@ -26,7 +27,7 @@ pub enum VolumeCommand {
     /// Grows the volume.
     #[prost(message, tag = "3")]
     Resize(ResizeV1),
-    /// Takes over a revision of the volume's leases.
+    /// Adopts a revision of the volume's leases.
     #[prost(message, tag = "4")]
     SetLeases(SetLeasesV1),
     /// Records what the volume holds. Tags 5 and 6 are reserved.
@@ -34,8 +35,9 @@ pub enum VolumeCommand {
     SetContent(SetContentUnderV1),
 }
 
-/// Makes an attachment a writer: under a lease in place of the one that its holder had before, and of
-/// all others where the lease is not shared; without a lease in place of the one that the proposer saw.
+/// Makes an attachment a writer. Under a lease it replaces the holder's previous attachment, and
+/// all others too unless the lease is shared. Without a lease it replaces the attachment that the
+/// proposer saw.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachV1 {
     /// The new attachment: random, so that a retry is recognised.
@@ -71,13 +73,13 @@ pub struct ResizeV1 {
     pub size: u64,
 }
 
-/// The leases of the family's volume, all of them, as the cluster group knows them.
+/// All of the volume's leases, as the cluster group knows them.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetLeasesV1 {
-    /// Which state of them: only a newer one than the family has is taken.
+    /// The revision of the leases. The volume adopts it only if it is newer than its own.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
-    /// What each allows. Attachments under others end with it.
+    /// What each lease allows. Attachments under any other lease end with this command.
     #[prost(message, repeated, tag = "2")]
     pub grants: Vec<GrantV1>,
 }
@@ -85,18 +87,18 @@ pub struct SetLeasesV1 {
 /// What one lease allows.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct GrantV1 {
-    /// Names the lease.
+    /// The lease's fencing token.
     #[prost(uint64, tag = "1")]
     pub epoch: u64,
     /// Whether its holder may write.
     #[prost(bool, tag = "2")]
     pub writes: bool,
-    /// Whether others may write beside it.
+    /// Whether other holders may write at the same time.
     #[prost(bool, tag = "3")]
     pub shared: bool,
 }
 
-/// Says what the volume holds.
+/// Describes what the volume holds.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetContentV1 {
     /// 1 blank, 2 being formatted, 3 a file system, 4 raw.
@@ -107,19 +109,19 @@ pub struct SetContentV1 {
     pub fs_type: String,
 }
 
-/// Says what the volume holds, by who may write to it.
+/// Sets the volume's content, on behalf of a lease holder or an administrator.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetContentUnderV1 {
-    /// What it holds.
+    /// The new content.
     #[prost(message, optional, tag = "1")]
     pub content: Option<SetContentV1>,
-    /// The lease: one that is in force and lets its holder write, or nothing is changed. 0 stands
-    /// for an administrator.
+    /// The author's lease; 0 = an administrator. The command changes nothing unless the lease is in
+    /// force and allows writes.
     #[prost(uint64, tag = "2")]
     pub epoch: u64,
 }
 
-/// Why apply refused a control command. It changed nothing then.
+/// Why apply refused a control command. A refused command changes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, prost::Enumeration)]
 pub enum Refusal {
     /// Another attachment was made since the proposer looked.
@@ -134,7 +136,7 @@ pub enum Refusal {
     ContentConflict = 5,
 }
 
-/// What apply answered to a control command. It passes through openraft as bytes, and never leaves
+/// The result of applying a control command. It passes through openraft as bytes, and never leaves
 /// the process.
 #[derive(Clone, PartialEq, Message)]
 pub struct ControlReply {
@@ -166,7 +168,7 @@ impl ControlReply {
 }
 
 impl VolumeCommand {
-    /// As bytes of the log.
+    /// Encodes the command for the log.
     pub fn to_log(self) -> Bytes {
         VolumeCommandV1 { command: Some(self) }.encode_to_vec().into()
     }

@@ -1,10 +1,11 @@
-//! What a volume holds, by its own record: guarantee **never-format-data**.
+//! A volume's own record of what it holds: guarantee **never-format-data**.
 //!
-//! Pure, part of the replicated state. Whoever formats asks here first and never goes by a probe:
-//! a probe that fails or finds nothing says nothing about what was written.
+//! Pure, part of the replicated state. A host checks this record before it formats and never relies
+//! on a probe: a probe that fails or finds nothing does not prove that nothing was written.
 //!
-//! That a volume is being formatted is bound to the lease under which it was said: the first write under
-//! another one is data, and ends it. Not on the write path but for that look (step 7).
+//! Formatting is bound to the lease under which it began. The first write under another lease
+//! counts as data and ends it. Only that check is on the write path (step 7, called from
+//! `volume/src/state.rs`).
 
 use ballast_block::Epoch;
 use prost::Message;
@@ -14,19 +15,19 @@ use crate::command::SetContentV1;
 /// What a volume holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Content {
-    /// Nobody has said what it is for.
+    /// No use has been declared yet.
     #[default]
     Blank,
-    /// A file system is being made, by its type. Nobody has used it before this ends: it may be
-    /// made again, by the holder of a lease.
+    /// A file system of this type is being made. It is unused until formatting finishes, so a lease
+    /// holder may start over.
     Formatting(String),
-    /// A file system, by its type, for ever.
+    /// A file system of this type. Final.
     Filesystem(String),
-    /// Used as a raw device, for ever.
+    /// Used as a raw device. Final.
     Raw,
 }
 
-/// As it is kept in the family's state.
+/// The content record as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct ContentV1 {
     #[prost(uint32, tag = "1")]
@@ -46,17 +47,17 @@ pub(crate) struct ContentRecord {
     formatter: Option<Author>,
 }
 
-/// Who sets a volume's content, or writes to it.
+/// The party that sets a volume's content, or writes to the volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Author {
-    /// Somebody without a lease. Two of them can't be told apart.
+    /// Any caller without a lease. Two such callers can't be told apart.
     Administrator,
     /// The holder of this lease.
     Holder(Epoch),
 }
 
 impl Author {
-    /// Who acts under that lease, or under none.
+    /// The holder of `lease`, or an administrator if there is none.
     pub fn under(lease: Option<Epoch>) -> Self {
         lease.map_or(Self::Administrator, Self::Holder)
     }
@@ -70,7 +71,7 @@ impl Author {
     }
 }
 
-/// The kinds, as they stand in the log and on the wire. Frozen.
+/// The numbers of the kinds in the log and on the wire. Frozen.
 const BLANK: u32 = 1;
 const FORMATTING: u32 = 2;
 const FILESYSTEM: u32 = 3;
@@ -95,7 +96,7 @@ impl Content {
         }
     }
 
-    /// From its kind; none for a kind that this program does not know.
+    /// The content of that kind; `None` if this version does not know the kind.
     pub fn from_kind(kind: u32, fs_type: &str) -> Option<Self> {
         Some(match kind {
             BLANK => Content::Blank,
@@ -112,8 +113,8 @@ impl ContentRecord {
         &self.content
     }
 
-    /// Becomes what is asked, where that can't destroy anything. Answers whether it is so now.
-    /// `written`: whether anything was ever written to the volume.
+    /// Sets the content to `asked`, unless that could destroy data. Returns whether the content is
+    /// now `asked`. `written`: whether the volume was ever written to.
     pub(crate) fn set(&mut self, asked: Content, by: Author, written: bool) -> bool {
         let allowed = match (&self.content, &asked) {
             (Content::Blank, Content::Formatting(_)) => !written,
@@ -131,8 +132,9 @@ impl ContentRecord {
         allowed
     }
 
-    /// If a lease holder began, all that was written since is its unfinished formatting: a write
-    /// under another lease would have ended that. Without leases, anybody may have written.
+    /// Whether `by` may restart formatting. If a lease holder began it, every write since belongs
+    /// to that unfinished attempt: a write under another lease would have ended it. Without leases,
+    /// anybody may have written.
     fn may_begin_again(&self, by: Author, written: bool) -> bool {
         !written || matches!((self.formatter, by), (Some(Author::Holder(_)), Author::Holder(_)))
     }
@@ -150,7 +152,7 @@ impl ContentRecord {
         }
     }
 
-    /// Whether only programs that know of formatters may read it.
+    /// Whether the record names a formatter. Versions that don't know that field must not read it.
     pub(crate) fn is_bound(&self) -> bool {
         self.formatter.is_some()
     }
@@ -170,7 +172,7 @@ impl ContentRecord {
 }
 
 impl SetContentV1 {
-    /// Asks for `content`.
+    /// The wire form of `content`.
     pub fn of(content: &Content) -> Self {
         Self { kind: content.kind(), fs_type: content.fs_type().to_owned() }
     }
@@ -233,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn formatting_is_bound_to_who_began() {
+    fn formatting_is_bound_to_the_author_that_began_it() {
         let begun = formatted_by(host(7));
         assert!(may_set(&begun, formatting("ext4"), host(7), true), "it died on the way");
         assert!(may_set(&begun, formatting("ext4"), host(9), true), "and lost its lease");
@@ -265,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_go_there_and_back() {
+    fn content_records_round_trip() {
         let all = ["ext4", "xfs"].map(|fs| [2, 3].map(|kind| Content::from_kind(kind, fs)));
         for content in
             all.into_iter().flatten().chain([1, 4].map(|kind| Content::from_kind(kind, "")))

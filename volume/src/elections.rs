@@ -1,10 +1,10 @@
 //! When a member may campaign. Only [`Inner::update_elections`] switches openraft's elections.
 //!
 //! A member campaigns unless one of these holds:
-//! - it is suspect, and its log may lack what it acknowledged (hazard F6);
-//! - its process is younger than a lease that an earlier one may have granted (hazard F4);
+//! - it is suspect, so its log may lack entries it acknowledged (hazard **lost-log-tail**);
+//! - a leader lease that it granted before a restart may still run (hazard **stale-lease-read**);
 //! - its map has lost blocks, and the others have not yet had time to elect one of them;
-//! - somebody has an [`ElectionHold`] on it.
+//! - an [`ElectionHold`] exists for it.
 
 use std::rc::Rc;
 
@@ -14,7 +14,8 @@ use ballast_raft_store::replica::Health;
 
 use crate::group::Inner;
 
-/// Elections that others may try to win before a replica campaigns that can't read all of the volume.
+/// How many election timeouts a replica that can't read the whole volume leaves to the others
+/// before it campaigns itself.
 const LEADERLESS_ELECTIONS: u32 = 6;
 
 /// Keeps a member from campaigning until it is dropped.
@@ -36,7 +37,7 @@ impl<E: Env> Drop for ElectionHold<E> {
 }
 
 impl<E: Env> Inner<E> {
-    /// Switches elections on or off, by all reasons together. Returns whether they are on.
+    /// Switches elections on or off according to all the rules above. Returns whether they are on.
     fn update_elections(&self) -> bool {
         let now = self.env.now();
         let may_campaign = self.replica.health() == Health::Good
@@ -47,15 +48,16 @@ impl<E: Env> Inner<E> {
         may_campaign
     }
 
-    /// Whether this replica should campaign. One that can't read all of the volume leads only where
-    /// nobody else does: its log may be the longest, and then it brings the others up.
+    /// Whether this replica should campaign. A replica that can't read the whole volume leads only
+    /// as a last resort: its log may be the longest, and then the others must catch up from it.
     fn is_needed(&self, now: Instant) -> bool {
         let patience = self.settings.election_max * LEADERLESS_ELECTIONS;
         self.replica.lost().is_none() || now.since(self.heard.get()) >= patience
     }
 }
 
-/// Lets the replica campaign when it may: after its first lease, and only while it is good.
+/// Periodically re-evaluates whether the replica may campaign: not in the first lease period after
+/// it starts, and only while it is healthy.
 pub(crate) async fn guard_elections<E: Env>(group: std::rc::Weak<Inner<E>>) {
     loop {
         let (env, pause) = {
@@ -70,7 +72,7 @@ pub(crate) async fn guard_elections<E: Env>(group: std::rc::Weak<Inner<E>>) {
             };
             (group.env.clone(), pause)
         };
-        // Also when it may: its map may lose a page at any time.
+        // Keep checking even while elections are on: the map may lose a page at any time.
         env.sleep(pause).await;
     }
 }

@@ -1,9 +1,14 @@
 //! One Raft group on this node: settings, start, propose, leadership.
 //!
-//! Step 4 of a write. Both the cluster group and every family is a `Group`; what differs is the
-//! machine. Owns the rules that openraft leaves to its user: no leader restore (hazard F1), no vote
-//! in the first lease of a process (hazard F4), and of a suspect none for a log that may lack what it
-//! acknowledged (hazard F6).
+//! The cluster group and every volume group are each a `Group`; only the state machine differs.
+//! Enforces the rules that openraft leaves to its user:
+//! - a restarted leader does not resume leading (hazard **restarted-leader**);
+//! - a process does not vote during its first lease period (hazard **stale-lease-read**);
+//! - a suspect does not vote for a log that may lack entries it acknowledged
+//!   (hazard **lost-log-tail**).
+//!
+//! Step 4 of a write. Before: `volume/src/batching.rs`. After, through openraft:
+//! `raft-store/src/log/mod.rs` (the local log) and `node/src/peers/raft_net.rs` (the followers).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -39,22 +44,22 @@ use crate::snapshot::{Checkpoint, GroupSnapshot};
 /// A Raft handle of a group.
 pub type GroupRaft<E> = Raft<TypeConfig, StateMachine<E>>;
 
-/// Raft's times and sizes, the same for every member of a group.
+/// Raft's timing and read mode, the same for every member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RaftSettings {
     /// Time between heartbeats of an idle leader.
     pub heartbeat: Duration,
-    /// Least time without a leader before a follower campaigns.
+    /// Minimum election timeout: the time without a leader before a follower campaigns.
     pub election_min: Duration,
-    /// Most; also the leader's lease.
+    /// Maximum election timeout; also the length of the leader's lease.
     pub election_max: Duration,
-    /// What hosts' reads rest on where this member leads.
+    /// How this member, as leader, confirms its leadership for hosts' reads.
     pub reads: Reads,
 }
 
 impl Default for RaftSettings {
-    /// A follower campaigns when the lease and an election timeout have passed without a sign of the
-    /// leader: after 1.2 to 1.4 s. Three heartbeats may be lost without notice.
+    /// A follower campaigns when the lease and an election timeout have passed without contact from
+    /// the leader: after 1.2 to 1.4 s. Losing three heartbeats has no effect.
     fn default() -> Self {
         Self {
             heartbeat: Duration::from_millis(150),
@@ -65,7 +70,7 @@ impl Default for RaftSettings {
     }
 }
 
-/// Longest time that a resync by difference may take before openraft calls it failed, in ms.
+/// How long a resync may take before openraft treats it as failed, in ms.
 const RESYNC_MS_MAX: u64 = 6 * 3600 * 1000;
 
 impl RaftSettings {
@@ -78,7 +83,8 @@ impl RaftSettings {
             election_timeout_min: ms(self.election_min),
             election_timeout_max: ms(self.election_max),
             install_snapshot_timeout: RESYNC_MS_MAX,
-            // Retention is ours, by bytes (hazard F8): openraft neither builds nor purges by itself.
+            // Ballast bounds the log itself, by bytes (hazard **unbounded-log**): openraft must
+            // neither build snapshots nor purge on its own.
             snapshot_policy: SnapshotPolicy::Never,
             max_in_snapshot_log_to_keep: u64::MAX,
             replication_lag_threshold: u64::MAX,
@@ -110,15 +116,15 @@ pub enum StartGroupError {
     RaftRefused {
         /// The group.
         group_id: GroupId,
-        /// What openraft said.
+        /// openraft's error message.
         problem: String,
     },
 }
 
-/// A proposal that has no result here.
+/// Why a proposal has no result on this node.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProposeError {
-    /// Another replica leads, or none; the outcome of what was proposed is unknown.
+    /// This replica does not lead. The proposal's outcome is unknown.
     #[error("this replica does not lead")]
     NotLeader {
         /// The node to ask next, if it is known.
@@ -131,15 +137,15 @@ pub enum ProposeError {
 
 type Written = ClientWriteResult<TypeConfig>;
 
-/// What is to be proposed.
+/// A command that is ready to be proposed.
 pub(crate) struct Proposal {
     command: Command,
-    /// The entry is made in this term, or not at all.
+    /// If set, the entry is appended in this term or not at all.
     term: Option<u64>,
     responder: ProgressResponder<TypeConfig, Written>,
 }
 
-/// What becomes of a proposal.
+/// The pending result of a proposal.
 pub(crate) struct Answer(OneshotReceiverOf<TypeConfig, Written>);
 
 impl Proposal {
@@ -150,7 +156,7 @@ impl Proposal {
 }
 
 impl Answer {
-    /// Returns when it is applied here.
+    /// Waits until the proposal is applied here.
     pub(crate) async fn wait(self) -> Result<(LogId, ApplyReply), ProposeError> {
         match self.0.await {
             Ok(Ok(done)) => Ok((done.log_id, done.data)),
@@ -161,8 +167,8 @@ impl Answer {
                 };
                 Err(ProposeError::NotLeader { hint })
             }
-            // Discarded, refused for another term, or forgotten by a core that stepped down or
-            // stopped: it may still commit under the next leader.
+            // The proposal was discarded, refused for its term, or dropped by a Raft core that
+            // stepped down or stopped. It may still commit under the next leader.
             Ok(Err(_)) | Err(_) => Err(ProposeError::NotLeader { hint: None }),
         }
     }
@@ -188,13 +194,13 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) acks: Acks,
     applied: Rc<watch::Sender<Option<LogId>>>,
     started: Instant,
-    /// Until then this process neither votes nor campaigns (hazard F4a).
+    /// Until then this process neither votes nor campaigns (hazard **stale-lease-read**).
     pub(crate) quiet_until: Instant,
-    /// How many [`ElectionHold`]s there are on it.
+    /// How many [`ElectionHold`]s exist for this member.
     pub(crate) election_holds: Cell<u32>,
-    /// When a replica whose map has lost something last heard a leader.
+    /// The last contact from a leader. Updated only while this replica's map has lost blocks.
     pub(crate) heard: Cell<Instant>,
-    /// When the group was last asked for something.
+    /// When the group last received a request.
     pub(crate) used: Cell<Instant>,
     /// Whether ticks and heartbeats are off here (see `quiesce`).
     pub(crate) asleep: Cell<bool>,
@@ -231,8 +237,8 @@ impl<E: Env> Group<E> {
             .await
             .map_err(|error| refused(error.to_string()))?;
         let start = env.now();
-        // A replica without a vote has never granted a lease: it need not wait one out.
-        // Spread, so that after a start of all nodes at once not all campaign at once.
+        // A replica that has never voted has granted no lease, so it need not wait one out. The
+        // jitter keeps nodes that start together from campaigning together.
         let spread = settings.election_max.saturating_sub(settings.election_min);
         let spread = spread.mul_f64((env.random_u64() % 1000) as f64 / 1000.0);
         let quiet = settings.election_max + spread;
@@ -284,18 +290,18 @@ impl<E: Env> Group<E> {
         &self.inner.acks
     }
 
-    /// Raft's times.
+    /// The Raft settings.
     pub fn settings(&self) -> &RaftSettings {
         &self.inner.settings
     }
 
-    /// Follows what is applied here.
+    /// Subscribes to the id of the last entry applied here.
     pub fn applied(&self) -> watch::Receiver<Option<LogId>> {
         self.inner.applied.subscribe()
     }
 
-    /// Whether this replica may answer a vote request now; a transfer called by the leader itself
-    /// does not wait out the first lease.
+    /// Whether this replica may answer a vote request now. A transfer that the leader itself
+    /// started need not wait out the first lease period.
     pub fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> bool {
         let transfer = request.leadership_transfer;
         let quiet = self.inner.env.now() < self.inner.quiet_until && !transfer;
@@ -306,8 +312,8 @@ impl<E: Env> Group<E> {
         !quiet && replica.may_vote_for(request.last_log_id)
     }
 
-    /// Whether this replica may take entries from a leader of `term`: a suspect waits for a newer
-    /// one than it ever acknowledged to (hazard F6).
+    /// Whether this replica may accept entries from the leader of `term`. A suspect waits for a
+    /// newer term than any in which it acknowledged entries (hazard **lost-log-tail**).
     pub fn may_acknowledge(&self, term: u64) -> bool {
         if self.inner.replica.lost().is_some() {
             self.inner.heard.set(self.inner.env.now());
@@ -329,8 +335,8 @@ impl<E: Env> Group<E> {
         }
     }
 
-    /// The leader of `term` saw this replica acknowledge `acknowledged`. If that is not here any more, the
-    /// replica is a suspect, durably when this returns. Answers whether that was found.
+    /// Checks that this replica still has `acknowledged`, which it acknowledged to the leader of
+    /// `term`. If not, durably marks the replica as suspect and returns true.
     ///
     /// # Errors
     /// [`PoolFailure`].
@@ -339,15 +345,15 @@ impl<E: Env> Group<E> {
         if !replica.lacks(acknowledged) {
             return Ok(false);
         }
-        // It takes nothing more of this leader, and would campaign for want of one.
+        // The replica accepts nothing more from this leader, so it would time out and campaign.
         let _hold = ElectionHold::new(&self.inner);
         replica.suspect_of_forgetting(term, acknowledged).await?;
         Ok(true)
     }
 
-    /// Makes the group of these members; harmless when it is made already. When this returns, its first
-    /// entry is durable here: the consensus library answers before, and takes a replica that has only
-    /// voted for one whose group is made.
+    /// Forms the group from `members`; harmless if it is formed already. Returns only when the
+    /// first entry is durable here. openraft returns earlier, and mistakes a replica that has only
+    /// voted for a member of a formed group.
     ///
     /// # Errors
     /// [`ProposeError::Stopped`].
@@ -373,7 +379,8 @@ impl<E: Env> Group<E> {
         }
     }
 
-    /// Starts the group's first election without waiting for a time-out, unless there was one.
+    /// Starts the group's first election without waiting for a timeout, unless one was held
+    /// already.
     pub async fn campaign_first(&self) {
         let replica = &self.inner.replica;
         if replica.health() == Health::Good && is_fresh(replica).await.unwrap_or(false) {
@@ -403,7 +410,7 @@ impl<E: Env> Group<E> {
     /// The last entry of this replica's log.
     ///
     /// # Errors
-    /// The pool's.
+    /// An I/O error from the pool.
     pub async fn last_log_id(&self) -> std::io::Result<Option<LogId>> {
         use openraft::storage::RaftLogStorage;
         Ok(self.inner.replica.log().get_log_state().await?.last_log_id)
@@ -441,7 +448,7 @@ impl<E: Env> Group<E> {
         answer.wait().await
     }
 
-    /// Gives a proposal to Raft; its answer tells what became of it.
+    /// Submits a proposal to Raft. The result arrives through its `Answer`.
     pub(crate) async fn send(&self, proposal: Proposal) {
         let Proposal { command, term, responder } = proposal;
         let mut request = self.inner.raft.write(command).responder(responder);
@@ -462,9 +469,9 @@ impl<E: Env> Group<E> {
         self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| ProposeError::Stopped)
     }
 
-    /// Gives up the lead, to whoever is elected: the entry at `index` can't be sent from here, and
-    /// nothing behind it. Members vote for another when they hear nothing more from this leader, in
-    /// the streams that wait for the entry either; none of them needs to have all of its log.
+    /// Resigns because the log can't be sent from here from `index` on. The other members elect a
+    /// new leader once this one falls silent, including on the streams that wait for that entry.
+    /// None of them needs to have this leader's whole log.
     ///
     /// # Errors
     /// [`ProposeError`].
@@ -484,11 +491,11 @@ impl<E: Env> Group<E> {
         self.transfer(heir).await
     }
 
-    /// Lets go of a lead that no majority follows, for `suspect`, which takes entries of newer leaders
-    /// only. In the next term this replica may lead again, with the suspect's vote.
+    /// Steps down if no majority follows this leader, because `suspect` accepts entries only from a
+    /// newer term. This replica may win the next election, with the suspect's vote.
     ///
-    /// The library steps down for nothing but a higher vote: it is given one for the suspect, which is no
-    /// candidate, and never campaigns in that term.
+    /// openraft steps down only for a higher vote, so this passes it a vote request in the
+    /// suspect's name. The suspect is not a candidate, and never campaigns in that term.
     pub async fn let_go(&self, suspect: ReplicaId) {
         if self.wake_and_pass_gate().await.is_ok() {
             return;
@@ -503,18 +510,18 @@ impl<E: Env> Group<E> {
         let _ = self.inner.raft.vote(request).await;
     }
 
-    /// Notes that the entry at `index` can't be sent from here, so that no stream waits for it; with
-    /// `None`, that all can.
+    /// Marks the entry at `index` as unsendable from here, so that no stream waits for it. `None`
+    /// clears the mark.
     pub fn set_unsendable(&self, index: Option<u64>) {
         self.inner.acks.set_unsendable(index);
     }
 
-    /// Stops the member; its replica stays on disk. An entry that waits for room in the map may still
-    /// be applied afterwards, unless the replica is dropped.
+    /// Stops the member; its replica stays on disk. An entry that waits for map memory may still be
+    /// applied afterwards, unless the replica is dropped.
     pub async fn stop(&self) {
         self.inner._tasks.borrow_mut().clear();
-        // In a task of its own, as the caller may be dropped: after a shutdown that was cut short, openraft
-        // panics in whoever uses the group next.
+        // Shut down in a separate task, because the caller may be cancelled. After an interrupted
+        // shutdown, openraft panics on the next use of the group.
         let (raft, group_id) = (self.inner.raft.clone(), self.inner.replica.group_id());
         let (done, stopped) = oneshot::channel::<()>();
         self.inner.env.spawn(async move {
@@ -536,6 +543,6 @@ async fn is_fresh<E: Env>(replica: &Replica<E>) -> std::io::Result<bool> {
     use openraft::storage::{RaftLogReader, RaftLogStorage};
     let mut log = replica.log();
     let state = log.get_log_state().await?;
-    // The first entry is no leader's: each founding member writes it itself.
+    // The first entry comes from no leader: each founding member writes its own copy.
     Ok(log.read_vote().await?.is_none() && state.last_log_id <= Some(log_id(0, 0)))
 }

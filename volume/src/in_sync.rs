@@ -1,8 +1,9 @@
-//! Who of a group is in sync, as its leader says: the one answer to that question.
+//! Which members of a group are in sync. Only the leader decides that, and only here.
 //!
-//! A member is *level* when it has acknowledged in this term all that was committed a second ago, lacks
-//! no more than what is in flight, and is neither suspect nor mixed nor without its map. A level voter is *in sync*. Whoever gives up,
-//! replaces or stops something asks here, or reads the leader's report, which says the same.
+//! A member is *caught up* (`level` in the code) when it has acknowledged in this term everything
+//! that was committed a second ago, lacks only entries in flight, and is not suspect, partly
+//! resynced or without its map. A caught-up voter is *in sync*. Code that abandons, replaces or
+//! stops a replica checks here first, or reads the same result from the leader's report.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -20,13 +21,14 @@ use crate::read_gate::leading_term;
 /// Longest wait for members to answer after they are asked: a few heartbeats.
 const ANSWERS_MAX: Duration = Duration::from_secs(1);
 
-/// Entries that a level member may be behind: what is in flight under load.
+/// How many entries a caught-up member may lag: those in flight under load.
 const NEAR_ENTRIES: u64 = 256;
 
-/// How long a leader may hear no majority before people are told: a few elections, for a pause is none.
+/// How long a leader may lack a majority before that is reported: a few election timeouts, so that
+/// a mere pause does not count.
 const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
 
-/// How often their answers are looked at.
+/// How often the members' answers are checked.
 const RECHECK: Duration = Duration::from_millis(10);
 
 impl<E: Env> Group<E> {
@@ -35,8 +37,9 @@ impl<E: Env> Group<E> {
         self.replica().condition() == Condition::Whole
     }
 
-    /// Whether this replica leads and a majority follows it: without one its hosts wait, whatever the consensus
-    /// library calls it. A group that sleeps hears nobody: there those count whose nodes are `linked`.
+    /// Whether this replica leads and a majority follows it. Without a majority hosts wait, even if
+    /// openraft still calls it the leader. A sleeping group gets no acknowledgements, so the
+    /// members whose nodes are `linked` count instead.
     pub fn is_followed(&self, linked: impl Fn(NodeId) -> bool) -> bool {
         if !self.is_asleep() {
             return self.gate().was_followed(FOLLOWED_WITHIN);
@@ -56,8 +59,8 @@ impl<E: Env> Group<E> {
         halves.iter().all(|voters| voters.iter().filter(is_there).count() * 2 > voters.len())
     }
 
-    /// The members that are level, if this replica leads. Of a group that sleeps: those that were
-    /// when it fell asleep, for a sleeping leader hears nobody.
+    /// The caught-up members, if this replica leads. A sleeping leader gets no acknowledgements, so
+    /// it returns the members that were caught up when it went to sleep.
     pub fn level(&self) -> BTreeSet<ReplicaId> {
         self.level_since(if self.is_asleep() { Instant(0) } else { self.lately() })
     }
@@ -66,13 +69,13 @@ impl<E: Env> Group<E> {
         Instant(self.env().now().0.saturating_sub(LEVEL_WITHIN.as_nanos() as u64))
     }
 
-    /// The members that are level and have answered a request that was sent at `since` or later.
+    /// The caught-up members that have answered a request sent at `since` or later.
     fn level_since(&self, since: Instant) -> BTreeSet<ReplicaId> {
         let metrics = self.raft().metrics();
         let metrics = metrics.borrow_watched();
         let Some(term) = leading_term(&metrics) else { return BTreeSet::new() };
         let (own, now) = (self.replica().id(), self.env().now());
-        // Who is a second of writes behind would hold them up for as long if another one died.
+        // A member that is a second behind would stall writes that long if another one died.
         let last = metrics.last_log_index.unwrap_or(0);
         let replication = metrics.replication.as_ref();
         let is_near = |member: &ReplicaId| {
@@ -87,11 +90,12 @@ impl<E: Env> Group<E> {
         members.map(|(&id, _)| ReplicaId(id)).filter(is_level).collect()
     }
 
-    /// Whether a majority of the voters is in sync without `replica`, in both halves of a change of
-    /// members: what has to be so before it may be given up or stopped. Only the leader can say it,
-    /// and by answers to what it sent after it was asked: a machine that was paused, and a leader
-    /// that sleeps, have only old news. So a group that sleeps is woken. `false` also when this
-    /// replica does not lead.
+    /// Whether a majority of the voters is in sync without `replica`, in both halves of a joint
+    /// membership. This must hold before `replica` is abandoned or stopped. `false` if this replica
+    /// does not lead.
+    ///
+    /// Only answers to requests sent after this call count, because a leader that was paused or
+    /// asleep has stale information. Wakes a sleeping group.
     pub async fn has_majority_without(&self, replica: ReplicaId) -> bool {
         self.hears(self.env().now(), |level| {
             let counts = |id: &&u64| **id != replica.0 && level.contains(&ReplicaId(**id));
@@ -103,14 +107,15 @@ impl<E: Env> Group<E> {
         .await
     }
 
-    /// Whether `member` is level, or will be in a moment, if this replica leads: it may lead for so short a
-    /// time that not all have answered. A group that sleeps is woken.
+    /// Whether this replica leads and `member` is caught up. Waits briefly, because a new leader
+    /// may not have all answers yet. Wakes a sleeping group.
     pub async fn has_level(&self, member: ReplicaId) -> bool {
         let since = if self.is_asleep() { self.env().now() } else { self.lately() };
         self.hears(since, |level| level.contains(&member)).await
     }
 
-    /// Whether those that are level, by answers to what was sent at `since` or later, are soon `enough`.
+    /// Waits briefly for the set of caught-up members to satisfy `enough`, and returns whether it
+    /// did. Only answers to requests sent at `since` or later count.
     async fn hears(&self, since: Instant, enough: impl Fn(&BTreeSet<ReplicaId>) -> bool) -> bool {
         let asked = self.env().now();
         self.inner.used.set(asked);

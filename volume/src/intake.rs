@@ -1,7 +1,10 @@
-//! How much a family's leader proposes before the first of it is applied. Step 3 of a write.
+//! Limits the payload that a volume's leader has proposed but not yet applied.
 //!
-//! Owns the bound: what was committed in about a second, as its writes tell by the time that they take. On a slow
-//! pool more would only make each request older, and the log longer by what its host has given up.
+//! The limit adapts to write latency, towards what the group commits in about a second. On a slow
+//! pool, admitting more would only delay each request and fill the log with writes that their hosts
+//! have abandoned.
+//!
+//! Step 3 of a write. Before and after: `volume/src/write.rs`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -10,16 +13,16 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::{GROUP_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX, TRANSFER_BLOCKS_MAX};
 use tokio::sync::{Semaphore, SemaphorePermit};
 
-/// Blocks of payload that may be on their way, at most.
+/// The highest limit on payload in flight, in blocks.
 const MOST: usize = GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE;
 
-/// The same, however slow it is: one largest write on its way, and one behind it.
+/// The lowest limit, however slow the pool: one largest write in flight, and one to follow it.
 const LEAST: usize = 2 * TRANSFER_BLOCKS_MAX;
 
-/// Room for payload that is proposed and not applied yet.
+/// Permits for payload that is proposed but not yet applied, one per block.
 pub(crate) struct Intake {
     permits: Semaphore,
-    /// Blocks that it may not take now, because writes take too long.
+    /// Permits taken out of use because writes take too long.
     withheld: Cell<usize>,
 }
 
@@ -30,12 +33,12 @@ impl Default for Intake {
 }
 
 impl Intake {
-    /// Waits for room for so many blocks.
+    /// Waits for permits for `blocks` blocks.
     pub(crate) async fn take(&self, blocks: u32) -> SemaphorePermit<'_> {
         self.permits.acquire_many(blocks).await.expect("it is never closed")
     }
 
-    /// Gives room back after a write, or keeps it back when that took too long.
+    /// Releases a finished write's permits, or withholds them if the write took too long.
     pub(crate) fn give_back(&self, mut taken: SemaphorePermit<'_>, took: Duration) {
         let (blocks, withheld) = (taken.num_permits(), self.withheld.get());
         assert!(
@@ -61,7 +64,8 @@ mod tests {
 
     use super::*;
 
-    /// Takes all that it may, and gives back at so many blocks a second; answers what was on its way in the end.
+    /// Keeps the intake full while writes complete at `blocks_per_second`. Returns the number of
+    /// blocks in flight at the end.
     fn busy(intake: &Intake, blocks_per_second: usize, seconds: usize) -> usize {
         const WRITE: usize = 64;
         let mut under_way = VecDeque::new();
@@ -79,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn no_more_is_on_its_way_than_is_committed_in_a_second_or_two() {
+    fn payload_in_flight_is_limited_to_a_second_or_two_of_commits() {
         let intake = Intake::default();
         assert!(busy(&intake, 100_000, 2) > MOST - 128, "a fast one takes all there is");
         for rate in [2_000, 400] {

@@ -1,33 +1,34 @@
-//! The family's copy of its volume's leases: whose writes apply takes.
+//! The volume group's copy of the volume's leases, which decides whose writes are applied.
 //!
-//! Pure, part of the replicated state. The truth is the cluster group's; a revision of it comes here
-//! as a committed entry, so that every replica fences at the same place of the log (hazard F10).
+//! Pure, part of the replicated state. The cluster group is the authority. Its revisions arrive
+//! here as committed entries, so every replica fences at the same log position
+//! (hazard **late-write**).
 
 use ballast_block::Epoch;
 use prost::Message;
 
 use crate::command::{GrantV1, SetLeasesV1};
 
-/// The leases that the family knows.
+/// The leases that the volume group knows.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseTable {
     revision: u64,
-    /// By epoch, rising.
+    /// Sorted by ascending epoch.
     grants: Vec<Grant>,
 }
 
 /// What a lease allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Grant {
-    /// Names the lease.
+    /// The lease's fencing token.
     pub epoch: Epoch,
     /// Whether its holder may write.
     pub writes: bool,
-    /// Whether others may write beside it.
+    /// Whether other holders may write at the same time.
     pub shared: bool,
 }
 
-/// As it is kept in the family's state.
+/// The lease table as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LeaseTableV1 {
     #[prost(uint64, tag = "1")]
@@ -37,7 +38,7 @@ pub(crate) struct LeaseTableV1 {
 }
 
 impl LeaseTable {
-    /// The revision of the cluster group's leases that this is; 0 = there never was a lease.
+    /// The cluster group's lease revision that this table reflects; 0 = there never was a lease.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -57,12 +58,13 @@ impl LeaseTable {
         epoch.is_some_and(|epoch| self.grant(epoch).is_none())
     }
 
-    /// Whether `epoch` names a lease beside which others may write.
+    /// Whether `epoch` names a lease that lets other holders write at the same time.
     pub(crate) fn is_shared(&self, epoch: Option<Epoch>) -> bool {
         epoch.and_then(|epoch| self.grant(epoch)).is_some_and(|grant| grant.shared)
     }
 
-    /// Takes a newer revision over; an older one arrives late and changes nothing.
+    /// Adopts `new` if its revision is newer, and returns whether it was. An older revision has
+    /// arrived late and is ignored.
     pub(crate) fn set(&mut self, new: &SetLeasesV1) -> bool {
         if new.revision <= self.revision {
             return false;

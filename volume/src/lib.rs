@@ -1,7 +1,8 @@
-//! A family at work: admission, propose, apply, read gate, attachments.
+//! A running volume group: admission, propose, apply, read gate, attachments.
 //!
-//! Steps 3 (admission), 4 (propose) and 7 (apply's decision) of a write, and the whole of a read
-//! but its disk access. Knows no socket and no peer: the node brings the network.
+//! Steps 3 (admission), 4 (propose) and 7 (apply's decision) of a write, and all of a read except
+//! its disk access. Both enter at `volume/src/volume_group.rs`. This crate knows no sockets or
+//! peers: the node supplies the network.
 
 pub mod acks;
 mod batching;

@@ -1,7 +1,8 @@
-//! Block-range locks of a family's leader (hazard 24).
+//! Block-range locks on a volume's leader (hazard **partial-block-race**).
 //!
-//! Writes of whole blocks share; a merge of parts of blocks excludes everything that overlaps it
-//! from before its read until its write is applied. In the order of arrival, so nobody starves.
+//! Whole-block writes take shared locks. A partial-block write (a merge) holds an exclusive lock
+//! from before its read until it is applied. Locks are granted in arrival order, so no write
+//! starves. Before and after: `volume/src/write.rs`.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -53,7 +54,7 @@ impl Table {
     }
 }
 
-/// The locks of one family.
+/// The locks of one volume.
 #[derive(Clone, Default)]
 pub struct RangeLocks {
     table: Rc<RefCell<Table>>,
@@ -66,12 +67,12 @@ pub struct RangeLock {
 }
 
 impl RangeLocks {
-    /// Waits for a lock that others share.
+    /// Waits for a shared lock.
     pub async fn shared(&self, range: BlockRange) -> RangeLock {
         self.lock(range, Mode::Shared).await
     }
 
-    /// Waits for a lock that nobody shares.
+    /// Waits for an exclusive lock.
     pub async fn exclusive(&self, range: BlockRange) -> RangeLock {
         self.lock(range, Mode::Exclusive).await
     }
@@ -84,7 +85,7 @@ impl RangeLocks {
             table.exclusive += usize::from(mode == Mode::Exclusive);
             table.queue.push(Holder { ticket, range, mode, granted: true, wake: None });
             let index = table.queue.len() - 1;
-            // Without a merge around, whole-block writes never look at each other.
+            // Whole-block writes skip the conflict scan unless a merge is in the queue.
             let wait = (table.exclusive > 0 && table.conflicts(index)).then(|| {
                 let (wake, wait) = oneshot::channel();
                 table.queue[index].granted = false;

@@ -1,8 +1,11 @@
-//! Step 7: apply. openraft's state machine over a replica, around a pure decision.
+//! Step 7 of a write: apply. Adapts a pure state machine and a replica to openraft.
 //!
-//! Apply decides from replicated state alone, so every replica decides alike (guarantee
-//! **fenced**); then the map points the blocks at the payload, in memory. Never does I/O, never
-//! fails for want of space.
+//! Apply decides from replicated state alone, so every replica decides alike
+//! (guarantee **fenced**); then the map points the blocks at the payload, in memory. Apply never
+//! does I/O and never fails for lack of space.
+//!
+//! Before: `raft-store/src/log/mod.rs`, then openraft's commit. After: `volume/src/state.rs`
+//! decides, and `raft-store/src/replica/apply.rs` updates the map.
 
 use std::cell::RefCell;
 use std::io;
@@ -24,7 +27,7 @@ use tokio::sync::watch;
 
 use crate::snapshot::{GroupSnapshot, SnapshotBuilder};
 
-/// State bytes that are not a state of a version that this program reads.
+/// The bytes are not a state in a format that this version reads.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("replicated state can't be decoded: {0}")]
 pub struct DecodeStateError(pub String);
@@ -48,8 +51,8 @@ pub enum Decision {
     },
     /// No extents are touched; a payload the entry may have is dead.
     Nothing(ApplyReply),
-    /// The command is of a newer program: this replica must stop before it, never skip it
-    /// (hazard 31). The text says what to upgrade.
+    /// The command comes from a newer version. This replica must stop before it and never skip it
+    /// (hazard **unknown-entry**). The text says what to upgrade.
     Halt(String),
 }
 
@@ -61,13 +64,13 @@ pub trait Machine: 'static {
     /// The whole state, in a versioned encoding.
     fn encode(&self) -> Bytes;
 
-    /// Becomes the encoded state; empty bytes mean the state at creation.
+    /// Replaces the state with the encoded one; empty bytes mean the state at creation.
     ///
     /// # Errors
     /// [`DecodeStateError`]; the state is then unusable and the replica must not start.
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError>;
 
-    /// The family's write counter.
+    /// The group's write counter.
     fn sequence(&self) -> Sequence;
 }
 
@@ -80,7 +83,7 @@ pub struct StateMachine<E: Env> {
 }
 
 impl<E: Env> StateMachine<E> {
-    /// Over `replica`; restores `machine` from what the replica's last checkpoint has.
+    /// Creates the state machine of `replica`, restoring `machine` from its last checkpoint.
     ///
     /// # Errors
     /// [`DecodeStateError`].
@@ -158,7 +161,8 @@ impl<E: Env> RaftStateMachine<TypeConfig> for StateMachine<E> {
         let mut last = None;
         while let Some(item) = entries.next().await {
             let (entry, responder) = item?;
-            // Back-pressure, not failure: a full delta is merged meanwhile (hazard 23).
+            // Back-pressure, not failure: wait while a full delta is merged
+            // (hazard **io-in-apply**).
             self.replica.ready_to_apply(&entry).await.map_err(io::Error::other)?;
             let reply = self.apply_entry(&entry)?;
             last = Some(entry.log_id);

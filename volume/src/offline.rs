@@ -1,7 +1,7 @@
-//! A replica without its group: what its log holds is applied, as far as the log goes.
+//! Applies a replica's whole log without its group.
 //!
-//! For tools that read a volume out of one copy (docs/guide/last-copy.md). Decides by the same state as a
-//! member of a group; never campaigns, never answers a host.
+//! For tools that read a volume from a single copy (`docs/guide/last-copy.md`). Uses the same state
+//! machine as a group member, but never campaigns or serves a host.
 
 use std::cell::RefCell;
 use std::io;
@@ -27,21 +27,23 @@ pub struct OfflineVolume {
     pub size: u64,
     /// The last log entry: the replica has everything up to it.
     pub last: Option<LogId>,
-    /// The last entry that it knew to be on a majority. Those behind it may have been answered or not.
+    /// The last entry that the replica knew to be committed. Later ones may or may not have been
+    /// acknowledged to the host.
     pub committed: Option<LogId>,
-    /// The term of its last vote: above that of `last`, somebody else may have led since.
+    /// The term of its last vote. If that is above the term of `last`, another replica may have led
+    /// since.
     pub voted: u64,
     /// Why the log was not applied to its end.
     pub stopped: Option<String>,
 }
 
-/// Applies all that is in the log of `replica`.
+/// Applies the whole log of `replica`.
 ///
-/// An entry that was not on a majority yet is applied, too: had the nodes come back, the replica's group
-/// would have done the same.
+/// That includes entries that were not on a majority yet: had the nodes come back, the replica's
+/// group would have applied them too.
 ///
 /// # Errors
-/// [`DecodeStateError`]: the state is not one that this program reads.
+/// [`DecodeStateError`]: this version can't read the state.
 pub async fn bring_up<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
     let founding = FoundingV1::decode(replica.descriptor().bytes)
         .map_err(|error| DecodeStateError(error.to_string()))?;
@@ -65,10 +67,10 @@ fn unreadable(error: io::Error) -> DecodeStateError {
     DecodeStateError(error.to_string())
 }
 
-/// Brings the machine of any group to the end of the log; answers why it did not get there, if so.
+/// Replays the log into the state machine of any group. Returns the reason if it stopped early.
 ///
 /// # Errors
-/// [`DecodeStateError`]: the state is not one that this program reads.
+/// [`DecodeStateError`]: this version can't read the state.
 pub async fn replay<E: Env, M: Machine>(
     replica: &Replica<E>,
     machine: Rc<RefCell<M>>,

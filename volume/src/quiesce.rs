@@ -1,9 +1,10 @@
-//! Idle groups cost nothing: ticks and heartbeats are off until somebody wants something.
+//! Idle groups sleep and cost nothing: ticks and heartbeats are off until the next request.
 //!
-//! A group sleeps only when its leader has every member in sync and all of them agree. Sleep never
-//! changes what Raft decides, only who sends when: a sleeping leader answers no read and proposes
-//! nothing before it has heard a quorum again (hazards 13 to 16), and a member that loses the link
-//! to its leader's node wakes and campaigns after a full timeout.
+//! A group sleeps only when every member is in sync and agrees. Sleep changes when messages are
+//! sent, never what Raft decides. A leader that slept serves no read and proposes nothing until a
+//! quorum has acknowledged it again. A member that loses the link to its leader's node wakes, and
+//! campaigns after a full timeout. See hazard **unnoticed-restart**, hazard **election-on-wake**,
+//! hazard **election-storm** and hazard **lease-while-asleep**.
 
 use std::time::Duration;
 
@@ -18,7 +19,7 @@ use crate::group::Group;
 use crate::read_gate::GateShut;
 
 impl<E: Env> Group<E> {
-    /// Passes the read gate, after waking the group if it sleeps. Answers the leader's term.
+    /// Wakes the group if it sleeps, then passes the read gate. Returns the leader's term.
     ///
     /// # Errors
     /// [`GateShut`].
@@ -28,7 +29,8 @@ impl<E: Env> Group<E> {
         self.gate().pass().await
     }
 
-    /// As [`Self::wake_and_pass_gate`], for what a host is told of the volume.
+    /// Like [`Self::wake_and_pass_gate`], but also confirms leadership as the read mode requires.
+    /// Call it before reporting the volume's state to a host.
     ///
     /// # Errors
     /// [`GateShut`].
@@ -37,17 +39,17 @@ impl<E: Env> Group<E> {
         self.gate().confirm(term).await
     }
 
-    /// Before a proposal: a leader that slept hears a quorum first, else openraft refuses the
-    /// proposal for its expired lease (hazard 14).
+    /// Wakes the group for a proposal. A leader that slept waits for a quorum first: its lease has
+    /// expired, so openraft would refuse the proposal (hazard **election-on-wake**).
     pub(crate) async fn wake_to_lead(&self) {
         self.inner.used.set(self.inner.env.now());
         if self.wake() && self.leading_term().is_some() {
-            // Its error is the proposal's to tell.
+            // If this fails, the proposal reports the error.
             let _ = self.gate().pass().await;
         }
     }
 
-    /// Ends the sleep, if there is one. Answers whether there was.
+    /// Wakes the group. Returns whether it was asleep.
     pub fn wake(&self) -> bool {
         if !self.inner.asleep.replace(false) {
             return false;
@@ -56,7 +58,7 @@ impl<E: Env> Group<E> {
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().tick(true);
         self.inner.env.spawn(async move {
-            // A leader speaks at once; on a follower this does nothing.
+            // A leader sends a heartbeat at once; on a follower this does nothing.
             let _ = raft.trigger().heartbeat().await;
         });
         true
@@ -93,7 +95,7 @@ impl<E: Env> Group<E> {
                 && metrics.last_log_index == Some(last)
                 && metrics.last_applied.is_some_and(|id| id.index == last)
         };
-        // A suspect is cleared by a heartbeat, and none would come.
+        // A suspect stays awake: it needs a heartbeat to be cleared.
         let agrees = agrees && self.replica().health() == Health::Good;
         if agrees {
             self.sleep();
@@ -101,8 +103,7 @@ impl<E: Env> Group<E> {
         agrees
     }
 
-    /// On the leader, after every member agreed: sleeps, unless somebody wanted something
-    /// meanwhile.
+    /// On the leader, after every member has agreed: sleeps, unless a request arrived meanwhile.
     pub fn sleep_as_leader(&self, term: u64, since: Instant) -> bool {
         let still = self.may_sleep(since).is_some_and(|(now, _)| now == term);
         if still {
@@ -118,9 +119,9 @@ impl<E: Env> Group<E> {
         config.tick(false);
     }
 
-    /// The link to `node` is down: a sleeping member that follows a leader there wakes, and
-    /// campaigns only after a full timeout without contact (hazard 14), spread over all groups of
-    /// the node (hazard 15).
+    /// Handles the loss of the link to `node`. A sleeping member whose leader is there wakes, but
+    /// campaigns only after a full timeout without contact (hazard **election-on-wake**). Jitter
+    /// spreads the elections of the node's groups (hazard **election-storm**).
     pub fn lost_node(&self, node: NodeId) {
         if !self.inner.asleep.get() || self.leader_node() != Some(node) {
             return;

@@ -1,4 +1,7 @@
 //! A read on the leader: gate, map, disk, checksum; repair from a peer where a checksum fails.
+//!
+//! Before: `volume/src/volume_group.rs`. After: `volume/src/read_gate.rs`, then
+//! `raft-store/src/replica/read.rs`.
 
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
@@ -14,7 +17,7 @@ use crate::stages;
 use crate::state::ROOT_BRANCH;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 
-/// Rounds of repair of one read: damage may be found block by block, or strike again.
+/// Repair attempts per read: damage may be found block by block, or strike again.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
 impl<E: Env> VolumeGroup<E> {
@@ -48,8 +51,8 @@ impl<E: Env> VolumeGroup<E> {
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
 
-    /// Whether a range ends inside the volume, at `end` in blocks. What is applied here may be older
-    /// than the volume's last growth, so only behind the gate is anything outside.
+    /// Checks that a range that ends at block `end` is inside the volume. The local state may
+    /// predate the last resize, so the range is refused only after leadership is confirmed.
     pub(crate) async fn check_end(&self, end: Option<u64>) -> Result<(), ExecuteError> {
         let is_inside = || {
             let size = self.state().size().div_ceil(BLOCK_SIZE_U64);
@@ -62,7 +65,7 @@ impl<E: Env> VolumeGroup<E> {
         if is_inside() { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }
 
-    /// Returns when what is applied here may be shown to that attachment.
+    /// Waits until the locally applied state may be served to the attachment of `origin`.
     async fn pass_for(&self, origin: &Origin) -> Result<(), ExecuteError> {
         let group = &self.inner.group;
         let term = group.wake_and_pass_gate().await?;
@@ -80,8 +83,8 @@ impl<E: Env> VolumeGroup<E> {
             && self.inner.group.leader_node() == Some(origin.holder)
     }
 
-    /// Reads leave no trace in the log, so their lease is looked at where they are answered. Behind the
-    /// gate: before it, the leases applied here may be older than the one that is asked under.
+    /// Checks the reader's lease here, because reads never go through the log. Call it after
+    /// passing the gate: until then, the local lease table may predate the reader's lease.
     fn check_lease(&self, origin: &Origin) -> Result<(), ExecuteError> {
         if self.state().leases().has_ended(origin.epoch) {
             return Err(IoError::Fenced.into());
@@ -89,7 +92,7 @@ impl<E: Env> VolumeGroup<E> {
         Ok(())
     }
 
-    /// One block for a merge. The caller has passed the gate and holds the lock.
+    /// Reads one block for a merge. The caller has passed the gate and holds the lock.
     pub(crate) async fn read_block(&self, block: u64, out: &mut [u8]) -> Result<(), ExecuteError> {
         let out = &mut out[..BLOCK_SIZE];
         match &self.read_stored(BlockRange::new(block, 1)).await?[..] {
@@ -134,7 +137,7 @@ impl<E: Env> VolumeGroup<E> {
     fn unreadable(&self, error: ReadError) -> ExecuteError {
         match error {
             ReadError::Pool(_) | ReadError::Dropped(_) => ExecuteError::Stopped,
-            // It is about to hand over to one that can read, or is not elected any more.
+            // This replica is about to hand over to one that can read, or no longer leads.
             ReadError::MapLost(_) | ReadError::PartlyResynced(_)
                 if self.inner.group.has_other_voters() =>
             {
@@ -148,12 +151,12 @@ impl<E: Env> VolumeGroup<E> {
     }
 }
 
-/// The first block behind a range of bytes; none behind the largest number.
+/// The first block after a byte range; `None` if the range overflows.
 pub(crate) fn end_block(range: ByteRange) -> Option<u64> {
     range.offset.checked_add(range.length).map(|end| end.div_ceil(BLOCK_SIZE_U64))
 }
 
-/// Cuts what whole blocks hold to the bytes asked for, and has their checksums.
+/// Cuts whole blocks down to the requested bytes. Returns the parts and their checksums.
 fn cut(parts: Vec<StoredPart>, range: ByteRange, blocks: BlockRange) -> (Vec<ReadPart>, Vec<u32>) {
     let mut at = blocks.start * BLOCK_SIZE_U64;
     let mut out = Vec::with_capacity(parts.len());

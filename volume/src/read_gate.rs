@@ -1,10 +1,15 @@
-//! The read gate: whether this replica may answer a read from its own state (hazard F4).
+//! The read gate: whether this replica may serve a read from its own state
+//! (hazard **stale-lease-read**).
 //!
-//! Closed by default. Opens when this term's blank entry is applied and now < send time of the last
-//! quorum acknowledgement + 0.75 x lease; shut for the rest of the term when a transfer is called.
-//! Assumes clocks of bounded rate drift (0.25 of a lease covers 25%) that run while the process is
-//! stopped. A machine that is paused from outside may have one that stands still: [`Reads`] says whose
-//! reads may rest on it.
+//! The gate is closed by default. It is open once this term's blank entry is applied, until 0.75
+//! leases after the last quorum-acknowledged request was sent. A leadership transfer shuts it for
+//! the rest of the term.
+//!
+//! This assumes that clock rates drift by at most 25% and that clocks run while the process is
+//! stopped. The clock of a machine that is paused from outside may stand still, so [`Reads`]
+//! selects which reads may rely on the lease.
+//!
+//! Before and after: `volume/src/read.rs`.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -22,21 +27,21 @@ use thiserror::Error;
 use crate::acks::Acks;
 use crate::group::{GroupRaft, RaftSettings};
 
-/// What a host's read rests on.
+/// How the leader confirms its leadership for a host's read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Reads {
-    /// The lease for a volume's only writer on the leader's node: nobody else can have written unless that one
-    /// is fenced. A majority for every other reader.
+    /// By lease for a volume's only writer on the leader's node: no other host can have written
+    /// unless that writer is fenced. By majority for every other reader.
     #[default]
     Auto,
-    /// The leader's lease: no message, and a clock that never stands still.
+    /// By the leader's lease: needs no message, but a clock that never stands still.
     Lease,
-    /// A majority that follows the leader after the read came in: a round to it, shared by all reads that
-    /// wait for one, and no clock.
+    /// By a majority that acknowledges the leader after the read arrived: needs no clock, but a
+    /// round trip, which all waiting reads share.
     ReadIndex,
 }
 
-/// How often a closed gate of a leader is looked at again.
+/// How often a leader rechecks its closed gate.
 const RECHECK: Duration = Duration::from_millis(2);
 
 /// Longest wait for the answers of a majority before it is asked again.
@@ -59,9 +64,9 @@ pub struct ReadGate<E: Env> {
 
     lease: Duration,
     reads: Reads,
-    /// When the last round to a majority was asked for.
+    /// When heartbeats were last triggered to confirm a majority.
     asked: Cell<Instant>,
-    /// The last term in which a transfer was called.
+    /// The last term in which a leadership transfer was started.
     shut_in: Cell<Option<u64>>,
 }
 
@@ -72,14 +77,14 @@ enum GateState {
     NotLeader(Option<NodeId>),
 }
 
-/// What decides the gate of a replica that leads in `term`.
+/// The inputs that decide the gate of a replica that leads in `term`.
 #[derive(Clone, Copy, Debug)]
 struct Leading {
     term: u64,
     shut_in: Option<u64>,
     /// The term of the last entry applied.
     applied_term: Option<u64>,
-    /// When the last request was sent that a majority has acknowledged.
+    /// The send time of the last request that a majority has acknowledged.
     followed: Option<Instant>,
 }
 
@@ -97,8 +102,8 @@ impl Leading {
 
 /// The term in which the replica leads.
 ///
-/// Not openraft's `as_leader`: that goes by the last vote on disk, and a leader that restarted has its
-/// old one there until the next election, while it leads nothing (hazard F1).
+/// openraft's `as_leader` won't do: it relies on the last vote on disk. A restarted leader keeps
+/// its old vote until the next election, although it no longer leads (hazard **restarted-leader**).
 pub(crate) fn leading_term(metrics: &RaftMetrics<TypeConfig>) -> Option<u64> {
     let leads = metrics.state == ServerState::Leader && metrics.current_leader == Some(metrics.id);
     leads.then_some(metrics.current_term)
@@ -110,7 +115,7 @@ fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
 }
 
 impl<E: Env> ReadGate<E> {
-    /// Closed, for a group with these settings.
+    /// Creates a closed gate.
     pub fn new(
         env: E,
         raft: GroupRaft<E>,
@@ -145,7 +150,7 @@ impl<E: Env> ReadGate<E> {
         Leading { term, shut_in: self.shut_in.get(), applied_term, followed }.gate(now, self.lease)
     }
 
-    /// Whether a majority followed this replica's lead within that time.
+    /// Whether a majority acknowledged this replica as leader no longer than `within` ago.
     pub fn was_followed(&self, within: Duration) -> bool {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -180,11 +185,12 @@ impl<E: Env> ReadGate<E> {
         }
     }
 
-    /// For what a host is told: where reads don't rest on the lease, returns once a majority has followed
-    /// this replica in `term` after the call. All that any leader answered before is applied here then.
+    /// Confirms leadership before a reply to a host. Unless reads rely on the lease alone, waits
+    /// until a majority has acknowledged a request of `term` that was sent after this call. Every
+    /// write that any leader acknowledged earlier is then applied here.
     ///
     /// # Errors
-    /// [`GateShut`], after a lease at most.
+    /// [`GateShut`], after one lease period at most.
     pub async fn confirm(&self, term: u64) -> Result<(), GateShut> {
         if self.reads == Reads::Lease || self.env.is_planted(PlantedBug::SkippedReadGate) {
             return Ok(());
@@ -193,7 +199,7 @@ impl<E: Env> ReadGate<E> {
         while self.env.now().since(start) <= self.lease {
             let next = self.acks.next();
             let followed = self.followed_since(term)?;
-            // A request of the same instant may have been sent before the read came in.
+            // A request with the same timestamp may have been sent before the read arrived.
             if followed.is_some_and(|at| at > start) {
                 return Ok(());
             }
@@ -207,7 +213,8 @@ impl<E: Env> ReadGate<E> {
         Err(GateShut { hint: None })
     }
 
-    /// Since when a majority certainly follows this replica, which itself always does.
+    /// The latest time at which a majority certainly followed this replica, which always counts
+    /// itself.
     fn followed_since(&self, term: u64) -> Result<Option<Instant>, GateShut> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -218,13 +225,13 @@ impl<E: Env> ReadGate<E> {
         Ok(self.acks.quorum(self.replica.id(), term, configs, Instant(u64::MAX)))
     }
 
-    /// Has heartbeats sent, unless those that were asked for last have no answer yet: whoever comes
-    /// meanwhile shares the next ones.
+    /// Triggers heartbeats, unless the previous ones are recent and still unanswered. Reads that
+    /// arrive meanwhile share the next ones.
     async fn ask_majority(&self, followed: Option<Instant>) {
         let (now, asked) = (self.env.now(), self.asked.get());
         if followed >= Some(asked) || now.since(asked) >= ROUND_MAX {
             self.asked.set(now);
-            // A group that has stopped tells by its metrics.
+            // If the group has stopped, the caller sees that in its metrics.
             let _ = self.raft.trigger().heartbeat().await;
         }
     }

@@ -1,8 +1,8 @@
-//! How much of the log is kept for followers that lag: by bytes (hazard F8).
+//! Bounds the log that is kept for lagging followers, in bytes (hazard **unbounded-log**).
 //!
-//! openraft counts entries; it neither builds nor purges by itself here. Over the bound the log is
-//! purged as far as the pool's last durable checkpoint covers it. What is on its way to a follower
-//! holds the purge up: the network is told, and gives up on one that does not answer.
+//! openraft counts entries, so its own snapshots and purges are off. A log over the bound is purged
+//! as far as the pool's last durable checkpoint covers it. Entries in flight to a follower delay
+//! the purge, so the network is notified and abandons requests to an unresponsive follower.
 
 use std::time::Duration;
 
@@ -17,17 +17,19 @@ use crate::group::Group;
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl<E: Env> Group<E> {
-    /// Purges the log down to about `keep` bytes, if it holds more. Answers whether it did.
+    /// Purges the log down to about `keep` bytes, if it holds more. Returns whether it did.
     pub async fn trim_log(&self, keep: u64) -> bool {
-        // Below the bound, too: the pool may be short, or the entries be old (hazard F3).
+        // A purge may be due below the bound too: the pool may be short of space, or the entries
+        // old (hazard **segment-reuse**).
         match self.replica().purge_target(keep) {
             Some(target) => self.purge_log(target).await,
             None => false,
         }
     }
 
-    /// Purges the log up to `target`, which is applied and which the pool's last durable checkpoint
-    /// covers. Who lacks any of it gets the difference. Answers whether it is asked for.
+    /// Purges the log up to `target`, which must be applied and covered by the pool's last durable
+    /// checkpoint. A follower that lacks purged entries is resynced. Returns whether the purge was
+    /// triggered.
     pub async fn purge_log(&self, target: LogId) -> bool {
         let raft = self.raft();
         let mut metrics = raft.metrics();

@@ -1,8 +1,8 @@
-//! A group's state as Raft hands it over: by difference, never as a stream of bytes.
+//! Raft snapshots of a group, transferred by delta resync and never as a byte stream.
 //!
-//! The leader's side is a pinned view; the follower's is a resync that was put beside its map and
-//! is switched in by one record (hazard F9). Building one names the last durable checkpoint: that is
-//! what allows a purge of the log (hazard F8).
+//! On the leader a snapshot is a pinned view. On the follower it is a resync, staged beside the map
+//! and installed by a single record (hazard **incomplete-resync**). Building a snapshot only names
+//! the last durable checkpoint, which lets openraft purge the log (hazard **unbounded-log**).
 
 use std::io;
 use std::rc::Rc;
@@ -30,16 +30,16 @@ pub enum GroupSnapshot<E: Env> {
         pin: Rc<Pin<E>>,
         /// The state of the machine.
         state: Bytes,
-        /// The family's sequence.
+        /// The group's write counter.
         sequence: Sequence,
     },
-    /// A peer's state, pulled and put aside, to be switched in.
+    /// A peer's state, pulled and staged for installation.
     Incoming {
-        /// What was put aside.
+        /// The staged data.
         resync: Resync<E>,
         /// The state of the machine.
         state: Bytes,
-        /// The family's sequence.
+        /// The group's write counter.
         sequence: Sequence,
     },
 }
@@ -59,15 +59,15 @@ pub fn current<E: Env>(
     Some(Snapshot { meta, snapshot })
 }
 
-/// Answers openraft's wish for a snapshot with the last durable checkpoint: it covers all groups of
-/// the pool, which therefore don't make one each.
+/// Gives openraft the last durable checkpoint as its snapshot. One checkpoint covers all groups of
+/// the pool, so they need not make one each.
 pub struct SnapshotBuilder<E: Env> {
     replica: Replica<E>,
     checkpoint: Checkpoint,
 }
 
 impl<E: Env> SnapshotBuilder<E> {
-    /// For `replica`, by `checkpoint` of its pool.
+    /// A builder for `replica`; `checkpoint` makes its pool take a checkpoint.
     pub fn new(replica: Replica<E>, checkpoint: Checkpoint) -> Self {
         Self { replica, checkpoint }
     }

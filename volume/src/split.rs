@@ -1,8 +1,11 @@
-//! Cuts a host's command into the operations that the log knows.
+//! Splits a host's command into operations that each fit one log entry or reply.
 //!
-//! An operation touches at most one entry's worth of blocks: a largest transfer on any border, once the
-//! cluster's level lets entries have the block more that this takes. Whole blocks of a trim become one
-//! range; its parts of blocks become writes of zeroes, merged at the leader.
+//! A maximum-size transfer is one operation at any alignment, once the feature level allows entries
+//! the extra block that this takes. The whole blocks of a trim become one range; its partial blocks
+//! become writes of zeroes, which the leader merges.
+//!
+//! Before: `node/src/hosts/client/commands.rs`. After: `node/src/hosts/client.rs`, which takes the
+//! operations to the leader.
 
 use std::rc::Rc;
 
@@ -17,13 +20,13 @@ use bytes::Bytes;
 pub enum Operation {
     /// Read bytes.
     Read(ByteRange),
-    /// Write bytes; parts of blocks are merged.
+    /// Write bytes; partial blocks are merged with their current contents.
     Write {
         /// First byte.
         offset: u64,
         /// The bytes.
         data: Bytes,
-        /// Their checksums, as [`crcs_at`] takes them, from where the host's bytes came in.
+        /// Their checksums, computed by [`crcs_at`] on the node that received them from the host.
         crcs: Rc<[u32]>,
     },
     /// Write that many zero bytes, less than a block at each end.
@@ -40,14 +43,14 @@ pub enum Operation {
 }
 
 impl Operation {
-    /// A write of what a host has sent; takes the checksums.
+    /// A write of a host's data. Computes the checksums.
     pub fn write(offset: u64, data: Bytes) -> Self {
         let crcs = crcs_at(offset, &data).collect();
         Operation::Write { offset, data, crcs }
     }
 }
 
-/// Pieces of `range` that each are one operation in a cluster of that level.
+/// Splits `range` into pieces that each fit one operation at that feature level.
 pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange> {
     let step = TRANSFER_BYTES_MAX as u64;
     let is_one = range.length <= step && level.has(Feature::WidestEntries);
@@ -56,7 +59,7 @@ pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange>
         if at >= range.end() {
             return None;
         }
-        // Cut on block borders, so that only the first and the last piece hold parts of blocks.
+        // Cut on block boundaries, so that only the first and last pieces have partial blocks.
         let border = at - at % BLOCK_SIZE_U64 + step;
         let end = if is_one { range.end() } else { border.min(range.end()) };
         let piece = ByteRange::new(at, end - at);
@@ -65,7 +68,7 @@ pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange>
     })
 }
 
-/// Whether [`pieces`] leaves `range` whole, as it does with nearly all of what hosts ask.
+/// Whether [`pieces`] leaves `range` whole, as it does for nearly all host requests.
 pub fn is_one_piece(range: ByteRange, level: Level) -> bool {
     pieces(range, level).next() == Some(range)
 }

@@ -1,13 +1,13 @@
 //! How long the stages of a write and of a read take on the leader, as histograms.
 //!
-//! Handles are registered once per family; all families of a process share what they count.
+//! Each volume registers its handles once; all volumes of a process share the histograms.
 
 use ballast_env::clock::Instant;
 use metrics::Histogram;
 
 /// Durations of stages, in seconds.
 pub(crate) struct Stages {
-    /// Step 3: locks, room in flight, merging parts of blocks.
+    /// Step 3: locks, in-flight permits, merging partial blocks.
     pub(crate) admission: Histogram,
     /// Steps 4 to 7: from the proposal until it is applied here.
     pub(crate) commit: Histogram,

@@ -1,7 +1,9 @@
-//! The replicated state of a family, and apply's decision on each command.
+//! The replicated state of a volume, and apply's decision on each command.
 //!
-//! Pure. What is decided here decides guarantees **fenced** and **linearizable**: generation,
-//! duplicates and size are checked at the entry's place in the log, the same on every replica.
+//! Pure. Upholds guarantees **fenced** and **linearizable**: generation, duplicates and size are
+//! checked at the entry's log position, identically on every replica.
+//!
+//! Step 7 of a write. Before: `volume/src/machine.rs`. After: `raft-store/src/replica/apply.rs`.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AttachmentId, BranchId, Epoch, Generation, NodeId, Sequence};
@@ -22,7 +24,7 @@ use crate::writers::{WriterV1, Writers};
 /// The branch of a volume that was never rolled back or cloned.
 pub const ROOT_BRANCH: BranchId = BranchId(1);
 
-/// A state that names who is formatting the volume has version 3; any other is written as version 2.
+/// A state that names a formatter is written as version 3, any other as version 2.
 const STATE_VERSION: u32 = 3;
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,10 +46,10 @@ struct StateV1 {
     content: Option<ContentV1>,
 }
 
-/// The state that a family is created with, kept in each replica's descriptor.
+/// The state that a volume is created with, kept in each replica's descriptor.
 #[derive(Clone, PartialEq, Message)]
 pub struct FoundingV1 {
-    /// The volume's name, so that a disk explains itself.
+    /// The volume's name, so that a disk is self-describing.
     #[prost(string, tag = "1")]
     pub name: String,
     /// The volume's size at creation, in bytes.
@@ -55,7 +57,7 @@ pub struct FoundingV1 {
     pub size: u64,
 }
 
-/// A family's replicated state.
+/// A volume's replicated state.
 pub struct VolumeState {
     founding_size: u64,
     sequence: Sequence,
@@ -90,12 +92,12 @@ impl VolumeState {
         self.generation
     }
 
-    /// Who may write; the newest, where several may.
+    /// The attachment that may write; the newest, if there are several.
     pub fn writer(&self) -> Option<Writer> {
         self.writers.newest()
     }
 
-    /// All who may write.
+    /// All attachments that may write.
     pub fn writers(&self) -> impl Iterator<Item = Writer> {
         self.writers.all()
     }
@@ -105,7 +107,7 @@ impl VolumeState {
         self.writers.must_wait(origin)
     }
 
-    /// The leases that the family goes by.
+    /// The leases that the volume enforces.
     pub fn leases(&self) -> &LeaseTable {
         &self.leases
     }
@@ -115,8 +117,9 @@ impl VolumeState {
         (self.content.content(), self.is_written())
     }
 
-    /// What every replica would say to a request, where that is certain before it is proposed: it was applied, or
-    /// its attachment has ended. One that is not here yet may come with the next entry.
+    /// The rejection that a request is certain to get if it is proposed: it is a duplicate, or its
+    /// attachment has ended. A newer attachment than any known here is not rejected, because the
+    /// next entry may create it.
     pub(crate) fn foregone(&self, origin: &Origin) -> Option<Rejection> {
         let rejection = self.writers.check(origin, &self.leases).err()?;
         let was_here = origin.generation <= self.generation;
@@ -136,7 +139,7 @@ impl VolumeState {
         Ok(())
     }
 
-    /// Applies a control command. `None` if this program does not understand it.
+    /// Applies a control command. `None` if this version does not understand it.
     fn control(&mut self, bytes: &Bytes) -> Option<ControlReply> {
         let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
         Some(match command {
@@ -219,7 +222,7 @@ impl VolumeState {
         self.content.set(content, by, written).then_some(()).ok_or(Refusal::ContentConflict)
     }
 
-    /// Holds after every control command.
+    /// Asserts the invariants that hold after every control command.
     fn assert_sound(&self) {
         for writer in self.writers.all() {
             assert!(writer.generation <= self.generation, "{writer:?} is from the future");

@@ -1,7 +1,10 @@
-//! A volume's family on this node: what the node calls to read, write and attach.
+//! A volume's group on this node: the interface that the node calls to read, write and attach.
 //!
-//! Steps 3 and 4 of a write begin here (`execute`). A replica that does not lead answers so at
-//! once, with a hint; nothing is forwarded from here.
+//! Steps 3 and 4 of a write begin here (`execute`). A replica that does not lead returns an error
+//! with a hint; nothing is forwarded from here.
+//!
+//! Before: `node/src/hosts/client.rs`, or `node/src/hosts/mod.rs` for an operation from another
+//! node. After: `volume/src/write.rs` or `volume/src/read.rs`.
 
 use std::cell::{OnceCell, Ref, RefCell};
 use std::rc::Rc;
@@ -33,26 +36,26 @@ use crate::split::Operation;
 use crate::stages::Stages;
 use crate::state::{FoundingV1, VolumeState};
 
-/// What a family needs of the node around it.
+/// The services that a volume group needs from its node.
 pub trait NodeServices: 'static {
-    /// Asks the pools of all these nodes for room for a write of `bytes` (hazard F11), and takes it
-    /// where it is granted. A node that is not heard does not count: it lags, and catches up or is
-    /// out of the majority. Answers at once.
+    /// Tries to reserve space for a write in the pools of all `members`, without waiting
+    /// (hazard **full-follower**). A node that sends no space reports is ignored: it lags, and
+    /// either catches up or is not part of the majority.
     fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation;
 
-    /// The same for a write that has to wait: in turn, so that a large one gets room beside small
-    /// ones. [`Reservation::Wait`] is the answer when it took too long for one attempt: who asks again soon
-    /// has kept his place.
+    /// Queues for a reservation, so that small writes can't starve a large one. Returns
+    /// [`Reservation::Wait`] when this attempt times out; a prompt retry keeps its queue position.
     fn wait_for_space(
         &self,
         members: Vec<NodeId>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation>;
 
-    /// Whether one of these pools has so little left that it must be known what a write adds.
+    /// Whether a member's pool is so nearly full that writes must count the live data they add.
     fn is_scarce(&self, members: &[NodeId]) -> bool;
 
-    /// So many bytes of the volume are dead: they are not its part of what was left any more.
+    /// Reports that `bytes` of the volume were freed: they no longer count against its share of the
+    /// remaining space.
     fn give_back(&self, bytes: u64);
 
     /// Asks the other replicas of `group_id` for a block that is damaged here.
@@ -63,29 +66,30 @@ pub trait NodeServices: 'static {
     ) -> LocalBoxFuture<'static, Option<Payload>>;
 }
 
-/// A write that asks for room. Attachment and request tell a retry, which keeps its place.
+/// A write's request for space. Attachment and request number identify a retry, which keeps its
+/// queue position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SpaceRequest {
-    /// Whose write it is.
+    /// The attachment that writes.
     pub attachment: AttachmentId,
-    /// Its number.
+    /// The write's request number.
     pub request: u64,
-    /// What it takes in a pool, in bytes.
+    /// The space that the write takes in a pool, in bytes.
     pub bytes: u64,
-    /// How much more lives once it is written, in bytes: a full pool takes only what adds nothing.
+    /// The live data that the write adds, in bytes. A full pool accepts only writes that add none.
     pub adds: u64,
     /// The term in which this replica leads.
     pub term: u64,
 }
 
-/// The pools' answer to a write that asks for room.
+/// The result of a request for space.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reservation {
-    /// It is taken: propose.
+    /// The space is reserved: propose the write.
     Taken,
-    /// Not now: space is being freed, writers are slowed down so that it can, or a pool is full.
+    /// Not yet: space is being freed, writers are throttled to allow that, or a pool is full.
     Wait,
-    /// It has waited in vain for as long as a write may.
+    /// The write has waited as long as it may, and got no space.
     Full,
 }
 
@@ -98,11 +102,11 @@ pub enum ExecuteError {
         /// The node to ask next, if it is known.
         hint: Option<NodeId>,
     },
-    /// The family has stopped on this node: ask another.
+    /// The volume's group has stopped on this node: ask another.
     #[error("the family has stopped on this node")]
     Stopped,
-    /// The write waits for room in a pool, or for the answers of earlier ones, and was not proposed: ask
-    /// again, with the same request.
+    /// The write was not proposed: it waits for space in a pool, or for earlier writes to be
+    /// answered. Retry with the same request number.
     #[error("no room yet: the write was not proposed")]
     NotAdmittedYet,
     /// The operation failed for good.
@@ -128,8 +132,8 @@ impl From<GateShut> for ExecuteError {
 /// The result of an operation.
 #[derive(Clone, Debug)]
 pub enum OperationReply {
-    /// Bytes read, in order; and of each block that has some, the checksum of what was read of it
-    /// (`crcs_at`).
+    /// The bytes read, in order, and for each block with data the checksum of the part that was
+    /// read (`crcs_at`).
     Data(Vec<ReadPart>, Vec<u32>),
     /// Written and durable on a majority.
     Done,
@@ -150,7 +154,7 @@ pub(crate) struct Inner<E: Env> {
     founding: FoundingV1,
 }
 
-/// A family's member on this node. Clones share it.
+/// This node's member of a volume's group. Clones share it.
 pub struct VolumeGroup<E: Env> {
     pub(crate) inner: Rc<Inner<E>>,
 }
@@ -162,7 +166,7 @@ impl<E: Env> Clone for VolumeGroup<E> {
 }
 
 impl<E: Env> VolumeGroup<E> {
-    /// Starts the member that `replica` is.
+    /// Starts `replica` as a member of its group.
     ///
     /// # Errors
     /// [`StartGroupError`].
@@ -216,7 +220,7 @@ impl<E: Env> VolumeGroup<E> {
         self.inner.state.borrow()
     }
 
-    /// What the family was founded with.
+    /// The name and size that the volume was created with.
     pub fn founding(&self) -> &FoundingV1 {
         &self.inner.founding
     }
@@ -240,7 +244,7 @@ impl<E: Env> VolumeGroup<E> {
         }
     }
 
-    /// Proposes a control command; answers the state after it.
+    /// Proposes a control command, and returns the state after it.
     ///
     /// # Errors
     /// [`ExecuteError`].

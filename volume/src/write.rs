@@ -1,7 +1,9 @@
 //! Steps 3 and 4 of a write on the leader: admission, merge, checksum, propose.
 //!
-//! Everything that can refuse a write does so here, before it is proposed; what was proposed is
-//! never refused for want of space (guarantee **nothing-lost-when-full**).
+//! All admission checks run here, before the write is proposed. A proposed write is never refused
+//! for lack of space (guarantee **nothing-lost-when-full**).
+//!
+//! Before: `volume/src/volume_group.rs`. After: `volume/src/batching.rs`.
 
 use std::rc::Rc;
 
@@ -22,12 +24,13 @@ use crate::stages;
 use crate::state::ROOT_BRANCH;
 use crate::volume_group::{ExecuteError, OperationReply, Reservation, SpaceRequest, VolumeGroup};
 
-/// Blocks of a trim whose contents are counted, which reads their map. A longer one is taken for full.
+/// Longest trim, in blocks, for which the map is read to count the blocks it frees. A longer range
+/// is assumed to be fully allocated.
 const COUNTED_BLOCKS_MAX: u64 = 4096;
 
-/// What a write puts over what is there.
+/// What a merge writes over the existing contents.
 enum Over {
-    /// With the checksums that were taken where it came in.
+    /// A host's data, with the checksums computed on the node that received it.
     Data(Bytes, Rc<[u32]>),
     Zeroes,
 }
@@ -67,7 +70,7 @@ impl<E: Env> VolumeGroup<E> {
     ) -> Result<OperationReply, ExecuteError> {
         self.let_go_first(&origin)?;
         self.admit(range).await?;
-        // The end of a trim, mostly: on a full pool it must go on.
+        // Usually the edge of a trim, which must work on a full pool: count no added data.
         self.reserve_space(origin, range.covering_blocks(), 0).await?;
         self.merge(origin, range, Over::Zeroes).await
     }
@@ -86,7 +89,7 @@ impl<E: Env> VolumeGroup<E> {
         let _lock = self.inner.locks.shared(blocks).await;
         let freed = match self.inner.services.is_scarce(&self.members()) {
             true if count <= COUNTED_BLOCKS_MAX => self.allocated(blocks).await,
-            // All that it may have been given.
+            // Assume that the whole range was allocated.
             true => count,
             false => 0,
         };
@@ -98,7 +101,7 @@ impl<E: Env> VolumeGroup<E> {
         outcome(reply)
     }
 
-    /// Has a request asked again later while too many are applied ahead of earlier ones.
+    /// Makes the caller retry later while too many requests are applied ahead of unanswered ones.
     fn let_go_first(&self, origin: &Origin) -> Result<(), ExecuteError> {
         match self.state().must_wait(origin) {
             true => Err(ExecuteError::NotAdmittedYet),
@@ -113,15 +116,15 @@ impl<E: Env> VolumeGroup<E> {
         self.check_end(end_block(range)).await
     }
 
-    /// Takes room in the pools of all members; waits for some as long as a write may. `adds`: how many of these
-    /// blocks live then that did not before.
+    /// Reserves space in the pools of all members, waiting as long as a write may. `adds`: how many
+    /// of the blocks are new live data.
     async fn reserve_space(
         &self,
         origin: Origin,
         blocks: BlockRange,
         adds: u64,
     ) -> Result<(), ExecuteError> {
-        // A header block each, at most.
+        // A write needs at most one header block.
         let bytes = (u64::from(blocks.count) + 1) * BLOCK_SIZE_U64;
         let (attachment, request) = (origin.attachment, origin.request);
         let term = self.inner.group.leading_term().unwrap_or(0);
@@ -139,9 +142,9 @@ impl<E: Env> VolumeGroup<E> {
         }
     }
 
-    /// How many of these blocks a write adds to what lives: those without a content that it makes dead. They
-    /// are counted only while the pools have little left; else all of them may be. A trim that is on its way
-    /// makes it wrong by as many blocks as that frees.
+    /// How many blocks a write adds to the live data: those that overwrite nothing. They are
+    /// counted only while space is scarce; otherwise all are assumed to be new. A trim in flight
+    /// skews the count by the blocks that it frees.
     async fn adds(&self, blocks: BlockRange) -> u64 {
         let count = u64::from(blocks.count);
         match self.inner.services.is_scarce(&self.members()) {
@@ -150,21 +153,21 @@ impl<E: Env> VolumeGroup<E> {
         }
     }
 
-    /// How many of these blocks have a content; none, as far as this replica can't tell.
+    /// How many of `blocks` hold data; 0 if this replica can't read its map.
     async fn allocated(&self, blocks: BlockRange) -> u64 {
         let runs = self.inner.group.replica().allocation(ROOT_BRANCH, blocks).await;
         let allocated = |(allocated, count): &(bool, u32)| allocated.then_some(u64::from(*count));
         runs.map_or(0, |runs| runs.iter().filter_map(allocated).sum())
     }
 
-    /// The nodes that are to have what is written: of learners, too.
+    /// The nodes that will store a write, learners included.
     fn members(&self) -> Vec<NodeId> {
         let metrics = self.inner.group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         metrics.membership_config.membership().nodes().map(|(_, member)| member.node).collect()
     }
 
-    /// Gives back the room among the proposed and not yet applied payloads that it has since `taken`.
+    /// Releases the intake permits that a write has held since `taken`.
     fn give_back(&self, permits: SemaphorePermit<'_>, taken: Instant) {
         self.inner.intake.give_back(permits, self.inner.group.env().now().since(taken));
     }
@@ -181,8 +184,8 @@ impl<E: Env> VolumeGroup<E> {
         let permits = self.inner.intake.take(blocks.count).await;
         let taken = self.inner.group.env().now();
         let mut buffer = self.inner.buffers.get(blocks.count as usize * BLOCK_SIZE);
-        // The entry must be made in the term in which its edges were read: in another one, other
-        // writes may have come between (hazard 24).
+        // The entry must be appended in the term in which its edge blocks were read. In a later
+        // term, other writes may have come in between (hazard **partial-block-race**).
         let term = self.read_edges(range, blocks, &mut buffer).await?;
         let at = usize::try_from(range.offset % BLOCK_SIZE_U64).expect("less than a block");
         let length = usize::try_from(range.length).expect("admitted");
@@ -190,7 +193,8 @@ impl<E: Env> VolumeGroup<E> {
         match over {
             Over::Data(data, crcs) => {
                 target.copy_from_slice(&data);
-                // The merged blocks get new checksums, which would cover damage in memory so far.
+                // Verify first: the merged blocks get new checksums, which would hide any memory
+                // corruption so far.
                 if !crcs_at(range.offset, target).eq(crcs.iter().copied()) {
                     return Err(IoError::Damaged.into());
                 }
@@ -231,12 +235,12 @@ impl<E: Env> VolumeGroup<E> {
     ) -> Result<OperationReply, ExecuteError> {
         let group = &self.inner.group;
         group.replica().wait_for_map_memory().await.map_err(|_gone| ExecuteError::Stopped)?;
-        // A follower may have applied what its leader has not yet, and the leader answers the next read: only who
-        // leads says that a write is done.
+        // Only the leader may report a duplicate as done. A follower may have applied a write that
+        // the leader, which serves the next read, has not applied yet.
         if group.leading_term().is_none() {
             return Err(ExecuteError::NotLeader { hint: group.leader_node() });
         }
-        // It may have waited long: the log need not carry what no replica would apply.
+        // The write may have waited long. Keep it out of the log if every replica would reject it.
         if let Some(rejection) = self.state().foregone(&command.origin) {
             return outcome(ApplyReply::Rejected(rejection));
         }
@@ -251,7 +255,7 @@ impl<E: Env> VolumeGroup<E> {
 
 fn outcome(reply: ApplyReply) -> Result<OperationReply, ExecuteError> {
     match reply {
-        // A duplicate is a retry of ours whose first copy was applied: it is done.
+        // A duplicate is a node's retry of a write that was already applied, so it succeeded.
         ApplyReply::Applied(_) | ApplyReply::Rejected(Rejection::Duplicate) => {
             Ok(OperationReply::Done)
         }

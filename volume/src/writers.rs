@@ -1,7 +1,8 @@
-//! Who may write a family now: its attachments, and which of their requests were applied.
+//! The attachments that may write to a volume, and which of their requests were applied.
 //!
-//! Pure, part of the replicated state. Guarantees **fenced** and **linearizable**: an attachment that
-//! is not in here writes nothing, and a retry of ours is applied once.
+//! Pure, part of the replicated state. Guarantees **fenced** and **linearizable**: an attachment
+//! that is not listed here writes nothing, and a write that a node retries is applied once. Before
+//! and after: `volume/src/state.rs`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,14 +24,14 @@ struct WriterState {
     node: NodeId,
     /// The lease that it was made under.
     epoch: Option<Epoch>,
-    /// Requests below were answered to the host: a retry of one can't be.
+    /// Requests below this number were answered to the host, so they are not retried any more.
     answered_below: u64,
     /// Requests at or above `answered_below` that were applied: few, unless an early one hangs; see
     /// [`Writers::must_wait`].
     applied: BTreeSet<u64>,
 }
 
-/// As it is kept in the family's state.
+/// A writer as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct WriterV1 {
     #[prost(uint64, tag = "1")]
@@ -48,12 +49,12 @@ pub(crate) struct WriterV1 {
 }
 
 impl Writers {
-    /// Each of them.
+    /// All writers.
     pub(crate) fn all(&self) -> impl Iterator<Item = Writer> {
         self.0.iter().map(|(&attachment, state)| state.named(attachment))
     }
 
-    /// The newest.
+    /// The writer with the highest generation.
     pub(crate) fn newest(&self) -> Option<Writer> {
         self.all().max_by_key(|writer| writer.generation)
     }
@@ -62,7 +63,7 @@ impl Writers {
         self.0.get(&attachment).map(|state| state.named(attachment))
     }
 
-    /// Takes a writer in, in place of the one under the same lease, and of all others unless the
+    /// Adds a writer. It replaces the writer under the same lease, and all others too unless the
     /// lease is shared.
     pub(crate) fn admit(&mut self, new: Writer, shared: bool) {
         assert!(self.all().all(|old| old.generation < new.generation), "generations only grow");
@@ -77,7 +78,7 @@ impl Writers {
         self.0.insert(new.attachment, state);
     }
 
-    /// Ends those whose lease is no longer in force.
+    /// Removes the writers whose lease is no longer in force.
     pub(crate) fn keep_leased(&mut self, leases: &LeaseTable) {
         self.0.retain(|_, writer| leases.lets_write(writer.epoch));
     }
@@ -88,7 +89,7 @@ impl Writers {
         }
     }
 
-    /// Whether a request may be applied. Once [`Writers::note`] has it, it is a duplicate.
+    /// Checks that a request may be applied. After [`Writers::note`], it counts as a duplicate.
     pub(crate) fn check(&self, origin: &Origin, leases: &LeaseTable) -> Result<(), Rejection> {
         let Some(writer) = self.0.get(&origin.attachment) else {
             let lease_ended = leases.has_ended(origin.epoch);
@@ -108,9 +109,9 @@ impl Writers {
         Ok(())
     }
 
-    /// Whether a request is to be asked again later: too many were applied above others that have no
-    /// answer yet. A writer's earliest never waits, nor does what was applied already, so that their
-    /// answers shorten the list.
+    /// Whether a request must be retried later, because too many were applied ahead of unanswered
+    /// ones. A writer's earliest request never waits, nor does one that is already applied:
+    /// answering those shortens the list.
     pub(crate) fn must_wait(&self, origin: &Origin) -> bool {
         let ahead: usize = self.0.values().map(|writer| writer.applied.len()).sum();
         let writer = self.0.get(&origin.attachment);
@@ -119,7 +120,7 @@ impl Writers {
             && !writer.is_some_and(|writer| writer.applied.contains(&origin.request))
     }
 
-    /// A request that was checked is applied.
+    /// Records that a checked request is applied.
     pub(crate) fn note(&mut self, origin: &Origin) {
         let writer = self.0.get_mut(&origin.attachment).expect("checked");
         if origin.answered_below > writer.answered_below {
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn one_request_without_an_answer_lets_only_so_many_others_by() {
+    fn requests_applied_ahead_of_an_unanswered_one_are_bounded() {
         let mut writers = Writers::default();
         for number in [1, 2] {
             let (attachment, epoch) = (AttachmentId(number), Epoch::new(number));
@@ -192,7 +193,7 @@ mod tests {
             assert!(!writers.must_wait(&earliest));
         }
         writers.note(&request(1, 1, 1));
-        // Now that it is answered, all that waited for it are known to be.
+        // With request 1 answered, `answered_below` moves past all that were applied ahead of it.
         writers.note(&request(1, next, next));
         assert!(!writers.must_wait(&request(1, next + 2, next + 1)));
     }

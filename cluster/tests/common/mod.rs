@@ -58,7 +58,7 @@ pub fn booted_with(
     })
 }
 
-/// The same report, by a process that lives to repeat what it was told.
+/// Applies `report` as a live process would: repeats it, echoing the `PoolOlder` reply.
 pub fn alive(state: &mut ClusterState, report: Command) -> Reply {
     let Reply::PoolOlder { known } = state.apply(report.clone()) else {
         panic!("a report of an older start is not believed at once")
@@ -95,7 +95,7 @@ pub fn create_sized(name: &str, id: u8, replicas: u32, size_bytes: u64) -> Comma
     })
 }
 
-/// The same volume, wished on those nodes.
+/// Adds preferred nodes to a create command.
 pub fn preferring(nodes: &[u32], create: Command) -> Command {
     let Command::CreateVolume(mut create) = create else { panic!("not a creation: {create}") };
     create.preferred = nodes.iter().copied().map(NodeId).collect();
@@ -117,7 +117,7 @@ pub fn acquire(id: u8, host: &str, mode: LeaseMode) -> AcquireLease {
     }
 }
 
-/// The same, of leases at that revision only.
+/// Makes a lease command conditional on that lease revision.
 pub fn seen(revision: u64, command: Command) -> Command {
     let seen_revision = Some(revision);
     match command {
@@ -129,7 +129,7 @@ pub fn seen(revision: u64, command: Command) -> Command {
     }
 }
 
-/// As programs before reader version 6 asked for it.
+/// The request as made before reader version 6, for a per-volume epoch.
 pub fn of_volume(lease: AcquireLease) -> AcquireLease {
     AcquireLease { unique_epoch: false, ..lease }
 }
@@ -138,7 +138,7 @@ pub fn forced(lease: AcquireLease, reason: &str) -> AcquireLease {
     AcquireLease { force: true, reason: reason.to_owned(), ..lease }
 }
 
-/// `epoch` 0 = whichever it has.
+/// Releases a lease; `epoch` 0 = whichever the host has.
 pub fn release(id: u8, host: &str, epoch: u64) -> Command {
     let (volume, host) = (volume_id(id), host.to_owned());
     Command::ReleaseLease { volume, host, epoch: Epoch::new(epoch), seen_revision: None }
@@ -154,7 +154,7 @@ pub fn cluster_of(nodes: u32) -> ClusterState {
     state
 }
 
-/// Of each node N the pool N * 10 + K on shard K, empty, of 1 GiB.
+/// A cluster in which node N has the empty 1 GiB pool N * 10 + K on shard K.
 pub fn cluster_of_shards(nodes: u32, shards: u32) -> ClusterState {
     let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
     for node in 1..=nodes {

@@ -82,7 +82,7 @@ fn only_the_newest_generation_writes() {
 }
 
 #[test]
-fn what_will_be_rejected_is_known_once_its_attachment_was_here() {
+fn rejections_are_predicted_only_once_the_attachment_was_applied() {
     let mut state = fresh();
     let said = |state: &VolumeState, who| state.foregone(&origin(who, 1));
     assert_eq!(said(&state, (7, 1, 0)), None, "a new leader may not have applied it yet");
@@ -209,7 +209,7 @@ fn the_record_decides_on_formatting() {
 }
 
 #[test]
-fn what_a_former_holder_says_of_the_content_is_refused() {
+fn a_former_holder_can_not_set_the_content() {
     let mut state = fresh();
     let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
@@ -222,7 +222,7 @@ fn what_a_former_holder_says_of_the_content_is_refused() {
 
     lease(&mut state, 1, &[(1, true, false)]);
     assert_eq!(set(&mut state, 1, 2), (None, 2));
-    // Another host takes the lease, and formats anew; then the first one is done.
+    // Another host takes the lease and restarts formatting; then the first host finishes.
     lease(&mut state, 2, &[(2, true, false)]);
     assert_eq!(set(&mut state, 2, 2), (None, 2));
     assert_eq!(set(&mut state, 1, 3), (Some(Refusal::NotLeased), 2));
@@ -270,7 +270,7 @@ fn a_write_under_another_lease_ends_formatting() {
     assert_eq!(set(&mut used, 0, 2), (Some(Refusal::ContentConflict), 4));
 }
 
-/// Held by files that were written once: a difference is a new version.
+/// The golden files are frozen: a changed encoding needs a new version.
 #[test]
 fn states_of_each_version_stay_as_they_are() {
     let hex = |bytes: &[u8]| bytes.iter().map(|it| format!("{it:02x}")).collect::<String>();
