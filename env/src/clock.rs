@@ -3,10 +3,10 @@
 use std::future::Future;
 use std::time::Duration;
 
-/// A point of the monotonic clock: nanoseconds since an arbitrary start of this process.
+/// A point on the monotonic clock: nanoseconds since an arbitrary origin, fixed for this process.
 ///
-/// It never goes back. It runs on while the process is stopped (SIGSTOP); whether it runs while
-/// the machine is paused is the machine's choice (see `reads` in the node's settings).
+/// The clock never goes back and keeps running while the process is stopped (SIGSTOP). Whether it
+/// runs while the machine is paused depends on the machine (see `reads` in the node's settings).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instant(pub u64);
 
@@ -28,14 +28,14 @@ pub trait Clock {
     /// The monotonic clock.
     fn now(&self) -> Instant;
 
-    /// The wall clock in milliseconds since 1970; for people only, never for a decision.
+    /// The wall clock in milliseconds since 1970. For display only, never for a decision.
     fn wall_ms(&self) -> u64;
 
     /// Returns after `duration` of the monotonic clock.
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static;
 }
 
-/// The output of `future`, or `None` when it is not ready after `limit`; then it is dropped.
+/// Returns the output of `future`, or drops it and returns `None` if it is not ready after `limit`.
 pub async fn timeout<T>(
     clock: &impl Clock,
     limit: Duration,

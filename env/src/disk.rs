@@ -1,13 +1,15 @@
 //! Files and disks.
 //!
-//! Contract (held by the conformance suite on the real and on the simulated disk):
-//! buffers are owned by the operation and come back with it, also on error; dropping the future
-//! neither cancels the operation nor frees its memory. Offsets, lengths and memory of `read_at`
-//! and `write_at` are whole blocks. A `write_at` that returned `Ok` is on stable storage. One that
-//! failed or never returned may be there whole, in part (any subset of its 512-byte sectors) or
-//! not at all. Concurrent writes of one file may land in any order. Writing or discarding past the
-//! end is an `InvalidInput` error and changes nothing; through an open for reading only it is
-//! `PermissionDenied`. An operation starts when its future is first polled, or waits for its turn.
+//! The conformance suite checks this contract on the real and the simulated disk:
+//! - An operation owns its buffers and returns them, also on error. Dropping the future neither
+//!   cancels the operation nor frees its memory.
+//! - An operation starts, or is queued, when its future is first polled.
+//! - Offsets, lengths and memory of `read_at` and `write_at` are block-aligned.
+//! - A `write_at` that returned `Ok` is on stable storage. A write that failed or never returned
+//!   may be there in full, in part (any subset of its 512-byte sectors) or not at all.
+//! - Concurrent writes to one file may land in any order.
+//! - Writing or discarding past the end fails with `InvalidInput` and changes nothing. On a file
+//!   opened read-only, both fail with `PermissionDenied`.
 
 use std::future::Future;
 use std::io;
@@ -24,10 +26,10 @@ pub enum OpenMode {
     Exclusive,
     /// An existing file or device, for reading only, not locked.
     ReadOnly,
-    /// An existing file or device, for reading only, while nobody has it open for writing: fails with
-    /// `WouldBlock` when somebody has, and keeps others from it.
+    /// An existing file or device, for reading only, locked against writers: fails with
+    /// `WouldBlock` when it is already open for writing.
     ReadLocked,
-    /// A new regular file of that many bytes, locked; fails with `AlreadyExists`.
+    /// A new regular file, locked. Fails with `AlreadyExists` when the path exists.
     CreateNew {
         /// Its size in bytes; the space is allocated.
         size: u64,
@@ -61,16 +63,17 @@ pub trait File: 'static {
         buffer: AlignedBuf,
     ) -> impl Future<Output = (io::Result<()>, AlignedBuf)> + 'static;
 
-    /// Writes `parts` back to back at `offset`, durable when it returns `Ok` (O_DIRECT, with
-    /// RWF_DSYNC or a flush behind it). Every part is block-aligned in memory and a whole number of blocks.
+    /// Writes `parts` back to back at `offset`. The data is durable when this returns `Ok`
+    /// (O_DIRECT, with RWF_DSYNC or followed by a flush). Every part must be block-aligned in
+    /// memory and a whole number of blocks.
     fn write_at(
         &self,
         offset: u64,
         parts: Vec<Bytes>,
     ) -> impl Future<Output = io::Result<()>> + 'static;
 
-    /// Whether it is worth telling what is not needed any more: on a device. A regular file is better kept
-    /// allocated.
+    /// Whether unused ranges are worth discarding. They are on a device; a regular file is better
+    /// kept allocated.
     fn wants_discards(&self) -> bool {
         false
     }

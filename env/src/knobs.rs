@@ -1,10 +1,10 @@
-//! Sizes and times that the simulator varies, so that a run of a few megabytes reaches what the
-//! product reaches with terabytes.
+//! Sizes and times that the simulator varies, so that a run of a few megabytes reaches states that
+//! take terabytes in production.
 //!
-//! Every other environment answers [`crate::planted::Planted::knob`] with the product's value, a constant
-//! to the compiler. No guarantee may depend on a knob.
+//! In every other environment [`crate::planted::Planted::knob`] returns the production value, which
+//! the compiler sees as a constant. No guarantee may depend on a knob.
 
-/// A size or time of the product.
+/// A size or time that the simulator may override.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Knob {
     /// Recent payload in memory, in bytes.
@@ -19,11 +19,11 @@ pub enum Knob {
     SealIdleMs,
     /// Payload of one AppendEntries message, in bytes.
     AppendBytes,
-    /// Payload of one page of a difference, in bytes.
+    /// Payload of one resync page, in bytes.
     ResyncPageBytes,
     /// Largest install record, in bytes.
     InstallRecordBytes,
-    /// Time that each range of an installed difference takes to move into the map, in milliseconds.
+    /// Time that each range of an installed resync takes to move into the map, in milliseconds.
     InstallPauseMs,
     /// Time between two marks of a pool, in milliseconds.
     RenewalMs,

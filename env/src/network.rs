@@ -33,7 +33,8 @@ impl Address {
             !label.is_empty() && label.bytes().all(is_allowed)
         };
         let mut labels = name.strip_suffix('.').unwrap_or(name).rsplit('.');
-        // A mistyped IP address is no name: resolvers would read 10.0.2 as 10.0.0.2.
+        // Don't take a mistyped IP address for a host name: resolvers would read 10.0.2 as
+        // 10.0.0.2.
         let is_name = labels.clone().all(is_label) && !labels.next().is_some_and(is_number);
         let is_valid = is_name && is_number(port) && text.len() <= PEER_ADDRESS_BYTES_MAX;
         Some(Self::Host(name.to_owned(), port.parse().ok().filter(|_| is_valid)?))
@@ -52,15 +53,15 @@ impl fmt::Display for Address {
 
 /// Opens and accepts byte streams.
 pub trait Network {
-    /// A connection: reliable, ordered bytes. TCP has Nagle's algorithm off, and fails with an error
-    /// once the other side's machine was silent for [`TCP_SILENCE_SECONDS_MAX`], also while nothing
-    /// is sent. Dropping it closes both directions.
+    /// A connection: reliable, ordered bytes. TCP has Nagle's algorithm off and fails once the
+    /// peer's machine has been silent for [`TCP_SILENCE_SECONDS_MAX`], even on an idle connection.
+    /// Dropping the stream closes both directions.
     ///
     /// [`TCP_SILENCE_SECONDS_MAX`]: ballast_block::limits::TCP_SILENCE_SECONDS_MAX
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
     /// A connection that belongs to no thread, between [`Network::detach`] and [`Network::adopt`].
-    /// Where an environment is of one thread, it can be sent to another. Dropping it closes both
-    /// directions.
+    /// Where each thread has its own environment, this type can be sent to another thread. Dropping
+    /// it closes both directions.
     type Detached: 'static;
     /// A listening socket.
     type Listener: Listener<Stream = Self::Stream>;
@@ -71,8 +72,8 @@ pub trait Network {
         address: &Address,
     ) -> impl Future<Output = io::Result<Self::Listener>> + 'static;
 
-    /// The addresses that a host's name stands for now; any other address stands for itself. A name server
-    /// may take many seconds.
+    /// Resolves a host name to its current addresses; any other address is returned unchanged. The
+    /// name server may take many seconds.
     fn resolve(&self, address: &Address) -> impl Future<Output = io::Result<Vec<Address>>> {
         std::future::ready(Ok(vec![address.clone()]))
     }
@@ -83,17 +84,17 @@ pub trait Network {
         address: &Address,
     ) -> impl Future<Output = io::Result<Self::Stream>> + 'static;
 
-    /// Takes a connection off the calling thread, whose environment this is. The other side sees
-    /// nothing of it; bytes under way in both directions, and an end of them, stay under way.
+    /// Detaches a connection from this environment's thread, which must be the caller's. The peer
+    /// notices nothing: bytes and EOFs in flight in either direction are still delivered.
     ///
     /// # Errors
-    /// When the system refuses; the connection is closed then.
+    /// When the operating system refuses; the connection is then closed.
     fn detach(&self, stream: Self::Stream) -> io::Result<Self::Detached>;
 
-    /// Goes on with a detached connection on the calling thread, whose environment this is.
+    /// Resumes a detached connection on this environment's thread, which must be the caller's.
     ///
     /// # Errors
-    /// When the system refuses; the connection is closed then.
+    /// When the operating system refuses; the connection is then closed.
     fn adopt(&self, detached: Self::Detached) -> io::Result<Self::Stream>;
 }
 
@@ -102,10 +103,10 @@ pub trait Listener: 'static {
     /// The connections it accepts.
     type Stream;
 
-    /// The next connection and a text that names the other side.
+    /// Returns the next connection and a description of its peer.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, String)>>;
 
-    /// Where it listens: the port picked, where 0 was asked for.
+    /// The bound address, with the actual port if port 0 was requested.
     fn address(&self) -> Address;
 }
 

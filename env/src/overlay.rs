@@ -1,7 +1,7 @@
-//! A disk that is only read: what is written to it stays in memory.
+//! An overlay that reads from a disk but keeps all writes in memory.
 //!
-//! Owns the wrapper [`Overlay`]. For tools that open a pool as a node does and must leave it as it is.
-//! Never writes to the disk inside; keeps others from doing so while a file is open.
+//! Owns the wrapper [`Overlay`], for tools that open a pool as a node does but must not change it.
+//! Never writes to the underlying disk, and locks other writers out while a file is open.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -23,16 +23,16 @@ use crate::network::{Address, Network};
 use crate::planted::Planted;
 use crate::spawn::{Spawn, Task};
 
-/// An environment that writes nothing to the disks of the one inside.
+/// An environment that never writes to the disks of the environment it wraps.
 ///
-/// All that is written stays in memory: meant for what opening a pool writes, a few MiB.
+/// All writes stay in memory. Meant for the few MiB that opening a pool writes.
 #[derive(Clone)]
 pub struct Overlay<E> {
     inner: E,
 }
 
 impl<E: Env> Overlay<E> {
-    /// Over `inner`.
+    /// Wraps `inner`.
     pub fn new(inner: E) -> Self {
         Self { inner }
     }
@@ -61,7 +61,7 @@ impl<E: Env> Disk for Overlay<E> {
     }
 }
 
-/// By number of the block.
+/// Written blocks, by block number.
 type Written = Rc<RefCell<BTreeMap<u64, Box<[u8]>>>>;
 
 /// A file whose writes stay in memory.
@@ -93,7 +93,7 @@ impl<F: File> File for OverlaidFile<F> {
                     None => from_disk = true,
                 }
             }
-            // Where all of it was written since, the disk may have failed.
+            // A disk error does not matter if every block came from the overlay.
             (if from_disk { result } else { Ok(()) }, buffer)
         }
     }
@@ -115,7 +115,7 @@ impl<F: File> File for OverlaidFile<F> {
         }
     }
 
-    /// It reads as before.
+    /// Does nothing: the range reads as before.
     fn discard(&self, _: u64, _: u64) -> impl Future<Output = io::Result<()>> + 'static {
         std::future::ready(Ok(()))
     }

@@ -1,11 +1,10 @@
-//! The runtime that the consensus library runs on: tokio, with what differs between the real and
-//! the simulated world made replaceable.
+//! The consensus library's runtime: tokio, with randomness and a clock that the simulator controls.
 //!
 //! Owns the library's source of randomness (election timeouts, first ticks) and its view of the
-//! clock. Both are plain thread state, because the library asks for them through functions without
-//! a receiver: a shard seeds its thread once at start with [`seed_thread`], and the simulator sets
-//! the clock rate of the node that it is about to poll with [`RateScope`]. Never decides a timeout.
-//! Not on the path of a write but under all of it: every task of a Raft group is spawned here.
+//! clock. Both are thread-local, because the library gets them through functions without a
+//! receiver. A shard seeds its thread once at start with [`seed_thread`], and the simulator uses
+//! [`RateScope`] to set the clock rate of the node that it is about to poll. Never chooses a
+//! timeout. Not a step of the write path, but every task of a Raft group is spawned here.
 
 #![allow(
     clippy::disallowed_methods,
@@ -157,19 +156,19 @@ impl rand::TryRng for ThreadRng {
     }
 }
 
-/// Until dropped, this thread's monotonic clock runs faster than true time by `ppm` parts per
-/// million (slower when negative), for Raft groups and for whoever uses [`node_nanos`].
+/// Until dropped, makes this thread's monotonic clock run faster than true time by `ppm` parts per
+/// million (slower when negative), for Raft groups and other users of [`node_nanos`].
 ///
-/// Only the simulator makes one. The rate of a node must not change during a run: time is scaled
-/// from one common start, so a change would be a jump.
+/// Only the simulator creates one. A node's rate must not change during a run: time is scaled from
+/// a common start, so a change would make the clock jump.
 #[derive(Debug)]
 pub struct RateScope {
     previous: (i32, i128),
 }
 
 impl RateScope {
-    /// Sets the rate, and for how long of true time the clock has stood still so far; `ppm` lies within
-    /// ±500,000.
+    /// Sets the rate `ppm`, which must be within ±500,000. `stood` is how long, in true time, the
+    /// clock has been stopped so far.
     pub fn enter(ppm: i32, stood: Duration) -> Self {
         assert!(ppm.abs() <= 500_000, "clock rate of {ppm} ppm is not a drift");
         let stood = i128::try_from(stood.as_nanos()).expect("a run is short");
@@ -186,19 +185,20 @@ impl Drop for RateScope {
 
 const MILLION: i128 = 1_000_000;
 
-/// Lets this thread's clock begin now. Only the simulator calls it, once for each of its worlds: rates
-/// stretch the time since the start, so worlds of one process must not share theirs.
+/// Starts this thread's clock at zero. Only the simulator calls it, once per world: rates scale the
+/// time since the start, so worlds in one process must not share a start.
 pub fn start_clock() {
     START.set(Some(tokio::time::Instant::now()));
 }
 
-/// The monotonic clock of the node that runs on this thread, in nanoseconds since [`start_clock`], or
-/// without it since the first use in the process.
+/// The monotonic clock of the node that runs on this thread, in nanoseconds since [`start_clock`],
+/// or without it since the first use in the process.
 pub fn node_nanos() -> i64 {
     static OF_PROCESS: OnceLock<tokio::time::Instant> = OnceLock::new();
     let now = tokio::time::Instant::now();
     let start = START.get().unwrap_or_else(|| *OF_PROCESS.get_or_init(|| now));
-    // Test runtimes of one process pause their clocks at different points: earlier is possible.
+    // `now` may precede `start`: test runtimes in one process pause their clocks at different
+    // times.
     let nanos = match now.checked_duration_since(start) {
         Some(after) => i128::try_from(after.as_nanos()).unwrap_or(i128::MAX),
         None => -i128::try_from(start.duration_since(now).as_nanos()).unwrap_or(i128::MAX),

@@ -9,8 +9,8 @@ pub trait Spawn {
     fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task;
 }
 
-/// A task's future without its type: tokio has some hundred functions for each type of future that it is
-/// given, and they would be a good part of every build.
+/// A task's future, type-erased. Tokio instantiates hundreds of functions per future type, which
+/// would add noticeably to every build.
 pub type AnyFuture = Pin<Box<dyn Future<Output = ()>>>;
 
 /// A running task.
@@ -20,7 +20,7 @@ pub struct Task {
 }
 
 impl Task {
-    /// Starts `future` beside this thread's other tasks: for environments.
+    /// Spawns `future` on this thread. Only for implementations of `Spawn`.
     #[allow(clippy::disallowed_methods, reason = "others spawn through their environment")]
     pub fn start(future: AnyFuture) -> Self {
         Self { abort: tokio::task::spawn_local(future).abort_handle() }

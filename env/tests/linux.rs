@@ -56,7 +56,7 @@ fn conformance_of_each_way_to_sync() {
 
 #[test]
 fn conformance_over_unix_sockets() {
-    // A short path: they are limited to 108 bytes.
+    // Socket paths are limited to 108 bytes, so use a short one.
     let address = Address::Unix(PathBuf::from(format!("/tmp/ballast-{}.sock", std::process::id())));
     on_a_shard(async |env| conformance::network::all(&env, &address).await);
     let Address::Unix(path) = address else { unreachable!() };
@@ -129,7 +129,7 @@ fn goes_on_at_another_shard(address: &Address) {
 }
 
 #[test]
-fn a_connection_goes_on_at_another_shard() {
+fn a_connection_continues_on_another_shard() {
     goes_on_at_another_shard(&Address::Tcp("127.0.0.1:0".parse().unwrap()));
     let path = PathBuf::from(format!("/tmp/ballast-handed-on-{}.sock", std::process::id()));
     goes_on_at_another_shard(&Address::Unix(path.clone()));
@@ -137,7 +137,7 @@ fn a_connection_goes_on_at_another_shard() {
 }
 
 #[test]
-fn what_can_not_be_a_pool() {
+fn files_unfit_for_a_pool_are_refused() {
     let folder = Folder::new("no-pool");
     on_a_shard(async |env| {
         let not_a_file = env.open(&folder.0, OpenMode::ReadOnly).await.err().unwrap();

@@ -78,8 +78,8 @@ fn recorded(folder: &Folder) -> Log {
     .unwrap()
 }
 
-/// What every byte may be after a power loss behind `prefix`, block by block and byte value by
-/// byte value: the dumb model. (All blocks here are filled with one value per write.)
+/// The reference model: the values that a byte of `block` may have after a power loss that follows
+/// `prefix`. (Each write here fills a block with a single value.)
 fn possible(prefix: &[Event], block: u64) -> Vec<u8> {
     let mut values = vec![0_u8];
     let mut open = Vec::new();
@@ -142,7 +142,7 @@ fn every_prefix_holds_what_was_acknowledged() {
     log.replay_prefix(0, whole, None, &image).unwrap();
     let real = std::fs::read(folder.0.join("pool")).unwrap();
     let replayed = std::fs::read(&image).unwrap();
-    // Without the blocks of two writers at once and what was discarded.
+    // Skip the blocks that were written concurrently or discarded.
     assert_eq!(replayed[3 * BLOCK_SIZE..], real[3 * BLOCK_SIZE..]);
 }
 

@@ -1,6 +1,6 @@
-//! What a client can do that ends its connection.
+//! Client errors that close the connection.
 //!
-//! Owns the words for it. Everything else that a client does wrong is answered.
+//! Owns their messages. Any other mistake by a client gets an error reply.
 
 use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
 use thiserror::Error;
@@ -10,16 +10,16 @@ use crate::export::{ExportNameError, OpenExportError};
 /// Why a connection must be closed at once.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum SessionError {
-    /// The protocol demands to close then.
+    /// Unknown handshake flags. The protocol requires closing the connection.
     #[error("client set unknown handshake flags {flags:#010x}")]
     UnknownClientFlags {
         /// All flags it set.
         flags: u32,
     },
-    /// Not an option: no NBD client, or out of step.
+    /// Bad option magic: the peer is not an NBD client, or the stream is out of sync.
     #[error("client sent {found:#018x} where the magic number of an option belongs")]
     BadOptionMagic {
-        /// What stood there.
+        /// The value received.
         found: u64,
     },
     /// More data than an option can need.
@@ -33,16 +33,16 @@ pub enum SessionError {
     /// More options than `limits::NBD_OPTIONS_MAX`.
     #[error("client sent too many options without choosing an export")]
     TooManyOptions,
-    /// `NBD_OPT_EXPORT_NAME` has no way to say so to the client.
+    /// An invalid name in `NBD_OPT_EXPORT_NAME`, which has no error reply.
     #[error("client chose an export by an option that can't be refused: {0}")]
     ExportNameInvalid(#[source] ExportNameError),
-    /// `NBD_OPT_EXPORT_NAME` has no way to say so to the client.
+    /// A refused export in `NBD_OPT_EXPORT_NAME`, which has no error reply.
     #[error("client chose an export by an option that can't be refused: {0}")]
     ExportRefused(#[source] OpenExportError),
-    /// Not a request: out of step.
+    /// Bad request magic: the stream is out of sync.
     #[error("client sent {found:#010x} where the magic number of a request belongs")]
     BadRequestMagic {
-        /// What stood there.
+        /// The value received.
         found: u32,
     },
     /// A write larger than any client may send.

@@ -8,20 +8,20 @@ use thiserror::Error;
 
 use crate::multi_conn::{SESSION_CONNECTIONS_MAX, SessionConnection};
 
-/// What an export name asks for: `NAME`, or nothing for the only volume, then perhaps `@` and words
-/// with commas between them: `ro`, `lease=EPOCH`, `session=HEX16,lane=K`, `hold`.
+/// A parsed export name: `NAME` (empty for the only volume), optionally followed by `@` and
+/// comma-separated options: `ro`, `lease=EPOCH`, `session=HEX16,lane=K`, `hold`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportName {
     /// The volume's name; `None` means the only volume there is.
     pub volume: Option<String>,
     /// How it is to be used.
     pub access: Access,
-    /// The lease that it is used under, by its epoch.
+    /// The epoch of the lease under which the client opens the volume.
     pub lease: Option<Epoch>,
-    /// The session that the connection is one of, if it writes and is not the client's only one.
+    /// The session and connection index, if a writing client uses several connections.
     pub conn: Option<SessionConnection>,
-    /// Whether the client asks again, in a new session, what an old one left without an answer: then that is
-    /// what it gets in the place of an error that time may mend.
+    /// Whether the client resends unanswered requests in a new session. If so, a request that hits
+    /// a transient error is left unanswered instead of failing.
     pub holds: bool,
 }
 
@@ -34,7 +34,7 @@ pub enum Access {
     ReadOnly,
 }
 
-/// Bytes that name no export.
+/// Why an export name is invalid.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ExportNameError {
     /// The protocol asks for UTF-8.
@@ -87,7 +87,7 @@ impl ExportName {
     }
 }
 
-/// What stands behind the `@`.
+/// The options after the `@`.
 struct Words {
     access: Access,
     lease: Option<Epoch>,
@@ -95,7 +95,8 @@ struct Words {
     holds: bool,
 }
 
-/// Each word at most once and in the order above, a session only of a writer.
+/// Each option may appear once, in the order that `ExportName` lists. Only a writer may name a
+/// session.
 fn parse_words(words: &str) -> Option<Words> {
     if words.is_empty() {
         return Some(Words { access: Access::ReadWrite, lease: None, conn: None, holds: false });
@@ -123,7 +124,7 @@ fn parse_words(words: &str) -> Option<Words> {
     words.next().is_none().then_some(Words { access, lease, conn, holds })
 }
 
-/// Decimal digits as they are printed: there is one way to write a name.
+/// Accepts only canonical decimal numbers, so that each export name has a single spelling.
 fn parse_number(digits: &str) -> Option<u64> {
     let number: u64 = digits.parse().ok()?;
     (number.to_string() == digits).then_some(number)
@@ -139,32 +140,32 @@ fn parse_connection(digits: &str) -> Option<u16> {
     (conn < SESSION_CONNECTIONS_MAX).then_some(conn)
 }
 
-/// A question to the caller: may this export be used, and what is it?
+/// Asks the caller whether an export may be used, and for its properties.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OpenExport {
-    /// Which one.
+    /// The export.
     pub name: ExportName,
-    /// What for.
+    /// Whether to attach it or only describe it.
     pub purpose: Purpose,
 }
 
 /// Why a client names an export.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// To learn about it: nothing is attached, and one that is attached elsewhere is described.
+    /// To query it. Attaches nothing, and works even if the export is attached elsewhere.
     Describe,
     /// To use it: the caller attaches before it answers, and detaches when the session ends.
     Attach,
 }
 
-/// What a client is told of an export.
+/// The properties of an export that are sent to the client.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportInfo {
     /// The volume's name.
     pub name: String,
-    /// For people; may be empty.
+    /// Human-readable; may be empty.
     pub description: String,
-    /// Size in bytes. The session refuses what lies outside, until it is told that it has grown.
+    /// Size in bytes. The session refuses requests beyond it, until `Session::grow` raises it.
     pub size: u64,
     /// Whether writes are refused; always so for [`Access::ReadOnly`].
     pub read_only: bool,
@@ -185,7 +186,7 @@ pub enum OpenExportError {
         /// How many there are.
         volumes: usize,
     },
-    /// Somebody else holds it for writing.
+    /// Another client has attached the volume for writing.
     #[error(
         "volume is attached for writing by {holder}; detach it there first, or add @ro to the name \
          to read it"
@@ -194,19 +195,19 @@ pub enum OpenExportError {
         /// Who holds it, in words an administrator can act on.
         holder: String,
     },
-    /// It is leased, and the client names no lease.
+    /// The volume is leased, and the client named no lease.
     #[error("volume is leased to {holder}; open it under a lease: NAME@lease=EPOCH")]
     LeasedElsewhere {
         /// Who holds the lease.
         holder: String,
     },
-    /// The lease that the client names is not in force, or does not let it do that.
+    /// The lease that the client named is not in force, or does not allow this access.
     #[error(
         "lease {0} of the volume is not in force, or only lets its holder read; acquire one: \
          `ballastctl volume attach`"
     )]
     LeaseNotInForce(Epoch),
-    /// This node serves nobody without a lease.
+    /// This node serves only clients that name a lease.
     #[error(
         "node serves volumes under a lease only: acquire one with `ballastctl volume attach` and \
          open NAME@lease=EPOCH"
@@ -218,7 +219,7 @@ pub enum OpenExportError {
          its nodes are back", no_link(.unreachable)
     )]
     NoQuorum {
-        /// Nodes with replicas that this one has no link to, for people; empty = it has one to each.
+        /// Human-readable list of the replicas' nodes that this node has no link to; may be empty.
         unreachable: String,
     },
     /// This node can't serve the volume; others may.
@@ -233,7 +234,7 @@ pub enum OpenExportError {
         /// The limit.
         limit: usize,
     },
-    /// The node stops.
+    /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,
 }
@@ -248,7 +249,7 @@ pub enum ListExportsError {
     /// Listing is switched off.
     #[error("listing exports is switched off on this node; name the export")]
     Forbidden,
-    /// The node stops.
+    /// The node is shutting down.
     #[error("node is shutting down; use another node")]
     ShuttingDown,
 }

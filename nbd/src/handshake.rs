@@ -1,7 +1,7 @@
-//! The fixed newstyle handshake: options until the client has chosen an export.
+//! The fixed newstyle handshake: handles options until the client has chosen an export.
 //!
-//! Owns what is negotiated. Never knows which exports exist: it asks, and goes on with the answer.
-//! TLS and extended headers are not supported and refused as the protocol says.
+//! Owns the negotiated state. Does not know which exports exist; it asks the caller. TLS and
+//! extended headers are unsupported and are refused as the protocol specifies.
 
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{
@@ -22,14 +22,15 @@ use crate::wire::{
     option, option_reply, transmission_flag,
 };
 
-/// Smallest block announced, in bytes: what kernels address. Any offset and length is served.
+/// Minimum block size advertised, in bytes: the unit that kernels address. Any offset and length is
+/// still served.
 const BLOCK_BYTES_MIN: u32 = 512;
 
 /// The server's side of the handshake of one connection.
 #[derive(Debug)]
 pub(crate) struct Handshake {
     state: State,
-    /// The client does without the padding after `NBD_OPT_EXPORT_NAME`.
+    /// The client asked to omit the padding after `NBD_OPT_EXPORT_NAME`.
     no_zeroes: bool,
     structured: bool,
     /// The export name for which `base:allocation` was selected.
@@ -37,13 +38,13 @@ pub(crate) struct Handshake {
     options: usize,
 }
 
-/// What comes next from the client, or whose answer is waited for.
+/// What the handshake waits for, from the client or from the caller.
 #[derive(Debug)]
 enum State {
     ClientFlags,
     Header,
     Data(OptionHeader),
-    /// Data too big to look at; then the option is refused.
+    /// Skipping oversized option data; the option is refused afterwards.
     Skip {
         option: u32,
         left: usize,
@@ -57,18 +58,18 @@ enum State {
 #[derive(Debug)]
 struct Opening {
     option: u32,
-    /// As the client sent it.
+    /// The export name as the client sent it.
     name: Vec<u8>,
     wants_name: bool,
     wants_description: bool,
 }
 
-/// What a handshake needs from others to go on.
+/// What the caller must do before the handshake can continue.
 #[derive(Debug)]
 pub(crate) enum Question {
     List,
     Open(OpenExport),
-    /// The client gives up: it was told so, close.
+    /// The client aborted, and the acknowledgement is queued. Close the connection.
     Abort,
 }
 
@@ -84,18 +85,18 @@ impl Handshake {
         }
     }
 
-    /// Whether more bytes from the client are of use now.
+    /// Whether the handshake can process more input now.
     pub(crate) fn wants_input(&self) -> bool {
         !matches!(self.state, State::Listing | State::Opening(_))
     }
 
-    /// Whether the caller is asked to open an export, and has not answered.
+    /// Whether the handshake is waiting for the caller to open an export.
     pub(crate) fn is_opening(&self) -> bool {
         matches!(self.state, State::Opening(_))
     }
 
-    /// Takes one message of the client; `Ok(None)` and nothing taken: more bytes or an answer is
-    /// needed.
+    /// Processes one client message. Returns `Step::Starved` when it needs more bytes or an answer
+    /// from the caller.
     pub(crate) fn step(
         &mut self,
         input: &mut Input,
@@ -236,7 +237,7 @@ impl Handshake {
         Step::Ask(Question::Open(OpenExport { name, purpose }))
     }
 
-    /// Every export has the one context, so the name is only remembered.
+    /// All exports have the same single context, so the export name is stored but not looked up.
     fn meta_context(&mut self, option: u32, data: &[u8], out: &mut ReplyQueue) {
         let set = option == option::SET_META_CONTEXT;
         if set {
@@ -304,7 +305,8 @@ impl Handshake {
         }
     }
 
-    /// The caller's answer to [`Question::Open`]; what was negotiated when that ends the handshake.
+    /// Takes the caller's answer to [`Question::Open`]. Returns the negotiated settings if this
+    /// ends the handshake.
     pub(crate) fn opened(
         &mut self,
         export: Result<ExportInfo, OpenExportError>,
@@ -345,12 +347,12 @@ impl Handshake {
     }
 }
 
-/// What became of the input.
+/// The outcome of one handshake step.
 #[derive(Debug)]
 pub(crate) enum Step {
     /// More bytes or an answer is needed.
     Starved,
-    /// A message was taken.
+    /// A message was processed.
     Taken,
     /// The caller must answer.
     Ask(Question),
@@ -386,7 +388,7 @@ fn reply_of(error: &OpenExportError) -> u32 {
     }
 }
 
-/// Export and block sizes always, so that clients that know to ask but don't get them too.
+/// Always sends export and block sizes, for clients that understand them but don't request them.
 fn put_info(out: &mut ReplyQueue, opening: &Opening, export: &ExportInfo, flags: u16) {
     let head = |out: &mut BytesMut, kind: u16, length: usize| {
         wire::put_option_reply(out, opening.option, option_reply::INFO, 2 + length);
@@ -438,7 +440,7 @@ fn refuse(out: &mut ReplyQueue, option: u32, reply: u32, message: &str) {
     });
 }
 
-/// Name and wanted kinds of information of `NBD_OPT_INFO` and `NBD_OPT_GO`.
+/// Decodes the export name and requested information types of `NBD_OPT_INFO` or `NBD_OPT_GO`.
 fn decode_info(data: &[u8]) -> Option<(&[u8], Vec<u16>)> {
     let mut fields = Fields(data);
     let name = fields.string()?;
@@ -479,7 +481,8 @@ impl<'a> MetaQueries<'a> {
         if fields.is_empty() { Ok(Self { name, queries }) } else { Err(SHAPE) }
     }
 
-    /// A list without queries means all; `base:` stands for all of its namespace in lists only.
+    /// Whether the queries match `base:allocation`. An empty query list and the wildcard `base:`
+    /// match only when listing contexts, not when setting them.
     fn select_allocation(&self, set: bool) -> bool {
         let listed = !set && self.queries.is_empty();
         let matches = |query: &str| query == ALLOCATION_CONTEXT || (!set && query == "base:");

@@ -1,7 +1,7 @@
-//! Commands given out to the caller and not completed.
+//! Commands that were handed to the caller and are not yet completed.
 //!
-//! Owns their number and the memory they may hold, both bounded. Never waits: who finds no room
-//! tries again after a completion or after replies were sent.
+//! Bounds their number and their memory. Never waits: when a command does not fit, the session
+//! retries after a completion or after replies were sent.
 
 use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, CONNECTION_INFLIGHT_COMMANDS_MAX};
 use bytes::Buf;
@@ -29,23 +29,23 @@ struct Pending {
     cost: usize,
 }
 
-/// Names a command in flight of one session.
+/// Identifies a command in flight within its session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct CommandId {
     slot: usize,
-    /// Never used twice in a session: finds a command that is completed twice.
+    /// Unique within a session, to detect a command that is completed twice.
     number: u64,
 }
 
 impl InFlight {
-    /// Whether a command that holds `cost` bytes may be given out, as far as this connection goes.
-    /// What waits to be sent counts.
+    /// Whether this connection's limits allow another command of `cost` bytes. Unsent replies count
+    /// against them.
     pub(crate) fn has_space(&self, cost: usize, replies: &ReplyQueue) -> bool {
         self.count < CONNECTION_INFLIGHT_COMMANDS_MAX
             && self.held(replies) + cost <= CONNECTION_INFLIGHT_BYTES_MAX
     }
 
-    /// The same, and other connections leave so much; it is then counted as taken.
+    /// Like `has_space`, but also reserves the bytes in the memory shared with other connections.
     pub(crate) fn reserve_space(
         &self,
         cost: usize,
@@ -53,8 +53,8 @@ impl InFlight {
         share: Option<&mut Share>,
     ) -> bool {
         if !self.has_space(cost, replies) {
-            // It waits for its own replies to be sent. While it seemed to want memory, too, each look would find
-            // some, and the task would never let its thread go.
+            // The connection is blocked by its own limit, so stop waiting for shared memory.
+            // Otherwise every poll for it would be ready, and the task would spin without yielding.
             if let Some(share) = share {
                 share.give_up();
             }
@@ -113,10 +113,10 @@ mod tests {
     use super::*;
     use crate::memory::RequestMemory;
 
-    /// Memory is free again, and the connection has its own bound in the way: until its replies are sent it
-    /// must not look as if there were something to do, or its task would never let others run.
+    /// Shared memory is free again, but the connection is at its own limit. It must not poll as
+    /// ready until its replies are sent, or its task would never yield.
     #[test]
-    fn who_waits_for_its_own_replies_wants_no_memory() {
+    fn a_connection_at_its_own_limit_stops_waiting_for_shared_memory() {
         const LARGE: usize = 1 << 20;
         let memory = RequestMemory::new(4 * CONNECTION_INFLIGHT_BYTES_MAX);
         let mut others = [(); 8].map(|()| Share::new(memory.clone()));

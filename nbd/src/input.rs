@@ -1,15 +1,15 @@
-//! Received bytes that were not looked at yet.
+//! Received bytes that are not parsed yet.
 //!
-//! Owns a small fixed buffer. Never grows: whoever decodes from it has checked the size before.
+//! Owns a small buffer that never grows: decoders check a message's size before they wait for it.
 
 use ballast_block::limits::NBD_OPTION_BYTES_MAX;
 
 use crate::wire::OPTION_HEADER_BYTES;
 
-/// Room for many small requests.
+/// Enough for many small requests.
 pub(crate) const INPUT_BYTES: usize = 64 << 10;
 
-/// One option's header and data: more is not read ahead of the answers during the handshake.
+/// The read-ahead limit during the handshake: one option's header and data.
 pub(crate) const HANDSHAKE_INPUT_BYTES: usize = OPTION_HEADER_BYTES + NBD_OPTION_BYTES_MAX;
 
 const _: () = assert!(INPUT_BYTES >= HANDSHAKE_INPUT_BYTES);
@@ -59,7 +59,7 @@ impl Input {
         length
     }
 
-    /// Where to receive into, so that at most `limit` bytes wait.
+    /// Returns space to receive into, sized so that at most `limit` bytes are buffered.
     pub(crate) fn space(&mut self, limit: usize) -> &mut [u8] {
         let available = limit.min(INPUT_BYTES).saturating_sub(self.len());
         if self.start > 0 && self.end + available > INPUT_BYTES {

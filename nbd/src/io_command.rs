@@ -1,7 +1,7 @@
-//! From a request on the wire to what is to be done: checks and mapping.
+//! Validates a wire request and maps it to an action.
 //!
-//! Owns which flags, ranges and sizes are right for which command, and with which error number
-//! the others are refused. Never touches payloads. Write path, step 2.
+//! Decides which flags, ranges and sizes each command accepts, and which error number a refusal
+//! gets. Never touches payloads. Write path, step 2.
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
@@ -11,7 +11,7 @@ use thiserror::Error;
 use crate::reply::{ReadRequest, StatusRequest};
 use crate::wire::{Errno, Request, command, command_flag};
 
-/// What was negotiated and bears on requests.
+/// The negotiated settings that affect requests.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Negotiated {
     /// Size of the export in bytes.
@@ -22,16 +22,16 @@ pub(crate) struct Negotiated {
     pub(crate) allocation: bool,
 }
 
-/// What a good request wants.
+/// What to do for a valid request.
 #[derive(Debug)]
 pub(crate) enum Action {
     /// Run the command.
     Submit(IoCommand, Reply),
     /// Run a write once its payload is there.
     Write(ByteRange, Reply),
-    /// Nothing to do: answer.
+    /// Nothing to run: reply at once.
     Answer(Reply),
-    /// The client says good-bye.
+    /// The client is disconnecting.
     Disconnect,
 }
 
@@ -40,7 +40,8 @@ pub(crate) enum Action {
 pub(crate) enum Reply {
     Read(ReadRequest),
     Status(StatusRequest),
-    /// No data; the number for a range that turned out to be outside.
+    /// A reply without data. `beyond_end` is the error number if the range turns out to be outside
+    /// the volume.
     Done {
         cookie: u64,
         beyond_end: Errno,
@@ -92,7 +93,7 @@ impl Refusal {
 }
 
 impl Action {
-    /// Bytes of memory that it holds until its reply is sent: whole buffers.
+    /// Bytes of memory that the action holds until its reply is sent, rounded up to whole buffers.
     pub(crate) fn memory_cost(&self) -> usize {
         let range = match self {
             Action::Submit(IoCommand::Read { range }, _) | Action::Write(range, _) => range,
@@ -102,10 +103,10 @@ impl Action {
     }
 }
 
-/// What to do about `request`.
+/// Validates `request` and returns its action.
 ///
 /// # Errors
-/// [`Refusal`] when it must be answered with an error; the payload of a write follows all the same.
+/// [`Refusal`] when the request must get an error reply. A refused write's payload still follows.
 pub(crate) fn check(request: &Request, export: &Negotiated) -> Result<Action, Refusal> {
     check_flags(request, export)?;
     match request.command {
@@ -132,7 +133,7 @@ pub(crate) fn check(request: &Request, export: &Negotiated) -> Result<Action, Re
     let action = match request.command {
         command::READ => return read(request, range),
         command::BLOCK_STATUS => return block_status(request, range, export),
-        // Reading ahead for a client is of no use here: the answer says that nothing failed.
+        // Prefetching for a client gains nothing here, so just report success.
         command::CACHE => Action::Answer(done),
         _ if range.length == 0 => Action::Answer(done),
         command::WRITE => Action::Write(range, done),
@@ -174,7 +175,7 @@ fn block_status(
     Ok(Action::Submit(IoCommand::BlockStatus { range }, reply))
 }
 
-/// FUA is right for every command (clients set it freely), and means nothing new: each completed
+/// Every command accepts FUA, since clients set it freely. It changes nothing: every completed
 /// write is durable.
 fn check_flags(request: &Request, export: &Negotiated) -> Result<(), Refusal> {
     let specific = match request.command {
@@ -186,14 +187,14 @@ fn check_flags(request: &Request, export: &Negotiated) -> Result<(), Refusal> {
         unknown => return Err(Refusal::UnknownCommand(unknown)),
     };
     let flags = request.flags & !(specific | command_flag::FUA);
-    // A good-bye is obeyed whatever its flags.
+    // A disconnect is honoured whatever its flags.
     if flags != 0 && request.command != command::DISC {
         return Err(Refusal::BadFlags { command: request.command, flags });
     }
     Ok(())
 }
 
-/// The protocol wants "no space" for what would write beyond the end.
+/// The protocol requires ENOSPC for writes beyond the end.
 fn beyond_end(command: u16) -> Errno {
     match command {
         command::WRITE | command::WRITE_ZEROES => Errno::NoSpace,

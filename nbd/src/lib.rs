@@ -1,12 +1,12 @@
 //! The server side of one NBD connection: bytes in, commands out; completions in, bytes out.
 //!
-//! Owns the protocol: the fixed newstyle handshake, requests, replies, and what a client may ask
-//! for at most. Does no I/O, knows no volumes, has no clock: its caller reads and writes the
-//! socket, answers which exports exist, and runs the commands. `docs/nbd.md` says what is
-//! supported and how exports are named.
+//! Owns the protocol: the fixed newstyle handshake, requests, replies and per-client limits. Does
+//! no I/O, knows no volumes and has no clock: the caller reads and writes the socket, looks up
+//! exports and runs the commands. `docs/nbd.md` describes what is supported and how exports are
+//! named.
 //!
-//! On the write path it is step 2: [`Session`] hands out a `Write` whose payload the socket was
-//! read into directly.
+//! On the write path it is step 2: [`Session`] hands out a `Write` whose payload was read from the
+//! socket straight into its buffer.
 
 mod error;
 mod export;

@@ -1,10 +1,10 @@
-//! Memory for the requests of all clients of a thread together.
+//! The budget for request memory, shared by all connections of a thread.
 //!
-//! Owns who may take how much of it. A connection always has a little of its own, so that none
-//! stands still because of others; what it needs beyond comes from here, first come, first served:
-//! a large request is not passed over for ever by small ones. A quarter is for connections with little in
-//! flight: the others may hold all the rest for minutes, when a full pool keeps their writes waiting. Never allocates memory itself, never
-//! waits: see [`crate::Session::poll_memory`]. Write path, step 2.
+//! Each connection has a small allowance of its own, so that others can't stall it. Anything beyond
+//! that comes from this budget, first come, first served, so that small requests can't starve a
+//! large one. A quarter is a reserve for connections with little in flight: the others may hold the
+//! rest for minutes while a full pool blocks their writes. Never allocates and never waits: see
+//! [`crate::Session::poll_memory`]. Write path, step 2.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -15,30 +15,30 @@ use ballast_block::limits::{
     NBD_CONNECTION_LITTLE_BYTES, NBD_CONNECTION_OWN_BYTES, NBD_REQUEST_BYTES_MAX,
 };
 
-/// What the connections of one thread may hold for requests and replies, beyond what each has of
-/// its own ([`NBD_CONNECTION_OWN_BYTES`]).
+/// Memory that the connections of one thread may hold for requests and replies, beyond each one's
+/// own allowance ([`NBD_CONNECTION_OWN_BYTES`]).
 #[derive(Debug)]
 pub struct RequestMemory {
-    /// What all may have.
+    /// Size of the common budget, which any connection may use.
     limit: usize,
-    /// What only those may have that hold little.
+    /// Size of the reserve for connections that hold little.
     kept: usize,
     state: RefCell<State>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    /// Of what all may have.
+    /// Bytes charged to the common budget.
     used: usize,
-    /// Of what only those may have that hold little.
+    /// Bytes charged to the reserve.
     used_kept: usize,
     last_id: u64,
-    /// Who waits, oldest first.
+    /// Waiting connections, oldest first.
     waiting: VecDeque<(u64, Waker)>,
 }
 
 impl RequestMemory {
-    /// Of `limit` bytes.
+    /// Creates a budget of `limit` bytes in total.
     ///
     /// # Panics
     /// When the largest request does not fit: a bug of the caller.
@@ -54,7 +54,7 @@ impl RequestMemory {
         state.used + state.used_kept
     }
 
-    /// Connections that wait for some.
+    /// The number of connections waiting for memory.
     pub fn waiting(&self) -> usize {
         self.state.borrow().waiting.len()
     }
@@ -65,10 +65,10 @@ impl State {
         if kept { &mut self.used_kept } else { &mut self.used }
     }
 
-    /// Some of an account is free again.
+    /// Wakes waiters after memory was returned to the reserve (`kept`) or the common budget.
     fn wake(&self, kept: bool) {
         if kept {
-            // Whom it helps may wait behind others whom it does not.
+            // A waiter that may use the reserve can be queued behind others that may not.
             self.waiting.iter().for_each(|(_, waker)| waker.wake_by_ref());
         } else {
             self.wake_first();
@@ -86,16 +86,15 @@ impl State {
     }
 }
 
-/// One connection's part of it.
+/// One connection's share of the budget.
 #[derive(Debug)]
 pub(crate) struct Share {
     memory: Rc<RequestMemory>,
     id: u64,
     charged: usize,
-    /// It is charged to what only those may have that hold little.
+    /// Whether `charged` counts against the reserve rather than the common budget.
     kept: bool,
-    /// What it would have had to be charged for the last request, which found too little; 0: it did
-    /// not.
+    /// The total charge that the last request needed, if it did not fit; else 0.
     wanted: usize,
 }
 
@@ -109,7 +108,8 @@ impl Share {
         Self { memory, id, charged: 0, kept: false, wanted: 0 }
     }
 
-    /// The connection holds `held` bytes by now: less than before, or a little more, for headers.
+    /// Updates the charge to the `held` bytes that the connection holds now: fewer than before, or
+    /// slightly more because of reply headers.
     pub(crate) fn settle(&mut self, held: usize) {
         let charge = held.saturating_sub(NBD_CONNECTION_OWN_BYTES);
         if charge == self.charged {
@@ -124,7 +124,7 @@ impl Share {
         self.charged = charge;
     }
 
-    /// Whether the connection may hold `held` bytes; then it is counted as holding them.
+    /// Charges the connection for `held` bytes in total if they fit. Returns whether they did.
     pub(crate) fn grow(&mut self, held: usize) -> bool {
         let charge = held.saturating_sub(NBD_CONNECTION_OWN_BYTES);
         let mut state = self.memory.state.borrow_mut();
@@ -142,7 +142,7 @@ impl Share {
             }
             (self.charged, self.kept) = (charge, kept);
         }
-        // Also when it needs nothing any more: who waits in front of others must not stay there.
+        // Leave the queue even if no extra memory was needed, or the waiters behind would be stuck.
         if !state.waiting.is_empty() {
             state.leave_queue(self.id);
             state.wake_first();
@@ -150,7 +150,7 @@ impl Share {
         true
     }
 
-    /// Whether so much can be had of what is for those that hold little.
+    /// Whether the reserve can cover `charge` for this connection.
     fn may_keep(&self, state: &State, charge: usize) -> bool {
         let may = self.kept || self.charged == 0;
         let more = charge.saturating_sub(self.charged);
@@ -167,8 +167,8 @@ impl Share {
         more == 0 || (first && state.used + more <= self.memory.limit)
     }
 
-    /// Whether the last request, which found too little, finds enough now; if not, `waker` is woken
-    /// when that may have changed.
+    /// Ready when the last request that did not fit would fit now. Otherwise `waker` is woken when
+    /// that may have changed.
     pub(crate) fn poll_capacity(&self, waker: &Waker) -> Poll<()> {
         if self.wanted == 0 {
             return Poll::Pending;
@@ -184,7 +184,7 @@ impl Share {
         Poll::Pending
     }
 
-    /// Wants nothing more: others need not wait for it.
+    /// Stops waiting for memory, so that the next waiter gets its turn.
     pub(crate) fn give_up(&mut self) {
         self.wanted = 0;
         let mut state = self.memory.state.borrow_mut();
@@ -229,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_little_is_everyones_own() {
+    fn every_connection_has_its_own_allowance() {
         let memory = RequestMemory::new(LARGEST);
         let (mut greedy, mut modest) = (Share::new(memory.clone()), Share::new(memory.clone()));
         assert!(greedy.grow(OWN + LARGEST));
@@ -239,7 +239,7 @@ mod tests {
     }
 
     #[test]
-    fn who_holds_little_goes_on_beside_those_that_hold_all_the_rest() {
+    fn light_connections_use_the_reserve_when_the_common_budget_is_exhausted() {
         const LITTLE: usize = NBD_CONNECTION_LITTLE_BYTES;
         let memory = RequestMemory::new(8 * LARGEST);
         let mut greedy = [(); 7].map(|()| Share::new(memory.clone()));
@@ -256,7 +256,7 @@ mod tests {
         assert!(late.poll_capacity(&Waker::from(woken.clone())).is_pending());
         modest[1].settle(OWN);
         assert!(woken.taken() > 0 && late.grow(OWN + 1), "behind one that waits for long");
-        // Who holds much by then is charged so, and leaves the rest to others.
+        // A connection that outgrows the reserve is charged to the common budget instead.
         drop(greedy);
         assert!(modest[0].grow(OWN + LITTLE + 1));
         drop((modest, late));
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn who_came_first_is_served_first() {
+    fn waiters_are_served_in_arrival_order() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut large, mut small] = [(); 3].map(|()| Share::new(memory.clone()));
         let (large_woken, small_woken) = (Arc::<Count>::default(), Arc::<Count>::default());
@@ -293,7 +293,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waited_and_needs_nothing_any_more_holds_nobody_up() {
+    fn a_waiter_that_no_longer_needs_memory_leaves_the_queue() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut first, mut next] = [(); 3].map(|()| Share::new(memory.clone()));
         let woken = Arc::<Count>::default();
@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn who_waits_and_goes_away_holds_nobody_up() {
+    fn a_dropped_waiter_leaves_the_queue() {
         let memory = RequestMemory::new(LARGEST);
         let [mut holder, mut gone, mut next] = [(); 3].map(|()| Share::new(memory.clone()));
         let woken = Arc::<Count>::default();

@@ -1,27 +1,27 @@
-//! Several connections of one client that share an attachment: lanes.
+//! Several connections of one client that share an attachment.
 //!
-//! Owns how they are named and how a request is recognised that its client has moved from one of them
-//! to another. Never knows other connections: who does keeps what they have in common. Why a moved
-//! request must not be run, and what the recognition rests on: docs/nbd.md.
+//! Owns how they are identified, and detects a request that the client has moved from one to
+//! another. Sees only one connection at a time; the caller keeps the state that they share.
+//! docs/nbd.md explains why a moved request must not run, and what the detection relies on.
 
-/// Lanes that a session may have.
+/// Maximum number of connections in a session.
 pub const SESSION_CONNECTIONS_MAX: u16 = 16;
 
 /// One of the connections of a client's session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionConnection {
-    /// Names the session: a number that the client has drawn for it, and draws anew for the next.
+    /// Identifies the session. The client draws a new number for each session.
     pub session: u64,
-    /// Which of its connections: 0 to `SESSION_CONNECTIONS_MAX - 1`; for Linux the number of the hardware queue
-    /// whose requests it carries.
+    /// The connection's index: 0 to `SESSION_CONNECTIONS_MAX - 1`. On Linux, the number of the
+    /// hardware queue whose requests it carries.
     pub conn: u16,
 }
 
-/// In which byte order a client may write its handles, by all that it has sent.
+/// The byte orders that are consistent with all handles that a client has sent so far.
 ///
-/// Linux's handle is a count and the request's tag, whose upper half is the number of the hardware
-/// queue that the request belongs to and keeps. Since 6.4 it is sent as a big-endian number, before
-/// that as the machine has it.
+/// A Linux handle consists of a counter and the request's tag. The tag's upper half is the number
+/// of the request's hardware queue, which never changes. Linux sends the handle big-endian since
+/// 6.4, and in native byte order before.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HandleOrders {
     big: bool,
@@ -35,9 +35,10 @@ impl Default for HandleOrders {
 }
 
 impl HandleOrders {
-    /// Looks at the handle of a request that came on `conn`. Whether in some byte order this and all
-    /// before it belong where they came; if not, this one was sent on another lane before, and
-    /// nothing may be taken from any lane of the session any more.
+    /// Checks the handle of a request that arrived on `conn`. Returns whether, in some byte order,
+    /// this and all earlier handles name the connection they arrived on. If not, the request was
+    /// first sent on another connection, and no connection of the session may accept any more
+    /// requests.
     #[must_use]
     pub fn belongs(&mut self, conn: u16, handle: u64) -> bool {
         let bytes = handle.to_be_bytes();
@@ -51,13 +52,13 @@ impl HandleOrders {
 mod tests {
     use super::*;
 
-    /// As Linux makes it: a count, the queue, the tag.
+    /// Builds a handle as Linux does: counter, queue, tag.
     fn handle(count: u32, queue: u16, tag: u16) -> u64 {
         u64::from(count) << 32 | u64::from(queue) << 16 | u64::from(tag)
     }
 
     #[test]
-    fn requests_belong_to_the_lane_of_their_queue_in_either_order() {
+    fn requests_belong_to_the_connection_of_their_queue_in_either_byte_order() {
         for order in [u64::to_be, u64::to_le] {
             let mut orders = HandleOrders::default();
             for (count, conn, tag) in [(1, 0, 0), (1, 3, 127), (900, 15, 4), (256, 1, 9)] {
@@ -68,10 +69,10 @@ mod tests {
         }
     }
 
-    /// A handle may look right in the other order. Two copies of a request never both do: the second
-    /// has the next count.
+    /// A moved handle may look right in the other byte order. But both copies of a request never
+    /// pass, because the second has the next counter value.
     #[test]
-    fn of_two_copies_on_different_lanes_one_is_always_recognised() {
+    fn a_request_sent_on_two_connections_is_never_accepted_twice() {
         let counts = [0, 1, 255, 256, 511, 512, 3839, 3840, 65535, 65536, u32::MAX];
         for order in [u64::to_be, u64::to_le] {
             for (count, own, other) in counts.into_iter().flat_map(|count| {

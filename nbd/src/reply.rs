@@ -17,7 +17,7 @@ use crate::wire::{self, Errno, STRING_BYTES_MAX, allocation, chunk};
 #[derive(Debug)]
 pub struct ReplyQueue {
     pieces: VecDeque<Bytes>,
-    /// Follows the pieces: small things are gathered here.
+    /// Collects headers and small data; sent after `pieces`.
     tail: BytesMut,
     remaining: usize,
 }
@@ -25,7 +25,7 @@ pub struct ReplyQueue {
 /// Bytes that the tail allocates at once: a hundred headers share an allocation.
 const TAIL_BYTES: usize = 4096;
 
-/// Data up to this size is copied behind the header before it: cheaper than one more piece.
+/// Data up to this size is copied in after its header, which is cheaper than another piece.
 const COPIED_BYTES_MAX: usize = 512;
 
 static ZEROES: [u8; 64 << 10] = [0; 64 << 10];
@@ -109,7 +109,7 @@ impl Buf for ReplyQueue {
     }
 }
 
-/// How replies of a connection look, from its negotiation.
+/// Encodes a connection's replies in the negotiated format.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replier {
     pub(crate) structured: bool,
@@ -121,7 +121,7 @@ impl Replier {
         out.put(|out| wire::put_simple_reply(out, None, cookie));
     }
 
-    /// Success of a read of no bytes: a structured reply needs its last chunk all the same.
+    /// Success of a zero-length read. A structured reply still needs its final chunk.
     pub(crate) fn empty_read(self, out: &mut ReplyQueue, cookie: u64) {
         if self.structured {
             out.put(|out| wire::put_chunk(out, true, chunk::NONE, cookie, 0));
@@ -130,7 +130,7 @@ impl Replier {
         }
     }
 
-    /// A failure, with words for people where the protocol has room for them.
+    /// A failure. Only a structured reply can carry the human-readable `message`.
     pub(crate) fn error(self, out: &mut ReplyQueue, cookie: u64, errno: Errno, message: &str) {
         if !self.structured {
             return out.put(|out| wire::put_simple_reply(out, Some(errno), cookie));
@@ -182,16 +182,16 @@ impl Replier {
     }
 }
 
-/// What the reply to a read needs to know of it.
+/// The fields of a read request that its reply needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct ReadRequest {
     pub(crate) cookie: u64,
     pub(crate) range: ByteRange,
-    /// The client asked not to have it in fragments.
+    /// The client asked for an unfragmented reply.
     pub(crate) one_chunk: bool,
 }
 
-/// What the reply to a block status needs to know of it.
+/// The fields of a block status request that its reply needs.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct StatusRequest {
     pub(crate) cookie: u64,
@@ -200,8 +200,8 @@ pub(crate) struct StatusRequest {
     pub(crate) one_extent: bool,
 }
 
-/// One chunk per run of data and per hole, the last one marked as such. A chunk of data ends between two
-/// parts before it exceeds the largest payload that clients are told of; no part is larger than that.
+/// Queues one chunk per run of data and per hole, and marks the last as final. Data chunks are
+/// split between parts to stay within the advertised maximum payload, which no single part exceeds.
 fn chunks(out: &mut ReplyQueue, read: ReadRequest, mut parts: Vec<ReadPart>) {
     parts.retain(|part| !part.is_empty());
     let mut offset = read.range.offset;
@@ -232,7 +232,7 @@ fn is_hole(part: &ReadPart) -> bool {
     matches!(part, ReadPart::Hole(_))
 }
 
-/// All in one chunk: a hole only when it is nothing else, zeroes in full otherwise.
+/// Queues a single chunk: a hole if the whole range is one, else data with the holes zero-filled.
 fn one_chunk(out: &mut ReplyQueue, read: ReadRequest, parts: Vec<ReadPart>) {
     let ByteRange { offset, length } = read.range;
     if parts.iter().all(|part| part.is_empty() || is_hole(part)) {
@@ -278,7 +278,7 @@ fn merged(ask: StatusRequest, all: &[StatusExtent]) -> Vec<StatusExtent> {
     extents
 }
 
-/// `message` as far as the protocol lets a string go.
+/// Truncates `message` to the protocol's maximum string length.
 pub(crate) fn clipped(message: &str) -> &str {
     let mut end = message.len().min(STRING_BYTES_MAX);
     while !message.is_char_boundary(end) {
@@ -287,9 +287,9 @@ pub(crate) fn clipped(message: &str) -> &str {
     &message[..end]
 }
 
-/// The error number of a failed command, not of one that ends its session.
+/// The error number of a failed command. `error` must not be one that ends the session.
 ///
-/// `beyond_end` is what the protocol asks for where the range is outside: it differs by command.
+/// `beyond_end` is the protocol's number for a range outside the volume, which differs by command.
 pub(crate) fn errno_of(error: &IoError, beyond_end: Errno) -> Errno {
     match error {
         IoError::RangeOutside => beyond_end,
@@ -346,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn no_chunk_is_larger_than_clients_are_told() {
+    fn no_chunk_exceeds_the_advertised_maximum() {
         const HALF: usize = TRANSFER_BYTES_MAX / 2;
         let mut queue = ReplyQueue::default();
         let parts = vec![ReadPart::Data(vec![1; HALF].into()); 5];
@@ -407,7 +407,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_carry_words_when_structured() {
+    fn structured_errors_carry_a_message() {
         let mut queue = ReplyQueue::default();
         Replier { structured: true }.error(&mut queue, 7, Errno::NoSpace, "full");
         let head: &[u8] = b"\x66\x8e\x33\xef\0\x01\x80\x01";

@@ -1,7 +1,7 @@
-//! One connection: the handshake, then requests until the client says good-bye.
+//! One connection: the handshake, then requests until the client disconnects.
 //!
-//! Owns the life of a request as one enum ([`Receiving`], then a slot in
-//! [`InFlight`]). Never reads, writes or waits: see [`Want`]. Write path, step 2.
+//! Owns a request's life cycle: the states of [`Receiving`], then a slot in [`InFlight`]. Never
+//! reads, writes or waits: see [`Want`]. Write path, step 2.
 
 use std::rc::Rc;
 use std::task::{Poll, Waker};
@@ -20,34 +20,34 @@ use crate::memory::{RequestMemory, Share};
 use crate::reply::{Replier, ReplyQueue, errno_of};
 use crate::wire::{Errno, REQUEST_BYTES, Request, command};
 
-/// Payload that is read ahead with the headers around it, many requests in one system call. What
-/// arrives this way is copied, which for up to so many bytes is cheaper than a call for each.
+/// Payloads up to this size are read ahead with the surrounding headers, many requests per system
+/// call. They must then be copied, which at this size is cheaper than a call for each.
 const READ_AHEAD_PAYLOAD_BYTES: usize = 16 << 10;
 
 /// The server's side of one NBD connection.
 ///
-/// The caller's loop: take [`Session::next_event`] until it gives `None`, send
-/// [`Session::replies`], then do what [`Session::want`] says. Commands are completed at any time,
-/// in any order.
+/// The caller loops: call [`Session::next_event`] until it returns `None`, send
+/// [`Session::replies`], then act on [`Session::want`]. Commands may be completed at any time, in
+/// any order.
 pub struct Session {
     input: Input,
     replies: ReplyQueue,
     phase: Phase,
     shutting_down: bool,
-    /// Of the memory of all connections; none: this one counts for itself only.
+    /// This connection's share of the thread's memory; `None` if only its own limits apply.
     share: Option<Share>,
 }
 
 enum Phase {
     Handshake(Handshake),
     Transmission(Transmission),
-    /// The client gave up during the handshake.
+    /// The client aborted the handshake.
     Aborted,
     Failed(SessionError),
 }
 
-/// A session that waits for the answer to an [`Event::OpenExport`], on its way to the thread that
-/// has the answer. Holds what was negotiated, what was received and what is still to be sent.
+/// A session that is moving to the thread that can answer its [`Event::OpenExport`]. Holds the
+/// negotiated state, the unparsed input and the unsent replies.
 pub struct SuspendedHandshake {
     handshake: Handshake,
     input: Input,
@@ -68,7 +68,7 @@ pub enum Event {
     ListExports,
     /// Answer with [`Session::export_opened`].
     OpenExport(OpenExport),
-    /// A write of so many bytes arrives: answer with [`Session::payload_buffer`].
+    /// A write's payload is arriving: answer with [`Session::payload_buffer`].
     PayloadBuffer {
         /// Bytes of its payload.
         length: usize,
@@ -77,28 +77,29 @@ pub enum Event {
     /// be larger than one transfer (up to `limits::NBD_REQUEST_BYTES_MAX`), trims, zeroes and
     /// block status up to 4 GiB: the caller splits them.
     Command {
-        /// Names it in the completion.
+        /// Identifies the command when it is completed.
         id: CommandId,
         /// What to do.
         command: IoCommand,
     },
 }
 
-/// What the session needs before it can go on; asked when there is no event.
+/// What the session needs in order to make progress once it has no more events.
 #[derive(Debug)]
 pub enum Want<'a> {
-    /// Read from the socket into `first`, and in the same call, if that is convenient, on into
-    /// `then`; tell [`Session::received`] how much came. `first` is never empty, `then` may be.
+    /// Read from the socket into `first` and, optionally in the same call, on into `then`. Pass the
+    /// byte count to [`Session::received`]. `first` is never empty; `then` may be.
     Read {
         /// Where the next bytes belong.
         first: &'a mut [u8],
         /// Where those after `first` belong.
         then: &'a mut [u8],
     },
-    /// Read nothing: an answer, a buffer, a completion or the sending of replies comes first.
+    /// Don't read. The session waits for an answer, a buffer, a completion, or for replies to be
+    /// sent.
     Nothing,
-    /// The client has said good-bye and all is answered and sent, or the session has ended and what
-    /// was answered before is sent, or it has failed: close the connection.
+    /// Close the connection: the client disconnected and every request's reply is sent, or the
+    /// session was ended and the queued replies are sent, or the session failed.
     Close,
 }
 
@@ -116,31 +117,31 @@ impl Session {
         Self { input: Input::new(), replies, phase, shutting_down: false, share: None }
     }
 
-    /// Takes part in the memory for requests that all connections of this thread share, until it is
-    /// dropped: commands count until then, also when the session has failed.
+    /// Charges this session's requests to the memory that all connections of the thread share. Its
+    /// commands stay charged until the session is dropped, even if it fails.
     pub fn share(&mut self, memory: Rc<RequestMemory>) {
         self.share = Some(Share::new(memory));
     }
 
-    /// Ready when a request waits for memory and there is enough by now: [`Session::next_event`] goes
-    /// on with it. Otherwise `waker` is woken when there may be.
+    /// Ready when a request was waiting for memory and now fits, so that [`Session::next_event`]
+    /// can admit it. Otherwise `waker` is woken when it may fit.
     pub fn poll_memory(&self, waker: &Waker) -> Poll<()> {
         self.share.as_ref().map_or(Poll::Pending, |share| share.poll_capacity(waker))
     }
 
-    /// Nothing more is taken from the client: others need not wait until it had its turn. Call it
-    /// when the session is kept only until what is in flight has ended.
+    /// Leaves the queue for memory, so that other connections don't wait behind this one. Call it
+    /// when the session takes no more requests and only waits for its commands in flight.
     pub fn stop_waiting(&mut self) {
         if let Some(share) = &mut self.share {
             share.give_up();
         }
     }
 
-    /// Stops between [`Event::OpenExport`] and its answer, so that another thread can go on with
-    /// [`Session::resume`]. Bytes received are to be told before, by [`Session::received`].
+    /// Suspends the session between [`Event::OpenExport`] and its answer, so that another thread
+    /// can [`Session::resume`] it. Report any bytes read to [`Session::received`] first.
     ///
     /// # Panics
-    /// When no export is to be opened: a bug of the caller.
+    /// When no export is being opened: a bug of the caller.
     pub fn suspend(self) -> SuspendedHandshake {
         let Self { input, replies, phase, shutting_down, share: _ } = self;
         match phase {
@@ -151,18 +152,18 @@ impl Session {
         }
     }
 
-    /// Goes on where [`Session::suspend`] stopped: the next call is [`Session::export_opened`].
+    /// Continues after [`Session::suspend`]. The next call must be [`Session::export_opened`].
     pub fn resume(suspended: SuspendedHandshake) -> Self {
         let SuspendedHandshake { handshake, input, replies, shutting_down } = suspended;
         let phase = Phase::Handshake(handshake);
         Self { input, replies, phase, shutting_down, share: None }
     }
 
-    /// The next thing to do; `None` when there is nothing before what [`Session::want`] says.
+    /// Returns the next event, or `None` when the caller must first act on [`Session::want`].
     ///
     /// # Errors
-    /// [`SessionError`] when the connection must be closed, then and ever after. Commands in
-    /// flight may still be completed.
+    /// [`SessionError`] when the connection must be closed; every later call returns it too.
+    /// Commands in flight may still be completed.
     pub fn next_event(&mut self) -> Result<Option<Event>, SessionError> {
         let event = self.advance();
         if let Err(error) = &event {
@@ -203,7 +204,7 @@ impl Session {
         }
     }
 
-    /// What is needed to go on, when [`Session::next_event`] gives `None`.
+    /// What the session needs after [`Session::next_event`] has returned `None`.
     pub fn want(&mut self) -> Want<'_> {
         let drained = !self.replies.has_remaining();
         match &mut self.phase {
@@ -222,16 +223,16 @@ impl Session {
         }
     }
 
-    /// Where to receive while the handshake waits for its caller, who reads only to notice that the
-    /// client has gone. `None` when the client has sent too much ahead.
+    /// Space to receive into while the handshake waits for the caller, which reads only to detect a
+    /// disconnect. `None` when the client has sent too much ahead.
     pub fn read_ahead(&mut self) -> Option<&mut [u8]> {
         Some(self.input.space(HANDSHAKE_INPUT_BYTES)).filter(|space| !space.is_empty())
     }
 
-    /// `count` bytes came into what [`Want::Read`] or [`Session::read_ahead`] gave.
+    /// Reports `count` bytes read into the space from [`Want::Read`] or [`Session::read_ahead`].
     ///
     /// # Panics
-    /// When that is more than it gave: a bug of the caller.
+    /// When `count` exceeds that space: a bug of the caller.
     pub fn received(&mut self, mut count: usize) {
         if let Phase::Transmission(Transmission {
             receiving: Receiving::Payload { buffer, filled, .. },
@@ -257,7 +258,7 @@ impl Session {
     }
 
     /// Answers [`Event::OpenExport`]. With [`crate::Purpose::Attach`], `Ok` means that the caller
-    /// has attached and lets go when this session ends.
+    /// has attached the volume and will detach it when this session ends.
     ///
     /// # Panics
     /// When it was not asked: a bug of the caller.
@@ -289,12 +290,12 @@ impl Session {
         }
     }
 
-    /// Answers a command; its reply is then in [`Session::replies`]. Ignored when the session has
-    /// failed or ended. An [`IoError::ends_session`] is no answer: the session ends
-    /// ([`Session::end`]).
+    /// Completes a command and queues its reply in [`Session::replies`], unless the session has
+    /// failed or ended. An error for which [`IoError::ends_session`] holds gets no reply and ends
+    /// the session ([`Session::end`]).
     ///
     /// # Panics
-    /// When the command is not in flight, or the reply is not one to it: a bug of the caller.
+    /// When the command is not in flight, or `result` is of the wrong kind: a bug of the caller.
     pub fn complete(&mut self, id: CommandId, result: Result<IoReply, IoError>) {
         match &mut self.phase {
             Phase::Transmission(transmission) => {
@@ -305,8 +306,8 @@ impl Session {
         }
     }
 
-    /// The export has grown to `size` bytes: requests up to there are taken from now on. The client
-    /// is not told, the protocol has no words for that. A smaller size changes nothing.
+    /// Accepts requests up to `size` bytes from now on, because the export has grown. The protocol
+    /// has no way to notify the client. A smaller size changes nothing.
     pub fn grow(&mut self, size: u64) {
         if let Phase::Transmission(transmission) = &mut self.phase {
             let negotiated = &mut transmission.negotiated;
@@ -314,34 +315,34 @@ impl Session {
         }
     }
 
-    /// The node stops: from now on options are refused, and of a client that is past its handshake
-    /// the session ends as by [`Session::end`].
+    /// Begins the node's shutdown: refuses further options or, after the handshake, ends the
+    /// session like [`Session::end`].
     pub fn begin_shutdown(&mut self) {
         self.shutting_down = true;
         self.end();
     }
 
-    /// What the client has attached is not its own any more: nothing more is taken from it, run or
-    /// answered, and the connection is to be closed once the answers that are there are sent. For a
-    /// client an error is the volume's, and final; a connection that was closed is made again, and
-    /// what had no answer asked again. Nothing happens before the export is opened.
+    /// Ends the session because the client has lost its attachment. No more requests are read, run
+    /// or answered, and the connection closes once the queued replies are sent. A client treats an
+    /// error reply as a final failure of the volume, whereas after a close it reconnects and
+    /// resends unanswered requests. Does nothing before an export is opened.
     pub fn end(&mut self) {
         if let Phase::Transmission(transmission) = &mut self.phase {
             transmission.receiving = Receiving::Over;
         }
     }
 
-    /// Whether [`Session::end`] was called, or what it does has come to pass by itself.
+    /// Whether the session was ended, by [`Session::end`] or by a command's error.
     pub fn is_over(&self) -> bool {
         matches!(&self.phase, Phase::Transmission(transmission) if transmission.is_over())
     }
 
-    /// Bytes to send; take them off as they are sent.
+    /// The bytes to send. The caller advances the queue as it sends them.
     pub fn replies(&mut self) -> &mut ReplyQueue {
         &mut self.replies
     }
 
-    /// What the client calls a command in flight: its handle, as a big-endian number.
+    /// The client's handle for a command in flight, read as a big-endian number.
     ///
     /// # Panics
     /// When the command is not in flight: a bug of the caller.
@@ -366,26 +367,26 @@ struct Transmission {
     replier: Replier,
     receiving: Receiving,
     in_flight: InFlight,
-    /// Payload of the last request, in bytes: a client that sends large ones goes on doing so, and
-    /// then only the next header is read ahead.
+    /// Payload of the last request, in bytes. A large payload is usually followed by another, so
+    /// only the next header is read ahead then.
     last_payload: usize,
 }
 
 /// The request at the front of the input, from its first byte until it is a command in flight.
 enum Receiving {
-    /// 28 bytes of header are awaited.
+    /// Waiting for the 28-byte header.
     Header,
-    /// It is good, and waits until there is room for it.
+    /// A valid request, waiting for a slot and for memory.
     Admitting(Action),
-    /// It is a write that has its slot and waits for memory,
+    /// A write that has its slot and waits for the caller's buffer.
     AwaitingBuffer { range: ByteRange, id: CommandId },
-    /// whose payload then fills it.
+    /// A write whose payload is being read into its buffer.
     Payload { range: ByteRange, id: CommandId, buffer: AlignedBuf, filled: usize },
-    /// It is refused, once the payload is thrown away if it is a write.
+    /// A refused request. Its error reply is queued once any payload is discarded.
     Discarding { left: usize, cookie: u64, refusal: Refusal },
-    /// The client said good-bye: nothing follows.
+    /// The client sent a disconnect: no request follows.
     Ended,
-    /// The session has ended from this side: nothing is read, and nothing more is answered.
+    /// The server ended the session: nothing more is read or answered.
     Over,
 }
 
@@ -556,7 +557,7 @@ impl Transmission {
     }
 }
 
-/// Nothing to read into means that an event is still to be taken.
+/// An empty `first` means that the caller has yet to take an event.
 fn non_empty<'a>(first: &'a mut [u8], then: &'a mut [u8]) -> Want<'a> {
     if first.is_empty() { Want::Nothing } else { Want::Read { first, then } }
 }

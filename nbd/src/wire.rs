@@ -139,7 +139,7 @@ pub(crate) enum Errno {
     Overflow = 75,
 }
 
-/// An option before its data.
+/// The header of an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct OptionHeader {
     pub(crate) option: u32,
@@ -161,7 +161,7 @@ impl OptionHeader {
     }
 }
 
-/// A request before its payload.
+/// The header of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Request {
     pub(crate) flags: u16,
@@ -170,7 +170,7 @@ pub(crate) struct Request {
     pub(crate) cookie: u64,
     /// First byte.
     pub(crate) offset: u64,
-    /// Bytes of the volume, and of payload for a write.
+    /// Length of the range in bytes; for a write also that of the payload.
     pub(crate) length: u32,
 }
 
@@ -253,7 +253,7 @@ impl<'a> Fields<'a> {
         self.array().map(u64::from_be_bytes)
     }
 
-    /// A string with its length in 32 bits before it, of at most [`STRING_BYTES_MAX`].
+    /// A string of at most [`STRING_BYTES_MAX`] bytes with a 32-bit length prefix.
     pub(crate) fn string(&mut self) -> Option<&'a [u8]> {
         let length = usize::try_from(self.u32()?).ok()?;
         if length > STRING_BYTES_MAX { None } else { self.bytes(length) }

@@ -39,7 +39,7 @@ fn export_info(option: u32, flags: u16) -> Vec<u8> {
     [answer(option, 3, &export), answer(option, 3, &sizes)].concat()
 }
 
-/// Sends `options`, expects `answers` to each and that the connection stays.
+/// Sends `options` and expects `answers`, with no session error.
 fn negotiate(options: &[Vec<u8>], answers: &[Vec<u8>]) {
     let seen = converse(&[FLAGS, &options.concat()].concat(), &[usize::MAX]);
     assert_eq!(seen.error, None);
@@ -192,7 +192,7 @@ fn cookie(number: u64) -> [u8; 8] {
     number.to_be_bytes()
 }
 
-/// What is sent in answer to `requests`, after a handshake with what `options` ask for.
+/// Returns the server's replies to `requests`, after a handshake with `options`.
 fn transmit(options: &[Vec<u8>], requests: &[Vec<u8>]) -> client::Seen {
     let start = [FLAGS, &options.concat(), &go(7, "disk", &[])].concat();
     let before = converse(&start, &[usize::MAX]).sent.len();
@@ -290,7 +290,7 @@ fn violations_of_the_transmission() {
     assert_eq!(bad.error, Some(SessionError::WriteTooLarge { length }));
 }
 
-/// Gives the session all of `input`, as far as it takes it, without looking at events.
+/// Feeds as much of `input` as the session accepts, without handling events.
 fn feed(session: &mut Session, mut input: &[u8]) -> usize {
     let all = input.len();
     while let Want::Read { first, .. } = session.want() {
@@ -420,7 +420,7 @@ fn payload_goes_straight_into_the_buffer() {
 }
 
 #[test]
-fn goodbye_waits_for_what_is_in_flight() {
+fn a_disconnect_waits_for_commands_in_flight() {
     let mut session = attached();
     feed(&mut session, &[request(0, 3, 1, 0, 0), request(0, 2, 2, 0, 0)].concat());
     let Ok(Some(Event::Command { id, .. })) = session.next_event() else { panic!("a flush") };
@@ -474,7 +474,7 @@ fn exports_are_opened_by_other_threads() {
 }
 
 #[test]
-fn what_is_not_sent_yet_moves_along() {
+fn unsent_replies_survive_suspend_and_resume() {
     let mut session = Session::new();
     feed(&mut session, &[FLAGS, &option(8, b""), &go(7, "disk", &[])].concat());
     assert!(matches!(session.next_event(), Ok(Some(Event::OpenExport(_)))));

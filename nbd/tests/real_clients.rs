@@ -1,7 +1,7 @@
 //! Real clients against a session: libnbd's tools, qemu's, and fio.
 //!
-//! A missing tool is a failure that names its package: these tests are what says that the
-//! protocol is spoken as others understand it.
+//! A missing tool fails the test and names its package, because these tests are the proof that the
+//! server interoperates with other implementations.
 
 #![allow(
     clippy::disallowed_methods,
@@ -21,7 +21,7 @@ use server::Server;
 
 const SIZE: u64 = 16 << 20;
 
-/// Runs a tool, gives its standard output.
+/// Runs a tool and returns its standard output.
 fn run(package: &str, tool: &str, arguments: &[&str]) -> String {
     let (success, out, error) = try_run(package, tool, arguments);
     assert!(success, "{tool} {arguments:?} failed\n{out}\n{error}");
@@ -44,7 +44,7 @@ fn qemu(tool: &str, arguments: &[&str]) -> String {
     run("qemu-utils", tool, arguments)
 }
 
-/// A folder of one test, gone with it.
+/// A temporary folder, removed when dropped.
 struct Folder(PathBuf);
 
 impl Folder {
@@ -154,7 +154,7 @@ fn nbdinfo_list() {
 }
 
 #[test]
-fn nbdinfo_of_what_is_not_there() {
+fn nbdinfo_of_an_unknown_export() {
     let server = Server::start(SIZE);
     let (found, _, error) = try_run("libnbd-bin", "nbdinfo", &[&server.uri("nosuch")]);
     assert!(!found);
@@ -247,7 +247,7 @@ fn qemu_io_odd_offsets_and_sizes() {
 }
 
 #[test]
-fn qemu_io_is_refused_with_words() {
+fn qemu_io_is_refused_with_a_message() {
     let server = Server::start(SIZE);
     let uri = server.uri("disk@ro");
     let write = ["-f", "raw", "-c", "write 0 512", &uri];
@@ -262,7 +262,7 @@ fn qemu_io_is_refused_with_words() {
     assert!(error.contains("use NAME, NAME@ro"), "{out}{error}");
 }
 
-/// Chooses the export `disk` and waits until the server says that it is attached.
+/// Chooses the export `disk` and waits until the server confirms the attachment.
 fn attach(mut socket: &TcpStream) {
     let mut greeting = [0; 18];
     socket.read_exact(&mut greeting).expect("a greeting");

@@ -1,6 +1,7 @@
-//! Costs of the extent map: `cargo bench -p ballast-raft-store --bench map`. No disk: pages are
-//! kept in memory and their bytes counted. Times are CPU time of the thread, so that other work on
-//! the machine counts only through the caches; in us: of the clock, because too short. Numbers in docs/decisions/0002-extent-map.md.
+//! Costs of the extent map: `cargo bench -p ballast-raft-store --bench map`. Uses no disk: pages
+//! stay in memory and their bytes are counted. Times are the thread's CPU time, so other load
+//! affects them only through the caches. Figures in us are too short for that and use wall time.
+//! Results: docs/decisions/0002-extent-map.md.
 
 #![allow(clippy::disallowed_methods, reason = "measures the real machine, is never simulated")]
 
@@ -91,7 +92,7 @@ impl Bench {
         self.map.write_frozen(frozen).await.expect("no disk")
     }
 
-    /// Every block mapped: at random, so that pages are dense, or in writes of 1 MiB.
+    /// Maps every block, either in random order, which makes dense pages, or in writes of 1 MiB.
     async fn fill(&mut self, blocks: u64, random: bool) {
         if random {
             // A permutation: an odd step over a power of two.
@@ -272,8 +273,9 @@ async fn relocation() {
     report("merge, per move (64 per page)", begin, moves.len());
 }
 
-/// Metadata bytes per host byte: uniform random 4 KiB, `share` MiB of delta per TiB, checkpoint
-/// every 256 MiB of log per TiB; at `full` % with as many moves as the cleaner would make (1.7).
+/// Measures metadata bytes per host byte under uniform random 4 KiB writes, with `share` MiB of
+/// delta per TiB and a checkpoint every 256 MiB of log per TiB. A nonzero `full` (in %) adds the
+/// moves that the cleaner would make: 1.7 per write.
 async fn metadata(share: u64, full: u64) {
     let mut bench = Bench::new();
     let blocks = 16 * GIB;

@@ -1,4 +1,4 @@
-//! What the cleaner moves while its owner changes: blocks that a difference brought.
+//! The cleaner moves a resync's blocks while the install transfers them to the replica.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -20,11 +20,11 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 /// Blocks of one write here.
 const BLOCKS: u32 = 16;
 
-/// Writes that the replica has, and behind them what a difference brings.
+/// Number of writes that the replica has, and of those that a resync adds after them.
 const OWN: u64 = 110;
 const BROUGHT: u64 = 90;
 
-/// How often the difference brings it: what is brought again leaves dead blocks beside living ones.
+/// How often the resync sends its writes. Each repeat leaves dead blocks among the live ones.
 const ROUNDS: u64 = 6;
 
 async fn put(machine: &Machine<MemoryEnv>, index: u64, slot: u64) {
@@ -60,8 +60,8 @@ async fn check(machine: &Machine<MemoryEnv>, newest: &[u64]) {
     }
 }
 
-/// The cleaner has read blocks of a difference, to move them; meanwhile that is installed, and they are the
-/// replica's own.
+/// The cleaner has read a resync's blocks to move them. Meanwhile the resync is installed, and the
+/// blocks become the replica's own.
 async fn install_while_it_cleans(delay: u64) {
     let env = MemoryEnv::default();
     Pool::format(&env, &path(), options(Some(PoolGeometry::BYTES_MIN))).await.unwrap();
@@ -83,7 +83,7 @@ async fn install_while_it_cleans(delay: u64) {
             bring(&resync, slot, sequence).await;
             newest[(OWN + slot) as usize] = sequence;
             if sequence % 30 == 0 {
-                // Until then what was replaced counts as living.
+                // Replaced blocks count as live until they are merged.
                 pool.quiesce_maps().await.unwrap();
             }
         }
@@ -92,7 +92,7 @@ async fn install_while_it_cleans(delay: u64) {
     let membership = machine.replica.membership();
     let applied = log_id(2, OWN + 1);
     let state = InstallState { applied, membership, state, sequence: Sequence(sequence) };
-    // A neighbour writes all the while, so that the keeper cleans; it takes its time over that.
+    // Another replica keeps writing, so that the keeper cleans. Slow reads prolong the cleaning.
     env.disk.borrow_mut().slow_reads = true;
     let (next, ended) = (Cell::new(0), Cell::new(false));
     let put_next = async || {
@@ -113,7 +113,7 @@ async fn install_while_it_cleans(delay: u64) {
     env.disk.borrow_mut().slow_reads = false;
     machine.state.borrow_mut().sequence = sequence;
     check(&machine, &newest).await;
-    // What the cleaner has freed is written anew.
+    // Overwrite the space that the cleaner has freed.
     for _ in 0..1500 {
         put_next().await;
     }
@@ -122,7 +122,7 @@ async fn install_while_it_cleans(delay: u64) {
 }
 
 #[test]
-fn what_is_installed_while_the_cleaner_moves_it_stays_whole() {
+fn blocks_installed_while_the_cleaner_moves_them_stay_intact() {
     run(async {
         for delay in 0..10 {
             install_while_it_cleans(delay * 10).await;

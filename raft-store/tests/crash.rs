@@ -1,5 +1,5 @@
-//! Power loss at every point: what was durable is there, plus a prefix of what was in flight,
-//! never a hole; also through checkpoints, reuse of segments and crashes during recovery.
+//! Power loss at every point leaves all durable records plus a prefix of those in flight, never a
+//! gap. Covers checkpoints, segment reuse and crashes during recovery.
 
 #![allow(clippy::disallowed_methods, reason = "waits in tokio's paused time")]
 
@@ -73,7 +73,7 @@ impl Model {
     }
 }
 
-/// The model as the opened pool has it.
+/// Rebuilds the model from an opened pool.
 async fn restored(opened: &Opened<MemoryEnv>) -> Model {
     let mut model =
         opened.checkpoint_body.as_ref().map_or_else(Model::default, |body| Model::decode(body));
@@ -160,7 +160,7 @@ impl Life {
         true
     }
 
-    /// Gives up most payload, then makes a checkpoint while appends go on.
+    /// Frees most payload, then takes a checkpoint while appends continue.
     async fn checkpoint(&mut self, streams: &StreamSet<MemoryEnv>, random: &mut Random) {
         let kept = std::mem::take(&mut self.model.kept);
         for kept in kept {
@@ -208,7 +208,7 @@ impl Life {
         }
     }
 
-    /// What a crash after so many events may leave.
+    /// What a crash after `events` events may leave.
     fn bounds(&self, before: &Bounds, opened_at: usize, restored: usize, events: usize) -> Bounds {
         if events < opened_at {
             return Bounds { records: before.records.clone(), sure: before.sure };
@@ -230,7 +230,7 @@ async fn new_pool() -> Image {
     env.image(&path())
 }
 
-/// Lives, each ended by a power loss at some event.
+/// Runs the pool `count` times, ending each run with a power loss at a random event.
 async fn lives(seed: u64, count: u64) {
     let random = &mut Random(seed);
     let mut image = new_pool().await;

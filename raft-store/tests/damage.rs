@@ -1,4 +1,4 @@
-//! Damage by kind: each ends as the decision table (docs/disk-format.md) says.
+//! Each kind of damage has the outcome given by the decision table in docs/disk-format.md.
 
 use std::collections::BTreeMap;
 
@@ -105,7 +105,7 @@ fn spoil(image: &mut Image, block: u64, how: usize) {
     }
 }
 
-/// After any damage, a pool that goes on must still be readable with all that came later.
+/// Checks that a pool opened after damage accepts new records, and reopens with old and new ones.
 async fn goes_on(opened: Opened<MemoryEnv>) {
     let before = ids(&opened.replay);
     let streams = opened.streams;
@@ -132,7 +132,8 @@ fn one_damaged_header_anywhere() {
                     let opened = open_image(&image).await.unwrap();
                     let suspicious = suspicious(&opened);
                     if sample.is_proven(hit.sequence) {
-                        // R3: lost, and the next header says whose it was.
+                        // R3: the batch is lost, and the next header names the replicas that had
+                        // records in it.
                         assert_eq!(
                             ids(&opened.replay),
                             sample.records(|batch| batch.sequence != hit.sequence)
@@ -143,7 +144,7 @@ fn one_damaged_header_anywhere() {
                         });
                         assert_eq!(suspicious, lost.collect(), "batch {index}");
                     } else {
-                        // R4: as if it and what follows had never been.
+                        // R4: the batch and all later ones count as never written.
                         assert_eq!(
                             ids(&opened.replay),
                             sample.records(|batch| batch.sequence < hit.sequence)
@@ -185,7 +186,7 @@ fn several_damaged_headers_in_a_row() {
     });
 }
 
-/// Whether something that is not lost proves that a batch was durable.
+/// Whether a surviving header proves that batch `sequence` was durable.
 fn survives_proof(sample: &Sample, lost: &[Placed], sequence: u64) -> bool {
     let is_lost = |batch: &Placed| lost.iter().any(|lost| lost.sequence == batch.sequence);
     let mut whole = sample.batches.iter().filter(|batch| !is_lost(batch));
@@ -197,7 +198,7 @@ fn survives_proof(sample: &Sample, lost: &[Placed], sequence: u64) -> bool {
         || headers.any(|header| header.first_sequence > sequence)
 }
 
-/// Every replica with a record in a lost batch is suspect; one that is not has none there.
+/// Checks that every replica that lost a record in a provably durable batch is suspect.
 fn check_lost(sample: &Sample, opened: &Opened<MemoryEnv>, first: usize, last: usize) {
     let known = (1..=5).map(|replica| (ReplicaId(replica), 0)).collect();
     let suspicious = suspects(&opened.findings, &opened.replay, &known);
@@ -206,7 +207,7 @@ fn check_lost(sample: &Sample, opened: &Opened<MemoryEnv>, first: usize, last: u
     for replica in 1..=5 {
         let missing = all.iter().filter(|id| id.0 == replica && !replayed.contains(id)).count();
         let is_suspect = suspicious.contains_key(&ReplicaId(replica));
-        // Beyond the last proof nothing tells a torn end from a rotten one.
+        // After the last proof of durability, a torn tail and bit rot look the same.
         let lost = &sample.batches[first..=last];
         let mut durable = lost.iter().filter(|batch| survives_proof(sample, lost, batch.sequence));
         let has_lost = durable.any(|batch| batch.records.iter().any(|id| id.0 == replica));
@@ -295,7 +296,7 @@ fn damaged_segment_headers_lose_nothing() {
                 |finding: &Finding| matches!(finding, Finding::SegmentHeaderDamaged { .. });
             assert!(opened.findings.iter().any(is_found));
             goes_on(opened).await;
-            // The first batch behind it as well.
+            // Damage the segment's first batch as well.
             image.rot(header + 1, 30);
             let hit = sample.batches.iter().find(|batch| batch.header == header + 1).unwrap();
             let opened = open_image(&image).await.unwrap();
@@ -323,7 +324,7 @@ fn superblocks() {
             let copy = (copy / 16) as usize;
             assert_eq!(opened.findings[0], Finding::SuperblockDamaged { copy });
             assert_eq!(ids(&opened.replay), sample.records(|_| true));
-            // It was written anew.
+            // Opening has rewritten the damaged copy.
             let image = opened.streams.env().image(&path());
             assert_eq!(Superblock::decode(&image.block(copy as u64 * 16)).unwrap().boot_counter, 2);
             goes_on(opened).await;
@@ -383,7 +384,7 @@ fn a_disk_that_reads_nothing_is_not_a_torn_tail() {
 }
 
 #[test]
-fn read_errors_that_pass_are_not_a_torn_tail() {
+fn transient_read_errors_are_not_a_torn_tail() {
     run(async {
         let sample = sample(3).await;
         let mut image = sample.image.clone();

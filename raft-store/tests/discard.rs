@@ -1,4 +1,4 @@
-//! Free segments: a device hears what it need not keep.
+//! Free segments are discarded on a device.
 
 use std::time::Duration;
 
@@ -13,9 +13,9 @@ use openraft::storage::RaftLogStorage;
 /// Blocks of one write here.
 const BLOCKS: u32 = 64;
 
-/// At a bounded pace, and nothing that is needed is among it; a regular file stays allocated.
+/// Discards are rate-limited and never hit live data. A regular file stays allocated.
 #[test]
-fn a_device_hears_what_is_free() {
+fn free_segments_are_discarded_on_a_device() {
     for is_device in [false, true] {
         run(async {
             let env = MemoryEnv::default();

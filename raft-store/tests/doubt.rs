@@ -1,4 +1,5 @@
-//! The last write lacks its payload, and nothing proves that it ever was whole: torn, or rotten since.
+//! The last write's payload is bad, and nothing proves that it was ever intact: it may be torn, or
+//! have rotted since.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -37,13 +38,13 @@ impl Opened {
 
     /// Opened once more, as after a crash.
     async fn again(self) -> Self {
-        // Long enough for a seal, which would prove all that is before it.
+        // Wait long enough for a seal, which would prove all earlier batches durable.
         self.env.sleep(Duration::from_millis(300)).await;
         Self::on(self.env.image(&path())).await
     }
 }
 
-/// A log of four writes; of the last one a block is not what was written, or can't be read.
+/// A log of four writes. One block of the last write is corrupt or unreadable.
 async fn with_doubt(unreadable: bool) -> Image {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
@@ -108,7 +109,7 @@ fn power_lost_while_the_pool_is_opened_leaves_the_doubt() {
     });
 }
 
-/// So many doubts that what opening writes of them takes several batches.
+/// So many entries are in doubt that opening needs several batches to record them.
 #[test]
 fn power_lost_while_the_pool_is_opened_leaves_every_doubt() {
     const REPLICAS: u64 = 200;
@@ -120,7 +121,7 @@ fn power_lost_while_the_pool_is_opened_leaves_every_doubt() {
         for id in 1..=REPLICAS {
             replicas.push(pool.create_replica(store::descriptor(id)).await.unwrap());
         }
-        // The first is written alone, the others wait for it and go together.
+        // The first write goes to disk alone; the others queue behind it and go together.
         let writes =
             replicas.iter().map(|one| append(one, vec![write(0, 0, blocks(1, one.id().0))]));
         join_all(writes).await.into_iter().for_each(|written| written.unwrap());
@@ -151,7 +152,7 @@ fn power_lost_while_the_pool_is_opened_leaves_every_doubt() {
 }
 
 #[test]
-fn what_nobody_has_is_void() {
+fn a_doubtful_entry_can_be_voided_and_replaced() {
     run(async {
         let opened = Opened::on(with_doubt(false).await).await;
         opened.machine.replica.void_from(log_id(1, LAST)).await.unwrap();
@@ -166,7 +167,7 @@ fn what_nobody_has_is_void() {
 }
 
 #[test]
-fn what_is_known_to_be_committed_is_damaged_and_not_in_doubt() {
+fn a_doubtful_entry_known_to_be_committed_counts_as_damaged() {
     run(async {
         let opened = Opened::on(with_doubt(false).await).await;
         let replica = &opened.machine.replica;

@@ -1,4 +1,4 @@
-//! Entries that a recovery forces into what is left of a group.
+//! Entries that a recovery forces into the log of a group's surviving replica.
 
 use crate::store::{self, append, blocks, write};
 use crate::support::pool::path;
@@ -9,7 +9,7 @@ use ballast_raft_store::types::{EntryPayload, log_id, term_of};
 use openraft::storage::RaftLogReader;
 
 #[test]
-fn a_suspect_goes_on_from_the_end_of_its_log() {
+fn forced_entries_continue_a_suspects_log() {
     run(async {
         let env = MemoryEnv::default();
         store::format(&env, &path()).await;
@@ -20,7 +20,7 @@ fn a_suspect_goes_on_from_the_end_of_its_log() {
         assert!(matches!(replica.health(), Health::Suspect { vote_lost: true, .. }));
         let end = replica.force(1, vec![EntryPayload::Blank, EntryPayload::Blank]).await.unwrap();
         let image = env.image(&path());
-        // As after a crash at once.
+        // Reopen as after an immediate crash.
         let env = MemoryEnv::with_image(&path(), image);
         let (pool, _) = store::open(&env, &path()).await.unwrap();
         let replica = pool.replica(ReplicaId(1)).unwrap();

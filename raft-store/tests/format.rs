@@ -1,4 +1,4 @@
-//! Making a pool: only where there is none and never was (guarantee **never-format-data**).
+//! Formatting never overwrites a pool or the remains of one (guarantee **never-format-data**).
 
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::{append, expectation, format, options, path, reopen};
@@ -28,7 +28,7 @@ fn a_pool_is_never_formatted_again() {
         let again = create(&env, &path(), options(Some(PoolGeometry::BYTES_MIN))).await;
         assert!(matches!(again, Err(FormatPoolError::Io(_))), "the file exists");
         let whole = env.image(&path());
-        // With either copy, with a damaged one, with the remains of one.
+        // Refused with both superblocks intact, with either one zeroed, and with both damaged.
         for damage in 0..4 {
             let mut image = whole.clone();
             match damage {
@@ -64,7 +64,7 @@ fn foreign_data_is_destroyed_only_on_demand() {
 }
 
 #[test]
-fn what_a_used_disk_holds_is_no_damaged_vote() {
+fn old_data_on_a_used_disk_is_not_taken_for_a_damaged_vote() {
     run(async {
         let mut image = Image::new(PoolGeometry::BYTES_MIN);
         image.set_block(256, &[7; 4096]);
@@ -91,7 +91,8 @@ fn a_format_cut_short_is_a_pool_or_can_be_repeated() {
                     Err(OpenStoreError::NotAPool) => {
                         assert!(create_on(&image, true).await.is_ok());
                     }
-                    // A torn first superblock: was never a pool, but who could tell.
+                    // A torn first superblock: this never was a pool, but it looks like a damaged
+                    // one.
                     Err(OpenStoreError::SuperblocksDamaged { .. }) => {}
                     Err(other) => panic!("{other}"),
                 }
@@ -138,7 +139,7 @@ fn an_inspection_changes_nothing() {
         let place = append(&streams, 1, 1, 3).place;
         streams.flush().await.unwrap();
         let writes = env.disk.borrow().writes.len();
-        // Beside the opener, too.
+        // Inspection works even while the pool is open.
         let inspected = inspect(&env, &path()).await.unwrap();
         assert_eq!((inspected.info.boot_counter, inspected.checkpoint), (1, 0));
         assert_eq!(inspected.replay.len(), 1);
@@ -147,7 +148,7 @@ fn an_inspection_changes_nothing() {
     });
 }
 
-/// A program that does not know a level refuses the pool, whichever copy it reads.
+/// A version that does not know the pool's feature level refuses it, whichever superblock it reads.
 #[test]
 fn the_level_of_a_pool_only_rises() {
     run(async {
@@ -192,7 +193,7 @@ fn boot_counters_only_grow() {
             append(&opened.streams, 1, boot, 1);
             opened.streams.flush().await.unwrap();
             image = env.image(&path());
-            // Whichever copy is lost.
+            // The counter must survive the loss of either superblock.
             image.rot(16 * (boot % 2), 70);
         }
     });

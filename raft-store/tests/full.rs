@@ -37,7 +37,7 @@ async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>
     (env, pool.clone(), Machine::new(pool, replica))
 }
 
-/// Whether leaders would send something.
+/// Whether the pool's space report lets leaders send writes.
 fn admits(pool: &Pool<MemoryEnv>) -> bool {
     let available = pool.space_report();
     available.credit > 0 && !available.full
@@ -64,8 +64,8 @@ async fn step(machine: &Machine<MemoryEnv>) {
     }
 }
 
-/// A view keeps what is overwritten: it may fill a pool. Once it is given up there is room again,
-/// although nothing is written any more that would make the keeper merge.
+/// A pinned view keeps overwritten blocks and so can fill a pool. Dropping it frees the space, even
+/// though no further write makes the keeper merge.
 #[test]
 fn a_view_that_filled_a_pool_gives_its_space_back() {
     run(async {
@@ -87,8 +87,8 @@ fn a_view_that_filled_a_pool_gives_its_space_back() {
     });
 }
 
-/// Nothing is cleaned around damage. Once that is mended it is, although nothing is written any more that
-/// would make the keeper merge.
+/// Damaged blocks keep their segments from being cleaned. Cleaning resumes after the repair, even
+/// though no further write makes the keeper merge.
 #[test]
 fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
     run(async {
@@ -119,7 +119,7 @@ fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
             index += 1;
             assert!(index < slots * 9, "damage is never in the way");
         }
-        // Who hears of it may fail to mend it: then it is told again.
+        // A repair may fail, so the cleaner reports the damage again.
         for _ in 0..2 {
             env.sleep(Duration::from_secs(CLEANER_STUCK_SECONDS + 2)).await;
             assert!(!machine.replica.take_unmoved().is_empty());
@@ -139,8 +139,8 @@ fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
     });
 }
 
-/// A pool is full when what lives fills it, not while the keeper has yet to pack what was written: writes of
-/// the largest size take a segment of a small pool each, and fill half of it.
+/// A pool is full when live data fills it, not while the keeper is behind with compacting. In a
+/// small pool, each write of the largest size takes a segment and fills only half of it.
 #[test]
 fn a_pool_whose_keeper_is_late_is_not_full() {
     run(async {
@@ -153,9 +153,9 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
             step(&machine).await;
             index += 1;
         }
-        // By now the keeper looks for what costs little, and finds nothing.
+        // Let the keeper look for segments that are cheap to clean; it finds none.
         env.sleep(Duration::from_secs(10)).await;
-        // Then all that leaders may send at once.
+        // Then use up all credit at once, as leaders may.
         let mut appending = Vec::new();
         while pool.space_report().credit > 0 {
             let mut next = Box::pin(put(index));
@@ -166,7 +166,7 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
         assert!(!pool.space_report().full, "full with room: {:?}", pool.stats());
         join_all(appending).await.into_iter().for_each(Result::unwrap);
         step(&machine).await;
-        // Who waits gets on, until what lives fills it.
+        // Waiting writes make progress until live data fills the pool.
         while !pool.space_report().full {
             put_in_time((&env, &pool, &machine), index, index * 256, 256).await;
             index += 1;
@@ -179,7 +179,8 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
 fn overwriting_for_ever_never_fills_a_pool() {
     run(async {
         let (env, pool, machine) = fresh().await;
-        // Nearly all that it takes, overwritten many times in an order that leaves holes everywhere.
+        // Overwrite nearly the whole capacity many times, in an order that leaves dead blocks
+        // everywhere.
         let slots = pool.space().capacity * 95 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;
         let mut newest = vec![None; slots as usize];
         for index in 0..slots * 16 {
@@ -205,7 +206,7 @@ fn overwriting_for_ever_never_fills_a_pool() {
     });
 }
 
-/// Writes as a leader does that is told the pool's room: waits for credit, at most for a while.
+/// Writes like a leader that follows the pool's space report: waits for credit, with a time limit.
 async fn put_in_time(
     (env, pool, machine): (&MemoryEnv, &Pool<MemoryEnv>, &Machine<MemoryEnv>),
     index: u64,
@@ -224,9 +225,9 @@ async fn put_in_time(
     step(machine).await;
 }
 
-/// Guarantee **nothing-lost-when-full**: a pool into which not one block more would fit, and some that leaders
-/// admitted before they heard so, takes overwrites of any size for ever. Each segment then has both, what
-/// lives and what is dead.
+/// Guarantee **nothing-lost-when-full**: a pool accepts overwrites of any size for ever, even when
+/// it is completely full and holds extra writes that leaders admitted before they knew. Every
+/// segment then holds both live and dead blocks.
 #[test]
 fn a_full_pool_takes_overwrites_for_ever() {
     for most in [1, 16, 256] {
@@ -241,7 +242,7 @@ fn a_full_pool_takes_overwrites_for_ever() {
             while !pool.space_report().full {
                 add(most).await;
             }
-            // What is on its way when the word comes that it is full.
+            // Writes already in flight when the leader learns that the pool is full.
             for _ in 0..256 / most {
                 add(most).await;
             }
@@ -270,8 +271,8 @@ fn a_full_pool_takes_overwrites_for_ever() {
     }
 }
 
-/// Ten families take turns in no order; each gives up its log only when it is asked to, once in a
-/// while. What they hold together is nearly what the pool takes, overwritten twenty times.
+/// Ten volumes write in random order, and each purges its log only occasionally, when the pool
+/// asks. Together they nearly fill the pool and overwrite it twenty times.
 #[test]
 fn several_groups_overwrite_for_ever_and_the_log_stays_bounded() {
     run(async {
@@ -291,7 +292,7 @@ fn several_groups_overwrite_for_ever_and_the_log_stays_bounded() {
         for step in 0..slots * 10 * 20 {
             let (state, number) = support::splitmix(random);
             random = state;
-            // Half of the writes go to one family: the others retain old entries.
+            // Half of the writes go to one volume, so the others retain old entries.
             let group_id = if number % 2 == 0 { 0 } else { (number >> 8) as usize % 10 };
             let (machine, slot) = (&machines[group_id], (number >> 32) % slots);
             let entry = write(next[group_id], slot * 16, blocks(count, number));
@@ -311,7 +312,8 @@ fn several_groups_overwrite_for_ever_and_the_log_stays_bounded() {
             assert!(!pool.space_report().full, "{stats:?}");
         }
         let stats = pool.stats();
-        // What came since it was last asked, and what no checkpoint covered then, is on top.
+        // Allow for entries written since the last purge, and those that no checkpoint covered
+        // then.
         let limit = stats.retention_limit + pool.budget().checkpoint_log + (4 << 20);
         assert!(retained < limit, "{retained} of {limit}");
         assert!(used < stats.space.total, "{used}");
@@ -321,7 +323,7 @@ fn several_groups_overwrite_for_ever_and_the_log_stays_bounded() {
 }
 
 #[test]
-fn what_was_proposed_is_never_refused() {
+fn a_full_pool_never_refuses_a_proposed_entry() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let mut index = 0;
@@ -330,7 +332,7 @@ fn what_was_proposed_is_never_refused() {
             index += 1;
         }
         assert!(pool.space_report().full, "{:?}", pool.stats());
-        // The pool is full. What others had been granted meanwhile still comes, and waits.
+        // The pool is full. Writes that were already granted credit still arrive, and wait.
         for _ in 0..100 {
             let entry = write(index, index * u64::from(BLOCKS), blocks(BLOCKS, index));
             let waiting = append(&machine.replica, vec![entry]);
@@ -347,7 +349,7 @@ fn what_was_proposed_is_never_refused() {
         }
         let written = index;
         assert!(pool.failure().borrow().is_none());
-        // Votes, a checkpoint and a trim get through; then there is room again.
+        // Votes, a checkpoint and a trim still succeed, and the trim frees space.
         machine.replica.log().save_vote(&Vote::new(9, 1)).await.unwrap();
         pool.checkpoint().await.unwrap();
         let kept = written * 3 / 4;
@@ -359,7 +361,7 @@ fn what_was_proposed_is_never_refused() {
         step(&machine).await;
         for _ in 0..100 {
             env.sleep(Duration::from_millis(100)).await;
-            // As the node does again and again.
+            // Apply and purge periodically, as the node does.
             step(&machine).await;
         }
         assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.stats());
@@ -384,7 +386,7 @@ fn dropping_a_replica_frees_its_space() {
         pool.quiesce_maps().await.unwrap();
         assert!(pool.space().live > 40 * u64::from(BLOCKS) * BLOCK_SIZE as u64);
         pool.drop_replica(ReplicaId(1)).await.unwrap();
-        // The keeper does it.
+        // The keeper frees the space in the background.
         env.sleep(Duration::from_secs(2)).await;
         assert!(pool.space().live < 64 << 10, "{:?}", pool.space());
         pool.checkpoint().await.unwrap();
@@ -393,8 +395,8 @@ fn dropping_a_replica_frees_its_space() {
     });
 }
 
-/// What a view shows is its replica's until it is given up, although the replica is dropped: space
-/// that was given back twice would be somebody else's the second time.
+/// A pinned view keeps its blocks allocated until it is released, even after its replica is
+/// dropped. Otherwise they would be freed twice, the second time under a new owner.
 #[test]
 fn a_view_keeps_the_space_of_its_dropped_replica() {
     run(async {
@@ -415,10 +417,10 @@ fn a_view_keeps_the_space_of_its_dropped_replica() {
     });
 }
 
-/// Entries that were read from a log wait for room in the maps; meanwhile their replica is dropped.
-/// Its log and its space are others' then, and so is the room: those who wait for it get it.
+/// A replica is dropped while entries read from its log wait for map memory. They must not be
+/// applied: its log, space and map memory are released, and other waiters get the memory.
 #[test]
-fn what_waits_for_space_is_not_applied_to_a_dropped_replica() {
+fn entries_waiting_for_map_memory_are_not_applied_to_a_dropped_replica() {
     run(async {
         let (env, pool, other) = fresh().await;
         let trim = |index| {
@@ -427,7 +429,7 @@ fn what_waits_for_space_is_not_applied_to_a_dropped_replica() {
         };
         for (id, end) in [
             (2, vec![write(2, 0, blocks(1, 2))]),
-            // Enough to leave no room, if they counted.
+            // These would use up the map memory if they were counted.
             (3, vec![trim(2), trim(3)]),
         ] {
             let replica = pool.create_replica(store::descriptor(id)).await.unwrap();
@@ -440,7 +442,7 @@ fn what_waits_for_space_is_not_applied_to_a_dropped_replica() {
             assert_eq!(replica.applied(), Some(log_id(1, 1)), "two trims leave no room");
             let mut waiting = pin!(other.replica.wait_for_map_memory());
             assert!(poll!(waiting.as_mut()).is_pending());
-            // It is gone before anything else runs: no map is merged.
+            // The replica is dropped before any other task runs, so no map is merged.
             pool.drop_replica(ReplicaId(id)).await.unwrap();
             let ended = async {
                 (applying.await, waiting.await, other.replica.wait_for_map_memory().await)
@@ -458,8 +460,8 @@ fn what_waits_for_space_is_not_applied_to_a_dropped_replica() {
     });
 }
 
-/// A map that can't be merged has all room there is. An install that changes no map, as those of the
-/// cluster group, waits for none of it.
+/// A map that can't be merged holds all map memory. An install that changes no map, such as the
+/// cluster group's, must not wait for that memory.
 #[test]
 fn an_install_without_changes_waits_for_no_space() {
     run(async {
@@ -473,7 +475,7 @@ fn an_install_without_changes_waits_for_no_space() {
             let Ok(batch) = Batch::decode(&image.block(block).into()) else { continue };
             let payload = (1..=u64::from(batch.fields.payload_blocks)).map(|nth| block + nth);
             for at in payload.filter(|_| batch.fields.stream == StreamId::Meta) {
-                // A head: docs/disk-format.md.
+                // A head page: see docs/disk-format.md.
                 if matches!(image.block(at)[4], 1 | 2) {
                     image.make_unreadable(at);
                 }
@@ -509,7 +511,7 @@ fn an_install_without_changes_waits_for_no_space() {
     });
 }
 
-/// Each start begins a segment, and a retained entry keeps all of its segment.
+/// Each start opens a new segment, and a retained entry keeps its whole segment allocated.
 #[test]
 fn a_short_log_from_many_starts_does_not_use_up_the_pool() {
     run(async {

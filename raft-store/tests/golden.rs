@@ -39,7 +39,7 @@ fn undump(text: &str) -> Vec<u8> {
     block
 }
 
-/// What is encoded now is what was encoded then; answers the golden block for decoding.
+/// Asserts that `block` matches the golden dump. Returns the golden block for decoding.
 fn golden(name: &str, text: &str, block: &[u8]) -> Bytes {
     let now = dump(block);
     assert!(now == text, "{name} has changed; it would now be\n{now}");
@@ -178,7 +178,7 @@ fn vote_slot_bytes() {
     assert_eq!(VoteSlot::decode(&block), Ok(slot));
 }
 
-/// Numbers on disk of streams and record kinds are never given to something else.
+/// The on-disk numbers of streams and record kinds are never reassigned.
 #[test]
 fn numbers() {
     let streams = StreamId::ALL.map(|stream| stream as u8);

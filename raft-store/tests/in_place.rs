@@ -1,5 +1,5 @@
-//! A difference that takes the place of what it replaces, because there is no room for both
-//! (docs/decisions/0004-resync-in-place.md).
+//! A resync in place: it replaces the replica's data as it goes, because there is no space for both
+//! old and new (docs/decisions/0004-resync-in-place.md).
 
 use std::rc::Rc;
 
@@ -43,7 +43,7 @@ impl Offer {
         follower
     }
 
-    /// Carries all of it and installs it.
+    /// Transfers the whole view to `follower` and installs it.
     async fn give(&self, follower: &Node) -> Result<(), ResyncError> {
         let resync = follower.replica().resync(self.base()).await?;
         self.put_holes(&resync).await?;
@@ -84,7 +84,7 @@ async fn is_partly_resynced(node: &Node) -> bool {
     mixed
 }
 
-/// Nothing that it freed is used, nothing is kept twice.
+/// Checks that no block in use was freed, and that none is stored twice.
 async fn check_space(node: &Node, content: &[u8]) {
     node.pool.quiesce_maps().await.unwrap();
     let mapped = content.chunks(BLOCK_SIZE).filter(|block| block.iter().any(|byte| *byte != 0));
@@ -94,7 +94,7 @@ async fn check_space(node: &Node, content: &[u8]) {
 }
 
 #[test]
-fn a_resync_in_place_brings_a_replica_up() {
+fn a_resync_in_place_catches_a_replica_up() {
     run(async {
         let offer = Offer::new().await;
         let follower = Offer::follower().await;
@@ -102,7 +102,8 @@ fn a_resync_in_place_brings_a_replica_up() {
         assert!(!is_partly_resynced(&follower).await, "nothing has changed yet");
         offer.put_holes(&resync).await.unwrap();
         assert!(is_partly_resynced(&follower).await);
-        // Nobody is brought up from what is of no single moment, whenever it is asked.
+        // A view pinned while partly resynced is inconsistent and never serves a resync, even
+        // later.
         let pin = follower.replica().pin();
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
         assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
@@ -129,7 +130,8 @@ fn a_resync_in_place_brings_a_replica_up() {
     });
 }
 
-/// The log alone completes it, too: a new leader may still have what the old one had purged.
+/// The log alone can complete the resync: a new leader may still have entries that the old one
+/// purged.
 #[test]
 fn the_log_completes_what_a_resync_began() {
     run(async {
@@ -156,8 +158,8 @@ fn the_log_completes_what_a_resync_began() {
     });
 }
 
-/// A crash at every write of an install in place: the replica is as before, mixed, or as the leader;
-/// another difference and the log complete it alike.
+/// Crashes at every write of a resync in place. The replica is then unchanged, partly resynced or
+/// equal to the leader, and either another resync or the log completes it.
 #[test]
 fn a_crash_in_the_middle_is_completed() {
     run(async {
@@ -166,7 +168,7 @@ fn a_crash_in_the_middle_is_completed() {
         for crash_at in 0..400 {
             let follower = Offer::follower().await;
             let old = follower.content().await;
-            // Some of it is in a checkpoint.
+            // In some runs, take a checkpoint first.
             if crash_at % 3 == 1 {
                 follower.pool.checkpoint().await.unwrap();
             }
@@ -185,7 +187,8 @@ fn a_crash_in_the_middle_is_completed() {
                     seen[0] += 1;
                     let entries = again.replica().applied().map_or(0, |id| id.index + 1);
                     assert!(entries <= 40);
-                    // Up to where it had applied: the rest of its log is not known to be committed.
+                    // Apply only as far as before: the rest of the log is not known to be
+                    // committed.
                     again.apply_upto(39).await;
                     assert_eq!(again.content().await, old, "crash at {crash_at}");
                 }
@@ -210,7 +213,7 @@ fn a_crash_in_the_middle_is_completed() {
     });
 }
 
-/// What was put by a try that did not end is not stored again.
+/// Blocks that an abandoned attempt has stored are not stored again.
 #[test]
 fn a_second_try_stores_only_what_is_missing() {
     run(async {
@@ -224,7 +227,7 @@ fn a_second_try_stores_only_what_is_missing() {
         let resync = follower.replica().resync(offer.base()).await.unwrap();
         let before = follower.pool.space().live;
         carry(&offer.pin, &resync).await;
-        // Marks of holes, and no block.
+        // The second attempt marks holes but stores no block.
         assert_eq!(follower.pool.space().live, before);
         assert!(before <= live + (64 << 10));
         let late = DiffRecord {
@@ -252,8 +255,8 @@ fn record(slot: u64, sequence: u64) -> DiffRecord {
     DiffRecord { branch: ROOT_BRANCH, start, count, sequence: Sequence(sequence), change }
 }
 
-/// A pool as full as writers may make it: every block of it replaced, and other blocks taken for those
-/// that were trimmed.
+/// On a pool as full as writers can make it, a resync replaces half of the blocks, trims the rest,
+/// and maps as many elsewhere.
 #[test]
 fn a_full_pool_takes_a_resync_in_place() {
     run(async {
@@ -273,7 +276,7 @@ fn a_full_pool_takes_a_resync_in_place() {
         assert!(!follower.replica().lacks_space_for_resync(), "in place there may be room");
         drop(aside);
 
-        // The second half is trimmed; as much is written behind the end.
+        // The second half is trimmed, and the same amount is written past the old end.
         let upto = Sequence(2 * slots + 1);
         let hole = DiffRecord {
             branch: ROOT_BRANCH,
@@ -302,7 +305,7 @@ fn a_full_pool_takes_a_resync_in_place() {
             assert_eq!(found, blocks(BLOCKS, slots + 2 + nth), "{nth}");
         }
 
-        // More than fits in any way is refused, is told, and can be given up.
+        // A resync that does not fit even in place is refused, is reported, and can be abandoned.
         let upto = Sequence(10 * slots);
         let resync = again.replica().resync(ResyncBase::InPlace(upto)).await.unwrap();
         let mut refused = Ok(());

@@ -1,6 +1,6 @@
-//! Replicas through crashes, against a model: completed writes are there, what is applied is what the
-//! log says, no checkpoint is ahead of the log, and nothing that lives is ever freed (free segments
-//! are overwritten with garbage by the test).
+//! Checks replicas against a model across crashes: completed writes survive, the applied state
+//! matches the log, no checkpoint is ahead of the log, and live data is never freed (the test
+//! overwrites free segments with garbage).
 
 #![allow(clippy::await_holding_refcell_ref, reason = "what is awaited under it never waits")]
 
@@ -55,13 +55,13 @@ impl Life {
         Self { env, base, pool, machines, models, term: 1, written: 0, cleaned: 0 }
     }
 
-    /// Crashes, opens what is left, compares it with the models, and goes on.
+    /// Crashes, reopens the pool, checks it against the models, and returns the next life.
     async fn next(self, random: &mut Random) -> Self {
         let Self { env, base, pool, machines, models, term, written, cleaned } = self;
         let events = env.disk.borrow().events.len();
         let mode = random.pick(&IN_FLIGHT);
         let image = crash(&base, &env, events, mode, random);
-        // What the dead process still hears does not count.
+        // Ignore acknowledgements that still reach the crashed process.
         models.iter().for_each(|model| model.borrow_mut().life += 1);
         let stats = pool.stats();
         let written = written + stats.log_bytes_written;
@@ -83,7 +83,7 @@ impl Life {
         Self { env, base, pool, machines, models, term, written, cleaned }
     }
 
-    /// Some of everything.
+    /// Performs one random operation.
     async fn step(&mut self, random: &mut Random) {
         let nth = random.below(REPLICAS) as usize;
         match random.below(100) {
@@ -139,7 +139,7 @@ impl Life {
         assert_eq!(*machine.state.borrow(), model.state(model.applied.len()));
     }
 
-    /// A new leader voids what was not committed.
+    /// A new leader truncates uncommitted entries.
     async fn truncate(&mut self, nth: usize, random: &mut Random) {
         let mut model = self.models[nth].borrow_mut();
         let applied = model.applied.len() as u64;
@@ -183,7 +183,7 @@ impl Life {
         if self.models[nth].borrow().log.purged >= Some(target) {
             return;
         }
-        // As the consensus library does: only what a checkpoint has.
+        // Like the consensus library, purge only entries that a checkpoint covers.
         self.pool.checkpoint().await.unwrap();
         self.poison();
         self.models[nth].borrow_mut().perform(Op::Purge(target));
@@ -193,12 +193,12 @@ impl Life {
     fn checkpoint(&self) {
         let pool = self.pool.clone();
         self.env.spawn(async move {
-            // A crash of the test ends it.
+            // The test's next crash may make the checkpoint fail.
             let _crashed = pool.checkpoint().await;
         });
     }
 
-    /// What is read is what was applied.
+    /// Checks that a read returns the applied data.
     async fn look(&mut self, nth: usize, random: &mut Random) {
         self.poison();
         let start = random.below(VOLUME - 32);
@@ -211,7 +211,7 @@ impl Life {
         assert!(found == expected, "replica {} differs in {start}+32", nth + 1);
     }
 
-    /// Overwrites free segments: whoever still reads them will notice.
+    /// Overwrites free segments with garbage, to expose any read of them.
     fn poison(&self) {
         let segments = self.pool.segments();
         let geometry = segments.geometry();

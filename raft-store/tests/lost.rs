@@ -1,5 +1,5 @@
-//! Damaged pages of an extent map: what they mapped is refused, nothing else, and comes back from a peer
-//! while the log goes on.
+//! Damaged pages of an extent map: only reads of the blocks they mapped are refused, and a peer
+//! restores those blocks while the log keeps advancing.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -20,7 +20,7 @@ use futures_util::FutureExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 use tokio::task::coop::unconstrained;
 
-/// Three pages of the map, and of one leaf.
+/// Spans three map pages, all in one leaf.
 const BLOCKS: u64 = 700;
 
 const SEEDS: u64 = 60;
@@ -49,7 +49,7 @@ impl Node {
         node
     }
 
-    /// Merges all changes. Each damaged page that is met takes what it mapped with it.
+    /// Merges all changes. Each damaged page that the merge hits loses the blocks it mapped.
     async fn merge(&self) {
         while self.pool.quiesce_maps().await.is_err() {}
     }
@@ -68,7 +68,7 @@ impl Node {
     }
 }
 
-/// A whole replica and one with a damaged disk that follows it, some entries behind.
+/// An intact replica, and one with a damaged disk that follows it some entries behind.
 struct Pair {
     random: Random,
     whole: Node,
@@ -80,7 +80,7 @@ struct Pair {
 }
 
 impl Pair {
-    /// The whole one goes on, the other hears of some of that.
+    /// The intact replica applies new entries; the damaged one receives some of its backlog.
     async fn go_on(&mut self, most: u64) {
         for _ in 0..self.random.below(most + 1) {
             let start = self.random.below(BLOCKS - 40);
@@ -103,7 +103,7 @@ impl Pair {
         }
     }
 
-    /// The damaged one is killed, and finds some pages of maps rotten when it is back.
+    /// Kills the damaged replica and restarts it with up to `rotten` corrupt map pages.
     async fn crash(&mut self, rotten: u64) {
         let mut image = self.damaged.env.image(&path());
         let mut pages = Vec::new();
@@ -120,7 +120,7 @@ impl Pair {
         self.damaged = Node::open(image).await;
     }
 
-    /// Whatever the damaged one says is right; answers how much it refuses.
+    /// Checks that the damaged replica returns no wrong data. Returns how many blocks it refuses.
     async fn compare(&self) -> u64 {
         let mut refused = 0;
         let (whole, damaged) = (&self.whole.machine, &self.damaged.machine);
@@ -138,7 +138,7 @@ impl Pair {
         refused
     }
 
-    /// One view of the whole one is pulled, or part of it.
+    /// Pulls the lost blocks, or some of them, from one view of the intact replica.
     async fn refill(&mut self) {
         let replica = self.damaged.machine.replica.clone();
         let resync = replica.resync(ResyncBase::Lost).await.unwrap();
@@ -152,7 +152,7 @@ impl Pair {
             self.go_on(3).await;
             if let Err(error) = resync.put(page.records).await {
                 assert!(matches!(error, ResyncError::Read(ReadError::MapLost(_))), "{error}");
-                // It found another damaged page.
+                // The resync hit another damaged page.
                 return;
             }
             if !resync.found(page.next.unwrap_or(u64::MAX)) {
@@ -169,9 +169,10 @@ impl Pair {
 }
 
 impl Pair {
-    /// Nothing stays taken but what is referred to: as much as on the whole one, but for map pages.
+    /// Checks that a sweep frees all leaked blocks: live space then matches the intact replica's,
+    /// apart from map pages.
     async fn sweep(&mut self, seed: u64) {
-        // What is appended to can't be swept: the segments of then are left behind.
+        // Open segments can't be swept, so write enough to close them.
         for _ in 0..12 {
             let entry = write(self.index, 0, blocks(40, self.index));
             self.index += 1;
@@ -193,7 +194,7 @@ impl Pair {
     }
 }
 
-/// Answers how many blocks were freed that nobody knew of any more.
+/// Returns how many leaked blocks the sweep freed.
 async fn story(seed: u64, seen: &mut [u64; 3]) -> u64 {
     let (whole, damaged) = (Node::fresh().await, Node::fresh().await);
     let mut pair =
@@ -234,7 +235,7 @@ async fn story(seed: u64, seen: &mut [u64; 3]) -> u64 {
 }
 
 #[test]
-fn what_a_map_has_lost_comes_back_while_the_log_goes_on() {
+fn lost_blocks_are_restored_while_the_log_advances() {
     let (mut seen, mut freed) = ([0; 3], 0);
     for seed in 0..SEEDS {
         freed += run(story(seed, &mut seen));
@@ -243,7 +244,7 @@ fn what_a_map_has_lost_comes_back_while_the_log_goes_on() {
     assert!(freed > 1000, "{freed}");
 }
 
-/// More than a segment of payload, of which only a lost map knew.
+/// A pool with more than a segment of payload that only a lost map referred to.
 async fn without_map() -> Image {
     let node = Node::fresh().await;
     for index in 0..20 {
@@ -280,7 +281,7 @@ fn a_sweep_that_could_not_read_a_header_is_not_the_last() {
                 image.make_unreadable(header);
             }
             let node = Node::open(image).await;
-            // The segment that was open is left behind.
+            // Write enough to close the open segment.
             for index in 20..40 {
                 node.take(vec![write(index, 0, blocks(35, index))]).await;
             }
@@ -300,11 +301,11 @@ fn an_apply_that_waits_for_space_is_woken_when_a_sweep_merges() {
         let node = Node::open(without_map().await).await;
         let replica = &node.machine.replica;
         assert!(replica.has_leaked());
-        // Each takes more than half of the room for changes.
+        // Each trim takes more than half of the budget for unmerged changes.
         let trims = vec![trim(20, 0, BLOCKS), trim(21, 0, BLOCKS)];
         append(replica, trims.clone()).await.unwrap();
 
-        // Behind its checkpoint a sweep needs no other task.
+        // Once its checkpoint is done, a sweep needs no other task.
         let mut sweep = pin!(unconstrained(replica.sweep()));
         assert!(sweep.as_mut().now_or_never().is_none());
         node.env.sleep(Duration::from_millis(2_500)).await;

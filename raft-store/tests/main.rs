@@ -1,6 +1,6 @@
-//! Pools, logs and replicas on disks of memory that crash, rot and fill, and on real files.
+//! Pools, logs and replicas on in-memory disks that crash, rot and fill up, and on real files.
 //!
-//! One program: each further one would build and link all that is tested again.
+//! A single test binary, because each additional one would compile and link the tested code again.
 
 mod cleaner;
 mod crash;

@@ -1,6 +1,6 @@
-//! Replicas under load on a real file, recorded: votes, entries, maps, checkpoints and the cleaner
-//! write at the same time. Whatever prefix of the record a power loss leaves, with what was in flight
-//! lost, whole, cut or torn, the pool opens with all that had been acknowledged (hazard 35).
+//! Records replicas under load on a real file, with votes, entries, maps, checkpoints and the
+//! cleaner writing concurrently. After a power loss at any point, with writes in flight lost,
+//! whole, cut or torn, the pool must open with everything that was acknowledged (hazard 35).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real file")]
 #![allow(clippy::await_holding_refcell_ref, reason = "what is awaited under it never waits")]
 
@@ -31,14 +31,14 @@ use openraft::type_config::TypeConfigExt;
 
 const REPLICAS: u64 = 3;
 
-/// More than the pool's size is written in so many, so that segments are cleaned.
+/// Enough steps to write more than the pool's size, so that segments are cleaned.
 const STEPS: usize = 9_000;
 
-/// How many moments of the record lose power; other ones each time, because the disk is real. More
-/// would take minutes; `tests/real_file.rs` has a shorter run with every moment of it.
+/// Number of points at which power is lost. They differ between runs, because the disk is real.
+/// More would take minutes; `raft-store/tests/real_file.rs` checks every point of a shorter run.
 const PREFIXES: usize = 100;
 
-/// What the run asked for and what it was answered, of one replica.
+/// A request to one replica, or its acknowledgement.
 #[derive(Clone)]
 enum Note {
     Asked(Op),
@@ -48,7 +48,7 @@ enum Note {
     Applied(Entry),
 }
 
-/// Notes of each replica, with the events that there were before.
+/// (disk events so far, replica index, note).
 type Notes = Rc<RefCell<Vec<(usize, usize, Note)>>>;
 
 struct Run<E: Env> {
@@ -125,7 +125,7 @@ impl<E: Env> Run<E> {
         }
     }
 
-    /// A new leader voids what was not committed.
+    /// A new leader truncates uncommitted entries.
     async fn truncate(&mut self, nth: usize, random: &mut Random) {
         let (applied, next) =
             (self.models[nth].applied.len() as u64, self.models[nth].log.next_index());
@@ -161,7 +161,7 @@ impl<E: Env> Run<E> {
         if self.models[nth].log.purged >= Some(target) {
             return;
         }
-        // As the consensus library does: only what a checkpoint has.
+        // Like the consensus library, purge only entries that a checkpoint covers.
         self.pool.checkpoint().await.unwrap();
         self.ask(nth, Op::Purge(target));
         self.machines[nth].replica.log().purge(target).await.unwrap();
@@ -178,7 +178,7 @@ impl<E: Env> Run<E> {
 struct Record {
     log: Log,
     notes: Vec<(usize, usize, Note)>,
-    /// Events until all replicas were made.
+    /// Number of events by the time all replicas were created.
     made: usize,
 }
 
@@ -202,7 +202,7 @@ fn record() -> Record {
     record.unwrap()
 }
 
-/// The record, gone through from its start.
+/// Replays the recording from its start.
 struct Replay<'a> {
     record: &'a Record,
     notes: std::iter::Peekable<std::slice::Iter<'a, (usize, usize, Note)>>,
@@ -225,7 +225,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// Goes on until so many events have happened.
+    /// Advances the replay until `events` events have happened.
     fn go_on(&mut self, events: usize) {
         for event in &self.record.log.events()[self.events..events] {
             match event {
@@ -256,7 +256,7 @@ impl<'a> Replay<'a> {
         }
     }
 
-    /// A power loss now.
+    /// Checks recovery from a power loss at the current point.
     async fn check(&self, mode: InFlight, random: &mut Random) {
         let (events, all) = (self.events, self.record.log.events().len());
         let what = format!("{events} of {all} events, what was in flight {mode:?}");

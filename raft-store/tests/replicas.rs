@@ -67,7 +67,7 @@ fn what_was_appended_is_applied_and_read() {
         let allocation = replica.allocation(ballast_raft_store::map::ROOT_BRANCH, range(0, 20));
         assert_eq!(allocation.await.unwrap(), [(false, 12), (true, 2), (false, 6)]);
 
-        // Replayed from the log alone, then from a checkpoint and the log behind it.
+        // Recover from the log alone, then from a checkpoint and the log after it.
         let digest = *machine.state.borrow();
         let (pool2, machine2) = crash(&env).await;
         assert_eq!(machine2.replica.applied(), None);

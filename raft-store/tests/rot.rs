@@ -1,4 +1,4 @@
-//! What a replica does about a disk that does not keep what it was given.
+//! How a replica handles a disk that corrupts or loses data.
 
 use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::pool::path;
@@ -83,7 +83,7 @@ fn a_rotten_block_is_named_and_repaired() {
 }
 
 #[test]
-fn a_rotten_entry_answers_nothing_until_it_is_repaired() {
+fn a_rotten_entry_is_withheld_until_it_is_repaired() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let entries = (0..5).map(|index| write(index, index * 10, blocks(2, index))).collect();
@@ -93,7 +93,7 @@ fn a_rotten_entry_answers_nothing_until_it_is_repaired() {
         let rotten = blocks(2, 2).slice(BLOCK_SIZE..);
         image.rot(image.place_of(&rotten), 9);
         drop((pool, machine));
-        // The scan finds it, or a reader does after a checkpoint.
+        // The scan at open finds the damage or, after a checkpoint, a reader does.
         for checkpointed in [false, true] {
             if checkpointed {
                 let (env, pool, report, _) = open(image).await;
@@ -142,7 +142,7 @@ fn a_lost_batch_makes_a_suspect() {
         image.rot(header, 200);
         let (env, pool, report, machine) = open(image).await;
         assert_eq!(report.suspects, [ReplicaId(1)]);
-        // Entry 3 can be read, and says up to where it had acknowledged.
+        // Entry 3 is readable and shows how far the replica had acknowledged.
         let end = Some(log_id(1, 3));
         let suspect = Health::Suspect { vote_lost: false, term: 4, end };
         assert_eq!(machine.replica.health(), suspect);
@@ -155,11 +155,11 @@ fn a_lost_batch_makes_a_suspect() {
         let (durable, commit) = (Some(log_id(1, 1)), log_id(5, 3));
         let behind = machine.replica.clear_suspect(5, commit);
         assert_eq!(behind, Err(ClearSuspectError::Behind { durable, commit }));
-        // What a new leader knows to be committed may be less than what this replica acknowledged.
+        // A new leader's commit index may be below what this replica acknowledged.
         let commit = log_id(1, 1);
         let early = machine.replica.clear_suspect(5, commit);
         assert_eq!(early, Err(ClearSuspectError::OldCommit { term: 5, commit }));
-        // It stays one over checkpoints and openings, until it is brought up.
+        // The replica stays suspect across checkpoints and restarts until it has caught up.
         pool.checkpoint().await.unwrap();
         assert_eq!(pool.stats().suspects, 1);
         let (env2, pool2, _, machine2) = open(env.image(&path())).await;
@@ -178,10 +178,10 @@ fn of_term(term: u64, index: u64, block: u64, data: Bytes) -> Entry {
     Entry { log_id: log_id(term, index), ..write(index, block, data) }
 }
 
-/// What a leader of a newer term took out of the log is lost with what it put there instead. What
-/// comes behind must neither be put after it, nor make it committed.
+/// A newer leader's truncation is lost together with the replacement entry. Later records must
+/// neither be appended to the stale entry nor commit it.
 #[test]
-fn what_was_replaced_is_not_committed_by_what_replaced_it() {
+fn a_lost_truncation_does_not_commit_the_stale_entry() {
     run(async {
         let (env, _pool, machine) = fresh().await;
         append(&machine.replica, vec![write(0, 0, blocks(1, 10))]).await.unwrap();
@@ -204,7 +204,7 @@ fn what_was_replaced_is_not_committed_by_what_replaced_it() {
         let mut log = machine.replica.log();
         assert_eq!(log.read_committed().await.unwrap(), Some(log_id(1, 0)));
         assert_eq!(log.get_log_state().await.unwrap().last_log_id, Some(log_id(1, 2)));
-        // The leader brings it up, and it is good again: nothing of that may be left out later.
+        // The leader catches the replica up. Later restarts must keep all of these entries.
         log.truncate_after(Some(log_id(1, 1))).await.unwrap();
         for (index, data) in [(2, 22), (3, 23), (4, 24)] {
             let entry = of_term(3, index, index, blocks(1, data));
@@ -222,9 +222,9 @@ fn what_was_replaced_is_not_committed_by_what_replaced_it() {
     });
 }
 
-/// The same without anything replaced: the log goes on behind what it kept, under another leader.
+/// The same without a truncation: another leader continues the log after the surviving entries.
 #[test]
-fn what_comes_after_an_opening_with_a_hole_is_kept() {
+fn entries_appended_after_opening_with_a_lost_batch_are_kept() {
     run(async {
         let (env, _pool, machine) = fresh().await;
         for index in 0..4 {
@@ -244,10 +244,10 @@ fn what_comes_after_an_opening_with_a_hole_is_kept() {
     });
 }
 
-/// A path that flaps: one opening can't read a batch, cuts the log there and says so; the next one can
-/// read it again. Its log is short of what was acknowledged, and nothing on the disk is damaged.
+/// A flapping disk path: one open can't read a batch, and records that it cut the log there. The
+/// next open finds no damage, but the log still lacks acknowledged entries.
 #[test]
-fn what_one_opening_could_not_read_is_suspect_to_the_next() {
+fn a_replica_stays_suspect_when_its_lost_batch_is_readable_again() {
     run(async {
         let (env, _pool, machine) = fresh().await;
         for index in 0..4 {
@@ -280,8 +280,8 @@ fn what_one_opening_could_not_read_is_suspect_to_the_next() {
     });
 }
 
-/// What a suspect acknowledged last is known from what can be read behind the hole; where the hole is
-/// the end, nothing tells how much it had.
+/// Records after the lost batch show what a suspect acknowledged last. If the lost batch was the
+/// last one, the end of its log is unknown.
 #[test]
 fn a_suspect_votes_only_for_logs_that_have_what_it_acknowledged() {
     run(async {
@@ -291,7 +291,7 @@ fn a_suspect_votes_only_for_logs_that_have_what_it_acknowledged() {
                 let entry = write(index, index, blocks(1, index));
                 append(&machine.replica, vec![entry]).await.unwrap();
             }
-            // An idle stream is sealed: its last write was durable.
+            // An idle stream is sealed, which proves that its last write was durable.
             env.sleep(std::time::Duration::from_millis(300)).await;
             let mut image = env.image(&path());
             image.rot(image.place_of(&blocks(1, lost)) - 1, 200);
@@ -310,10 +310,10 @@ fn a_suspect_votes_only_for_logs_that_have_what_it_acknowledged() {
     });
 }
 
-/// A long control entry lies beside the log as a write's data does, and can rot there. A checkpoint has the rest of
-/// it: the others on the pool have nothing to do with it.
+/// A long control entry is stored as payload, like a write's data, and can rot there. A checkpoint
+/// holds the rest of the entry, so the pool's other replicas are unaffected.
 #[test]
-fn a_damaged_control_entry_is_its_replicas_matter() {
+fn a_damaged_control_entry_affects_only_its_replica() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let other = pool.create_replica(store::descriptor(2)).await.unwrap();
@@ -353,7 +353,7 @@ fn a_damaged_control_entry_is_its_replicas_matter() {
     });
 }
 
-/// A log of so many writes, of which the headers from the fourth on can't be read. All were durable.
+/// A log of `writes` durable writes, with damaged batch headers from the fourth on.
 async fn without_end(writes: u64) -> Image {
     let (env, _pool, machine) = fresh().await;
     for index in 0..writes {
@@ -368,10 +368,10 @@ async fn without_end(writes: u64) -> Image {
     image
 }
 
-/// The end of a log is lost, and its next leader has sent a part of it again before a checkpoint: those records
-/// bear the numbers of the lost ones.
+/// The end of a log is lost, and the next leader resends part of it before a checkpoint. The new
+/// records reuse the numbers of the lost ones.
 #[test]
-fn a_log_without_its_end_is_not_whole_to_the_next_opening() {
+fn a_partly_resent_log_end_leaves_the_replica_suspect_after_a_restart() {
     run(async {
         let (env, _pool, report, machine) = open(without_end(6).await).await;
         assert_eq!(report.suspects, [ReplicaId(1)]);
@@ -380,7 +380,7 @@ fn a_log_without_its_end_is_not_whole_to_the_next_opening() {
         let (env, _pool, report, machine) = open(env.image(&path())).await;
         assert_eq!(report.suspects, [ReplicaId(1)]);
         assert!(!machine.replica.may_vote_for(Some(log_id(1, 4))));
-        // An entry of that leader's own: it had all that counts.
+        // An entry of the new leader's own term: that leader had every entry that matters.
         append(&machine.replica, vec![of_term(2, 4, 0, blocks(1, 9))]).await.unwrap();
         let (_, _, _, again) = open(env.image(&path())).await;
         for replica in [&machine.replica, &again.replica] {
@@ -390,8 +390,8 @@ fn a_log_without_its_end_is_not_whole_to_the_next_opening() {
     });
 }
 
-/// Its leader has told a suspect where the log ends; then power fails before a checkpoint has left behind what
-/// opening finds lost.
+/// A suspect learns from its leader where the log ends. Then power fails before a checkpoint has
+/// moved recovery past the lost batch.
 #[test]
 fn an_end_that_a_suspect_has_learnt_outlives_a_power_loss() {
     run(async {
@@ -401,7 +401,7 @@ fn an_end_that_a_suspect_has_learnt_outlives_a_power_loss() {
         assert!(machine.replica.learn_end(1, log_id(1, 5)).await.unwrap());
         let (env, _pool, _, again) = open(env.image(&path())).await;
         assert_eq!(again.replica.health(), suspect(Some(log_id(1, 5))));
-        // What it acknowledged since its leader looked up the end of its log counts as well, and may be lost.
+        // Entries acknowledged after the leader looked up its log's end count too, and may be lost.
         append(&again.replica, vec![of_term(2, 3, 0, blocks(1, 9))]).await.unwrap();
         assert!(again.replica.learn_end(2, log_id(1, 5)).await.unwrap());
         let mut image = env.image(&path());
@@ -412,9 +412,9 @@ fn an_end_that_a_suspect_has_learnt_outlives_a_power_loss() {
     });
 }
 
-/// A disk that loses confirmed writes leaves a log that looks whole. Only the leader knows better.
+/// A disk that drops confirmed writes leaves a log that looks intact. Only the leader can tell.
 #[test]
-fn who_is_told_that_it_has_forgotten_is_suspect_until_it_is_brought_up() {
+fn a_replica_that_forgot_acknowledged_entries_is_suspect_until_it_catches_up() {
     run(async {
         let (env, _pool, machine) = fresh().await;
         let mut log = machine.replica.log();
@@ -432,7 +432,8 @@ fn who_is_told_that_it_has_forgotten_is_suspect_until_it_is_brought_up() {
         env.sleep(std::time::Duration::from_millis(300)).await;
         let (_, _, report, machine) = open(env.image(&path())).await;
         assert_eq!(report.suspects, []);
-        // It voted in term 4 before it acknowledged anything there: that is lost, too.
+        // The replica must have voted in term 4 before it acknowledged in it: that vote is lost
+        // too.
         machine.replica.suspect_of_forgetting(4, log_id(3, 2)).await.unwrap();
         let lost = Health::Suspect { vote_lost: true, term: 4, end: None };
         assert_eq!(machine.replica.health(), lost);
@@ -440,7 +441,7 @@ fn who_is_told_that_it_has_forgotten_is_suspect_until_it_is_brought_up() {
 }
 
 #[test]
-fn a_lost_vote_is_never_made_good() {
+fn a_suspect_that_lost_its_vote_is_never_cleared() {
     run(async {
         let (env, _pool, machine) = fresh().await;
         let mut log = machine.replica.log();
@@ -450,7 +451,7 @@ fn a_lost_vote_is_never_made_good() {
         let mut image = env.image(&path());
         let vote_batch = image.place_of(&blocks(1, 9)) + 1;
         assert!(Batch::decode(&image.block(vote_batch).into()).is_ok());
-        // With one of its places left, the vote is known.
+        // The vote is still known while one of its two copies survives.
         image.rot(vote_batch, 200);
         let (_, _, _, machine) = open(image.clone()).await;
         let end = Some(log_id(1, 1));
@@ -465,7 +466,7 @@ fn a_lost_vote_is_never_made_good() {
     });
 }
 
-/// A disk that two machines have: the lock of one holds nobody off on the other.
+/// Two machines share a disk: a lock on one does not exclude a process on the other.
 #[test]
 fn a_pool_that_another_process_opened_stops() {
     run(async {
@@ -574,7 +575,7 @@ fn a_purge_never_outruns_the_checkpoint() {
         append(&machine.replica, entries).await.unwrap();
         apply(&machine).await;
         let retained = machine.replica.retained_bytes();
-        // Nothing is covered, so nothing is proposed; who asks all the same gets a checkpoint first.
+        // No checkpoint covers the log, so there is no target. Purging anyway checkpoints first.
         assert_eq!(machine.replica.purge_target(retained / 2), None);
         machine.replica.log().purge(log_id(1, 4)).await.unwrap();
         assert!(machine.replica.retained_bytes() <= retained / 2);

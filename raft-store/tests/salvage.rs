@@ -1,4 +1,4 @@
-//! What is left of a damaged pool can be read out, and the pool stays as it is.
+//! Salvage reads what is left of a damaged pool without changing it.
 
 use std::rc::Rc;
 
@@ -14,7 +14,8 @@ use ballast_raft_store::survey::{Kind, survey};
 use bytes::Bytes;
 use openraft::storage::RaftLogReader;
 
-/// A pool whose checkpoint has two writes, and whose log has one more that changes one block of the first.
+/// A pool whose checkpoint has two writes, and whose log has one more that changes one block of the
+/// first.
 async fn written(merged: bool) -> Image {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
@@ -69,7 +70,8 @@ async fn salvaged(image: Image) -> Vec<Vec<Salvaged>> {
     ranges
 }
 
-/// Count, the bytes (empty: a hole) unless they are lost, and whether something is said to be wrong.
+/// For each part: block count, bytes (empty for a hole, `None` if lost), and whether it reports a
+/// problem.
 fn seen(parts: &[Salvaged]) -> Vec<(u32, Option<Bytes>, bool)> {
     let one = |part: &Salvaged| {
         let content = part.content.as_ref().map(|content| match content {
@@ -82,7 +84,7 @@ fn seen(parts: &[Salvaged]) -> Vec<(u32, Option<Bytes>, bool)> {
 }
 
 #[test]
-fn a_whole_pool_gives_everything() {
+fn an_intact_pool_is_salvaged_in_full() {
     run(async {
         for merged in [false, true] {
             let ranges = salvaged(written(merged).await).await;
@@ -104,7 +106,7 @@ fn a_whole_pool_gives_everything() {
 }
 
 #[test]
-fn without_its_directory_a_map_gives_what_came_later() {
+fn without_the_directory_only_writes_after_the_checkpoint_are_salvaged() {
     run(async {
         let ranges = salvaged(without_root_pages(written(true).await).await).await;
         let first = [(1, None, true), (1, Some(blocks(1, 3)), false), (254, None, true)];
@@ -113,7 +115,7 @@ fn without_its_directory_a_map_gives_what_came_later() {
     });
 }
 
-/// The changes that no page has yet are lost: nothing tells which blocks they were of.
+/// The unmerged changes are lost, and it is unknown which blocks they affected.
 #[test]
 fn without_its_changes_a_map_says_that_blocks_may_be_older() {
     run(async {

@@ -1,4 +1,4 @@
-//! Reading what nobody asks for: what counts as damage, and for whom it waits.
+//! Scrubbing: what counts as damage, and how a scrub yields to host I/O.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use openraft::storage::RaftLogReader;
 
 const PATIENCE: Duration = Duration::from_secs(1);
 
-/// A pool whose replica has applied one write of six blocks, read by nobody since it was opened.
+/// A freshly reopened pool whose replica has applied one write of six blocks, not read since.
 async fn unread(latency_ms: u64) -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
@@ -76,7 +76,7 @@ fn a_read_that_fails_once_is_no_damage() {
 }
 
 #[test]
-fn it_waits_for_hosts_and_not_for_ever() {
+fn a_scrub_yields_to_host_io_for_a_limited_time() {
     run(async {
         let (env, _pool, machine) = unread(200).await;
         let took = async |patience| {

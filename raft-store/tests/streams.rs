@@ -170,7 +170,7 @@ fn a_full_pool_keeps_its_reserves_in_order() {
             streams.flush().await.unwrap();
             assert_eq!(streams.segments().free_for(class), 0);
         }
-        // One such entry per segment of 2 MiB; one segment stays bespoken for the hot stream.
+        // One such entry per segment of 2 MiB; one segment stays reserved for the hot stream.
         assert_eq!(appended, [21, 2, 2, 4, 2]);
         drop(streams);
         let again = MemoryEnv::with_image(&path(), env.image(&path()));
@@ -194,7 +194,7 @@ fn vote_slots_keep_the_last_vote() {
                 Bytes::from(vec![op as u8; 48]),
             )
         };
-        // The first is asked for, then nobody waits for it any more.
+        // Start the first vote's write, then drop its future.
         tokio::select! {
             biased;
             _ = vote(1) => unreachable!("takes a disk write"),

@@ -1,4 +1,4 @@
-//! Bringing a replica to a peer's state: by difference and from nothing, through crashes.
+//! Resyncing a replica from a peer, by delta and in full, across crashes.
 
 use std::time::Duration;
 
@@ -17,21 +17,21 @@ use futures_util::poll;
 use openraft::storage::RaftLogStorage;
 
 #[test]
-fn a_resync_brings_a_replica_up() {
+fn a_resync_catches_a_replica_up() {
     run(async {
         let (leader, follower) = (Node::new().await, Node::new().await);
         let before = history(0, 40);
         leader.take(&before).await;
         follower.take(&before).await;
         leader.take(&history(40, 30)).await;
-        // Entries that the leader does not have any more: they are voided by the install.
+        // Entries that the leader no longer has; the install discards them.
         append(follower.replica(), history(40, 5)).await.unwrap();
         let resync = follower.replica().resync(ResyncBase::Applied).await.unwrap();
         let other = follower.replica().resync(ResyncBase::Applied).await;
         assert!(matches!(other, Err(ResyncError::Running(ReplicaId(1)))));
         let pin = leader.replica().pin();
         let state = leader.install_state();
-        // The view does not move with the leader.
+        // The pinned view stays fixed while the leader applies more entries.
         let expected = leader.content().await;
         leader.take(&history(70, 10)).await;
         let carried = carry(&pin, &resync).await;
@@ -48,7 +48,7 @@ fn a_resync_brings_a_replica_up() {
         assert_eq!(follower.content().await, leader.content().await);
         assert_eq!(follower.replica().restored().applied, Some(state.applied));
 
-        // From the install record, and from a checkpoint behind it.
+        // Recover from the install record, then from a checkpoint after it.
         for _ in 0..2 {
             let image = follower.env.image(&path());
             let again = Node::on(image).await;
@@ -70,7 +70,7 @@ fn an_install_is_all_or_nothing() {
         let state = leader.install_state();
         let expected = leader.content().await;
         let pin = leader.replica().pin();
-        // One that a record can hold, and one that none can.
+        // Test a state that fits into a record and one that does not.
         let long = Bytes::from([&state.state[..], &vec![7; 2 * TRANSFER_BYTES_MAX]].concat());
         let long = InstallState { state: long, ..state.clone() };
         let cases =
@@ -145,10 +145,10 @@ fn a_resync_that_is_dropped_leaves_nothing() {
     });
 }
 
-/// The log entries that an install throws away hold the payload of what was applied from them: where
-/// the difference brings nothing new, it is still the volume's data.
+/// An install discards log entries whose payload the map still refers to. Where the resync brings
+/// nothing newer, that payload is still the volume's data.
 #[test]
-fn what_a_resync_leaves_as_it_is_stays_live() {
+fn blocks_that_a_resync_does_not_change_stay_live() {
     run(async {
         let (leader, follower) = (Node::new().await, Node::new().await);
         let before = history(0, 40);
@@ -171,8 +171,8 @@ fn what_a_resync_leaves_as_it_is_stays_live() {
     });
 }
 
-/// More changes than maps may have unmerged: while a pool is opened nobody merges, and nobody may wait
-/// for that.
+/// The install has more changes than maps may hold unmerged. No merge runs while a pool is being
+/// opened, so opening must not wait for one.
 #[test]
 fn a_pool_opens_in_the_middle_of_a_large_install() {
     run(async {
@@ -206,10 +206,10 @@ fn a_pool_opens_in_the_middle_of_a_large_install() {
     });
 }
 
-/// While the changes of an install move into the map, the cleaner moves blocks of them, and a checkpoint
-/// frees where they were. After a crash the map must not get those places again.
+/// While an install's changes move into the map, the cleaner relocates some of their blocks and a
+/// checkpoint frees the old places. After a crash, the map must not point to those places again.
 #[test]
-fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
+fn cleaner_moves_during_an_install_survive_a_crash() {
     run(async {
         const RANGE: u32 = 256;
         const RANGES: u64 = 6;
@@ -237,8 +237,8 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
         let state = InstallState { applied, sequence, state, ..node.install_state() };
         let mut install = std::pin::pin!(resync.install(state));
         let mut trims = trims.into_iter();
-        // All maps of a pool share their room: as long as another one takes it, the install waits with what
-        // has moved.
+        // All maps of a pool share one memory budget. While another map uses it up, the install
+        // stalls partway.
         loop {
             trims.by_ref().take(3).for_each(|entry| _ = busy.apply_one(entry));
             assert!(poll!(&mut install).is_pending(), "nothing has waited");
@@ -256,7 +256,7 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
         let machine = Machine::new(pool.clone(), pool.replica(ReplicaId(1)).unwrap());
         let again = Node { env, pool, machine };
         assert!(!again.replica().is_draining());
-        // What was freed is used again.
+        // Reuse the freed space.
         for index in 51..400 {
             again.take(&[write(index, index % 40 * 9, blocks(9, index))]).await;
             again.pool.checkpoint().await.unwrap();
@@ -268,8 +268,8 @@ fn what_the_cleaner_moves_during_an_install_stays_where_it_is() {
     });
 }
 
-/// Each of the two maps has exactly half of the replica's unmerged bytes. A keeper that merges each down to half
-/// of the sum never ends, and never yields.
+/// Each of the two maps has exactly half of the replica's unmerged bytes. A keeper that merges each
+/// down to half of the sum never ends, and never yields.
 #[test]
 fn a_map_and_a_resync_with_equal_changes_are_merged() {
     run(async {

@@ -14,7 +14,7 @@ pub async fn all<E: Env>(env: &E) {
     random(env);
 }
 
-/// The clock never goes back, and a sleep takes at least its duration of it.
+/// The clock never goes back, and a sleep lasts at least its duration by that clock.
 pub async fn monotonic<E: Env>(env: &E) {
     let mut last = env.now();
     for millis in [0, 1, 5, 20] {
@@ -28,7 +28,7 @@ pub async fn monotonic<E: Env>(env: &E) {
     assert!(env.wall_ms() > 0, "the wall clock shows a time after 1970");
 }
 
-/// Sleeps end in the order of their ends, not of their starts.
+/// Sleeps wake in the order of their deadlines, not in the order they started.
 pub async fn sleep_order<E: Env>(env: &E) {
     let woken = Rc::new(RefCell::new(Vec::new()));
     let sleeps = [60_u64, 20, 40, 0].map(|millis| {
@@ -42,7 +42,7 @@ pub async fn sleep_order<E: Env>(env: &E) {
     assert_eq!(*woken.borrow(), [0, 20, 40, 60], "sleeps ended out of order");
 }
 
-/// Numbers differ.
+/// Random numbers and ids do not repeat.
 pub fn random<E: Env>(env: &E) {
     let numbers: std::collections::BTreeSet<u64> = (0..100).map(|_| env.random_u64()).collect();
     assert_eq!(numbers.len(), 100, "100 random numbers of 64 bits repeat");

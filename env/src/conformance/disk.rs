@@ -50,7 +50,7 @@ async fn read(file: &impl File, offset: u64, blocks: usize) -> AlignedBuf {
     buffer
 }
 
-/// What was written is read, now and by the next opener; a new file reads as zeroes.
+/// Written data reads back after the file is reopened; a new file reads as zeroes.
 pub async fn round_trip<E: Env>(env: &E, path: &Path) {
     let file = create(env, path, 8).await;
     assert_eq!(file.size(), 8 * BLOCK);
@@ -122,7 +122,7 @@ pub async fn create_new<E: Env>(env: &E, path: &Path) {
     assert_eq!(*read(&file, 0, 2).await, *pattern(6, 2), "its contents stay");
 }
 
-/// A reader gets in beside the owner, sees its writes, and can't write.
+/// A read-only open succeeds while the owner holds the file, sees its writes, and can't write.
 pub async fn read_only<E: Env>(env: &E, path: &Path) {
     let owner = create(env, path, 2).await;
     let reader = env.open(path, OpenMode::ReadOnly).await.expect("open beside the owner");
@@ -135,7 +135,8 @@ pub async fn read_only<E: Env>(env: &E, path: &Path) {
     assert_eq!(*read(&reader, 0, 1).await, *pattern(7, 1));
 }
 
-/// A reader that locks gets in when no owner is there, keeps them out, and can't write.
+/// A locking reader can open the file only while no owner holds it, locks owners out, and can't
+/// write.
 pub async fn read_locked<E: Env>(env: &E, path: &Path) {
     let owner = create(env, path, 2).await;
     owner.write_at(0, vec![pattern(7, 1).freeze()]).await.expect("write");
@@ -152,7 +153,7 @@ pub async fn read_locked<E: Env>(env: &E, path: &Path) {
     env.open(path, OpenMode::Exclusive).await.expect("unlocked by the drop");
 }
 
-/// Past the end nothing is read or written, and the buffer comes back.
+/// I/O past the end fails and changes nothing. A failed read returns its buffer.
 pub async fn bounds<E: Env>(env: &E, path: &Path) {
     let file = create(env, path, 4).await;
     for offset in [3 * BLOCK, 4 * BLOCK, 1 << 50] {
@@ -170,7 +171,7 @@ pub async fn bounds<E: Env>(env: &E, path: &Path) {
     assert!(read(&file, 0, 4).await.iter().all(|&byte| byte == 0), "nothing was written");
 }
 
-/// Many writes and reads at once, more than any queue of a device or of a ring is deep.
+/// More concurrent writes and reads than any device queue or ring holds.
 pub async fn concurrent<E: Env>(env: &E, path: &Path) {
     const WRITES: u64 = 1000;
     let file = Rc::new(create(env, path, 2 * WRITES).await);
@@ -210,7 +211,7 @@ pub async fn dropped<E: Env>(env: &E, path: &Path) {
     let file = loop {
         match env.open(path, OpenMode::Exclusive).await {
             Ok(file) => break file,
-            // Some are still on their way and hold the file open.
+            // Some operations are still in flight and hold the file open.
             Err(error) if error.kind() == ErrorKind::WouldBlock => {
                 env.sleep(std::time::Duration::from_millis(1)).await;
             }
@@ -224,7 +225,7 @@ pub async fn dropped<E: Env>(env: &E, path: &Path) {
     }
 }
 
-/// What is discarded reads as zeroes or as before; its neighbours stay; it can be written again.
+/// A discarded range reads as zeroes or as before and can be rewritten. Its neighbours are intact.
 pub async fn discard<E: Env>(env: &E, path: &Path) {
     let file = create(env, path, 16).await;
     let before = pattern(10, 16);

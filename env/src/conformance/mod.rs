@@ -1,7 +1,7 @@
-//! What every [`Env`] must do: the contracts of the traits as checks that any implementation runs.
+//! The contracts of the [`Env`] traits, as checks that every implementation runs.
 //!
-//! Owns the checks only. Each panics with the contract that was broken; each leaves only files in
-//! the folder it was given. [`all`] runs every one.
+//! Owns only the checks. A failing check panics and names the broken contract. Checks leave nothing
+//! behind but files in the folder they were given. [`all`] runs every check.
 
 pub mod clock;
 pub mod disk;
@@ -13,8 +13,8 @@ use std::path::Path;
 use crate::Env;
 use crate::network::Address;
 
-/// Every check. `folder` exists and is empty; `address` is one to listen on (TCP, port 0), and the
-/// same environment can connect to it.
+/// Runs every check. `folder` must exist and be empty. `env` must be able to listen on `address`
+/// (TCP, port 0) and connect to it.
 pub async fn all<E: Env>(env: &E, folder: &Path, address: &Address) {
     clock::all(env).await;
     spawn::all(env).await;

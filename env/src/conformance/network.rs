@@ -7,7 +7,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use crate::Env;
 use crate::network::{Address, Listener};
 
-/// Every check of connections. `address` is one to listen on; with TCP, port 0.
+/// Runs every connection check, listening on `address` (port 0 for TCP).
 pub async fn all<E: Env>(env: &E, address: &Address) {
     order(env, address).await;
     both_directions(env, address).await;
@@ -28,7 +28,7 @@ async fn pair<E: Env>(env: &E, address: &Address) -> (E::Stream, E::Stream) {
     (connected.expect("connect"), stream)
 }
 
-/// Bytes arrive all, once and in order, whatever the sizes of the writes; also vectored ones.
+/// All bytes arrive once and in order, for plain and vectored writes of any size.
 pub async fn order<E: Env>(env: &E, address: &Address) {
     let (mut sender, mut receiver) = pair(env, address).await;
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();
@@ -54,7 +54,7 @@ pub async fn order<E: Env>(env: &E, address: &Address) {
     assert!(received == expected, "the bytes arrived changed");
 }
 
-/// Both ends talk at once; a request gets its answer while more is under way.
+/// Both ends send on one connection: each request is echoed back.
 pub async fn both_directions<E: Env>(env: &E, address: &Address) {
     let (mut client, mut server) = pair(env, address).await;
     let _detached = env.spawn(async move {
@@ -71,7 +71,7 @@ pub async fn both_directions<E: Env>(env: &E, address: &Address) {
     }
 }
 
-/// A dropped stream is the end for the other side, after the bytes sent before.
+/// When a stream is dropped, the peer reads the bytes sent so far, then EOF.
 pub async fn closed<E: Env>(env: &E, address: &Address) {
     let (mut sender, mut receiver) = pair(env, address).await;
     sender.write_all(b"last words").await.expect("write");
@@ -80,7 +80,7 @@ pub async fn closed<E: Env>(env: &E, address: &Address) {
     receiver.read_to_end(&mut received).await.expect("read");
     assert_eq!(received, b"last words");
     let error = loop {
-        // The first may still be taken: the other side's refusal is not known yet.
+        // The first writes may succeed: the peer's reset has not arrived yet.
         if let Err(error) = receiver.write_all(&[0; 100_000]).await {
             break error;
         }
@@ -89,7 +89,7 @@ pub async fn closed<E: Env>(env: &E, address: &Address) {
     assert!(kinds.contains(&error.kind()), "writing to a closed stream: {error}");
 }
 
-/// After `shutdown` the other direction works on.
+/// After `shutdown`, the other direction still works.
 pub async fn half_closed<E: Env>(env: &E, address: &Address) {
     let (mut asker, mut answerer) = pair(env, address).await;
     asker.write_all(b"ask").await.expect("write");
@@ -104,8 +104,8 @@ pub async fn half_closed<E: Env>(env: &E, address: &Address) {
     assert_eq!(answer, b"answer");
 }
 
-/// A connection that is detached and adopted again and again, while bytes are under way in both
-/// directions, loses none and adds none.
+/// Detaching and adopting a connection repeatedly, with bytes in flight both ways, neither loses
+/// nor adds any.
 pub async fn handed_on<E: Env>(env: &E, address: &Address) {
     let (client, mut server) = pair(env, address).await;
     let bytes: Vec<u8> = (0..2_000_000_u32).map(|index| (index % 251) as u8).collect();
@@ -138,8 +138,8 @@ pub async fn handed_on<E: Env>(env: &E, address: &Address) {
     assert!(answers.await.expect("all was read") == bytes, "the answers arrived changed");
 }
 
-/// An end sent to a connection before it was detached is still there after; the other direction
-/// works on. A detached connection that is dropped is the end for the other side.
+/// An EOF sent before a connection is detached is still read after it is adopted, and the other
+/// direction still works. Dropping a detached connection sends EOF to the peer.
 pub async fn handed_on_when_closed<E: Env>(env: &E, address: &Address) {
     let (mut asker, mut answerer) = pair(env, address).await;
     asker.write_all(b"ask").await.expect("write");
@@ -156,7 +156,7 @@ pub async fn handed_on_when_closed<E: Env>(env: &E, address: &Address) {
     assert_eq!(answer, b"answer");
 }
 
-/// Where nobody listens any more, a connect is refused.
+/// Connecting to a closed listener's address is refused.
 pub async fn refused<E: Env>(env: &E, address: &Address) {
     let listener = env.listen(address).await.expect("listen");
     let place = listener.address();
@@ -165,8 +165,8 @@ pub async fn refused<E: Env>(env: &E, address: &Address) {
     assert_eq!(error.kind(), ErrorKind::ConnectionRefused);
 }
 
-/// Two listeners on port 0 get ports of their own; one that is taken is refused; one that was
-/// given back can be had again.
+/// Two listeners on port 0 get different ports. A port in use is refused, and a released port can
+/// be bound again.
 pub async fn ports<E: Env>(env: &E, address: &Address) {
     let Address::Tcp(_) = address else { return };
     let first = env.listen(address).await.expect("listen");

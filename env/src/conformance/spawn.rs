@@ -15,7 +15,7 @@ pub async fn all<E: Env>(env: &E) {
     aborted(env).await;
 }
 
-/// A task whose handle is dropped runs on.
+/// A task keeps running after its handle is dropped.
 pub async fn detached<E: Env>(env: &E) {
     let (sender, receiver) = oneshot::channel();
     let pause = env.sleep(Duration::from_millis(2));
@@ -26,7 +26,7 @@ pub async fn detached<E: Env>(env: &E) {
     assert_eq!(receiver.await, Ok(7), "a detached task ended early");
 }
 
-/// Dropping an [`OwnedTask`] ends its task: what it owns is dropped, it never runs on.
+/// Dropping an [`OwnedTask`] aborts the task: its state is dropped and it never resumes.
 pub async fn aborted<E: Env>(env: &E) {
     let went_on = Rc::new(Cell::new(false));
     let (held, ended) = oneshot::channel::<()>();

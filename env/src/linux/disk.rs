@@ -1,7 +1,7 @@
 //! Files and disks over the shard's ring. Write path: step 5 (append).
 //!
-//! Owns the checks of what callers pass and the choice of the system call. Never splits, merges or
-//! orders writes beyond what one `write_at` asks for.
+//! Owns argument checks and the choice of system call. Never splits, merges or orders writes beyond
+//! what one `write_at` asks for.
 
 use std::future::Future;
 use std::io;
@@ -93,9 +93,9 @@ impl File for LinuxFile {
         self.handle.kind() == Kind::Device
     }
 
-    /// On a device, BLKDISCARD. On a regular file, a hole: the file system gets the space back,
-    /// so a later write there allocates anew (it may find the file system full, and it waits for
-    /// the journal).
+    /// Issues BLKDISCARD on a device and punches a hole in a regular file. The file system reclaims
+    /// a hole, so a later write there must allocate again: it waits for the journal and may find
+    /// the file system full.
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = io::Result<()>> + 'static {
         let (ring, handle) = (self.ring.clone(), self.handle.clone());
         async move {
@@ -109,7 +109,7 @@ impl File for LinuxFile {
                 Kind::Regular => ring.run(Operation::punch(handle, offset, length)).await.0,
             };
             match result {
-                // Best effort: some devices and file systems can't.
+                // Best effort: some devices and file systems don't support discards.
                 Err(error) if error.raw_os_error() == Some(libc::EOPNOTSUPP) => Ok(()),
                 other => other,
             }
@@ -139,7 +139,7 @@ fn invalid(problem: &'static str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidInput, problem)
 }
 
-/// Runs a blocking call on a helper thread; it goes on when the future is dropped.
+/// Runs a blocking call on a helper thread. Dropping the future does not cancel the call.
 async fn blocking<T: Send + 'static>(
     call: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> io::Result<T> {

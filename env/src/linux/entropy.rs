@@ -9,8 +9,8 @@ impl Entropy for LinuxEnv {
         loop {
             // SAFETY: `bytes` is valid for the write of its length.
             let got = unsafe { libc::getrandom(bytes.as_mut_ptr().cast(), bytes.len(), 0) };
-            // Up to 256 bytes come whole, or not at all when a signal interrupts the wait for the
-            // kernel's pool early in the boot.
+            // A request of up to 256 bytes is never cut short. It fails only when a signal
+            // interrupts the wait for the kernel's entropy pool during early boot.
             if got == bytes.len() as isize {
                 return u64::from_le_bytes(bytes);
             }

@@ -1,8 +1,8 @@
-//! Group flush: one fdatasync for all writes of a file that were waiting for it. Write path: step 5.
+//! Group flush: one fdatasync for all waiting writes of a file. Write path: step 5.
 //!
-//! Owns which writes are waiting, and for which flush. Used where RWF_DSYNC is slow (see
-//! [`SyncBy`]). A write that is alone has its flush chained to it by the ring and comes here only if
-//! that is put off. A write is durable when a flush that began after it was complete has succeeded.
+//! Tracks which writes wait for which flush. Used where RWF_DSYNC is slow (see [`SyncBy`]). The
+//! ring chains a flush directly to a lone write, which comes here only if that flush must be
+//! retried. A write is durable once a flush that started after the write completed has succeeded.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -16,18 +16,19 @@ use super::open::Handle;
 /// How writes of regular files are made durable (devices always use the flag).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SyncBy {
-    /// What suits the disk: `Flush` on one that has a volatile cache and no FUA, else `Flag`.
+    /// Chosen per disk: `Flush` if it has a volatile cache and no FUA, else `Flag`.
     #[default]
     Disk,
-    /// RWF_DSYNC. Without FUA the kernel then ends the write on a worker bound to the CPU of the
-    /// disk's interrupt, and each write waits for its time slice when that CPU is busy.
+    /// RWF_DSYNC. Without FUA, the kernel completes the write on a worker bound to the CPU that
+    /// handles the disk's interrupt. When that CPU is busy, each write waits for the worker to be
+    /// scheduled.
     Flag,
     /// A write without the flag, then fdatasync, shared by the writes that wait at that time.
     Flush,
 }
 
-/// The flushes of all files of a ring. A flush takes the place of at least one write in the
-/// ring's queues, so there are never more of both than permits.
+/// The flushes of all files of a ring. A flush replaces at least one write in the ring's queues, so
+/// flushes and writes together never outnumber the permits.
 #[derive(Default)]
 pub(super) struct Flushes {
     files: Vec<Option<File>>,
@@ -35,9 +36,9 @@ pub(super) struct Flushes {
 
 struct File {
     handle: Arc<Handle>,
-    /// Slots of the writes that the flush in flight makes durable; none: no flush in flight.
+    /// Slots of the writes that the flush in flight makes durable; empty if no flush is in flight.
     running: Vec<usize>,
-    /// Slots of the writes that were complete after it began.
+    /// Slots of the writes that completed after that flush started.
     waiting: Vec<usize>,
     put_off: u32,
 }
@@ -48,13 +49,13 @@ impl File {
     }
 }
 
-/// A flush of a file.
+/// The submission entry that flushes a file.
 pub(super) fn entry(handle: &Handle) -> squeue::Entry {
     let fd = types::Fd(handle.as_raw_fd());
     opcode::Fsync::new(fd).flags(types::FsyncFlags::DATASYNC).build()
 }
 
-/// Whether the kernel wants to be asked again.
+/// Whether the result asks for a retry.
 pub(super) fn is_put_off(result: i32) -> bool {
     matches!(-result, libc::EINTR | libc::EAGAIN)
 }
@@ -63,7 +64,7 @@ pub(super) fn is_put_off(result: i32) -> bool {
 pub(super) enum Flushed {
     /// Submit this again.
     Again(squeue::Entry),
-    /// These writes have ended; with this error number, if any.
+    /// The writes in these slots are finished, with this errno if the flush failed.
     Ended(Vec<usize>, Option<i32>),
 }
 
@@ -83,7 +84,7 @@ impl Flushes {
         }
     }
 
-    /// A flush to start, with its number.
+    /// Returns the next flush to submit, with its number.
     pub(super) fn next(&mut self) -> Option<(usize, squeue::Entry)> {
         self.files.iter_mut().enumerate().find_map(|(number, place)| {
             let file = place.as_mut()?;
@@ -95,7 +96,7 @@ impl Flushes {
         })
     }
 
-    /// Takes the completion of a flush into account.
+    /// Handles the completion of a flush.
     pub(super) fn complete(&mut self, number: usize, result: i32) -> Flushed {
         let place = &mut self.files[number];
         let file = place.as_mut().expect("a flush in flight keeps its file");
@@ -107,8 +108,8 @@ impl Flushes {
         let mut ended = std::mem::take(&mut file.running);
         let failed = (result < 0).then_some(-result);
         if failed.is_some() {
-            // The disk may have dropped what these wrote, too: a later flush that succeeds would
-            // prove nothing for them.
+            // The disk may have dropped the waiting writes too, so a later successful flush would
+            // prove nothing about them.
             ended.append(&mut file.waiting);
         }
         if file.waiting.is_empty() {
@@ -118,7 +119,7 @@ impl Flushes {
     }
 }
 
-/// The result of one of the writes that a flush ended.
+/// The result of a write, given the errno of its flush.
 pub(super) fn result(failed: Option<i32>) -> io::Result<()> {
     failed.map_or(Ok(()), |number| Err(io::Error::from_raw_os_error(number)))
 }

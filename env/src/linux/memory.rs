@@ -1,11 +1,11 @@
-//! How the C library's allocator keeps memory.
+//! Settings of the C library's allocator.
 //!
-//! Owns its settings, nothing else. A storage node gives back and takes again the same memory all
-//! the time: handed to the kernel meanwhile, every page of it costs a fault and a clearing. That
-//! was a tenth of the CPU of a 4 KiB write.
+//! A storage node constantly frees and reallocates the same memory. If the allocator returns it to
+//! the kernel in between, every page must be faulted in and zeroed again, which costs a tenth of
+//! the CPU time of a 4 KiB write.
 
-/// Free memory at the top of the heap that is kept from the kernel, in bytes: more than buffers
-/// and caches go up and down under load.
+/// Free bytes at the top of the heap that are not returned to the kernel: more than buffers and
+/// caches fluctuate under load.
 #[cfg(target_env = "gnu")]
 const KEPT_BYTES: libc::c_int = 64 << 20;
 
@@ -13,15 +13,14 @@ const KEPT_BYTES: libc::c_int = 64 << 20;
 #[cfg(target_env = "gnu")]
 const STEP_BYTES: libc::c_int = 4 << 20;
 
-/// Allocations from this size on, in bytes, have pages of their own: beyond the largest buffer
-/// that is pooled.
+/// Allocations of at least this many bytes get their own mapping. Larger than any pooled buffer.
 #[cfg(target_env = "gnu")]
 const OWN_PAGES_BYTES: libc::c_int = 4 << 20;
 
-/// Tells the allocator to keep memory for the next use. Call it once, before there are threads.
+/// Makes the allocator keep freed memory for reuse. Call it once, before any thread is spawned.
 ///
-/// One heap for all threads: the shard's thread does nearly all allocations, and only the first
-/// heap grows and shrinks in place. With another C library than glibc this does nothing.
+/// All threads share one heap: the shard's thread does nearly all allocations, and only the first
+/// heap grows and shrinks in place. Does nothing unless the C library is glibc.
 pub fn keep_memory() {
     #[cfg(target_env = "gnu")]
     for (parameter, value) in [
@@ -30,7 +29,7 @@ pub fn keep_memory() {
         (libc::M_TOP_PAD, STEP_BYTES),
         (libc::M_MMAP_THRESHOLD, OWN_PAGES_BYTES),
     ] {
-        // SAFETY: two numbers; the allocator refuses (0) what it does not know.
+        // SAFETY: both arguments are integers; `mallopt` returns 0 for a parameter that it rejects.
         let accepted = unsafe { libc::mallopt(parameter, value) };
         debug_assert_eq!(accepted, 1, "glibc has had these parameters since 2.10");
     }

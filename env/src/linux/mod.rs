@@ -46,11 +46,11 @@ pub struct LinuxEnv {
 impl Planted for LinuxEnv {}
 
 impl LinuxEnv {
-    /// The outside world of the calling thread, which must run a current-thread tokio runtime
-    /// that can spawn local tasks. [`LinuxShard::run`] does all of that.
+    /// Creates the environment of the calling thread, which must run a current-thread tokio runtime
+    /// that can spawn local tasks. [`LinuxShard::run`] sets all of that up.
     ///
     /// # Errors
-    /// When the kernel gives no `io_uring`: `Unsupported` (older than 5.15) or `PermissionDenied`
+    /// When `io_uring` is unavailable: `Unsupported` (kernel older than 5.15) or `PermissionDenied`
     /// (a seccomp profile, or the sysctl `kernel.io_uring_disabled`).
     ///
     /// # Panics
@@ -59,21 +59,22 @@ impl LinuxEnv {
         Ok(Self { ring: Ring::start()?, sync_by: SyncBy::Disk })
     }
 
-    /// The same environment, but files that it opens are made durable this way.
+    /// Sets how writes are made durable in files that the returned environment opens.
     pub fn sync_by(self, sync_by: SyncBy) -> Self {
         Self { sync_by, ..self }
     }
 }
 
-/// A shard: the calling thread, turned over to one runtime.
+/// A shard: the calling thread, dedicated to one runtime.
 pub struct LinuxShard;
 
 impl LinuxShard {
-    /// Runs `main` and all that it spawns on the calling thread until `main` ends; what still
-    /// runs then is dropped at its await, after the kernel has finished its disk operations.
+    /// Runs `main` and the tasks it spawns on the calling thread until `main` returns. Then drops
+    /// the remaining tasks at their await points and waits for the kernel to finish their disk
+    /// operations.
     ///
     /// # Errors
-    /// When the runtime or the ring can't be had.
+    /// When the runtime or the ring can't be created.
     pub fn run<F, Fut>(main: F) -> io::Result<Fut::Output>
     where
         F: FnOnce(LinuxEnv) -> Fut,

@@ -74,7 +74,7 @@ impl Network for LinuxEnv {
     }
 }
 
-/// Listens at `path`; a socket there that nobody listens on any more is replaced.
+/// Listens at `path`, replacing a stale socket file that has no listener.
 async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
     let first = UnixListener::bind(path);
     let Err(error) = first else { return first };
@@ -123,8 +123,8 @@ const _: () = {
     is_send::<LinuxDetached>();
 };
 
-/// Makes the kernel probe an idle connection, and give up one that acknowledges nothing. Its own
-/// defaults are two hours for an idle one and a quarter of an hour for one that is not.
+/// Makes the kernel probe an idle connection and drop it when the peer acknowledges nothing. The
+/// kernel's defaults are two hours for an idle connection and 15 minutes for a busy one.
 fn fail_when_silent(stream: &TcpStream) -> io::Result<()> {
     const PROBE_SECONDS: u32 = 5;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
@@ -135,7 +135,7 @@ fn fail_when_silent(stream: &TcpStream) -> io::Result<()> {
     Ok(())
 }
 
-/// Calls the same method of the stream inside.
+/// Forwards a call to the inner stream.
 macro_rules! inner {
     ($self:ident, $stream:ident => $call:expr) => {
         match $self.get_mut() {
@@ -208,7 +208,7 @@ impl Listener for LinuxListener {
             LinuxListener::Tcp(listener) => loop {
                 match listener.accept().await {
                     Ok((stream, peer)) => return Ok((LinuxStream::tcp(stream)?, peer.to_string())),
-                    // That one went away before its turn; the next may be there.
+                    // The client left before it was accepted. Try the next connection.
                     Err(error) if error.kind() == io::ErrorKind::ConnectionAborted => {}
                     Err(error) => return Err(error),
                 }

@@ -1,6 +1,6 @@
 //! Opening files and devices: direct I/O, the lock, the size.
 //!
-//! Owns the file descriptor and its lock. Blocks: runs on a helper thread.
+//! Owns the file descriptor and its lock. These calls block, so they run on a helper thread.
 
 use std::ffi::CString;
 use std::fs::{File, OpenOptions};
@@ -19,11 +19,11 @@ use thiserror::Error;
 use super::flush::SyncBy;
 use crate::disk::OpenMode;
 
-/// Why a file was not opened; inside an [`io::Error`] of the kind that
+/// Why a file was not opened. Wrapped in an [`io::Error`] of the kind that
 /// [`Disk::open`](crate::disk::Disk::open) promises.
 #[derive(Debug, Error)]
 pub enum OpenError {
-    /// Another open holds its lock.
+    /// Another opener holds the file's lock.
     #[error("{0}: in use by another process or another pool of this one; stop that first")]
     Locked(PathBuf),
     /// A device that is mounted or claimed.
@@ -44,7 +44,7 @@ pub enum OpenError {
         path: PathBuf,
         /// Its size, in bytes.
         size: u64,
-        /// What the file system says.
+        /// The file system's error.
         source: io::Error,
     },
     /// A system call failed.
@@ -71,7 +71,8 @@ impl From<OpenError> for io::Error {
     }
 }
 
-/// An open file descriptor. Unlocked, then closed, when dropped: operations hold a reference.
+/// An open file descriptor, unlocked and then closed when dropped. Operations in flight hold a
+/// reference to it.
 pub(super) struct Handle {
     descriptor: Descriptor,
     kind: Kind,
@@ -80,8 +81,8 @@ pub(super) struct Handle {
 }
 
 enum Descriptor {
-    /// Unlocks explicitly when dropped: the kernel may hold on to the open file a little longer
-    /// than its last completion, and the lock with it.
+    /// Unlocks explicitly when dropped: the kernel may keep the file open, and so locked, for a
+    /// moment after the last completion.
     Locked(Flock<File>),
     ReadLocked(Flock<File>),
     ReadOnly(File),
@@ -169,7 +170,8 @@ pub(super) fn open(path: &Path, mode: OpenMode, sync_by: SyncBy) -> io::Result<H
     };
     let file = lock(path, file, FlockArg::LockExclusiveNonblock)?;
     create(path, &file, size).inspect_err(|_| {
-        // Nobody can have used it: the lock is ours. A second error says no more than the first.
+        // We hold the lock, so no one else has used the file. An error from removing it would add
+        // nothing to the first one.
         drop(std::fs::remove_file(path));
     })?;
     let flushes = flushes(&file, sync_by);
@@ -214,13 +216,13 @@ fn flushes(file: &File, sync_by: SyncBy) -> bool {
     }
 }
 
-/// Whether the disk under a file system has a volatile cache and can't write around it (FUA), as
-/// far as sysfs tells.
+/// Whether, according to sysfs, the disk under a file system has a volatile cache and no FUA to
+/// bypass it.
 fn needs_flush(device: u64) -> bool {
     let (major, minor) = (libc::major(device), libc::minor(device));
     let own = format!("/sys/dev/block/{major}:{minor}");
     let attribute = |name: &str| {
-        // A partition has no queue of its own, its disk above it has.
+        // A partition has no queue directory; use that of its parent disk.
         std::fs::read_to_string(format!("{own}/queue/{name}"))
             .or_else(|_| std::fs::read_to_string(format!("{own}/../queue/{name}")))
     };
@@ -228,9 +230,9 @@ fn needs_flush(device: u64) -> bool {
     volatile && attribute("fua").is_ok_and(|text| text.trim() == "0")
 }
 
-/// How often a lock that another holds is asked for again, and how long to wait in between: a process
-/// that was killed holds its files until the kernel has ended what its ring had in flight, which is
-/// after the process is gone.
+/// How often to try a contended lock, and how long to pause between tries. A killed process holds
+/// its files until the kernel has finished the operations in its ring, which is after the process
+/// has exited.
 const LOCK_TRIES: u32 = 100;
 const LOCK_PAUSE: std::time::Duration = std::time::Duration::from_millis(20);
 
@@ -250,8 +252,8 @@ fn lock(path: &Path, mut file: File, how: FlockArg) -> Result<Flock<File>, OpenE
     })
 }
 
-/// Allocates the space, and makes file and name survive a power loss. The extents are *unwritten*
-/// then: the first write of each is followed by a commit of the file system's journal.
+/// Allocates the space and makes the file and its name durable. The extents start out *unwritten*,
+/// so the first write to each causes a commit of the file system's journal.
 fn create(path: &Path, file: &File, size: u64) -> Result<(), OpenError> {
     check_direct(path)?;
     if size > 0 {
@@ -274,8 +276,8 @@ fn create(path: &Path, file: &File, size: u64) -> Result<(), OpenError> {
     nix::unistd::fsync(&folder).map_err(|errno| failed(parent, "fsync", errno.into()))
 }
 
-/// Where the kernel tells (6.1), direct I/O must work in blocks; some file systems accept the flag
-/// and then refuse or buffer the I/O.
+/// Checks that direct I/O works at block alignment, if the kernel reports that (since 6.1). Some
+/// file systems accept O_DIRECT and then refuse or buffer the I/O.
 fn check_direct(path: &Path) -> Result<(), OpenError> {
     let name = CString::new(path.as_os_str().as_bytes())
         .map_err(|_| failed(path, "statx", io::ErrorKind::InvalidInput.into()))?;

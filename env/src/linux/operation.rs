@@ -1,6 +1,6 @@
-//! One disk operation in the hands of the kernel: its memory, its submission entry, its progress.
+//! One disk operation submitted to the kernel: its memory, submission entry and progress.
 //!
-//! Pure but for the raw pointers in the entries. Never touches the ring.
+//! Pure except for the raw pointers in the entries. Never touches the ring.
 
 use std::io;
 use std::os::fd::AsRawFd;
@@ -13,14 +13,14 @@ use io_uring::{opcode, squeue, types};
 
 use super::open::Handle;
 
-/// Most vectors of one system call (UIO_MAXIOV).
+/// Maximum number of iovecs per system call (UIO_MAXIOV).
 const VECTORS_MAX: usize = 1024;
 
-/// A disk operation: owns what the kernel reads or writes until its completion.
+/// A disk operation. Owns the memory that the kernel reads or writes until it completes.
 pub(super) struct Operation {
     file: Arc<Handle>,
     offset: u64,
-    /// Bytes done, by the completions so far.
+    /// Bytes transferred so far.
     done: u64,
     put_off: u32,
     work: Work,
@@ -37,7 +37,7 @@ pub(super) enum Work {
         /// The vectors of the entry in flight; they point into `parts`.
         vectors: Vec<libc::iovec>,
     },
-    /// Punch a hole of so many bytes.
+    /// Punch a hole of this many bytes.
     Punch(u64),
 }
 
@@ -45,7 +45,7 @@ pub(super) enum Work {
 pub(super) enum Step {
     /// Submit the rest.
     Again,
-    /// All is written and waits for a flush of the file.
+    /// All data is written; the file must now be flushed.
     Flush,
     /// The operation has ended.
     Done(io::Result<()>),
@@ -75,7 +75,7 @@ impl Operation {
         matches!(self.work, Work::Write { .. }) && self.file.flushes()
     }
 
-    /// Whether one entry asks for all of it.
+    /// Whether a single submission entry covers the whole operation.
     pub(super) fn is_one_entry(&self) -> bool {
         match &self.work {
             Work::Write { parts, .. } => {
@@ -94,7 +94,8 @@ impl Operation {
         }
     }
 
-    /// The entry for what is left to do. Valid as long as `self` lives and no other is made.
+    /// Builds the entry for the remaining work. It is valid while `self` lives, until the next
+    /// call.
     pub(super) fn entry(&mut self) -> squeue::Entry {
         let fd = types::Fd(self.file.as_raw_fd());
         let offset = self.offset + self.done;
@@ -125,7 +126,7 @@ impl Operation {
         }
     }
 
-    /// Takes the result of a completion into account.
+    /// Records the result of a completion and returns the next step.
     pub(super) fn advance(&mut self, result: i32) -> Step {
         if result < 0 {
             let error = io::Error::from_raw_os_error(-result);
@@ -146,7 +147,7 @@ impl Operation {
         if self.done == length {
             return if self.is_flushed_write() { Step::Flush } else { Step::Done(Ok(())) };
         }
-        // The rest of a file's last sector can't be transferred directly.
+        // Direct I/O can't continue from the middle of a file's last sector.
         if result == 0 || !self.done.is_multiple_of(SECTOR) {
             return Step::Done(Err(at_end.into()));
         }
@@ -154,7 +155,7 @@ impl Operation {
     }
 }
 
-/// What direct I/O always transfers whole, in bytes.
+/// The smallest unit of direct I/O, in bytes.
 const SECTOR: u64 = 512;
 
 /// Bytes of all parts.
@@ -169,8 +170,8 @@ fn clamp(length: usize) -> u32 {
     length.min(TRANSFER_MAX) as u32
 }
 
-/// Fills `vectors` with the memory of `parts` behind their first `done` bytes, neighbours in
-/// memory as one; as many as one call takes.
+/// Fills `vectors` with the memory of `parts` after the first `done` bytes, up to the limit of one
+/// system call. Parts that are adjacent in memory share a vector.
 fn gather(parts: &[Bytes], done: u64, vectors: &mut Vec<libc::iovec>) {
     vectors.clear();
     let mut skip = done as usize;

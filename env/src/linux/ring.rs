@@ -1,10 +1,10 @@
 //! One `io_uring` per shard, polled through its file descriptor. Write path: step 5 (append).
 //!
-//! Owns the operations that the kernel works on, with their buffers: a future that waits for one
-//! may be dropped at any time. Never decides what to do: order and priority are the callers'.
+//! Owns the operations in flight and their buffers, so a future that waits for one may be dropped
+//! at any time. Callers decide order and priority.
 //!
-//! What is pushed during one turn of the runtime goes to the kernel with one system call: the
-//! first push wakes the driver task, which runs after the tasks that were ready before it.
+//! All entries pushed during one turn of the runtime are submitted with one system call: the first
+//! push wakes the driver task, which runs after the tasks that were already ready.
 
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -25,31 +25,32 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use super::flush::{self, Flushed, Flushes};
 use super::operation::{Operation, Step};
 
-/// How long the end of a shard waits for the disk before it gives the memory of what is still in
-/// flight up (leaks it): a disk that hangs must not keep the process from ending.
+/// How long a stopping shard waits for the disk before it leaks the memory of operations still in
+/// flight. A hung disk must not keep the process from exiting.
 const DRAIN: Duration = Duration::from_secs(10);
 
 /// The ring of a shard.
 pub(super) struct Ring {
     fd: RawFd,
     state: RefCell<State>,
-    /// As many as operations may be in flight.
+    /// One permit for each operation that may be in flight.
     permits: Arc<Semaphore>,
 }
 
 struct State {
     uring: IoUring,
-    /// By the `user_data` of their submission.
+    /// Indexed by slot, which is the `user_data` of the submission.
     in_flight: Vec<Option<InFlight>>,
     free: Vec<usize>,
     flushes: Flushes,
     /// Whether the kernel reports a chain of write and flush as one completion (5.17).
     chains: bool,
-    /// While a chain waits in the queue: the entries behind its write. There is one chain at a time.
+    /// While a chain waits in the submission queue: the number of entries after its write. There is
+    /// at most one chain at a time.
     behind_chained_write: Option<usize>,
-    /// Writes in flight that a flush follows.
+    /// Number of writes in flight that need a flush.
     flushed_writes: usize,
-    /// Of the driver task.
+    /// Wakes the driver task.
     driver: Option<Waker>,
 }
 
@@ -59,12 +60,12 @@ struct InFlight {
     _permit: OwnedSemaphorePermit,
 }
 
-/// An operation that has ended, and how.
+/// A finished operation and its result.
 pub(super) type Finished = (io::Result<()>, Operation);
 
 type Ended = (oneshot::Sender<Finished>, Finished);
 
-/// In `user_data`: the completion of a flush, by its number, not of an operation by its slot.
+/// Flag in `user_data`: the other bits are a flush's number, not an operation's slot.
 const FLUSH: u64 = 1 << 63;
 
 /// In `user_data`: the completion of the flush that was chained to the write in that slot.
@@ -97,7 +98,7 @@ impl Ring {
         Ok(ring)
     }
 
-    /// Has the kernel do `operation`. Once it has begun, it goes on to its end even if the future
+    /// Submits `operation` and waits for it. Once started, it runs to completion even if the future
     /// is dropped.
     pub(super) async fn run(self: Rc<Self>, operation: Operation) -> Finished {
         let permit = self.permits.clone().acquire_owned().await.expect("never closed");
@@ -152,7 +153,7 @@ impl State {
         let whole = started.operation.is_one_entry();
         self.in_flight[slot] = Some(started);
         self.flushed_writes += usize::from(flushed);
-        // Alone, it shares its flush with no other: then both go to the kernel at once.
+        // A lone write has no others to share a flush with, so submit write and flush together.
         if flushed && whole && self.chains && self.flushed_writes == 1 {
             self.push_chain(slot);
         } else {
@@ -160,7 +161,8 @@ impl State {
         }
     }
 
-    /// A write and its flush: one completion for both, or one for the write if that fails.
+    /// Queues a write linked to its flush. One completion arrives: the flush's, or the write's if
+    /// the write fails.
     fn push_chain(&mut self, slot: usize) {
         let started = self.in_flight[slot].as_mut().expect("the slot is in use");
         let flags = squeue::Flags::IO_LINK | squeue::Flags::SKIP_SUCCESS;
@@ -189,7 +191,7 @@ impl State {
     }
 
     /// # Safety
-    /// Memory and file of the entry stay until its completion.
+    /// The entry's memory and file must stay valid until its completion.
     unsafe fn queue(&mut self, entry: &squeue::Entry) {
         // SAFETY: the caller's promise.
         unsafe { self.uring.submission().push(entry) }
@@ -197,8 +199,9 @@ impl State {
         self.behind_chained_write = self.behind_chained_write.map(|behind| behind + 1);
     }
 
-    /// A kernel that runs out of memory may stop between a write and its flush, and a link does not span
-    /// two submissions. The flush alone would confirm a write that is still under way.
+    /// Panics if a submission split a chain. A kernel that is out of memory may stop between a
+    /// write and its flush, and a link does not span two submissions. The flush alone would then
+    /// confirm a write that is still in flight.
     fn check_chain(&mut self) {
         let left = self.uring.submission().len();
         assert!(
@@ -208,8 +211,8 @@ impl State {
         self.behind_chained_write.take_if(|behind| *behind > left);
     }
 
-    /// Gives what was pushed to the kernel and takes what is complete. Returns whether the kernel
-    /// has put a submission off.
+    /// Submits the queued entries and reaps completions. Returns whether the kernel was busy, so
+    /// that the submission must be retried.
     fn turn(&mut self, ended: &mut Vec<Ended>) -> bool {
         loop {
             let submission = self.uring.submission();
@@ -230,7 +233,7 @@ impl State {
                 drop(submission);
             }
             self.reap(ended);
-            // What goes on (a short write) or was left over is submitted at once.
+            // Loop to submit follow-ups (the rest of a short write) and leftover entries at once.
             if self.uring.submission().is_empty() {
                 return false;
             }
@@ -297,7 +300,7 @@ impl AsRawFd for Polled {
     }
 }
 
-/// One poll of the task that talks to the kernel.
+/// One poll of the driver task, which submits entries and reaps completions.
 fn drive(polled: &AsyncFd<Polled>, cx: &mut Context<'_>) -> Poll<()> {
     let mut ended = Vec::new();
     loop {
@@ -306,7 +309,7 @@ fn drive(polled: &AsyncFd<Polled>, cx: &mut Context<'_>) -> Poll<()> {
             state.driver = Some(cx.waker().clone());
             state.turn(&mut ended)
         };
-        // With the state free again: this may drop files and buffers.
+        // Sending may drop files and buffers, so do it after releasing the state.
         for (caller, finished) in ended.drain(..) {
             drop(caller.send(finished));
         }
@@ -314,7 +317,7 @@ fn drive(polled: &AsyncFd<Polled>, cx: &mut Context<'_>) -> Poll<()> {
             cx.waker().wake_by_ref();
         }
         match polled.poll_read_ready(cx) {
-            // Epoll reports edges, so look again after each.
+            // Epoll is edge-triggered, so check the ring again after each event.
             Poll::Ready(Ok(mut ready)) => ready.clear_ready(),
             // The runtime is shutting down.
             Poll::Ready(Err(_)) => return Poll::Ready(()),

@@ -1,7 +1,7 @@
-//! A record as a file, for a process that ends before its record is looked at.
+//! Saves a recording to a file, so that it can be examined after its process has exited.
 //!
-//! Little-endian; a head (`BALLREC1`), then one tagged record after the other. For tests of one
-//! build: not a format that is kept compatible.
+//! Little-endian: a magic (`BALLREC1`), then tagged records. Only for tests within one build; the
+//! format is not kept compatible.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -27,10 +27,10 @@ pub enum RecordError {
     Read {
         /// The file.
         path: PathBuf,
-        /// What the file system says.
+        /// The file system's error.
         source: io::Error,
     },
-    /// It isn't a record of this build, or it is cut off.
+    /// The file is truncated, or was not written by this build.
     #[error("record {path}: not a whole record of this version, at byte {at}")]
     Malformed {
         /// The file.
@@ -123,7 +123,7 @@ fn parse(rest: &mut Bytes) -> Option<Log> {
             continue;
         }
         let event = take_event(rest)?;
-        // Numbers are places: one that points nowhere would mislead the replay.
+        // File and write numbers are indexes. One that is out of range would mislead the replay.
         match &event {
             Event::Opened { file, .. } | Event::Discarded { file, .. } => log.files.get(*file)?,
             Event::Started { write, file, .. } => {

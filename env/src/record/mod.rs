@@ -1,8 +1,8 @@
-//! A record of what goes to disk, to check later what any power loss would have left.
+//! Records disk writes, to check later what a power loss at any point would have left.
 //!
-//! Owns the wrapper [`Recorder`] and the [`Log`] it fills; `replay` turns a prefix of the log into a
-//! file. Never changes what passes through. A test, or a node that is told to, wraps its
-//! environment; kill -9 can't find a missing flush, because the kernel keeps what it was given.
+//! Owns the wrapper [`Recorder`] and the [`Log`] it fills; `replay` turns a prefix of the log into
+//! a file. Never alters the I/O. Tests wrap their environment in it, and so does a node on request.
+//! kill -9 can't reveal a missing flush, because the kernel keeps unflushed data.
 
 #![allow(
     clippy::disallowed_methods,
@@ -33,7 +33,7 @@ use crate::network::{Address, Network};
 use crate::planted::Planted;
 use crate::spawn::{Spawn, Task};
 
-/// What happened, in the order in which it happened.
+/// The recorded events, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Log {
     files: Vec<PathBuf>,
@@ -41,19 +41,19 @@ pub struct Log {
     writes: usize,
 }
 
-/// One thing that happened.
+/// A recorded disk event.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// A file was opened for writing.
     Opened {
-        /// Its number: place in [`Log::files`].
+        /// Its number: an index into [`Log::files`].
         file: usize,
         /// Its size, in bytes.
         size: u64,
         /// Whether it was new, so all zeroes.
         new: bool,
     },
-    /// A write was handed over: it may reach the disk from now on, whole, in part or not.
+    /// A write was issued. From now on it may reach the disk in full, in part or not at all.
     Started {
         /// Its number, from 0 over all files.
         write: usize,
@@ -61,7 +61,7 @@ pub enum Event {
         file: usize,
         /// Where, in bytes.
         offset: u64,
-        /// What; shared with the write, not copied.
+        /// The data; shared with the write, not copied.
         parts: Vec<Bytes>,
     },
     /// A write returned.
@@ -71,7 +71,7 @@ pub enum Event {
         /// Whether it was `Ok`, so that the whole write is durable.
         durable: bool,
     },
-    /// A range was given back; from now on it may read as zeroes.
+    /// A range was discarded; from now on it may read as zeroes.
     Discarded {
         /// The file's number.
         file: usize,
@@ -111,9 +111,9 @@ impl Log {
     }
 }
 
-/// An environment that records every write of the one inside.
+/// An environment that records every write to the environment it wraps.
 ///
-/// The log keeps all that was written in memory: meant for runs of seconds to minutes.
+/// The log keeps all written data in memory, so it suits runs of seconds to minutes.
 #[derive(Clone)]
 pub struct Recorder<E> {
     inner: E,
@@ -121,12 +121,12 @@ pub struct Recorder<E> {
 }
 
 impl<E: Env> Recorder<E> {
-    /// Records what goes through the result and its clones.
+    /// Wraps `inner`. Clones of the recorder share one log.
     pub fn new(inner: E) -> Self {
         Self { inner, log: Rc::default() }
     }
 
-    /// How much happened so far.
+    /// The number of events so far.
     pub fn events(&self) -> usize {
         self.log.borrow().events.len()
     }
@@ -205,7 +205,7 @@ impl<F: File> File for RecordedFile<F> {
         let (log, number) = (self.log.clone(), self.number);
         let discarding = self.inner.discard(offset, length);
         async move {
-            // Before it returns, even before it starts: it may happen at any time from now on.
+            // Log the discard before it starts: it may take effect at any time from now on.
             if let Some(file) = number {
                 log.borrow_mut().events.push(Event::Discarded { file, offset, length });
             }

@@ -1,4 +1,4 @@
-//! From a prefix of a record to the file that a power loss at that moment may have left.
+//! Turns a prefix of a recording into a file that a power loss at that point could have left.
 
 use std::collections::BTreeMap;
 use std::fs::OpenOptions;
@@ -10,26 +10,26 @@ use bytes::Bytes;
 
 use super::{Event, Log};
 
-/// What a disk writes whole or not at all, in bytes.
+/// The unit that a disk writes atomically, in bytes.
 const SECTOR: usize = 512;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Fate {
-    /// Ok was returned: all of it is there.
+    /// Returned `Ok`: the whole write is on disk.
     Durable,
     /// Failed, or had not returned yet.
     Open,
 }
 
 impl Log {
-    /// Writes to `image` what file number `file` may hold after a power loss right behind the
-    /// first `events` events. Every write that had returned `Ok` is there. Of the others nothing
-    /// is there (`torn` is `None`), or a subset of their sectors that the seed chooses, each
-    /// before or after the writes that were in flight with it. (Of two writes of one place that
-    /// both returned `Ok`, the one that returned last counts.)
+    /// Writes to `image` what file number `file` may hold after a power loss right after the first
+    /// `events` events. Every write that had returned `Ok` is present; where two overlap, the one
+    /// that returned last wins. If `torn` is `None`, all other writes are absent. Otherwise that
+    /// seed picks a subset of each one's sectors, and whether they land before or after concurrent
+    /// writes.
     ///
-    /// `image` is created anew, unless the file was not new when it was first opened: then
-    /// `image` must be a copy of it from before.
+    /// `image` is created from scratch, unless the file existed before it was first opened: then
+    /// `image` must be a copy of the file from that time.
     ///
     /// # Errors
     /// From writing `image`. `InvalidInput` when no such file was opened within the prefix.
@@ -54,7 +54,7 @@ impl Log {
         let fates = self.fates(prefix);
         let writes = self.writes_of(file, prefix);
         let mut dice = torn.map(Dice);
-        // Those that land late: behind everything that finished while they were under way.
+        // Torn writes that land after all writes that finished while they were in flight.
         let mut late = Vec::new();
         for event in prefix {
             match event {
@@ -89,7 +89,7 @@ impl Log {
         for sectors in late {
             put(&target, &sectors)?;
         }
-        // A write past the end was refused, and has no place.
+        // A write past the end was refused, so it must not grow the image.
         target.set_len(size)?;
         target.sync_all()
     }
@@ -104,7 +104,7 @@ impl Log {
         fates
     }
 
-    /// Place and contents of the writes of one file, by number.
+    /// Offset and data of each write to one file, by write number.
     fn writes_of<'a>(
         &self,
         file: usize,
@@ -123,7 +123,7 @@ impl Log {
 /// The sectors of a write that reached the disk.
 fn survivors(offset: u64, parts: &[Bytes], dice: &mut Dice) -> Vec<(u64, Bytes)> {
     let bytes: Bytes = parts.concat().into();
-    // Some writes hardly start, some nearly end: the chance of a sector is the write's own.
+    // Draw a survival chance per write, so that some barely start and others nearly finish.
     let chance = dice.roll() % 257;
     let sectors = (0..bytes.len()).step_by(SECTOR);
     sectors

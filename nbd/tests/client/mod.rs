@@ -59,12 +59,12 @@ pub struct Seen {
     pub closed: bool,
 }
 
-/// Feeds `input` in pieces of the given sizes (over and over), answering all at once.
+/// Feeds `input` in pieces, cycling through the given sizes, and answers every event at once.
 pub fn converse(input: &[u8], pieces: &[usize]) -> Seen {
     go_on(Session::new(), Seen::default(), input, pieces, false)
 }
 
-/// The same, but wherever an export is to be opened another thread answers and goes on.
+/// Like `converse`, but the session moves to another thread whenever it opens an export.
 pub fn converse_across_threads(input: &[u8], pieces: &[usize]) -> Seen {
     go_on(Session::new(), Seen::default(), input, pieces, true)
 }
@@ -115,7 +115,7 @@ fn go_on(
     seen
 }
 
-/// Answers all events, but not the opening of an export when the session moves there.
+/// Answers all events. If `moves` is set, returns an `OpenExport` instead of answering it.
 fn take_events(
     session: &mut Session,
     seen: &mut Seen,
@@ -139,7 +139,7 @@ fn take_events(
     }
 }
 
-/// Everything there is to an event, so that two can be compared.
+/// Describes an event in full, so that two can be compared.
 fn describe(event: &Event) -> String {
     match event {
         Event::Command { command: IoCommand::Write { range, data }, .. } => {

@@ -1,5 +1,5 @@
-//! Sessions that end from the server's side: nothing more is run or answered, and all is closed. And
-//! what a caller needs to know for that: how the client calls its requests.
+//! Sessions that the server ends: nothing more is run or answered, and the connection closes. Also
+//! request handles, which the caller needs to decide that.
 
 use ballast_block::{AlignedBuf, IoError, IoReply};
 use ballast_nbd::{CommandId, Event, Session, Want};
@@ -23,7 +23,7 @@ fn answered_and_two_more() -> (Session, [CommandId; 2]) {
     (session, [ids[1], ids[2]])
 }
 
-/// The answer that was begun is sent whole; nothing follows it, whatever comes and ends.
+/// The partly sent reply is finished, and no reply follows it, whatever completes later.
 #[track_caller]
 fn assert_ended(mut session: Session, in_flight: &[CommandId]) {
     assert!(session.is_over());
@@ -50,7 +50,7 @@ fn a_command_of_an_attachment_that_has_ended_is_not_answered_but_ends_the_sessio
 }
 
 #[test]
-fn a_node_that_stops_and_a_caller_that_says_so_end_the_session() {
+fn shutdown_and_an_explicit_end_both_end_the_session() {
     let (mut session, in_flight) = answered_and_two_more();
     session.begin_shutdown();
     assert_ended(session, &in_flight);
@@ -60,7 +60,7 @@ fn a_node_that_stops_and_a_caller_that_says_so_end_the_session() {
 }
 
 #[test]
-fn what_arrives_when_the_session_has_ended_is_not_run() {
+fn requests_are_not_run_after_the_session_has_ended() {
     let write = [request(0, 1, 1, 4096, 4096), vec![7; 4096], request(0, 3, 2, 0, 0)].concat();
     for cut in [0, 10, 28, 100, 28 + 4096, 28 + 4096 + 28] {
         let mut session = attached();
@@ -89,7 +89,7 @@ fn what_arrives_when_the_session_has_ended_is_not_run() {
 }
 
 #[test]
-fn a_command_in_flight_is_known_by_what_its_client_calls_it() {
+fn a_command_in_flight_exposes_its_client_handle() {
     let mut session = attached();
     let handle = 0x0000_0007_0003_0009;
     feed(&mut session, &[request(0, 3, handle, 0, 0), request(0, 0, 5, 0, 512)].concat());

@@ -80,7 +80,7 @@ impl MemoryVolume {
     }
 }
 
-/// Block, place in the block, place in the range, length of each block's part of `range`.
+/// Splits `range` by block into (block, offset in the block, offset in the range, length).
 fn pieces(range: ByteRange) -> impl Iterator<Item = (u64, usize, usize, usize)> {
     let blocks = range.covering_blocks();
     (blocks.start..blocks.end()).map(move |number| {

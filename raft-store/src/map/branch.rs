@@ -1,7 +1,10 @@
-//! Branches, pins, and the two questions asked of them: is a version visible, is it still needed.
+//! Branches and pins, which decide whether a version is visible and whether it is still needed.
 //!
-//! Sequences are family-wide, so on any line of ancestors a newer branch has newer sequences: of the
-//! visible versions of a block the one with the highest sequence is the block's content.
+//! No layer above creates snapshots or clones yet, so in production a map has only its root branch
+//! and volatile pins.
+//!
+//! All branches of a map share one sequence counter, so a branch's versions are newer than those it
+//! inherits. A block's content is therefore its visible version with the highest sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +19,8 @@ pub(super) struct Branch {
     pub parent: u32,
     /// What the branch sees of its parent: sequences up to this one.
     pub fork: u64,
-    /// Written to, or read at its newest state; else only its pins and children matter.
+    /// Whether the branch is still written or read at its newest state. If not, only its pins and
+    /// children keep its versions alive.
     pub head: bool,
     depth: u32,
     /// An ancestor far up (skew-binary jump pointer): ancestor tests take O(log depth).
@@ -29,10 +33,10 @@ pub(super) struct Branch {
 #[derive(Clone, Debug)]
 pub(super) struct Branches {
     table: BTreeMap<u32, Branch>,
-    /// How often (branch, sequence) is pinned, snapshots included.
+    /// Pin count of each (branch, sequence), snapshots included.
     pins: BTreeMap<(u32, u64), u32>,
     snapshots: BTreeSet<(u32, u64)>,
-    /// Ids are never used twice: the next one.
+    /// The next branch id. Ids are never reused.
     next: u32,
 }
 
@@ -63,22 +67,24 @@ impl Branches {
         self.table.contains_key(&branch)
     }
 
-    /// Written to, and sees no other branch: what its head page does not have is a hole.
+    /// Whether `branch` is writable and has no parent, so a block absent from its head page is a
+    /// hole.
     pub fn stands_alone(&self, branch: u32) -> bool {
         self.table.get(&branch).is_some_and(|branch| branch.parent == 0 && branch.head)
     }
 
-    /// One branch only: liveness needs no other page than the one that is merged.
+    /// Whether there is only one branch. A merge can then judge liveness from the head page alone.
     pub fn is_single(&self) -> bool {
         self.table.len() == 1
     }
 
-    /// Pins that end with the process.
+    /// Whether any pin is not a snapshot, and so does not survive a restart.
     pub fn has_volatile_pins(&self) -> bool {
         self.pins.values().map(|&count| count as usize).sum::<usize>() > self.snapshots.len()
     }
 
-    /// Adds a branch; parents come first. `false` when it can't be: the bytes it came from are bad.
+    /// Adds a branch, after its parent. Returns `false` if the id or the parent is invalid, which
+    /// means that the decoded bytes are damaged.
     pub fn insert(&mut self, id: u32, parent: u32, fork: u64, head: bool) -> bool {
         if id == 0 || id > BRANCH_MAX || self.table.contains_key(&id) || parent >= id {
             return false;
@@ -109,12 +115,12 @@ impl Branches {
         id
     }
 
-    /// The branch is not written any more, and its newest state is nobody's.
+    /// Marks the branch as no longer written or read at its newest state.
     pub fn retire(&mut self, branch: u32) {
         self.table.get_mut(&branch).expect("the caller named a branch").head = false;
     }
 
-    /// Nothing is needed any more.
+    /// Drops all pins and snapshots and retires every branch, so that no version is needed.
     pub fn let_go(&mut self) {
         self.pins.clear();
         self.snapshots.clear();
@@ -133,7 +139,7 @@ impl Branches {
         }
     }
 
-    /// A pin that outlives the process.
+    /// Adds a snapshot: a pin that survives a restart.
     pub fn add_snapshot(&mut self, branch: u32, sequence: u64) {
         if self.snapshots.insert((branch, sequence)) {
             self.pin(branch, sequence);
@@ -148,7 +154,8 @@ impl Branches {
         was
     }
 
-    /// Up to which sequence a view of `branch` at `at` sees versions of `of`; `None` = not at all.
+    /// The highest sequence of branch `of` that a view of `branch` at `at` sees; `None` if it does
+    /// not see that branch.
     pub fn limit(&self, branch: u32, at: u64, of: u32) -> Option<u64> {
         if branch == of {
             return Some(at);
@@ -170,9 +177,9 @@ impl Branches {
         self.pins.range((branch, from)..(branch, below)).next().is_some()
     }
 
-    /// Marks which versions of one block are needed. `versions` are all versions of that block,
-    /// ascending by (branch, sequence); with a single branch the newest one of it and whatever else
-    /// is to be judged suffice. Tombstones up to `floor` are only kept over something.
+    /// Marks in `kept` which versions of one block are needed. `versions` are all versions of the
+    /// block, ascending by (branch, sequence). With a single branch, the newest version plus those
+    /// to be judged suffice. A tombstone up to `floor` is kept only if it hides a kept version.
     pub fn judge(&self, versions: &[Version], floor: u64, kept: &mut Vec<bool>) {
         kept.clear();
         let mut seen = None;
@@ -200,7 +207,8 @@ impl Branches {
         }
     }
 
-    /// Whether a child that forked in [from, end) sees through its own versions to there.
+    /// Whether some head or pin, in or below a child that forked in [from, end), still sees the
+    /// version inherited from `branch` because it has not overwritten the block.
     fn child_sees(&self, branch: &Branch, from: u64, end: u64, first: &First) -> bool {
         let mut open = Vec::new();
         let push = |children: &[u32], from: u64, end: u64, open: &mut Vec<u32>| {

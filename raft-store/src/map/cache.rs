@@ -1,7 +1,7 @@
-//! Memory for clean pages, shared by the maps of a pool.
+//! The cache of clean pages, shared by the maps of a pool.
 //!
-//! A second-chance ring of ranges: one that was used since the last round stays. Dirty pages are
-//! not in it: they stay until a checkpoint has written them.
+//! A second-chance ring of ranges: a range that was used since the last pass stays. Dirty pages are
+//! not part of the cache; they stay in memory until a checkpoint has written them.
 
 use std::cell::RefCell;
 use std::collections::VecDeque;
@@ -41,21 +41,21 @@ impl PageCache {
         self.inner.borrow_mut().bytes -= bytes;
     }
 
-    /// Puts a range on the round; its map marks it so.
+    /// Adds a range to the ring. Its map sets the range's `ringed` flag.
     pub(super) fn enlist(&self, map: &Rc<RefCell<State>>, range: u32) {
         self.inner.borrow_mut().ring.push_back((Rc::downgrade(map), range));
     }
 
-    /// A map ends, and with it its pages.
+    /// Removes the ranges of a dropped map, which held `bytes` of clean pages.
     pub(super) fn dismiss(&self, map: &Rc<RefCell<State>>, bytes: usize) {
         let inner = &mut *self.inner.borrow_mut();
         inner.bytes -= bytes;
         inner.ring.retain(|(other, _)| !std::ptr::eq(other.as_ptr(), Rc::as_ptr(map)));
     }
 
-    /// Lets go of pages until the rest fits. Called with no map borrowed.
+    /// Evicts pages until the rest fits. No map may be borrowed during the call.
     pub(super) fn shrink(&self) {
-        // Everything is passed twice at most: once to lose its mark, once to go.
+        // Each range is visited at most twice: once to clear its `used` flag, once to evict it.
         let mut chances = 2 * self.inner.borrow().ring.len();
         while chances > 0 && self.over() {
             chances -= 1;

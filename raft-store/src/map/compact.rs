@@ -1,5 +1,5 @@
-//! Where the pages of a map lie, and moving them: a checkpoint writes only what changed, so pages of
-//! ranges that nobody writes to would keep their segments, almost empty, for ever.
+//! Lists and relocates the pages of a map. A checkpoint writes only changed pages, so the pages of
+//! idle ranges would otherwise occupy nearly empty segments for ever.
 
 use super::ExtentMap;
 use super::lookup::{Loaded, Missing};
@@ -7,7 +7,7 @@ use super::state::State;
 use super::types::{FreedSink, MapError, PageAddress, PageIo};
 
 impl State {
-    /// Every page that the last root refers to, and what was written or replaced since.
+    /// Every page that the last root refers to, plus those written or replaced since.
     fn pages(&self) -> Vec<PageAddress> {
         let mut pages = self.superseded.clone();
         pages.extend(self.runs.iter().flat_map(|run| run.pages.iter().map(|(at, _)| *at)));
@@ -19,8 +19,8 @@ impl State {
         pages
     }
 
-    /// Directory leaves and changes that lie there go with the next checkpoint; answers the ranges
-    /// that have pages there.
+    /// Makes the next checkpoint rewrite the directory leaves and change runs that `there` selects.
+    /// Returns the ranges that have selected pages.
     fn mark_for_rewrite(&mut self, there: &impl Fn(PageAddress) -> bool) -> Vec<u32> {
         let on_runs = self.runs.iter().flat_map(|run| &run.pages);
         self.rewrite_runs |= on_runs.into_iter().any(|(at, _)| there(*at));
@@ -37,8 +37,8 @@ impl State {
         ranges
     }
 
-    /// Makes the pages of a range that lie there dirty. Answers the memory that left the cache, or
-    /// which pages have to be read first.
+    /// Marks the range's pages that `there` selects as dirty. Returns the bytes that left the
+    /// cache, or the pages that must be read first.
     fn dirty_pages(
         &mut self,
         range: u32,
@@ -79,13 +79,13 @@ impl State {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Every page on disk that is part of the map: for whoever keeps account of them.
+    /// Every page of the map on disk, for the caller's space accounting.
     pub fn pages(&self) -> Vec<PageAddress> {
         self.state.borrow().pages()
     }
 
-    /// Ends a map whose blocks belong to another one now: every page of it is reported as freed, no
-    /// block is. It must not be used afterwards.
+    /// Abandons a map whose blocks now belong to another map: reports all its pages as freed, but
+    /// no blocks. The map must not be used afterwards.
     ///
     /// # Panics
     /// Between [`Self::freeze`] and the end of [`Self::write_frozen`]: a bug of the caller.
@@ -95,12 +95,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         pages.into_iter().for_each(|at| self.io.page_freed(at));
     }
 
-    /// Whether views of it are pinned.
+    /// Whether the map has pinned views.
     pub fn is_pinned(&self) -> bool {
         !self.state.borrow().pins.is_empty()
     }
 
-    /// Makes the next checkpoint write anew every page that lies where `there` says.
+    /// Makes the next checkpoint rewrite every page whose address `there` selects.
     ///
     /// # Errors
     /// [`MapError`]: a page can't be read, and stays where it is.

@@ -1,14 +1,14 @@
-//! Unmerged changes of one range: packed records in the order in which they came.
+//! Unmerged changes of one range: packed records in arrival order.
 //!
-//! Bounded by the caller's back-pressure on [`super::ExtentMap::delta_bytes`]. The records are also
-//! what a checkpoint writes of them (docs/extent-map.md, "Changes").
+//! Bounded by the caller's back-pressure on [`super::ExtentMap::delta_bytes`]. A checkpoint writes
+//! the records in this same encoding (docs/extent-map.md, "Changes").
 
 use super::version::{TOMBSTONE, Version, get, get32, put};
 
-/// Records from which on a per-block index is kept: a scan of fewer is as fast.
+/// A delta with this many records gets a per-block index. Scanning fewer is just as fast.
 const INDEX_FROM: u32 = 48;
 
-/// Memory of a delta beside its records, in bytes: the struct and two allocations.
+/// A delta's memory apart from its records, in bytes: the struct and two allocations.
 pub(super) const DELTA_OVERHEAD: usize = size_of::<Delta>() + 16;
 
 const HEADER: usize = 13;
@@ -20,9 +20,9 @@ pub(super) enum ChangeKind {
     Write = 1,
     /// Blocks that are mapped become holes.
     Trim = 2,
-    /// A payload lies elsewhere now.
+    /// A payload has moved to another place.
     Move = 3,
-    /// Blocks become holes, and say so also where nothing was mapped.
+    /// Blocks become holes, and get tombstones even where nothing was mapped.
     Mark = 4,
 }
 
@@ -73,9 +73,9 @@ impl Change<'_> {
 pub(super) struct Delta {
     bytes: Vec<u8>,
     records: u32,
-    /// Bytes that an earlier checkpoint has.
+    /// Length of the prefix of `bytes` that earlier checkpoints contain.
     pub frozen: u32,
-    /// Records that no checkpoint has yet.
+    /// Number of records that are in no checkpoint yet.
     pub unfrozen: u32,
     /// Per block: 1 + offset of the record with its highest sequence; moves count as newest.
     index: Option<Index>,
@@ -96,7 +96,8 @@ impl Delta {
     fn reserve(&mut self, more: usize) {
         let (len, capacity) = (self.bytes.len(), self.bytes.capacity());
         if len + more > capacity {
-            // By half, not by doubling: most deltas are merged small, and memory is what bounds us.
+            // Grow by half instead of doubling: most deltas are merged while small, and memory is
+            // the limit.
             self.bytes.reserve_exact((more).max(capacity / 2));
         }
     }
@@ -197,7 +198,8 @@ impl Delta {
         for block in usize::from(blocks.0)..=usize::from(blocks.1) {
             let newer = |old: u32| {
                 let old = self.change(old as usize - 1).0;
-                // A move stays in sight: whoever meets it scans, and finds the newest all the same.
+                // Keep a move in the index: it makes look-ups scan, which still finds the newest
+                // version.
                 old.kind != ChangeKind::Move && old.sequence <= sequence
             };
             let at = index.get(block);
@@ -234,12 +236,12 @@ impl Delta {
         self.changes_from(0)
     }
 
-    /// Every record from the one that starts at `at`.
+    /// The records from byte offset `at` on.
     pub fn changes_from(&self, at: usize) -> Changes<'_> {
         Changes { delta: self, at }
     }
 
-    /// Every record that has one of the blocks `first..=last`, oldest first.
+    /// Visits every record that overlaps the blocks `first..=last`, oldest first.
     #[inline]
     pub fn for_each_in(&self, first: u8, last: u8, mut each: impl FnMut(&Change<'_>)) {
         let mut at = 0;
@@ -264,7 +266,7 @@ impl Delta {
         }
     }
 
-    /// Takes in records that a checkpoint has; they get its `tag`. Answers how many.
+    /// Loads records from a checkpoint and gives them its `tag`. Returns their number.
     pub fn restore(&mut self, mut records: &[u8], tag: u8) -> Result<u32, &'static str> {
         let before = self.records;
         while !records.is_empty() {
@@ -284,13 +286,13 @@ impl Delta {
         Ok(self.records - before)
     }
 
-    /// The next checkpoint has everything that is here now.
+    /// Marks all current records as included in a checkpoint.
     pub fn freeze(&mut self) {
         self.frozen = u32::try_from(self.bytes.len()).expect("bounded by the delta's limit");
         self.unfrozen = 0;
     }
 
-    /// The next checkpoint writes everything that is here again, under `tag`.
+    /// Makes the next checkpoint write all records again, under `tag`.
     pub fn retag(&mut self, tag: u8) {
         let mut at = 0;
         while at < self.bytes.len() {
@@ -302,7 +304,7 @@ impl Delta {
     }
 }
 
-/// Bytes behind the header of a record of `more + 1` blocks.
+/// Bytes after the header of a record of `more + 1` blocks.
 #[inline]
 fn body_length(kind: u8, more: u8) -> usize {
     match kind {
@@ -312,7 +314,7 @@ fn body_length(kind: u8, more: u8) -> usize {
     }
 }
 
-/// A number per block: 16 bits as long as they suffice, because most deltas stay small.
+/// A record offset per block. Uses 16 bits while they suffice, because most deltas stay small.
 #[derive(Clone, Debug)]
 enum Index {
     Small(Box<[u16; 256]>),
@@ -367,7 +369,7 @@ impl<'a> Iterator for Changes<'a> {
     }
 }
 
-/// Length of the first of some records that were read from disk.
+/// Validates the header of the first record read from disk and returns the record's length.
 fn record_length(records: &[u8]) -> Result<usize, &'static str> {
     if records.len() < HEADER {
         return Err("change is cut short");

@@ -1,4 +1,4 @@
-//! Pinned views and what changed between a sequence and one of them.
+//! Pinned views, and the diff from an earlier sequence to such a view.
 
 use ballast_block::{BlockRange, BranchId, Sequence};
 
@@ -10,8 +10,8 @@ use super::version::{RANGE_BLOCKS, TOMBSTONE};
 use crate::place::Place;
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps everything that `branch` shows at `sequence`, which must be its newest now: nothing
-    /// that it needs has been dropped yet.
+    /// Pins the view of `branch` at `sequence`. That must be the branch's newest sequence, so that
+    /// no version of the view has been dropped yet.
     pub fn pin(&self, branch: BranchId, sequence: Sequence) -> PinId {
         let state = &mut *self.state.borrow_mut();
         let id = state.next_id;
@@ -30,8 +30,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
-    /// What a pinned view shows that is newer than `since`, from `from_block` on: about `max_blocks`
-    /// blocks at most. Applied in any order to the view at `since`, it gives the pinned view.
+    /// Returns the blocks of a pinned view that are newer than `since`, starting at `from_block`,
+    /// up to about `max_blocks`. Applying all runs, in any order, to the view at `since` yields the
+    /// pinned view.
     ///
     /// # Errors
     /// [`MapError`].
@@ -80,7 +81,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 pub(super) type Step = Option<(u64, Vec<DiffRun>)>;
 
 impl State {
-    /// The changes of the next range at or behind `block` that may have some, and where to go on.
+    /// Finds the next range at or after `block` that may have changed. Returns the block to
+    /// continue from, and the range's changes.
     pub(super) fn diff_step(
         &self,
         view: View,
@@ -106,7 +108,7 @@ impl State {
     }
 }
 
-/// The blocks that are newer than `since`, by write.
+/// The blocks that are newer than `since`, grouped into runs by write or trim.
 fn changes_of(start: u64, since: u64, best: &[Best]) -> Vec<DiffRun> {
     let mut runs: Vec<DiffRun> = Vec::new();
     let newer = (start..).zip(best).filter(|(_, best)| best.place != 0 && best.sequence > since);

@@ -1,7 +1,7 @@
-//! The directory: for each range of 256 blocks its pages, and its unmerged changes.
+//! The directory: the pages and unmerged changes of each range of 256 blocks.
 //!
-//! A leaf holds 256 ranges (256 MiB). Its page list is copied on write, so that a frozen map keeps
-//! it without copying; on disk a leaf is one page, written when something in it changed.
+//! A leaf holds 256 ranges (256 MiB). Its page list is copy-on-write, so freezing a map does not
+//! copy it. On disk a leaf is usually one page, rewritten when anything in it has changed.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use super::version::{get, get32, put};
 /// Ranges of a leaf.
 pub(super) const LEAF_RANGES: usize = 256;
 
-/// A leaf page ends before this many bytes unless a single range needs more.
+/// Size limit of a leaf page, exceeded only if a single range needs more.
 const LEAF_PAGE_BYTES: usize = 48 << 10;
 
 const RANGE_ENTRY: usize = 14;
@@ -29,13 +29,13 @@ pub(super) struct Slot {
     /// First and last block that it may have records of.
     pub first: u8,
     pub last: u8,
-    /// Not on disk yet; `at` is void and `page` present.
+    /// Not on disk yet: `at` is meaningless and `page` is present.
     pub dirty: bool,
-    /// Of a head; 0 for a chunk.
+    /// The branch of a head page; 0 for a chunk.
     pub branch: u32,
     pub crc: u32,
     pub at: PageAddress,
-    /// When it is in memory.
+    /// The page, if it is in memory.
     pub page: Option<Rc<Page>>,
 }
 
@@ -99,9 +99,9 @@ pub(super) struct Range {
     pub newest: u64,
     /// Changes of this and earlier generations are in the pages.
     pub merged: u32,
-    /// Looked at since the cache last passed.
+    /// Accessed since the cache's last eviction pass.
     pub used: Cell<bool>,
-    /// The cache has it on its round.
+    /// Listed in the cache's ring.
     pub ringed: bool,
 }
 
@@ -119,7 +119,7 @@ impl Range {
 pub(super) struct Leaf {
     pub ranges: Rc<Vec<Range>>,
     pub deltas: Vec<Option<Box<Delta>>>,
-    /// Where the last checkpoint has its pages, and their checksums.
+    /// Addresses and checksums of the leaf's own pages in the last checkpoint.
     pub at: Vec<(PageAddress, u32)>,
     /// Changed since it was last frozen.
     pub dirty: bool,
@@ -168,7 +168,7 @@ impl Directory {
         Some(&self.leaf(range)?.ranges[split(range).1])
     }
 
-    /// For a change: a leaf that a frozen map still holds is copied first.
+    /// Mutable access. Copies the leaf first if a frozen map still shares it.
     pub fn range_mut(&mut self, range: u32) -> &mut Range {
         &mut Rc::make_mut(&mut self.leaf_mut(range).ranges)[split(range).1]
     }
@@ -178,13 +178,13 @@ impl Directory {
         self.leaf(range)?.deltas[split(range).1].as_deref()
     }
 
-    /// The ranges at or behind `from`, below `end`, that have a page or a change.
+    /// The ranges in `from..end` that have a page or a change.
     pub fn present(&self, from: u32, end: u32) -> impl Iterator<Item = u32> {
         let next = move |range: &u32| self.next_present(range + 1, end);
         std::iter::successors(self.next_present(from, end), next)
     }
 
-    /// The first range at or behind `from`, below `end`, that has a page or a change.
+    /// The first range in `from..end` that has a page or a change.
     pub fn next_present(&self, from: u32, end: u32) -> Option<u32> {
         let mut at = from;
         while at < end {
@@ -205,9 +205,9 @@ impl Directory {
     }
 }
 
-/// A leaf as its pages: every range that has pages, or whose changes are merged up to a generation
-/// that a run of changes on disk may still be of (`oldest` and later). `address` answers where each
-/// slot lies. No page = nothing in it.
+/// Encodes a leaf as pages; an empty leaf yields none. Includes each range that has pages, or that
+/// is merged up to generation `oldest` or later, because change runs of those generations may still
+/// be on disk. `address` returns where each slot's page lies.
 pub(super) fn encode_leaf(
     number: u32,
     ranges: &[Range],

@@ -1,7 +1,8 @@
-//! Checkpoint of a map: captured at once, written at leisure, loaded at start.
+//! A map's checkpoint: captured atomically, written in the background, loaded at start.
 //!
-//! The root refers to directory leaves, these to pages; only what changed is written again. Changes
-//! that are not merged are written as runs, once each; a range knows up to which run it is merged.
+//! The root refers to directory leaves, which refer to pages; only changed ones are rewritten.
+//! Unmerged changes are written once each, in one run per checkpoint. Each range records up to
+//! which run it is merged.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -20,17 +21,17 @@ use super::types::{FreedSink, MapError, PageAddress, PageIo, PageSubject};
 use super::version::{RANGE_BLOCKS, get32};
 use super::{ExtentMap, PageCache, turn};
 
-/// A page of changes ends before this many bytes.
+/// Size limit of a page of changes.
 const CHANGES_PAGE_BYTES: usize = 64 << 10;
 
-/// Runs of changes on disk beyond which all that is unmerged is written again as one.
+/// With this many change runs on disk, all unmerged changes are rewritten as one run.
 const RUNS_MAX: usize = 64;
 
-/// Age of the oldest run, in generations, beyond which the same happens: the low bytes of their
-/// generations must differ.
+/// Runs are also rewritten when the oldest is this many generations old, because the low bytes of
+/// their generations must differ.
 const GENERATIONS_MAX: u32 = 200;
 
-/// Runs may hold this much that is merged, beside as much again as is not.
+/// Runs are also rewritten when they exceed twice the unmerged bytes by more than this.
 const RUNS_WASTE_BYTES: usize = 1 << 20;
 
 /// Leaves read at a time at load.
@@ -43,7 +44,7 @@ pub struct FrozenMap {
     leaves: Vec<(u32, Rc<Vec<Range>>)>,
     changes: Vec<Bytes>,
     superseded: Vec<PageAddress>,
-    /// Of the oldest run that may be read at load.
+    /// Generation of the oldest run that a load may read.
     oldest: u32,
 }
 
@@ -87,7 +88,8 @@ impl State {
         FrozenMap { root, leaves, changes, superseded, oldest }
     }
 
-    /// Forgets runs of which everything is merged; all of them, when they hold mostly that.
+    /// Drops fully merged runs. If a rewrite is due, drops all runs and queues their unmerged
+    /// changes again.
     fn drop_runs(&mut self) {
         let bytes: usize = self.runs.iter().map(|run| run.bytes).sum();
         let oldest = self.runs.first().map_or(self.generation, |run| run.generation);
@@ -108,7 +110,7 @@ impl State {
         });
     }
 
-    /// What came in since the last freeze and is not merged, as pages.
+    /// Encodes the unmerged changes since the last freeze as pages.
     fn freeze_changes(&mut self) -> Vec<Bytes> {
         let mut touched = std::mem::take(&mut self.touched);
         touched.sort_unstable();
@@ -127,8 +129,8 @@ impl State {
         pages.finish()
     }
 
-    /// A page of a frozen leaf is on disk: it is clean, if it is still in use. Answers how much
-    /// memory turned clean, and whether the cache has to learn of the range.
+    /// Marks a written page of a frozen leaf as clean, if the map still uses it. Returns the bytes
+    /// that became clean, and whether the range must be added to the cache's ring.
     fn installed(&mut self, range: u32, page: &Rc<Page>, at: PageAddress) -> (usize, bool) {
         let entry = self.directory.range_mut(range);
         let is_it = |slot: &&mut super::directory::Slot| {
@@ -160,7 +162,8 @@ impl ChangesPages {
         Self { generation, pages: Vec::new(), page: PageHeader::space(0), count: 0 }
     }
 
-    /// The records of `range` that no checkpoint has: an entry, or several when they are many.
+    /// Adds the records of `range` that are in no checkpoint yet, as one entry or, if large,
+    /// several.
     fn push(&mut self, range: u32, delta: &Delta) {
         let mut from = delta.frozen as usize;
         let bytes = delta.bytes();
@@ -204,15 +207,16 @@ impl ChangesPages {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Captures the map as it stands, without I/O. The one before must be written first.
+    /// Captures the map's current state, without I/O. The previous frozen map must be written
+    /// first.
     pub fn freeze(&self) -> FrozenMap {
         self.state.borrow_mut().freeze()
     }
 
-    /// Writes what a frozen map has and no earlier one; answers the root for the checkpoint body.
+    /// Writes what has changed since the previous freeze. Returns the root for the checkpoint body.
     ///
     /// # Errors
-    /// [`MapError`]; the pool must then fail: what was frozen is lost.
+    /// [`MapError`]. The frozen changes are then lost, so the caller must fail the pool.
     pub async fn write_frozen(&self, frozen: FrozenMap) -> Result<Vec<u8>, MapError> {
         let FrozenMap { mut root, leaves, changes, superseded, oldest } = frozen;
         for (number, ranges) in leaves {
@@ -279,7 +283,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(pages)
     }
 
-    /// The map of a checkpoint; reads the directory and the unmerged changes.
+    /// Loads the map of a checkpoint: reads the directory and the unmerged changes.
     ///
     /// # Errors
     /// [`MapError`].
@@ -288,8 +292,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         lost.pop().map_or(Ok(map), Err)
     }
 
-    /// As [`Self::load`], but without what damaged pages of the directory mapped: answers these, too.
-    /// What their blocks had is not known any more, nor which payload was theirs.
+    /// Like [`Self::load`], but skips damaged directory leaves and returns their errors. The map no
+    /// longer knows what their blocks held, nor which payload belonged to them.
     ///
     /// # Errors
     /// [`MapError`]: unmerged changes of any block may be missing.
@@ -301,7 +305,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Self::load_without(root, io, cache, |_, error| Err(error)).await
     }
 
-    /// The same from all that can be read; answers what is lost.
+    /// Like `load_partly`, but also skips damaged pages of changes. Returns what is missing.
     ///
     /// # Errors
     /// [`MapError::DamagedRoot`].
@@ -320,7 +324,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok((map, gaps))
     }
 
-    /// `lost_changes` decides whether to go on without a page of the changes of a generation.
+    /// `lost_changes` decides whether loading continues when a generation's page of changes is
+    /// lost.
     async fn load_without(
         root: &[u8],
         io: Rc<I>,
@@ -358,7 +363,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 }
 
-/// Reads the directory. A leaf of which a page is damaged is left empty.
+/// Reads the directory. A leaf with a damaged page is left empty.
 async fn load_leaves(
     state: &mut State,
     io: &impl PageIo,
@@ -396,7 +401,7 @@ async fn load_leaves(
     damaged.into_values().collect()
 }
 
-/// Reads a page and checks it; twice, if need be: what went wrong on the way is not on the disk.
+/// Reads and checks a page. Retries once, in case the fault was in the transfer and not on disk.
 async fn read(
     io: &impl PageIo,
     what: PageSubject,
@@ -416,7 +421,7 @@ async fn read(
     }
 }
 
-/// Takes in a page of changes, but for ranges that have them merged.
+/// Loads a page of changes, skipping ranges that have already merged them.
 fn restore(state: &mut State, generation: u32, page: &[u8], crc: u32) -> Result<(), &'static str> {
     let header = PageHeader::open(page, crc)?;
     if header.kind != PageKind::Changes || header.subject != generation {

@@ -1,4 +1,5 @@
-//! What a view shows: step "map look-up" of a read. No disk here: pages that are missing are named.
+//! Resolves blocks in a view: the "map look-up" step of a read. Does no I/O; it returns the pages
+//! that the caller must read first.
 
 use std::rc::Rc;
 
@@ -29,7 +30,7 @@ impl Missing {
     }
 }
 
-/// Pages that were read for one operation: it keeps them, whatever the cache does.
+/// Pages read for one operation, which holds on to them even if the cache evicts them.
 pub(super) type Loaded = Vec<(PageAddress, Rc<Page>)>;
 
 /// The page of a slot, if it is in memory.
@@ -109,7 +110,7 @@ impl State {
         }
     }
 
-    /// What is not merged into the pages of `range`.
+    /// Overlays `best` with the unmerged changes of `range`.
     pub fn look_changes(&self, view: View, range: u32, first: u8, best: &mut [Best]) {
         if let Some(delta) = self.directory.delta(range) {
             let indexed = view.at == u64::MAX && {
@@ -149,7 +150,7 @@ impl State {
     ) {
         let last = first + (best.len() - 1) as u8;
         let is_own = |slot: &Slot| slot.kind.is_head() && slot.branch == view.branch;
-        // A branch's own newest version is newer than all else that it sees.
+        // A branch's own newest version of a block is newer than any other version that it sees.
         let mut settled = self.branches.stands_alone(view.branch);
         if let Some(slot) = slots.iter().find(|slot| is_own(slot)) {
             let Some(page) = page_of(slot, loaded) else {
@@ -193,7 +194,7 @@ impl State {
         limit.is_some_and(|limit| sequence <= limit)
     }
 
-    /// A record that has one of the blocks from `first` on that are asked for.
+    /// Applies a record that overlaps `best`, which starts at block `first`.
     fn look_change(&self, view: View, first: u8, change: &Change<'_>, best: &mut [Best]) {
         let last = first + (best.len() - 1) as u8;
         match change.kind {
@@ -238,7 +239,7 @@ impl State {
         }
     }
 
-    /// Every version of `block`, moves applied: for the cleaner's question.
+    /// Every version of `block`, with moves applied, for the cleaner's liveness check.
     pub fn versions_of(&self, block: u64, loaded: &Loaded) -> Result<Vec<Version>, Vec<Missing>> {
         let (range, within) = (range_of(block), (block % RANGE_BLOCKS) as u8);
         let (mut versions, mut missing) = (Vec::new(), Vec::new());
@@ -274,7 +275,7 @@ impl State {
     }
 }
 
-/// The answer of a look-up, from one [`Best`] per block.
+/// Builds a look-up's result from one [`Best`] per block.
 pub(super) fn runs_of(start: u64, best: &[Best]) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     for (block, best) in (start..).zip(best) {

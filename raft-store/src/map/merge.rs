@@ -1,7 +1,7 @@
-//! Merging the changes of one range into its pages, and what falls out of it.
+//! Merges the changes of one range into its pages, and finds the places that this frees.
 //!
-//! All in memory and in one go, without an await: a look-up sees the range before or after. Moves
-//! are applied before anything is pruned, so a version that goes takes its pending move with it.
+//! A merge runs in memory without an await, so a look-up sees the range either before or after it.
+//! Moves are applied before pruning, so a pruned version frees the place that it was moved to.
 //!
 //! A merge has five phases:
 //! 1. [`Work::gather`] takes the versions out of the range's pages.
@@ -20,13 +20,13 @@ use super::state::State;
 use super::types::ROOT_BRANCH;
 use super::version::{TOMBSTONE, Version};
 
-/// Own blocks in a range from which on a branch other than the root gets a head page there.
+/// A branch other than the root gets a head page in a range once it has this many blocks there.
 const HEAD_BLOCKS_MIN: usize = 64;
 
-/// Chunks of about one size that are merged into one.
+/// This many chunks of one size tier are merged together.
 const TIER_CHUNKS: usize = 8;
 
-/// Comes from the delta.
+/// The `source` of an entry that comes from the delta instead of a page.
 const FRESH: usize = usize::MAX;
 
 /// A version, and the number of the slot that it came from.
@@ -79,7 +79,7 @@ struct NeedsHistory;
 /// What a merge works on.
 struct Work {
     entries: Vec<Entry>,
-    /// Slots that have to be written anew, or go.
+    /// Per slot: whether its page must be rewritten or dropped.
     changed: Vec<bool>,
     gathered: Gathered,
     /// Whether the range has history pages.
@@ -168,7 +168,7 @@ impl State {
     }
 }
 
-/// Which blocks have to be judged.
+/// The blocks whose versions must be checked for liveness.
 fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
     let mut touched = [prune == Prune::All; 256];
     let changes = delta.into_iter().flat_map(|delta| delta.changes());
@@ -180,7 +180,8 @@ fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
 }
 
 impl Work {
-    /// Heads always; history when it is needed, or when it is time to merge small chunks.
+    /// Collects the versions of all head pages, and of history chunks if `gathered` asks for them
+    /// or they are due to be merged.
     fn gather(
         range: u32,
         pages: &Range,
@@ -228,7 +229,8 @@ impl Work {
                         if self.lacks_history() {
                             return Err(NeedsHistory);
                         }
-                        // The version went before the move came: its copy is nobody's.
+                        // The version was pruned before the move arrived, so nothing refers to the
+                        // copy.
                         self.freed.push(change.places().1);
                     }
                 }
@@ -237,7 +239,7 @@ impl Work {
         self.entries.append(&mut added);
         self.entries.sort_by_key(|entry| entry.version.key());
         let Self { entries, changed, freed, .. } = self;
-        // Of one key the last that came stays: `dedup_by` drops its first argument, the later one.
+        // For equal keys the later entry wins. `dedup_by` drops `later`, so copy it over `earlier`.
         entries.dedup_by(|later, earlier| {
             let same = later.version.key() == earlier.version.key();
             if same {
@@ -323,7 +325,7 @@ impl Work {
             }
             has_head
         });
-        // What changes its page leaves a gap in the old one: that is written anew as well.
+        // When a version moves to another page, its old page must be rewritten too.
         let is_chunk = |entry: &Entry| {
             slots.get(entry.source).is_some_and(|slot| slot.kind == PageKind::Chunk)
         };
@@ -400,8 +402,8 @@ fn bury(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u64) {
     group.insert(at, Entry { version, source: FRESH });
 }
 
-/// Which chunks are to be merged: those of a size of which there are [`TIER_CHUNKS`]. Full ones
-/// stay as they are.
+/// Marks the chunks to merge: those in a size tier that has at least [`TIER_CHUNKS`]. Full chunks
+/// are never merged.
 fn crowded(slots: &[Slot]) -> Vec<bool> {
     const FULL: u32 = 3;
     let tier = |slot: &Slot| {
@@ -424,7 +426,7 @@ fn crowded(slots: &[Slot]) -> Vec<bool> {
     slots.iter().map(is).collect()
 }
 
-/// Places as runs.
+/// Coalesces places into (first, count) runs.
 fn in_runs(mut places: Vec<u64>) -> Vec<(u64, u32)> {
     places.sort_unstable();
     let mut runs: Vec<(u64, u32)> = Vec::new();

@@ -1,13 +1,14 @@
-//! The extent map of one family on one replica: which payload each version of each block has.
+//! The extent map of one replica of a volume: maps each version of each block to its payload.
 //!
-//! Step 7 of a write ends here ([`ExtentMap::write`]: memory only, into a bounded delta), and a
-//! read's map look-up ([`ExtentMap::try_lookup`]). Keyed (block, branch, sequence), one record per
-//! payload. Owns delta, pages, history, branch table and pins. Touches the disk only through
-//! [`PageIo`], never decides what a write means, never frees space: it says what is free
-//! ([`FreedSink`]). Formats: docs/extent-map.md; reasons: docs/decisions/0002-extent-map.md.
+//! Step 7 of a write ends here ([`ExtentMap::write`]: memory only, into a bounded delta), as does a
+//! read's map look-up ([`ExtentMap::try_lookup`]). The key is (block, branch, sequence), with one
+//! record per payload. Owns the delta, pages, history, branch table and pins. Accesses the disk
+//! only through [`PageIo`], never decides what a write means, and reports free space to a
+//! [`FreedSink`] instead of freeing it. Formats: docs/extent-map.md; reasons:
+//! docs/decisions/0002-extent-map.md.
 //!
-//! All state is in one cell that is never borrowed over an await; what needs pages tries, names the
-//! missing ones, reads them, and tries again, so every answer and every merge is of one moment.
+//! All state is in one cell that is never borrowed across an await. An operation that finds pages
+//! missing reads them and starts over, so every look-up and every merge of a range is atomic.
 
 use std::cell::RefCell;
 use std::future::{Future, poll_fn};
@@ -48,7 +49,7 @@ mod version;
 #[cfg(test)]
 mod tests;
 
-/// The pages that a map's root names, each with its checksum: not those that these lead to.
+/// The pages that a map's root refers to directly, each with its checksum.
 ///
 /// # Errors
 /// What is wrong with the root.
@@ -67,10 +68,10 @@ pub use types::{
     PageAddress, PageIo, PageIoError, PageSubject, PinId, ROOT_BRANCH, Run, RunContent,
 };
 
-/// Look-ups of up to this many blocks need no memory but for their answer.
+/// Look-ups of up to this many blocks allocate only their result.
 const SMALL_LOOKUP: usize = 8;
 
-/// The extent map of one family on one replica. One thread, no clone: share it with `Rc`.
+/// The extent map of one replica of a volume. Single-threaded and not `Clone`: share it with `Rc`.
 pub struct ExtentMap<I> {
     state: Rc<RefCell<State>>,
     io: Rc<I>,
@@ -110,8 +111,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow_mut().write(branch.0, sequence.0, range.start, first.0, crcs);
     }
 
-    /// Unmaps blocks: they read as zeroes. Memory only, one record however long. What is unmapped
-    /// already leaves no trace: see [`Self::mark_hole`].
+    /// Unmaps blocks, so that they read as zeroes. Memory only; a long trim takes a single record.
+    /// Blocks that are already unmapped get no tombstone: see [`Self::mark_hole`].
     ///
     /// # Panics
     /// As [`Self::write`].
@@ -122,8 +123,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
-    /// As [`Self::trim`], but it shows in differences also where nothing was mapped: for the holes
-    /// of a difference that is applied to another map, which has to hand them on later.
+    /// Like [`Self::trim`], but the hole appears in diffs even where nothing was mapped. Used for
+    /// the holes that a resync brings, which this map may have to pass on later.
     ///
     /// # Panics
     /// As [`Self::write`].
@@ -132,9 +133,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow_mut().trim(branch.0, sequence.0, start, count, true);
     }
 
-    /// Records moves of the cleaner; each `from` is reported as freed at once. Each must still be
-    /// live in the caller's accounting at this moment (no await since it was checked): a block that
-    /// died while it was copied is no move, its copy is dead.
+    /// Records the cleaner's moves and reports each `from` as freed at once. Each `from` must still
+    /// be live in the caller's accounting, with no await since the check. A block that died while
+    /// it was being copied must be left out: its copy is dead.
     pub fn relocate(&self, moves: &[Move]) {
         for one in moves {
             assert!(one.to.0 > 0 && one.to.0 < TOMBSTONE && one.block < BLOCKS_MAX);
@@ -221,18 +222,19 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow().delta_bytes
     }
 
-    /// Pages that only a checkpoint can release from memory, in bytes on disk or in memory, whichever
-    /// is more.
+    /// Bytes of dirty pages, which only a checkpoint can release from memory. Each counts with its
+    /// size on disk or in memory, whichever is larger.
     pub fn dirty_bytes(&self) -> usize {
         self.state.borrow().dirty_bytes
     }
 
-    /// Merges changes into pages, fullest page first, until at most `target_bytes` are left; with 0
-    /// all accounting is exact afterwards (the quiet point). Trims over many ranges are worked off
-    /// and unpinned history is tidied in any case.
+    /// Merges changes into pages, largest delta first, until at most `target_bytes` remain. With 0,
+    /// all accounting is exact afterwards (the quiet point). Always finishes wide trims and prunes
+    /// unpinned history.
     ///
     /// # Errors
-    /// [`MapError`]; what could not be merged stays, look-ups of other ranges go on.
+    /// [`MapError`]. Changes that could not be merged remain, and look-ups of other ranges still
+    /// work.
     pub async fn merge(&self, target_bytes: usize) -> Result<(), MapError> {
         while self.delta_bytes() > target_bytes {
             let fullest = self.state.borrow_mut().fullest();
@@ -281,8 +283,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             let opened = self.open_page(&one).await;
             let mut state = self.state.borrow_mut();
             match opened {
-                // Replaced while it was read: its space may be in use again. Whoever asked for it
-                // tries again, and won't.
+                // The page was replaced during the read, so its space may have been reused. The
+                // caller retries and no longer needs it.
                 Err(_) if !state.has_page_at(one.range, at) => continue,
                 Err(error) => return Err(error),
                 Ok(page) => {
@@ -300,7 +302,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Reads twice, if need be: what went wrong on the way is not on the disk.
+    /// Reads and checks a page. Retries once, in case the fault was in the transfer and not on
+    /// disk.
     async fn open_page(&self, one: &Missing) -> Result<Page, MapError> {
         match self.open_page_once(one).await {
             Err(_) => self.open_page_once(one).await,
@@ -313,7 +316,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let at = one.at;
         let read = self.io.read_page(at).await;
         let bytes = read.map_err(|source| MapError::ReadPage { what, at, source })?;
-        // A copy of just its size: what was read sits in whole blocks of a pool.
+        // Copy to an exact-size allocation: the read buffer spans whole blocks.
         let bytes = Bytes::copy_from_slice(&bytes);
         Page::open(bytes, one.kind, one.range, one.branch, one.crc)
             .map_err(|problem| MapError::DamagedPage { what, at, problem })

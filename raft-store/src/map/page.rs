@@ -1,7 +1,7 @@
 //! Pages: a branch's newest versions of 256 blocks (dense or run-coded), and history chunks.
 //!
-//! Formats: docs/extent-map.md. A page stays encoded in memory and is never changed: a merge makes
-//! a new one. What is read from disk is checked whole once, here; the accessors trust it then.
+//! Formats: docs/extent-map.md. A page stays encoded in memory and is immutable: a merge builds a
+//! new one. A page read from disk is validated once, here, and the accessors then trust it.
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
@@ -20,7 +20,7 @@ const RECORD: usize = 19;
 /// Records of a full history chunk: about 16 KiB.
 pub(super) const CHUNK_RECORDS_MAX: usize = 840;
 
-/// What a page is; the number on disk.
+/// The kind of a page, with its number on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(super) enum PageKind {
@@ -66,7 +66,7 @@ pub(super) struct PageHeader {
 }
 
 impl PageHeader {
-    /// Puts the header before `body` and the checksum before all.
+    /// Writes the header and the checksum into the space at the start of `page`.
     pub fn seal(&self, mut page: Vec<u8>) -> Bytes {
         assert!(page.len() >= HEADER_BYTES && page.len() <= PAGE_BYTES_MAX);
         page[4] = self.kind as u8;
@@ -83,7 +83,7 @@ impl PageHeader {
         Bytes::from(page.into_boxed_slice())
     }
 
-    /// Room for a header, then whatever is pushed.
+    /// A buffer with space for the header, and capacity to append `body` bytes.
     pub fn space(body: usize) -> Vec<u8> {
         let mut page = Vec::with_capacity(HEADER_BYTES + body);
         page.resize(HEADER_BYTES, 0);
@@ -151,7 +151,7 @@ impl Page {
         self.bytes.len() + 96
     }
 
-    /// What it counts for while it is not on disk: whole blocks there, or its memory if that is more.
+    /// The page's cost while dirty: its size in whole disk blocks, or its memory if that is larger.
     pub fn dirty_bytes(&self) -> usize {
         self.memory().max(self.bytes.len().next_multiple_of(BLOCK_SIZE))
     }
@@ -162,7 +162,7 @@ impl Page {
         Self { bytes, kind, branch, count }
     }
 
-    /// Checks what was read for the directory entry (kind, range, branch, crc).
+    /// Validates a page read from disk against its directory entry (kind, range, branch, crc).
     pub fn open(
         bytes: Bytes,
         kind: PageKind,
@@ -185,7 +185,8 @@ impl Page {
         Ok(Self::trusted(bytes))
     }
 
-    /// The newest versions of `branch`, ascending by block, at most one each; not empty.
+    /// Builds a head page from the newest versions of `branch`. `tips` must be non-empty and
+    /// ascending by block, with at most one version per block.
     pub fn head(range: u32, branch: u32, tips: &[Version]) -> Self {
         let runs = runs_of(tips);
         let mapped = tips.iter().filter(|tip| !tip.is_tombstone()).count();
@@ -209,7 +210,8 @@ impl Page {
         Self::trusted(header_of(kind, range, branch, count, tips).seal(page))
     }
 
-    /// Versions ascending by [`Version::key`], 1 to [`CHUNK_RECORDS_MAX`] of them.
+    /// Builds a history chunk from 1 to [`CHUNK_RECORDS_MAX`] versions, ascending by
+    /// [`Version::key`].
     pub fn chunk(range: u32, versions: &[Version]) -> Self {
         assert!(!versions.is_empty() && versions.len() <= CHUNK_RECORDS_MAX);
         let mut page = PageHeader::space(versions.len() * RECORD);
@@ -416,7 +418,7 @@ fn check_chunk(bytes: &[u8], count: usize) -> Result<(), &'static str> {
     if sorted { Ok(()) } else { Err("records out of order") }
 }
 
-/// The first of `0..count` for which `after` holds; it holds for all behind.
+/// The first index in `0..count` for which `after` holds. It must hold for all later ones too.
 #[inline]
 fn partition(count: usize, after: impl Fn(usize) -> bool) -> usize {
     let (mut low, mut high) = (0, count);

@@ -1,4 +1,4 @@
-//! The root of a map: what a checkpoint body has of it (docs/extent-map.md, "Root").
+//! The root of a map: the part stored in a checkpoint body (docs/extent-map.md, "Root").
 
 use ballast_block::checksum::crc32;
 use bytes::{Buf, BufMut};
@@ -8,7 +8,7 @@ use super::types::PageAddress;
 
 const MAGIC: u32 = 0x314d_5842;
 const VERSION: u16 = 1;
-/// Pins that end with the process held history back: it has to be looked through.
+/// History may hold versions that only volatile pins kept alive, so it must be pruned after a load.
 const FLAG_UNTIDY: u16 = 1;
 
 /// Where a page lies, and its checksum.

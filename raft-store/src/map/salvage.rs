@@ -1,6 +1,7 @@
-//! What a map still says when some of its pages can't be read.
+//! Look-ups in a map that has unreadable pages.
 //!
-//! Owns what a lost page leaves open. Only for reading a pool out: a node never serves from such a map.
+//! Decides which blocks a lost page makes uncertain. Only for salvaging data from a pool: a node
+//! never serves from such a map.
 
 use std::collections::BTreeSet;
 use std::ops::Range;
@@ -14,7 +15,7 @@ use super::state::{State, range_of};
 use super::types::{FreedSink, MapError, PageIo, PageSubject, Run};
 use super::version::RANGE_BLOCKS;
 
-/// What the pages that a map was loaded without leave open.
+/// What is uncertain because a map was loaded without some of its pages.
 #[derive(Clone, Debug, Default)]
 pub struct Gaps {
     /// What is wrong, page by page.
@@ -40,14 +41,14 @@ impl Gaps {
         self.changes_upto = self.changes_upto.max(Some(generation));
     }
 
-    /// Later versions of any block may be missing.
+    /// Records a problem after which later versions of any block may be missing.
     pub fn lost_anything(&mut self, problem: String) {
         self.problems.push(problem);
         self.changes_upto = Some(u32::MAX);
     }
 }
 
-/// What is wrong, without what a node would do about it.
+/// Describes the error without its advice to resync, which applies only to a node.
 fn said(error: &MapError) -> String {
     match error {
         MapError::DamagedPage { what, at, problem } => {
@@ -60,18 +61,18 @@ fn said(error: &MapError) -> String {
 /// How sure a map is of a run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Certainty {
-    /// It is what the log says.
+    /// The run matches the log.
     Sure,
     /// A later version may have been lost.
     MaybeOlder,
-    /// Not known: what the run says is void.
+    /// Unknown: the run's content is meaningless.
     Lost,
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// What is left of `range` of `branch`, which lies in one range of the map; and the problem, if a
-    /// page can't be read. Versions above `sure` came after the pages were written, all of them; blocks in
-    /// `lost` without a record may have had one.
+    /// Returns what is left of `range` of `branch`, and the problem if a page can't be read.
+    /// `range` must lie within one range of the map. Versions above `sure` are newer than the
+    /// pages, and none of them is missing. Unmapped blocks in `lost` may once have been mapped.
     pub async fn salvage(
         &self,
         gaps: &Gaps,

@@ -1,7 +1,8 @@
-//! The map range by range, for a scrub: what its blocks hold, and whether the disk has its pages.
+//! Walks the map range by range for a scrub: lists the mapped blocks and verifies the pages on
+//! disk.
 //!
-//! Pages that are in memory are read from the disk all the same: only a start would find out. What
-//! is bad there and good in memory is written anew by the next checkpoint.
+//! Cached pages are read from disk too, since otherwise only a restart would find their damage. The
+//! next checkpoint rewrites a page that is bad on disk but intact in memory.
 
 use ballast_block::BranchId;
 
@@ -14,18 +15,18 @@ use super::state::{State, range_of};
 use super::types::{DiffRun, FreedSink, MapError, PageIo};
 use super::version::RANGE_BLOCKS;
 
-/// What a look at pages on the disk found.
+/// The result of verifying pages on disk.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PagesSeen {
     /// Bytes read.
     pub bytes: u64,
-    /// Pages that were bad and that the next checkpoint writes anew.
+    /// Damaged pages that the next checkpoint will rewrite.
     pub renewed: u64,
 }
 
 impl State {
-    /// The pages on disk that a start needs to know a range: its own; with the first range of a leaf
-    /// those of the directory, with the first of all the changes.
+    /// The pages on disk to verify with `range`: its own, plus the leaf's if it is the first range
+    /// of its leaf, plus the change runs if it is the first range of the map.
     fn pages_behind(&self, range: u32) -> Vec<PageRef> {
         let Some(leaf) = self.directory.leaf(range) else { return Vec::new() };
         let slots = leaf.ranges[split(range).1].slots().iter().filter(|slot| !slot.dirty);
@@ -42,13 +43,14 @@ impl State {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// The first block behind all that may be mapped.
+    /// An upper bound: no block at or after this one is mapped.
     pub fn end(&self) -> u64 {
         self.state.borrow().directory.leaves.len() as u64 * LEAF_RANGES as u64 * RANGE_BLOCKS
     }
 
-    /// What `branch` has in the next range at or behind `from` that may have something, by write and
-    /// without holes; and the first block behind that range. `None`: there is nothing more.
+    /// Finds the next range at or after block `from` that may have data. Returns the first block
+    /// after it and its data runs in `branch`, by write and without holes; `None` at the end of the
+    /// map.
     ///
     /// # Errors
     /// [`MapError`].
@@ -73,10 +75,10 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
-    /// Reads from the disk the pages behind the range that [`Self::next_range`] answers.
+    /// Verifies on disk the pages of the range that [`Self::next_range`] returns for `from`.
     ///
     /// # Errors
-    /// [`MapError`]: a page is damaged, and not in memory either.
+    /// [`MapError`]: a page is damaged and has no copy in memory.
     pub async fn check_pages(&self, from: u64) -> Result<PagesSeen, MapError> {
         let mut seen = PagesSeen::default();
         let pages = {
@@ -86,11 +88,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         };
         for page in pages {
             seen.bytes += u64::from(page.0.length);
-            // Twice, if need be: what went wrong on the way is not on the disk.
+            // Retry once, in case the fault was in the transfer and not on disk.
             if self.is_on_disk(page).await || self.is_on_disk(page).await {
                 continue;
             }
-            // Replaced while it was read, its space may be in use again.
+            // Ignore a page that was replaced during the read: its space may have been reused.
             if self.pages().contains(&page.0) {
                 self.rewrite(|at| at == page.0).await?;
                 seen.renewed += 1;

@@ -1,5 +1,7 @@
-//! Branches and snapshots of a family. The commands of hosts and administrators that lead here are
-//! the business of the layers above; keys, pages and liveness carry them from the start.
+//! Branches and snapshots of a volume, and dropping all or part of a map.
+//!
+//! No layer above creates snapshots or clones yet. The map's keys, pages and liveness rules already
+//! support them; the commands for them belong to the layers above.
 
 use ballast_block::{BranchId, Sequence};
 
@@ -8,13 +10,13 @@ use super::state::range_of;
 use super::types::{FreedSink, MapError, PageIo, PageSubject};
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps everything that `branch` shows at `sequence` (its newest now) until it is deleted;
-    /// goes into every later root.
+    /// Keeps the view of `branch` at `sequence`, which must be its newest, until the snapshot is
+    /// deleted. Every later root records the snapshot.
     pub fn add_snapshot(&self, branch: BranchId, sequence: Sequence) {
         self.state.borrow_mut().branches.add_snapshot(branch.0, sequence.0);
     }
 
-    /// Deletes a snapshot; the space comes back with the next merge. Answers whether there was one.
+    /// Deletes a snapshot and returns whether it existed. The next merge frees its space.
     pub fn remove_snapshot(&self, branch: BranchId, sequence: Sequence) -> bool {
         let state = &mut *self.state.borrow_mut();
         let was = state.branches.remove_snapshot(branch.0, sequence.0);
@@ -24,41 +26,42 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         was
     }
 
-    /// A new branch that shows what `parent` shows at `sequence` (pinned, or its newest now) and is
-    /// written to on its own: a clone; or the new head of a rollback, with [`Self::retire_branch`]
-    /// of the old one.
+    /// Creates a writable branch that starts as `parent` at `sequence`, which must be pinned or its
+    /// newest. The branch is a clone or, with [`Self::retire_branch`] of the old head, a rollback.
     pub fn fork(&self, parent: BranchId, sequence: Sequence) -> BranchId {
         BranchId(self.state.borrow_mut().branches.fork(parent.0, sequence.0))
     }
 
-    /// Nobody writes `branch` or reads its newest state any more: only its snapshots and what forked
-    /// from it keep versions of it. Space comes back with the next merge.
+    /// Marks `branch` as no longer written or read at its newest state. Only its snapshots and
+    /// forks still keep its versions alive; the next merge frees the rest.
     pub fn retire_branch(&self, branch: BranchId) {
         let state = &mut *self.state.borrow_mut();
         state.branches.retire(branch.0);
         state.look_for_dead();
     }
 
-    /// Every replica of the family has all changes up to `sequence`: tombstones up to it are kept
-    /// only where they hide something, and differences since anything older are refused.
+    /// Declares that every replica of the volume has all changes up to `sequence`. Tombstones up to
+    /// it are then kept only where they hide a version, and diffs from an older sequence are
+    /// refused.
     pub fn forget_tombstones(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.floor = state.floor.max(sequence.0);
     }
 
-    /// Lets go of what the 256 blocks from `first` on hold, because a page of theirs can't be read: they
-    /// are empty until they are written anew. Which payload was theirs is not known any more.
+    /// Drops the mapping of the 256 blocks from `first` on, because one of their pages is
+    /// unreadable. They are unmapped until rewritten, and the map no longer knows which payload was
+    /// theirs.
     pub fn lose(&self, first: u64) {
         let uncached = self.state.borrow_mut().lose(range_of(first));
         self.cache.subtract(uncached);
     }
 
-    /// Ends the map: every place and every page of it is reported as freed. It must not be used
-    /// afterwards, nor be part of a later checkpoint. For a dropped or replaced replica.
+    /// Destroys the map of a dropped or replaced replica: reports all its places and pages as
+    /// freed. The map must not be used afterwards or be part of a later checkpoint.
     ///
     /// # Errors
-    /// The first [`MapError`], when pages can't be read: places of these ranges are not reported;
-    /// everything else is, and all pages.
+    /// The first [`MapError`], when pages can't be read. The places of those ranges are not
+    /// reported; all other places and all pages are.
     ///
     /// # Panics
     /// Between [`Self::freeze`] and the end of [`Self::write_frozen`]: a bug of the caller.

@@ -11,11 +11,11 @@ use super::types::{Move, PageAddress, ROOT_BRANCH};
 use super::usage::Usage;
 use super::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 
-/// Ranges from which on a trim is one record for all of them, not one each.
+/// A trim of more than this many ranges is a single wide record instead of one record per range.
 const WIDE_RANGES: u64 = 64;
 
-/// What a wide trim counts for in the delta, in bytes: its record, and a push to get it merged,
-/// because every look-up passes all of them.
+/// Bytes that a wide trim counts for in the delta. More than its record, to get it merged sooner,
+/// because every look-up scans all wide trims.
 const WIDE_BYTES: usize = 256;
 
 /// A trim over many ranges. It stays until every range that it touches was merged.
@@ -26,7 +26,7 @@ pub(super) struct Wide {
     pub sequence: u64,
     pub start: u64,
     pub end: u64,
-    /// The first range that was not merged since.
+    /// The first range into which the trim is not merged yet.
     pub cursor: u32,
 }
 
@@ -57,7 +57,7 @@ pub(super) struct State {
     pub delta_bytes: usize,
     /// Pages that are not on disk yet: see `Page::dirty_bytes`.
     pub dirty_bytes: usize,
-    /// Memory of pages that are.
+    /// Memory of cached pages that are on disk.
     pub clean_bytes: usize,
     /// Number of the last freeze.
     pub generation: u32,
@@ -65,23 +65,23 @@ pub(super) struct State {
     pub runs: Vec<ChangesRun>,
     /// Records that are neither merged nor replaced, by the low byte of their generation.
     pub live: Box<[u32; 256]>,
-    /// Ranges with changes since the last freeze; some twice.
+    /// Ranges with changes since the last freeze; may contain duplicates.
     pub touched: Vec<u32>,
-    /// Pages of the last root that the next one does without.
+    /// Pages of the last root that the next root no longer refers to.
     pub superseded: Vec<PageAddress>,
-    /// Tombstones up to here are only kept over something.
+    /// Tombstones up to this sequence are kept only where they hide a version.
     pub floor: u64,
     pub pins: BTreeMap<u64, (u32, u64)>,
     pub next_id: u64,
     /// Ranges with history chunks.
     pub history: BTreeSet<u32>,
-    /// Ranges whose history may have something dead since an unpin.
+    /// Ranges to prune, because an unpin may have left dead versions in their history.
     pub untidy: BTreeSet<u32>,
     /// A frozen map is not written yet.
     pub freezing: bool,
-    /// Runs lie where they should not: the next freeze writes what is left of them anew.
+    /// Some run pages must move, so the next freeze rewrites all unmerged changes.
     pub rewrite_runs: bool,
-    /// Ranges with changes, by the size class of these; stale entries are skipped.
+    /// Ranges with changes, by the size class of their delta; stale entries are skipped.
     classes: Vec<VecDeque<u32>>,
     classed: usize,
     deltas: usize,
@@ -123,7 +123,7 @@ impl State {
         Self::new(Branches::with_root(ROOT_BRANCH.0))
     }
 
-    /// The tag of changes that come in now: of the generation that the next freeze begins.
+    /// The tag for new changes: the low byte of the next freeze's generation.
     fn tag(&self) -> u8 {
         self.generation.wrapping_add(1) as u8
     }
@@ -167,7 +167,7 @@ impl State {
         }
     }
 
-    /// `mark`: say so also where nothing is mapped.
+    /// With `mark`, records the hole even where nothing is mapped.
     pub fn trim(&mut self, branch: u32, sequence: u64, start: u64, count: u64, mark: bool) {
         assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
         let end = start + count;
@@ -215,7 +215,7 @@ impl State {
         });
     }
 
-    /// Takes in what a checkpoint wrote unmerged.
+    /// Loads a range's unmerged changes from a checkpoint.
     pub fn restore(&mut self, range: u32, records: &[u8], tag: u8) -> Result<(), &'static str> {
         let mut restored = Ok(0);
         self.change(range, |delta, _| restored = delta.restore(records, tag));
@@ -255,7 +255,7 @@ impl State {
         None
     }
 
-    /// Lists ranges anew: ranges that were merged and refilled often leave stale entries.
+    /// Rebuilds the size classes, to drop the stale entries that merged and refilled ranges leave.
     fn classify(&mut self) {
         self.classes.iter_mut().for_each(VecDeque::clear);
         self.classed = 0;
@@ -279,7 +279,8 @@ impl State {
         deltas.collect()
     }
 
-    /// Everything unmerged goes into the next checkpoint again: its runs have become too many.
+    /// Queues all unmerged changes for the next checkpoint again, so that the old runs can be
+    /// dropped.
     pub fn retag_all(&mut self, tag: u8) {
         self.touched = self.changed().into_iter().map(|(range, _)| range).collect();
         self.live.fill(0);
@@ -309,7 +310,7 @@ impl State {
         }
     }
 
-    /// Lets go of the clean pages of a range, unless it was used since the last time.
+    /// Evicts the clean pages of a range, unless it was used since the last attempt.
     pub fn evict(&mut self, range: u32) -> Evicted {
         let Some(entry) = self.directory.range(range) else { return Evicted::Bytes(0) };
         if entry.used.replace(false) {
@@ -325,7 +326,7 @@ impl State {
         Evicted::Bytes(bytes)
     }
 
-    /// Counts the pages of a range anew after it changed.
+    /// Updates `history` after the pages of a range have changed.
     pub fn note_history(&mut self, range: u32) {
         let has = self.directory.range(range).is_some_and(|range| range.has_history());
         if has {
@@ -344,8 +345,8 @@ impl State {
         }
     }
 
-    /// Something is not needed any more: says where to look for it. The newest versions of a
-    /// lone branch that is written to are never dead, so only history is looked through then.
+    /// Queues ranges for pruning after a pin or branch was released. The newest versions of a
+    /// single writable branch are never dead, so in that case only ranges with history are queued.
     pub fn look_for_dead(&mut self) {
         let mut ranges =
             match self.branches.stands_alone(ROOT_BRANCH.0) && self.branches.is_single() {
@@ -355,7 +356,7 @@ impl State {
         self.untidy.append(&mut ranges);
     }
 
-    /// Lets go of a range unseen: its pages can't be read. Answers the memory that left the cache.
+    /// Drops a range whose pages can't be read. Returns the bytes that left the cache.
     pub fn forget(&mut self, range: u32) -> usize {
         self.take_delta(range);
         self.usage.changed(range);
@@ -376,16 +377,16 @@ impl State {
         uncached
     }
 
-    /// A range's pages can't be read: it is empty from here on, and the next root says so, too.
+    /// Like `forget`, and makes the next root record the range as empty.
     pub fn lose(&mut self, range: u32) -> usize {
         let uncached = self.forget(range);
-        // Else the next load takes in what was merged into those pages.
+        // Otherwise the next load would restore changes that were merged into the lost pages.
         self.directory.range_mut(range).merged = self.generation;
         self.directory.leaf_mut(range).dirty = true;
         uncached
     }
 
-    /// The same for all ranges of a leaf, while the map is loaded.
+    /// Like `lose`, for all ranges of a leaf, while the map is being loaded.
     pub fn lose_leaf(&mut self, number: u32) {
         let mut leaf = Leaf::default();
         let merged = self.generation;
@@ -395,7 +396,8 @@ impl State {
         self.directory.leaves[number as usize] = Some(Box::new(leaf));
     }
 
-    /// Every page on disk that is, or was since the last freeze, part of the map: no more.
+    /// Releases and returns every page on disk that is part of the map, or was since the last
+    /// freeze.
     pub fn give_up_pages(&mut self) -> Vec<PageAddress> {
         let mut pages = std::mem::take(&mut self.superseded);
         pages.extend(self.runs.drain(..).flat_map(|run| run.pages).map(|(at, _)| at));
@@ -419,8 +421,8 @@ impl State {
         ranges.collect()
     }
 
-    /// A page was read: puts it into its slot, if that is still there and empty. Answers the memory
-    /// that it takes, and whether the cache has to learn of the range.
+    /// Caches a page that was read, if its slot still exists and is empty. Returns the bytes added,
+    /// and whether the range must be added to the cache's ring.
     pub fn cached(&mut self, range: u32, at: PageAddress, page: &Rc<Page>) -> (usize, bool) {
         if !self.has_page_at(range, at) {
             return (0, false);
@@ -434,7 +436,7 @@ impl State {
         (page.memory(), !std::mem::replace(&mut entry.ringed, true))
     }
 
-    /// The slot of `range` that lies at `at`.
+    /// Whether `range` has a clean page at `at`.
     pub fn has_page_at(&self, range: u32, at: PageAddress) -> bool {
         let slots = self.directory.range(range).map_or(&[][..], |range| range.slots());
         slots.iter().any(|slot| !slot.dirty && slot.at == at)
@@ -443,7 +445,7 @@ impl State {
 
 /// What an eviction did.
 pub(super) enum Evicted {
-    /// It let go of that many bytes.
+    /// This many bytes were evicted.
     Bytes(usize),
     /// The range is in use: ask again later.
     Used,

@@ -1,4 +1,4 @@
-//! What the extent map takes and answers, and what it needs of the layers around it.
+//! The extent map's argument and result types, and the traits that it needs from other layers.
 
 use std::fmt;
 use std::future::Future;
@@ -9,7 +9,7 @@ use thiserror::Error;
 
 use crate::place::Place;
 
-/// The branch that every family starts with.
+/// The branch that every volume starts with.
 pub const ROOT_BRANCH: BranchId = BranchId(1);
 
 /// Where a page of the map lies in the pool.
@@ -31,22 +31,23 @@ impl fmt::Display for PageAddress {
 /// 16 KiB; only the directory entry of a MiB with millions of versions gets near.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
-/// A page could not be read or queued, in the words of the layer below.
+/// A page could not be read or queued. Holds the lower layer's message.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{0}")]
 pub struct PageIoError(pub String);
 
 /// The disk as the map sees it.
 pub trait PageIo {
-    /// Queues a page for writing and answers where it will lie. Readable at once, durable when the
-    /// layer below says so; the checkpoint waits for that.
+    /// Queues a page for writing and returns its address. The page is readable at once. The
+    /// checkpoint waits until the layer below reports it durable.
     fn append_page(&self, page: Bytes) -> Result<PageAddress, PageIoError>;
 
     /// Reads exactly the bytes of a page. Checksums are checked by the map.
     fn read_page(&self, at: PageAddress) -> impl Future<Output = Result<Bytes, PageIoError>>;
 }
 
-/// Hears of what no version refers to any more. Called with no borrow of the map held.
+/// Is notified of places and pages that the map no longer refers to. The map is not borrowed during
+/// the calls.
 pub trait FreedSink {
     /// `count` payload blocks from `place` on: no version of this map refers to them. Each place
     /// given to [`super::ExtentMap::write`] or as `to` of a [`Move`] is reported exactly once.
@@ -57,7 +58,7 @@ pub trait FreedSink {
     fn page_freed(&self, at: PageAddress);
 }
 
-/// A stretch of a look-up's answer.
+/// A run of consecutive blocks in a look-up's result.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Run {
     /// First block, counted from the start of the volume.
@@ -89,7 +90,7 @@ pub struct BlockVersion {
     pub crc: u32,
     /// The branch that wrote it.
     pub branch: BranchId,
-    /// The write that it came with.
+    /// The sequence of the write.
     pub sequence: Sequence,
 }
 
@@ -112,7 +113,7 @@ pub struct Move {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinId(pub(crate) u64);
 
-/// Some of a difference, in block order.
+/// One page of a diff, in block order.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffPage {
     /// What changed.
@@ -121,7 +122,7 @@ pub struct DiffPage {
     pub next: Option<u64>,
 }
 
-/// Blocks whose visible version is newer than asked for, all made by one write or trim.
+/// Blocks whose visible version is newer than the diff's `since`, all from one write or trim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffRun {
     /// First block.
@@ -139,16 +140,16 @@ pub struct DiffRun {
 /// Payload of a [`DiffRun`], back to back.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffData {
-    /// Where that of the first block lies.
+    /// The place of the first block's payload.
     pub first: Place,
     /// One CRC-32 per block.
     pub crcs: Vec<u32>,
 }
 
-/// The map can't answer.
+/// Why a map operation failed.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum MapError {
-    /// A page of the map does not check out: the replica must be resynced.
+    /// A page of the map failed validation: the replica must be resynced.
     #[error("map page of {what} at {at} is damaged ({problem}): resync this replica")]
     DamagedPage {
         /// What the page maps.
@@ -171,17 +172,17 @@ pub enum MapError {
     /// A page could not be queued for writing.
     #[error("can't write map page: {0}")]
     WritePage(PageIoError),
-    /// The root in the checkpoint is not one of a version that this program reads.
+    /// The checkpoint's root is damaged, or has a format that this version can't read.
     #[error(
         "map root is damaged or newer than this program ({0}): upgrade, or resync this replica"
     )]
     DamagedRoot(&'static str),
-    /// Tombstones that such a difference needs are gone: the whole view must be compared.
+    /// Tombstones that the diff needs are gone: the whole view must be compared.
     #[error("no difference since {since} any more, only since {floor}: compare in full (since 0)")]
     DiffTooOld {
-        /// What was asked for.
+        /// The requested sequence.
         since: Sequence,
-        /// The oldest that can be answered.
+        /// The oldest sequence that a diff can start from.
         floor: Sequence,
     },
     /// There is no such pin.

@@ -1,8 +1,9 @@
-//! How many blocks of the volume are mapped. For people only: nothing is decided by it.
+//! Counts the mapped blocks of the volume. For reporting only: no decision depends on the count.
 //!
-//! A write does not know whether it overwrites, and must not read a page to find out. It marks its range
-//! as stale, and [`ExtentMap::recount`] catches up in the background. No count is stored: a map that was
-//! loaded starts from what the lengths of its pages allow, and reads them when nothing else is stale.
+//! A write does not know whether it overwrites, and must not read a page to find out. It marks its
+//! range as stale, and [`ExtentMap::recount`] catches up in the background. Counts are not stored:
+//! a loaded map estimates them from the lengths of its pages, and reads those pages when no range
+//! is stale.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -56,7 +57,7 @@ impl Usage {
         &mut self.leaves[leaf].get_or_insert_with(empty)[within]
     }
 
-    /// Notes a write. One into a full range adds nothing.
+    /// Notes a write. A write to a fully mapped range can't change its count.
     #[inline]
     pub fn written(&mut self, range: u32) {
         if self.blocks(range) < RANGE_BLOCKS {
@@ -85,7 +86,7 @@ impl Usage {
 }
 
 impl State {
-    /// Bounds each count by what the directory says of the range's head page: after a load.
+    /// After a load, sets each count to the upper bound that the head page's directory entry gives.
     pub fn estimate_usage(&mut self) {
         for range in self.directory.present(0, u32::MAX) {
             let mut slots = self.directory.range(range).expect("present").slots().iter();
@@ -126,7 +127,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         usage.stale.is_empty() && usage.estimated.is_empty()
     }
 
-    /// Counts a few ranges, or one whose pages are on the disk.
+    /// Recounts a few ranges, and stops after the first that needs a disk read.
     pub async fn recount(&self) {
         for _ in 0..RANGES_PER_STEP {
             let Some(range) = self.state.borrow_mut().usage.take_stale() else { return };
@@ -136,7 +137,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
-    /// Answers whether it read from the disk. What it reads stays out of the cache, which is for hosts.
+    /// Returns whether it read from disk. The pages bypass the cache, which is meant for host I/O.
     async fn recount_range(&self, range: u32) -> bool {
         let view = View { branch: ROOT_BRANCH.0, at: u64::MAX };
         let blocks = BlockRange::new(u64::from(range) * RANGE_BLOCKS, RANGE_BLOCKS as u32);
@@ -152,7 +153,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             for one in missing {
                 match self.open_page(&one).await {
                     Ok(page) => loaded.push((one.at, Rc::new(page))),
-                    // Damage is for reads and scrubs to report. Its repair makes the range stale again.
+                    // Reads and scrubs report damage. The repair marks the range as stale again.
                     Err(_) if self.state.borrow().has_page_at(range, one.at) => return true,
                     // A merge replaced it meanwhile.
                     Err(_) => {}

@@ -1,4 +1,4 @@
-//! What tests of a replica's life have in common: what is written, and what a crash must have left.
+//! Shared by the crash tests of replicas: random entries, and the checks after recovery.
 
 use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command, Origin};
@@ -39,7 +39,7 @@ pub fn some_entry(term: u64, index: u64, random: &mut Random) -> Entry {
 /// Compares a recovered replica with its model, and applies what its log has.
 pub async fn recovered<E: Env>(machine: &Machine<E>, model: &mut Model) {
     while let Some(id) = machine.replica.doubtful_entry() {
-        // Torn: no other replica has it.
+        // Treat the entry as torn: no other replica has it.
         machine.replica.void_from(id).await.unwrap();
     }
     let mut log = machine.replica.log();
@@ -63,12 +63,13 @@ pub async fn recovered<E: Env>(machine: &Machine<E>, model: &mut Model) {
     let count = applied.map_or(0, |id| id.index as usize + 1);
     assert!(count <= model.applied.len(), "{id}: more is applied than was");
     assert_eq!(*machine.state.borrow(), model.state(count), "{id}: state at {applied:?}");
-    // What had been applied and did not last was not durable on this replica: it comes again.
+    // Applied entries that did not survive were not durable on this replica; they would be resent.
     let last = found.last().map_or(0, |last| last.index as usize + 1);
     model.applied.truncate(last);
     for entry in found.entries.range(count as u64..).map(|(_, entry)| entry) {
         let at = entry.log_id.index as usize;
-        // A truncation and what came after it may be lost together, though the others committed it.
+        // A truncation and the entries after it may be lost together, even if other replicas
+        // committed them.
         if model.applied.get(at).is_some_and(|before| before != entry) {
             model.applied.truncate(at);
         }

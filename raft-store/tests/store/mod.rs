@@ -59,7 +59,7 @@ pub fn descriptor(id: u64) -> ReplicaDescriptor {
     }
 }
 
-/// Blocks whose every word tells what they should be.
+/// Blocks in which every word encodes `stamp` and the block's index.
 pub fn blocks(count: u32, stamp: u64) -> Payload {
     let mut buffer = AlignedBuf::zeroed(count as usize * BLOCK_SIZE);
     for (nth, word) in buffer.chunks_exact_mut(8).enumerate() {
@@ -69,7 +69,7 @@ pub fn blocks(count: u32, stamp: u64) -> Payload {
     buffer.freeze()
 }
 
-/// What a layer above would be, at its smallest: it counts writes and has the count as its state.
+/// A minimal state machine in place of the layer above: its state is a write count and a digest.
 pub struct Machine<E: Env> {
     pub replica: Replica<E>,
     pub state: Rc<RefCell<State>>,

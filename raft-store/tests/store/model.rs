@@ -1,5 +1,4 @@
-//! What a replica must be: the operations that were asked of it, in order, and which of them were
-//! acknowledged.
+//! The model of a replica: the operations issued to it, in order, and which were acknowledged.
 
 use std::collections::BTreeMap;
 
@@ -57,12 +56,12 @@ pub struct Model {
     /// The log before the first of `ops`.
     base: LogModel,
     ops: Vec<Op>,
-    /// As many of `ops` are known to be durable.
+    /// The first `acked` of `ops` are known to be durable.
     pub acked: usize,
     pub log: LogModel,
     /// Every entry ever applied, from index 0.
     pub applied: Vec<Entry>,
-    /// Votes asked for, of which the first `votes_acked` were answered.
+    /// Votes issued, of which the first `votes_acked` were acknowledged.
     pub votes: Vec<Vote>,
     pub votes_acked: usize,
     /// Crashes so far: an acknowledgement of an earlier life does not count in this one.
@@ -75,13 +74,13 @@ impl Model {
         self.ops.push(op);
     }
 
-    /// Number of operations so far: what an acknowledgement names.
+    /// Number of operations so far. An acknowledgement sets `acked` to such a number.
     pub fn issued(&self) -> usize {
         self.ops.len()
     }
 
-    /// After a crash: finds which prefix of the operations the recovered log shows, which must
-    /// have all that were acknowledged, and goes on from there.
+    /// After a crash, checks that the recovered log matches a prefix of the operations that
+    /// includes all acknowledged ones, and resets the model to it.
     pub fn recover(&mut self, found: &LogModel, vote: Option<Vote>) -> Result<(), String> {
         let mut log = self.base.clone();
         let mut matched = None;
@@ -166,7 +165,7 @@ impl Model {
     }
 }
 
-/// What the payload of the entry with this id is made of.
+/// The stamp from which the entry's payload is generated.
 pub fn stamp_of(entry: &Entry) -> u64 {
     ballast_raft_store::types::term_of(&entry.log_id) << 32 | entry.log_id.index
 }

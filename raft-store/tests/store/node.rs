@@ -1,4 +1,4 @@
-//! A replica on a pool of its own, and what another one gives it.
+//! A replica on a pool of its own, and helpers to resync it from another.
 
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_raft_store::entry::{Body, Command, Origin};
@@ -30,7 +30,7 @@ impl Node {
         Self { env, pool, machine }
     }
 
-    /// Crashes with what is durable.
+    /// Crashes and reopens with only the durable writes.
     pub async fn crash(self) -> Self {
         let image = self.env.image(&path());
         drop(self);
@@ -105,7 +105,7 @@ pub fn history(index: u64, count: u64) -> Vec<Entry> {
     (index..index + count).map(one).collect()
 }
 
-/// Carries everything newer than the resync's start.
+/// Transfers everything newer than the resync's `since`. Returns the bytes of payload.
 pub async fn carry(from: &Pin<MemoryEnv>, to: &Resync<MemoryEnv>) -> usize {
     let mut next = Some(0);
     let mut payload = 0;

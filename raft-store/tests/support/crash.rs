@@ -85,7 +85,8 @@ pub fn leave_in_flight<'a>(
                 });
             }
             InFlight::Torn => {
-                // Mostly there or mostly not: so that whole batches survive behind torn ones.
+                // Sometimes keep nearly all sectors or nearly none, so that intact batches survive
+                // after torn ones.
                 let chance = random.pick(&[2, 50, 98, 99]);
                 image.write_torn(write.offset, &write.bytes, || random.below(100) < chance);
             }

@@ -81,12 +81,12 @@ impl Image {
         self.fail_reads(block, u32::MAX);
     }
 
-    /// So many reads of the block fail, and then it is read well.
+    /// Makes the next `times` reads of the block fail.
     pub fn fail_reads(&mut self, block: u64, times: u32) {
         self.unreadable.insert(block, times.into());
     }
 
-    /// It can be read again, and is what it was.
+    /// Makes the block readable again, with its old contents.
     pub fn make_readable(&mut self, block: u64) {
         self.unreadable.remove(&block);
     }
@@ -122,7 +122,7 @@ pub struct WriteRecord {
 pub enum Event {
     Issued(usize),
     Completed(usize),
-    /// Not of the disk.
+    /// A placeholder for an event that does not change the disk.
     Nothing,
 }
 
@@ -132,13 +132,13 @@ pub struct DiskState {
     locked: BTreeMap<PathBuf, ()>,
     pub writes: Vec<WriteRecord>,
     pub events: Vec<Event>,
-    /// Fails the write of this number, counted from now.
+    /// Writes fail after this many more have succeeded.
     pub fail_write: Option<usize>,
     /// Writes never return.
     pub hang: bool,
     /// A read takes a millisecond; else no time.
     pub slow_reads: bool,
-    /// It is a device, which forgets what is discarded.
+    /// Whether the disk is a device, which wants discards.
     pub is_device: bool,
     /// Bytes discarded.
     pub discarded: u64,

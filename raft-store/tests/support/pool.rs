@@ -37,7 +37,7 @@ pub async fn reopen<E: Env>(env: &E, path: &Path) -> Result<Opened<E>, OpenStore
     open(env.clone(), path, expectation()).await
 }
 
-/// `blocks` blocks that tell who wrote them.
+/// `blocks` blocks stamped with their replica and operation.
 pub fn payload(replica: u64, op: u64, blocks: u32) -> Bytes {
     let mut buffer = AlignedBuf::zeroed(blocks as usize * BLOCK_SIZE);
     for (index, block) in buffer.chunks_exact_mut(BLOCK_SIZE).enumerate() {
@@ -48,7 +48,7 @@ pub fn payload(replica: u64, op: u64, blocks: u32) -> Bytes {
     buffer.freeze()
 }
 
-/// Appends an entry of so many blocks.
+/// Appends an entry with `blocks` blocks of payload.
 pub fn append<E: Env>(streams: &StreamSet<E>, replica: u64, op: u64, blocks: u32) -> Appended {
     append_as(streams, SpaceClass::Normal, replica, op, blocks).expect("room")
 }
@@ -67,7 +67,8 @@ pub fn append_as<E: Env>(
     streams.append(StreamId::Hot, class, record, payload, &[])
 }
 
-/// A body that tells the record. By its first byte it is no write: without payload it says nothing.
+/// A body that identifies its record. Its first byte marks it as not a write, so the record is
+/// meaningless without its payload.
 pub fn body(replica: u64, op: u64, blocks: u32) -> Vec<u8> {
     let mut body = vec![0x5a; 40 + (op % 60) as usize];
     body[8..16].copy_from_slice(&replica.to_le_bytes());
@@ -76,7 +77,7 @@ pub fn body(replica: u64, op: u64, blocks: u32) -> Vec<u8> {
     body
 }
 
-/// Who and which of each replayed record, after a look at the rest of it.
+/// Returns (replica, op) of each replayed record, after checking its body.
 pub fn ids(replay: &[Replayed]) -> Vec<(u64, u64)> {
     let id = |record: &Replayed| {
         let blocks = record.payload.map_or(0, |payload| payload.blocks);

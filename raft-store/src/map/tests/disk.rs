@@ -11,11 +11,11 @@ use crate::place::Place;
 /// What the pool counts.
 #[derive(Clone, Default)]
 pub struct Accounts {
-    /// Places that hold live payload as far as was reported.
+    /// Places of payload that the map has not reported as freed.
     pub live: BTreeSet<u64>,
 }
 
-/// What goes wrong with one read of a page that is whole on the disk.
+/// A transient fault in one read of a page that is intact on disk.
 #[derive(Clone, Copy, Debug)]
 pub enum Mishap {
     Error,
@@ -24,16 +24,16 @@ pub enum Mishap {
 
 #[derive(Default)]
 pub struct Disk {
-    /// By a page's offset: each spoils one read.
+    /// Faults by page offset; each spoils one read.
     pub mishaps: RefCell<BTreeMap<u64, Vec<Mishap>>>,
     pub pages: RefCell<BTreeMap<u64, Bytes>>,
     next: Cell<u64>,
     pub accounts: RefCell<Accounts>,
-    /// Pages that go when the checkpoint being written is durable.
+    /// Pages to free once the checkpoint being written is durable.
     pub doomed: RefCell<Vec<PageAddress>>,
     pub reads: Cell<usize>,
     pub written: Cell<u64>,
-    /// Reads take that many turns.
+    /// How often each read yields before it completes.
     pub slow: Cell<usize>,
     /// Pages when the last checkpoint became durable: what a pool knows after a crash.
     durable: RefCell<BTreeSet<u64>>,
@@ -53,12 +53,12 @@ impl Disk {
         disk
     }
 
-    /// Takes down which pages there are: the checkpoint is durable.
+    /// Records the current pages as those of the durable checkpoint.
     pub fn remember(&self) {
         self.durable.replace(self.pages.borrow().keys().copied().collect());
     }
 
-    /// The checkpoint is durable: pages that it does without are overwritten.
+    /// Removes the pages that the now durable checkpoint no longer refers to.
     pub fn checkpointed(&self) {
         for at in self.doomed.take() {
             let page = self.pages.borrow_mut().remove(&at.offset);

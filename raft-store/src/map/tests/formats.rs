@@ -1,4 +1,4 @@
-//! Pages and root: golden bytes, and damage anywhere is an error that names the place.
+//! Golden bytes of pages. Damage anywhere in a page or the root gives an error that says where.
 
 use std::rc::Rc;
 
@@ -63,7 +63,7 @@ fn golden_pages() {
 }
 
 #[test]
-fn pages_say_what_was_put_in() {
+fn head_pages_round_trip() {
     for runs in [1, 2, 7, 100, 210, 256] {
         let tips: Vec<Version> = (0..=255u8)
             .filter(|block| runs > 2 || block % 5 != 0)
@@ -90,7 +90,7 @@ fn pages_say_what_was_put_in() {
 }
 
 #[test]
-fn pages_of_something_else_are_refused() {
+fn pages_that_do_not_match_their_directory_entry_are_refused() {
     let page = Page::head(5, 1, &[version(1, 2, 3, 4)]);
     let open = |kind, range, branch, crc| {
         Page::open(page.bytes().clone(), kind, range, branch, crc).map(|_| ())
@@ -283,7 +283,7 @@ fn a_page_that_is_replaced_while_it_is_read() {
     });
 }
 
-/// docs/decisions/0002-extent-map.md says what a mapped MiB takes; this holds it to that.
+/// Checks the memory per mapped MiB that docs/decisions/0002-extent-map.md states.
 #[test]
 fn memory_of_a_range() {
     assert_eq!(size_of::<directory::Range>() + size_of::<Option<Box<u8>>>(), 64);

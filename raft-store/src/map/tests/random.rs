@@ -41,7 +41,7 @@ enum Logged {
     Retire { branch: u32 },
 }
 
-/// A state that a crash leads back to.
+/// The state that recovery restores after a crash.
 #[derive(Clone)]
 struct Saved {
     model: Model,
@@ -51,7 +51,7 @@ struct Saved {
     log: usize,
 }
 
-/// How many live pages a map says it has, and how many the disk has, must agree.
+/// Counts the pages that the map refers to, for comparison with the disk.
 fn count_pages(map: &ExtentMap<Disk>) -> usize {
     let state = map.state.borrow();
     let leaves = state.directory.leaves.iter().flatten();
@@ -210,7 +210,7 @@ impl Volume {
             let ((block, branch, sequence), data) =
                 live[self.dice.roll(live.len() as u64) as usize];
             let key = (BranchId(branch), Sequence(sequence));
-            // It is in the accounts, so some version lies there, needed or not merged away yet.
+            // The place is accounted as live, so a version refers to it: needed, or not pruned yet.
             let current = self.model.versions[&(block, branch, sequence)].unwrap();
             if current.place != data.place {
                 continue;
@@ -226,7 +226,7 @@ impl Volume {
         }
     }
 
-    /// With nothing going on, the disk has the pages of the root and no others.
+    /// Checks that, once the map is idle, the disk holds exactly the root's pages.
     async fn settle_pages(&mut self) {
         self.map.merge(0).await.unwrap();
         for _ in 0..4 {
@@ -381,7 +381,7 @@ impl Volume {
         }
     }
 
-    /// The quiet point: nothing is live that no view shows.
+    /// Checks that, after a full merge, the live places are exactly those that some view shows.
     async fn account(&mut self) {
         self.map.merge(0).await.unwrap();
         assert_eq!(self.map.delta_bytes(), 0);
@@ -392,7 +392,7 @@ impl Volume {
         assert!(lost.is_empty() && leaked.is_empty(), "lost {lost:?}, leaked {leaked:?}");
     }
 
-    /// A pinned view minus what was known at an earlier sequence, applied to that, is the view.
+    /// Checks that applying a diff to the view at its `since` yields the pinned view.
     async fn diff(&mut self) {
         if self.pins.is_empty() {
             return;
@@ -425,7 +425,7 @@ impl Volume {
         }
         for &block in &self.blocks {
             let expected = self.model.visible(branch, at, block);
-            // The replica that was at `since` has this, under rules that know no pruning.
+            // What a replica at `since` holds, according to the model, which never prunes.
             let known = self.model.visible(branch, since, block).and_then(|version| version.2);
             let known = known.filter(|_| since > 0);
             let becomes = match changed.get(&block) {

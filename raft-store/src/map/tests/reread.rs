@@ -1,4 +1,4 @@
-//! A page that can't be read is read again, once: when the map is loaded, and when it is looked at.
+//! A failed page read is retried once, both at load and in a look-up.
 
 use ballast_block::{BlockRange, Sequence};
 

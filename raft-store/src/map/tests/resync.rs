@@ -1,4 +1,4 @@
-//! Differences carry a view to another map.
+//! Copying a view to another map through diffs.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,8 +9,8 @@ use super::disk::Disk;
 use super::random::{Volume, run};
 use crate::map::{DiffPage, ExtentMap, PageCache, ROOT_BRANCH};
 
-/// A replica that gets a view as differences, in pieces and in any order, shows the same; and can
-/// hand on what it got, holes included.
+/// A map that applies a view's diffs, in pieces and in any order, shows the same view and can pass
+/// it on, holes included.
 #[test]
 fn resync() {
     for seed in 0..6 {
@@ -75,7 +75,8 @@ async fn resync_once(seed: u64) {
                 });
                 blocks.collect()
             };
-            // A hole that was trimmed once more may keep the first trim here, the second there.
+            // A hole that was trimmed twice may have the first trim's sequence in the source and
+            // the second's in the target.
             let (ours, theirs) = (holes(ours), holes(theirs));
             let kept = |(block, sequence)| theirs.get(block).is_some_and(|had| had >= sequence);
             assert!(ours.iter().all(kept), "holes were lost");
