@@ -1,4 +1,4 @@
-//! What a node must be told to start.
+//! A node's configuration.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -10,8 +10,8 @@ use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
-/// Time without any request after which a volume's group sleeps: long against an election, short against
-/// the cost of a hundred idle volumes.
+/// Idle time after which a volume's group sleeps. Much longer than an election, yet short enough
+/// that a hundred idle volumes cost little.
 pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
 
 /// A node of the cluster's founding set.
@@ -19,7 +19,7 @@ pub const SLEEP_AFTER: Duration = Duration::from_secs(10);
 pub struct Founder {
     /// Its id.
     pub node: NodeId,
-    /// Its name, for people.
+    /// Its human-readable name.
     pub name: String,
     /// Where it listens for peers.
     pub peer_address: Address,
@@ -40,27 +40,27 @@ pub struct NodeConfig {
     pub peer_listen: Option<Address>,
     /// Where to listen for NBD clients.
     pub nbd_listen: Vec<Address>,
-    /// Raft's times.
+    /// Raft's timing.
     pub raft: RaftSettings,
     /// Whether a volume's leader moves to the node that serves its writer.
     pub leader_follows_writer: bool,
     /// Whether an export needs a lease.
     pub leases: LeasePolicy,
-    /// Log kept per family for followers that lag, in bytes.
+    /// Log kept per volume for followers that lag, in bytes.
     pub retention_bytes: u64,
     /// How long a write that adds blocks waits for a full pool before it is refused.
     pub no_space_patience: Duration,
-    /// Memory for the requests of all clients of this shard together, in bytes, beyond the little
-    /// that each has of its own.
+    /// Request memory shared by all clients of this shard, in bytes, on top of each client's own
+    /// small allowance.
     pub request_memory: usize,
     /// Time without any request after which a volume's group sleeps.
     pub sleep_after: Duration,
-    /// The highest feature level that the cluster may rise to: for who wants to be able to go back to an
-    /// older program.
+    /// The highest feature level that the cluster may rise to. Capping it keeps a downgrade
+    /// possible.
     pub level_max: Level,
     /// How long all nodes must have run before the level rises by itself.
     pub level_after: Duration,
-    /// In which time everything on the pool is read once; `None`: only what is asked for.
+    /// The period in which a scrub reads the whole pool once; `None`: scrub only on request.
     pub scrub_period: Option<Duration>,
 }
 
@@ -98,10 +98,10 @@ impl NodeConfig {
 pub enum LeasePolicy {
     /// Always.
     Required,
-    /// Whoever connects may use a volume that has no lease, and read any: for development.
+    /// Any client may write a volume that has no lease, and read any volume. For development.
     Optional,
 }
 
-/// How long all nodes must have run before the level rises by itself: for this long after an update one may
-/// go back.
+/// How long all nodes must have run before the level rises automatically. An upgrade can be rolled
+/// back during this time.
 pub const RISE_AFTER: Duration = Duration::from_secs(24 * 3600);

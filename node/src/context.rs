@@ -76,7 +76,7 @@ pub(crate) fn marks_of<E: Env>(pool: &Pool<E>) -> Marks {
     Marks { settled, settled_boot, offered }
 }
 
-/// How groups make the pool checkpoint.
+/// The callback by which a group requests a checkpoint of the pool.
 pub(crate) fn checkpoint_of<E: Env>(pool: &Pool<E>) -> Checkpoint {
     let pool = pool.clone();
     Rc::new(move || {

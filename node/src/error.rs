@@ -8,7 +8,7 @@ use ballast_raft_store::pool::{CreateReplicaError, FormatPoolError, OpenPoolErro
 use ballast_volume::group::StartGroupError;
 use thiserror::Error;
 
-/// A node could not be made ready or started.
+/// A node could not be formatted or started.
 #[derive(Debug, Error)]
 pub enum StartNodeError {
     /// This node is not among the founders.
@@ -38,7 +38,7 @@ pub enum StartNodeError {
          (`ballastd wipe`) and format it again"
     )]
     ClusterReplicaMissing(String),
-    /// A pool of a further shard has a replica of the cluster group.
+    /// The pool of a shard other than 0 has a replica of the cluster group.
     #[error(
         "pool {path} is a node's first one, and is configured for {shard}: put the node's pools back \
          in their order"
@@ -60,7 +60,7 @@ pub enum StartNodeError {
     Listen {
         /// The address.
         address: Address,
-        /// What the system says.
+        /// The operating system's error.
         problem: io::Error,
     },
 }

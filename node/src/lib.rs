@@ -1,9 +1,9 @@
 //! A storage node as a library, generic over its environment: the daemon runs it on Linux, the
 //! simulator in a simulated world.
 //!
-//! Wires links, pool, cluster group, families and targets together. Everything here runs on one
-//! shard: a thread with one of the node's pools. What the shards of a node have of each other is in
-//! [`shards`].
+//! Wires links, pool, cluster group, volume groups and targets together. Everything here runs on
+//! one shard: a thread with one of the node's pools. [`shards`] has what the shards of a node
+//! share.
 
 pub use ballast_cluster as cluster;
 pub use ballast_raft_store::format::wipe;

@@ -39,7 +39,7 @@ impl<E: Env> Clone for Node<E> {
 }
 
 impl<E: Env> Node<E> {
-    /// Opens the pool of a node that has one, and starts everything on it: see [`Node::start_at`].
+    /// Starts a node with a single pool: see [`Node::start_at`].
     ///
     /// # Errors
     /// [`StartNodeError`].
@@ -48,8 +48,9 @@ impl<E: Env> Node<E> {
         Self::start_at(env, config, only).await
     }
 
-    /// Opens the pool of one shard and starts everything on it. Returns when it serves; its groups
-    /// may not have leaders yet. A further shard waits for shard 0, which must be started, too.
+    /// Opens one shard's pool and starts everything on it. Returns once the shard serves; its
+    /// groups may not have leaders yet. Other shards wait for shard 0, which the caller must also
+    /// start.
     ///
     /// # Errors
     /// [`StartNodeError`].
@@ -159,7 +160,7 @@ impl<E: Env> Node<E> {
         self.rooms.hosts.nbd_addresses()
     }
 
-    /// Who this process is.
+    /// The identity that this process presents to its peers.
     pub fn identity(&self) -> Identity {
         self.rooms.links.identity()
     }
@@ -174,7 +175,7 @@ impl<E: Env> Node<E> {
         &self.rooms.context.pool
     }
 
-    /// The family's member on this node, if it runs.
+    /// The volume group's member on this node, if it runs.
     pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
         self.rooms.groups.volume_group(group_id)
     }
@@ -185,7 +186,7 @@ impl<E: Env> Node<E> {
     }
 }
 
-/// Takes the connections in that other shards of the node accepted for this one.
+/// Adopts the connections that other shards of the node hand over to this one.
 async fn take_in<E: Env>(
     rooms: Rc<Rooms<E>>,
     mut hand_overs: mpsc::Receiver<HandOver<E>>,

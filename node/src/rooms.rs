@@ -1,4 +1,5 @@
-//! Builds the rooms of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see all.
+//! Builds the rooms of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see
+//! all.
 
 use std::rc::Rc;
 
@@ -39,8 +40,8 @@ pub(crate) struct Rooms<E: Env> {
 }
 
 impl<E: Env> Rooms<E> {
-    /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no other
-    /// task.
+    /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no
+    /// other task.
     pub(crate) async fn build(
         context: ShardContext<E>,
         channels: &Rc<ShardChannels<E>>,

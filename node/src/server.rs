@@ -1,4 +1,7 @@
 //! Hands each call of a peer to the room that answers it. Decides nothing itself.
+//!
+//! Frames come from `node/src/peers/inbound.rs`. Forwarded reads and writes continue in
+//! `node/src/hosts/mod.rs`, and entries in `node/src/groups/raft_server.rs`.
 
 use std::rc::{Rc, Weak};
 

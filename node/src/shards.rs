@@ -1,9 +1,9 @@
-//! The shards of one node: what they have of each other, and how connections get to theirs.
+//! What the shards of one node share, and how a connection reaches its shard.
 //!
-//! Each shard is a thread with a pool and a [`crate::node::Node`] of its own. They share nothing
-//! but what goes through here: shard 0 publishes the cluster group's state and proposes for the
-//! others, and a connection that was accepted on one shard travels to the one that it is for. All
-//! of it is bounded channels; nothing here waits for another shard on the way of a read or write.
+//! Each shard is a thread with its own pool and [`crate::node::Node`]. They share only what is
+//! here: shard 0 publishes the cluster state and proposes for the others, and one shard hands an
+//! accepted connection over to another. All channels are bounded, and no read or write waits for
+//! another shard.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,18 +19,18 @@ use ballast_nbd::{OpenExport, SuspendedHandshake};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
-/// A connection on its way to the shard that it is for.
+/// A connection being handed over to its shard.
 pub(crate) enum HandOver<E: Env> {
-    /// A peer's; it has said who it is.
+    /// A peer's connection, after its hello.
     Peer {
         /// The connection.
         stream: <E as Network>::Detached,
-        /// What it said.
+        /// The body of the hello.
         hello: Bytes,
-        /// Where it comes from, for people.
+        /// The remote address, for log messages.
         from: String,
     },
-    /// An NBD client's; it waits for an export to be opened.
+    /// An NBD client's connection, waiting for an export to be opened.
     Nbd {
         /// The connection.
         stream: <E as Network>::Detached,
@@ -38,7 +38,7 @@ pub(crate) enum HandOver<E: Env> {
         handshake: Box<SuspendedHandshake>,
         /// The export.
         open: OpenExport,
-        /// Where it comes from, for people.
+        /// The remote address, for log messages.
         from: String,
     },
 }
@@ -50,22 +50,22 @@ pub(crate) struct Proposal {
     pub(crate) reply: oneshot::Sender<Option<Reply>>,
 }
 
-/// What a shard has of the cluster group's state.
+/// A shard's role towards the cluster group.
 pub(crate) enum ShardRole {
-    /// It has the group's member, and serves the others.
+    /// Shard 0 runs the group's member, and serves the other shards.
     First { publish: watch::Sender<Arc<ClusterState>>, proposals: mpsc::Receiver<Proposal> },
-    /// It reads what shard 0 publishes.
+    /// Any other shard reads the state that shard 0 publishes.
     Further { copy: watch::Receiver<Arc<ClusterState>>, proposals: mpsc::Sender<Proposal> },
 }
 
-/// The ways to a node's shards.
+/// The hand-over channels to a node's shards.
 pub(crate) struct ShardChannels<E: Env>(Vec<ShardChannel<E>>);
 
 struct ShardChannel<E: Env> {
     sender: mpsc::Sender<HandOver<E>>,
-    /// Shut until the shard takes connections in: one that waited while the shard's pool was being
-    /// opened could be from a process of the peer that has ended meanwhile, and would be turned away
-    /// as one whose pool looks older than what is known ([`crate::admission`]).
+    /// False until the shard accepts connections. A connection queued while the pool was opening
+    /// could come from a peer process that has since exited, and would be refused because its pool
+    /// looks rolled back (`node/src/peers/admission.rs`).
     is_open: Arc<AtomicBool>,
 }
 
@@ -81,13 +81,13 @@ pub(crate) enum HandOverError {
     /// The node has no pool for it, or that pool has failed, or is not open yet.
     #[error("this node has no pool for {0} that serves")]
     ShardNotHere(ShardId),
-    /// Too many are on their way there.
+    /// The shard's hand-over channel is full.
     #[error("{0} of this node is overloaded with new connections")]
     ShardBusy(ShardId),
 }
 
 impl<E: Env> ShardChannels<E> {
-    /// Room for one connection at a shard's door, which is then sure to be taken in.
+    /// Reserves a slot in a shard's channel, so that sending a connection can't fail.
     pub(crate) fn reserve(
         &self,
         shard: ShardId,
@@ -100,13 +100,13 @@ impl<E: Env> ShardChannels<E> {
         })
     }
 
-    /// The shard takes connections in from now on.
+    /// Lets the shard receive connections from now on.
     pub(crate) fn open(&self, shard: ShardId) {
         self.0[shard.0 as usize].is_open.store(true, Release);
     }
 }
 
-/// The place of a shard among those of its node: what it starts with besides its configuration.
+/// A shard's ties to the other shards of its node. A shard starts from this and its configuration.
 pub struct ShardWiring<E: Env> {
     pub(crate) shard: ShardId,
     pub(crate) channels: ShardChannels<E>,
@@ -122,8 +122,8 @@ impl<E: Env> ShardWiring<E> {
     }
 }
 
-/// Places for the shards of a node with so many pools, shard 0 first. They may be sent to threads
-/// where the environment's detached connections may.
+/// The wirings for a node with `count` pools, shard 0 first. They are `Send` if the environment's
+/// detached connections are.
 pub fn wirings<E: Env>(cluster: ClusterId, count: usize) -> Vec<ShardWiring<E>> {
     let (publish, copy) = watch::channel(Arc::new(ClusterState::new(cluster)));
     let (proposer, proposed) = mpsc::channel(SHARD_PROPOSALS_MAX);

@@ -37,16 +37,17 @@ pub enum AdminError {
     /// The volume was created, but is not usable yet.
     #[error("volume {0:?} is created but has no quorum of replicas yet; check its nodes")]
     NotReady(String),
-    /// What is known here lags behind.
+    /// This node's copy of the cluster state lags behind.
     #[error(
         "this node has not heard yet what was decided about volume {0:?}: ask again, here or at \
          another node"
     )]
     NotHeard(String),
-    /// The family did not take over what was decided. That stands: asked again, it goes on.
+    /// The volume's group did not commit the cluster group's decision. The decision stands, and a
+    /// retry completes it.
     #[error(transparent)]
     NotTaken(#[from] LeaseError),
-    /// The lease was granted and has ended before the answer: another host took it, or it was released.
+    /// The lease was granted but ended before the reply: another host took it, or it was released.
     #[error(
         "lease of volume {volume:?} was granted to host {host:?} and taken away at once: see the \
              volume's leases"
@@ -54,7 +55,7 @@ pub enum AdminError {
     LeaseGone {
         /// The volume.
         volume: String,
-        /// Who was to have it.
+        /// The host that asked for the lease.
         host: String,
     },
     /// A node would not understand what the others write, or its administrator holds it back.

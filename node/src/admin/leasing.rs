@@ -1,8 +1,8 @@
-//! Leases as an administrator asks for them: decided by the cluster group, then taken over by the
-//! volume's own group, which fences by them.
+//! Administrative lease requests. The cluster group decides each one; the volume's group then
+//! commits the decision to its own log and fences by it.
 //!
-//! Never decides who gets one (`cluster`), nor what is refused under one (`volume`). For a node of
-//! the volume's shard.
+//! The `cluster` crate decides who gets a lease, and the `volume` crate what a lease permits. Call
+//! these functions on the volume's shard.
 
 use std::time::Duration;
 
@@ -20,31 +20,31 @@ use crate::groups::ContentReply;
 const HEARD_MAX: Duration = Duration::from_secs(3);
 const POLL: Duration = Duration::from_millis(5);
 
-/// Longest that the end of a lease is waited for where the volume's group has to hear of it. It is
-/// ended before: no other lease is granted that the group does not take over together with that.
+/// Longest wait for the volume's group to commit the end of a lease. Timing out is safe: the group
+/// can install a later lease only together with the end of this one.
 const RELEASED_MAX: Duration = Duration::from_secs(3);
 
-/// What is asked of a lease.
+/// A request for a lease.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseAsk {
-    /// Who is to use the volume.
+    /// The host that will use the volume.
     pub host: String,
-    /// How, and beside whom.
+    /// Whether and how other hosts may share the volume.
     pub mode: LeaseMode,
     /// Whether its writes are to be refused.
     pub read_only: bool,
-    /// Take it from the hosts that stand in the way, for this reason.
+    /// If set, revokes conflicting leases, with this text as the reason.
     pub by_force: Option<String>,
-    /// The revision of the volume's leases that the asker goes by: it gets no lease where others have
-    /// been there since. None = whatever happened meanwhile.
+    /// The lease revision that the caller last saw. The request fails if other hosts have changed
+    /// the leases since. `None` skips the check.
     pub seen_revision: Option<u64>,
 }
 
 impl<E: Env> Admin<E> {
-    /// As [`Admin::acquire_lease_of`], of the volume of that name or id.
+    /// Like [`Admin::acquire_lease_of`], but finds the volume by name or id.
     ///
     /// # Errors
-    /// As that.
+    /// The same as that function.
     pub async fn acquire_lease(
         &self,
         name_or_id: &str,
@@ -53,12 +53,12 @@ impl<E: Env> Admin<E> {
         self.acquire_lease_of(self.find_volume(name_or_id)?.id, ask).await
     }
 
-    /// Lets a host use a volume. When this returns, no write under a lease that had to make place is
-    /// applied any more, on any replica.
+    /// Grants a host a lease. Once this returns, no replica applies a write under a lease that the
+    /// new one displaced.
     ///
     /// # Errors
-    /// [`AdminError`]; [`AdminError::NotHeard`] and [`AdminError::NotTaken`] when the lease is
-    /// granted and not in force yet, [`AdminError::LeaseGone`] when it was, and another host has it.
+    /// [`AdminError`]; [`AdminError::NotHeard`] and [`AdminError::NotTaken`] if the lease is
+    /// granted but not yet in force, [`AdminError::LeaseGone`] if another host has taken it since.
     pub async fn acquire_lease_of(
         &self,
         volume: VolumeId,
@@ -79,8 +79,8 @@ impl<E: Env> Admin<E> {
         let volume = self.propose_about_volume(&command).await?;
         let lease = volume.lease(&host).cloned();
         let lease = lease.ok_or_else(|| AdminError::NotHeard(volume.name.clone()))?;
-        // Taking it over takes time. A lease that was forced away meanwhile was granted, and is gone:
-        // the volume's group says so, whatever this node has heard.
+        // Another host may force the lease away while it is being installed. The volume's group
+        // reports that even if this node's cluster state does not show it yet.
         let in_force = self.take_over_under(&volume, Some(lease.epoch)).await?;
         let known = self.cluster_state().volume(volume.id).cloned();
         if in_force && known.is_some_and(|it| it.lease_of_epoch(lease.epoch).is_some()) {
@@ -90,10 +90,10 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// As [`Admin::release_lease_of`], of the volume of that name or id.
+    /// Like [`Admin::release_lease_of`], but finds the volume by name or id.
     ///
     /// # Errors
-    /// As that.
+    /// The same as that function.
     pub async fn release_lease(
         &self,
         name_or_id: &str,
@@ -104,12 +104,12 @@ impl<E: Env> Admin<E> {
         self.release_lease_of(&self.find_volume(name_or_id)?, host, epoch, seen_revision).await
     }
 
-    /// Ends a host's lease, or only the one with that epoch; `None`: whichever it has. With a revision of
-    /// the volume's leases only if that is the one now; what was asked at it before is then refused
-    /// when it comes. Answers whether there was one in `before`: the volume as it was known before.
+    /// Ends a host's lease; with `epoch`, only if the lease has that epoch. With `seen_revision`,
+    /// only if that is the current lease revision; delayed requests based on it are then refused.
+    /// Returns whether it ended a lease listed in `before`, the caller's copy of the volume.
     ///
     /// # Errors
-    /// [`AdminError`]. None because the volume's group did not hear of it in time.
+    /// [`AdminError`]. It is no error if the volume's group does not commit the release in time.
     pub async fn release_lease_of(
         &self,
         before: &Volume,
@@ -134,11 +134,12 @@ impl<E: Env> Admin<E> {
         Ok(held.is_some_and(|held| volume.lease_of_epoch(held).is_none()))
     }
 
-    /// Says what a volume holds, under a lease (`None`: as an administrator), or asks only: [`Content`].
+    /// Sets a volume's [`Content`], or only reads it if `content` is `None`. Acts under the lease
+    /// `epoch`, or as an administrator if that is `None`.
     ///
     /// # Errors
-    /// [`AdminError`]; [`LeaseError::NotLeased`](crate::groups::LeaseError::NotLeased) in it for a lease that
-    /// is not in force when the volume's log comes to it.
+    /// [`AdminError`], wrapping [`LeaseError::NotLeased`](crate::groups::LeaseError::NotLeased) if
+    /// the lease is not in force when the entry is applied.
     pub async fn set_volume_content(
         &self,
         volume: &Volume,
@@ -149,12 +150,12 @@ impl<E: Env> Admin<E> {
         Ok(self.groups.set_content(volume.id, content, Author::under(epoch)).await?)
     }
 
-    /// Has the volume's group take over what the cluster group decided.
+    /// Makes the volume's group commit the leases and size that the cluster group decided.
     pub(crate) async fn take_over(&self, volume: &Volume) -> Result<(), AdminError> {
         self.take_over_under(volume, None).await.map(drop)
     }
 
-    /// The same; answers whether that lease is in force there.
+    /// Like `take_over`, and returns whether the lease `epoch` is in force in the volume's group.
     async fn take_over_under(
         &self,
         volume: &Volume,
@@ -164,8 +165,8 @@ impl<E: Env> Admin<E> {
         Ok(!self.groups.install_leases(volume.id, epoch).await?.lease_ended)
     }
 
-    /// Waits until this shard knows the volume, its size and its leases as they were decided: another
-    /// shard of the node, or another node, may have heard of them before.
+    /// Waits until this shard's cluster state has the size and leases of `volume`. The caller may
+    /// have learned them from a shard or node that is further ahead.
     async fn hear_of(&self, volume: &Volume) -> Result<(), AdminError> {
         let env = &self.env;
         let end = env.now().after(HEARD_MAX);

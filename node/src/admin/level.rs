@@ -1,9 +1,10 @@
-//! How the feature level of pools and of the cluster rises.
+//! Raises the feature level of the pools and of the cluster.
 //!
-//! A pool rises before anything of a level can lie on it: a program that does not know the level then
-//! refuses the pool, in words, where it would misread it. So all pools rise first, and the cluster by an
-//! entry of its group after them (`cluster/src/level.rs` decides). A pool that comes later rises when its
-//! node hears of the level from a peer, before that connection carries anything else.
+//! A pool is raised before it can hold any data of the new level, so that an older version refuses
+//! it with a clear error instead of misreading it. All pools are therefore raised first, and then
+//! the cluster, by an entry in the cluster group (`cluster/src/level.rs` decides). A pool that
+//! joins later is raised when a peer reports the level, before that connection carries anything
+//! else.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -22,24 +23,25 @@ use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 use crate::shards::SharedLevels;
 
-/// How often in that time somebody looks whether it is over.
+/// How many times per `level_after` the leader checks whether the level can rise.
 const LOOKS: u32 = 24;
-/// Longest wait for the pools of a process to rise: a disk that hangs is in the way, and named.
+/// Longest wait for a process to raise its pools. A hung disk is then reported as blocking the
+/// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
 const CALL_MAX: Duration = Duration::from_secs(3);
 
-/// Asks a node what it knows, and to raise its pools.
+/// Asks a node to raise its pools and to report its feature levels.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct LevelAskV1 {
-    /// The level that they are to have; 0 = only say.
+    /// The level to raise the pools to; 0 = only report.
     #[prost(uint32, tag = "1")]
     pools: u32,
 }
 
-/// What a node says.
+/// A node's report of its feature levels.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct LevelReportV1 {
-    /// The highest level that its program knows.
+    /// The highest level that its version supports.
     #[prost(uint32, tag = "1")]
     known: u32,
     /// The highest that its configuration allows.
@@ -48,7 +50,7 @@ pub(crate) struct LevelReportV1 {
     /// How long its process has run, in milliseconds.
     #[prost(uint64, tag = "3")]
     running_ms: u64,
-    /// The pools that it serves, as far as they have the level that was asked for.
+    /// The pools that it serves and that have reached the requested level.
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
 }
@@ -74,7 +76,8 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
     Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts })
 }
 
-/// What all nodes say, after their pools rose to a level. Programs that know no levels are not asked.
+/// Asks all nodes to raise their pools to `pools`, and returns their reports. Nodes whose version
+/// predates feature levels are not asked.
 async fn ask_all<E: Env>(admin: &Admin<E>, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let ask = LevelAskV1 { pools: pools.number() };
     let asks = admin.config.founders.iter().map(|founder| async {
@@ -94,12 +97,12 @@ async fn ask_all<E: Env>(admin: &Admin<E>, pools: Level) -> BTreeMap<NodeId, Opt
     futures_util::future::join_all(asks).await.into_iter().collect()
 }
 
-/// How the cluster's level is.
+/// The status of the cluster's feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LevelNow {
-    /// What all nodes understand.
+    /// The current level, which all nodes support.
     pub level: Level,
-    /// The next one, if there is one that this program knows.
+    /// The next level, if this version supports one.
     pub next: Option<Level>,
     /// What keeps it from rising.
     pub in_the_way: Vec<InTheWay>,
@@ -117,7 +120,7 @@ impl<E: Env> Admin<E> {
         LevelNow { level, next: Some(next), in_the_way }
     }
 
-    /// Raises the cluster's level now. At the newest that this program knows, there is nothing to do.
+    /// Raises the cluster's level now. Does nothing at the newest level that this version supports.
     ///
     /// # Errors
     /// [`AdminError::LevelHeld`] names the nodes in the way.
@@ -144,7 +147,7 @@ impl<E: Env> Admin<E> {
         Ok(())
     }
 
-    /// Keeps this shard's pool at what the cluster has, or is about to have.
+    /// Keeps this shard's pool at the level that the cluster has or is about to have.
     pub(crate) async fn run_pool_level(self: Rc<Self>) {
         let mut asked = self.levels.0.subscribe();
         let mut changes = self.cluster.changes();
@@ -162,7 +165,8 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// This process's word, after its pools rose as asked, as far as they can.
+    /// Raises as many of this process's pools as it can to the requested level, and reports the
+    /// result.
     pub(crate) async fn answer_level(&self, ask: LevelAskV1) -> LevelReportV1 {
         let level = Level::from_number(ask.pools).min(Level::NEWEST);
         self.levels.want(level);
@@ -188,7 +192,8 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// Raises the level by itself, where the cluster group's leader is, some time after the last update.
+    /// On the cluster group's leader, raises the level automatically some time after the last
+    /// upgrade.
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
         let (env, after) = (&self.env, self.config.level_after);
         loop {
@@ -201,7 +206,8 @@ impl<E: Env> Admin<E> {
     }
 }
 
-/// The next level and what all nodes say, after their pools rose to one, if nothing is in the way.
+/// Has all nodes raise their pools to `pools`. Returns the next level and the nodes' reports,
+/// unless a node blocks the rise.
 async fn all_ready<E: Env>(
     admin: &Admin<E>,
     pools: Level,
@@ -214,12 +220,12 @@ async fn all_ready<E: Env>(
     }
 }
 
-/// Raises the level if all nodes have run for so long.
+/// Raises the level if every node has been up for at least `running`.
 async fn raise<E: Env>(admin: &Admin<E>, running: Duration) -> Result<(), AdminError> {
     if admin.cluster.state().level() >= Level::NEWEST {
         return Ok(());
     }
-    // Nothing is raised while something is in the way: its node may want to go back.
+    // Raise no pool while any node blocks the rise: a node may still have to be downgraded.
     let (to, said) = all_ready(admin, Level::FIRST).await?;
     if said.iter().any(|it| u128::from(it.running_ms) < running.as_millis()) {
         return Ok(());

@@ -1,7 +1,7 @@
-//! What this node counts, as metrics. `docs/metrics.md` is the page for users.
+//! This node's metrics. `docs/metrics.md` describes them for users.
 //!
-//! Gauges and most counters are read off when somebody asks ([`Admin::collect_metrics`]): the way of
-//! a write pays for nothing but its histograms. Never decides anything.
+//! Gauges and most counters are sampled on request ([`Admin::collect_metrics`]), so the write path
+//! pays only for its histograms. Never decides anything.
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
@@ -118,7 +118,7 @@ const GAUGES: [(&str, &str); 52] = [
     ),
 ];
 
-/// Says what each metric means; once per process, after its recorder is installed.
+/// Registers each metric's help text. Call once per process, after installing the recorder.
 pub fn describe_metrics() {
     for (name, text) in COUNTERS {
         describe_counter!(name, text);
@@ -176,7 +176,7 @@ fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
     founder.map_or_else(|| node.to_string(), |founder| founder.name.clone())
 }
 
-/// What a volume holds, and how much of it other replicas lack.
+/// Sets a volume's size and usage, and the progress of resyncs to its other replicas.
 fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
     let replica = member.group().replica();
     let labels = [("volume", volume.to_owned())];
@@ -237,7 +237,8 @@ fn pool<E: Env>(admin: &Admin<E>) {
     }
 }
 
-/// What hosts did through this node; and resyncs, which no volume is told apart in.
+/// Sets the per-volume counters of host I/O through this node, and the resync totals of all
+/// volumes.
 fn volumes<E: Env>(admin: &Admin<E>) {
     let exists = |group_id| admin.cluster.state().volume_of_group(group_id).is_some();
     for (group_id, meter) in admin.hosts.meters().volumes(exists) {

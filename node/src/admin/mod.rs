@@ -1,4 +1,5 @@
-//! What an administrator can ask of a node, free of any protocol: the daemon puts gRPC before it.
+//! A node's administrative operations, independent of any protocol. The daemon serves them over
+//! gRPC.
 
 mod error;
 mod leasing;
@@ -33,21 +34,21 @@ pub use self::level::LevelNow;
 pub use self::metrics::describe_metrics;
 pub use self::volumes::READY_MAX;
 
-/// Longest that a node whose disk has failed goes on, to say so.
+/// Longest that a node with a failed disk keeps running in order to report the failure.
 const FAILURE_REPORT_MAX: Duration = Duration::from_secs(2);
 
-/// What takes the place of a pool that was given up.
+/// The successor of an abandoned pool.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Replacement {
-    /// A pool that is to be formatted with this member of the cluster group: shard 0's.
+    /// A new pool for shard 0, to be formatted with this member of the cluster group.
     Member(ReplicaId),
-    /// A pool that is to be formatted without one: another shard's.
+    /// A new pool for another shard, to be formatted without such a member.
     NoMember,
-    /// One that serves already.
+    /// The replacement is already serving.
     Serves,
 }
 
-/// What an administrator can ask of one shard. Has no state of its own: it asks the rooms below.
+/// The administrative operations of one shard. Keeps no state: it delegates to the rooms below.
 pub struct Admin<E: Env> {
     env: E,
     config: Rc<NodeConfig>,
@@ -116,13 +117,13 @@ impl<E: Env> Admin<E> {
         node == self.config.node || self.links.peer(node).is_some()
     }
 
-    /// Why the cluster does not take this node's pool, for ever, if so.
+    /// Why the cluster has permanently refused this node's pool, if it has.
     pub fn refused(&self) -> Option<String> {
         self.groups.refusal()
     }
 
-    /// Tells the cluster that this node's pool has failed, for others to see; best effort, the node
-    /// is about to end.
+    /// Reports to the cluster that this node's pool has failed, so that other nodes show it. Best
+    /// effort: the node is about to exit.
     pub async fn report_failure(&self) {
         self.stopping.send_replace(true);
         let id = self.links.identity().pool;
@@ -136,9 +137,9 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// Tells the cluster that the pool of another shard of this node does not serve, for others to
-    /// see and for placement to pass by. Answers whether the cluster knows now. Its next start says
-    /// that it serves again.
+    /// Reports the pool of another shard of this node as failed, so that other nodes show it and
+    /// placement avoids it. Returns whether the cluster has recorded that. The pool's next start
+    /// clears the failure.
     pub async fn report_ended(&self, shard: ShardId) -> bool {
         let pools: Vec<_> = {
             let state = self.cluster_state();
@@ -155,8 +156,8 @@ impl<E: Env> Admin<E> {
         true
     }
 
-    /// Gives a node's pool up for ever, so that a fresh one can take its place. Refused when a volume
-    /// or the cluster group had no majority without it, unless by force.
+    /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
+    /// refuses if a volume or the cluster group would be left without a majority.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -176,7 +177,7 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// What every node that answers reports of itself.
+    /// The reports of all nodes that respond.
     pub async fn reports(&self) -> BTreeMap<NodeId, NodeReportV1> {
         self.groups.all_reports(self.report()).await
     }

@@ -17,15 +17,15 @@ use crate::repair::Verified;
 /// Longest wait for a new volume to become usable.
 pub const READY_MAX: Duration = Duration::from_secs(20);
 
-/// Longest wait for a volume's leader to be where it was sent.
+/// Longest wait for a volume's leadership to reach the requested node.
 const MOVED_MAX: Duration = Duration::from_secs(5);
 
 const CALL_MAX: Duration = Duration::from_secs(3);
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// Refuses a new volume where the state has grown to what members can still hand each other. One that
-/// exists is asked for again.
+/// Refuses a new volume once the cluster state is as large as members can transfer to each other. A
+/// request for an existing name is a retry, and passes.
 fn check_state_size(state: &ClusterState, name: &str) -> Result<(), AdminError> {
     let (bytes, limit) = (state.encode().len(), CLUSTER_STATE_BYTES_MAX);
     if bytes < limit || state.volume_by_name(name).is_some() {
@@ -48,8 +48,8 @@ impl<E: Env> Admin<E> {
         self.create_volume_near(name, size_bytes, replicas, Vec::new(), READY_MAX).await
     }
 
-    /// As [`Admin::create_volume`], with replicas on the preferred nodes if there is room, and answered
-    /// after `ready_max` also if it can't be used yet: [`AdminError::NotReady`].
+    /// Like [`Admin::create_volume`], but places replicas on the preferred nodes if they have
+    /// space. Returns [`AdminError::NotReady`] if the volume is not usable within `ready_max`.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -87,7 +87,7 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// Nodes that this one has no connection to now: also those that its configuration has dropped.
+    /// The nodes that this one has no link to, including those no longer in its configuration.
     fn absent(&self) -> Vec<NodeId> {
         let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
         all.extend(self.config.founders.iter().map(|founder| founder.node));
@@ -105,8 +105,8 @@ impl<E: Env> Admin<E> {
         found.ok_or_else(|| AdminError::VolumeUnknown(name_or_id.to_owned()))
     }
 
-    /// The volume of that name or id. Asks the cluster group before it says that there is none: what
-    /// this node knows may be older than the volume.
+    /// Finds a volume by name or id. Catches up with the cluster group before it reports the volume
+    /// as unknown, because the local state may predate the volume.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -118,18 +118,19 @@ impl<E: Env> Admin<E> {
         self.find_volume(name_or_id)
     }
 
-    /// Waits until this node knows all that the cluster group had decided when it was asked.
+    /// Waits until this node has applied everything that the cluster group decided before this
+    /// call.
     ///
     /// # Errors
     /// [`AdminError::NoQuorum`].
     pub async fn hear_all(&self) -> Result<(), AdminError> {
-        // No volume has this id. When the entry is applied here, so is what was decided before.
+        // A no-op, as no volume has this id. Once it is applied here, so are all earlier entries.
         let nothing = Command::DeleteVolume { volume: VolumeId::from_bytes([0; 16]) };
         self.cluster.propose(&nothing).await?;
         Ok(())
     }
 
-    /// Deletes a volume; one that is gone is done. Answers whether it was there.
+    /// Deletes a volume, and returns whether it existed. Deleting a missing volume succeeds.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -145,11 +146,11 @@ impl<E: Env> Admin<E> {
         }
     }
 
-    /// Grows a volume and waits until its group has taken the size: from then on what lies beyond
-    /// the old end can be written. For a node of the volume's shard.
+    /// Grows a volume and waits until its group has committed the size, after which hosts can write
+    /// beyond the old end. Call it on the volume's shard.
     ///
     /// # Errors
-    /// [`AdminError`]; [`AdminError::NotTaken`] when the size is decided and not in force yet.
+    /// [`AdminError`]; [`AdminError::NotTaken`] if the size is decided but not yet in force.
     pub async fn resize_volume(
         &self,
         name_or_id: &str,
@@ -162,7 +163,7 @@ impl<E: Env> Admin<E> {
         Ok(grown)
     }
 
-    /// For commands that are answered with the volume.
+    /// Proposes a command whose reply is the affected volume.
     pub(crate) async fn propose_about_volume(
         &self,
         command: &Command,
@@ -219,8 +220,8 @@ impl<E: Env> Admin<E> {
             .await
     }
 
-    /// Reads and compares a piece of a volume on all its nodes, from block `from` on. Call it on the
-    /// volume's shard.
+    /// Reads and compares a piece of a volume on all its nodes, from block `from` on. Call it on
+    /// the volume's shard.
     ///
     /// # Errors
     /// [`AdminError`]; [`AdminError::NotRead`] when no replica can be read at all.

@@ -1,8 +1,8 @@
-//! The cluster group as a further shard has it: a copy of the state that shard 0 publishes, and
-//! commands that shard 0 proposes.
+//! The cluster group as seen from shards other than 0: they read the state that shard 0 publishes,
+//! and send it their commands to propose.
 //!
-//! As on any member the state may be behind the group's leader; it is never ahead of shard 0's.
-//! When shard 0 ends, the copy stands still and no command is carried out any more.
+//! The copy may lag behind the leader, like any member's state, and is never ahead of shard 0's.
+//! Once shard 0 stops, the copy no longer changes and all commands fail.
 
 use std::cell::{Ref, RefCell};
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::shards::Proposal;
 
-/// What a further shard has of the cluster group.
+/// The handle on the cluster group of a shard other than 0.
 pub(crate) struct ClusterCopy<E: Env> {
     env: E,
     held: RefCell<Held>,
@@ -27,7 +27,7 @@ struct Held {
 }
 
 impl<E: Env> ClusterCopy<E> {
-    /// Waits until shard 0 knows the state of its pool; `None` when it ends before.
+    /// Waits until shard 0 has published the state from its pool; `None` if shard 0 stops first.
     pub(crate) async fn open(
         env: E,
         mut published: watch::Receiver<Arc<ClusterState>>,
@@ -40,7 +40,7 @@ impl<E: Env> ClusterCopy<E> {
 
     /// The newest state that was published.
     pub(crate) fn state(&self) -> Ref<'_, ClusterState> {
-        // Somebody who looks at the state right now goes on looking at the same one.
+        // While another caller still borrows the state, keep that version.
         if let Ok(mut held) = self.held.try_borrow_mut()
             && held.published.has_changed().unwrap_or(false)
         {
@@ -50,7 +50,7 @@ impl<E: Env> ClusterCopy<E> {
         Ref::map(self.held.borrow(), |held| &*held.state)
     }
 
-    /// Tells of new states, and of shard 0's end.
+    /// A channel that signals each new state, and closes when shard 0 stops.
     pub(crate) fn published(&self) -> watch::Receiver<Arc<ClusterState>> {
         self.held.borrow().published.clone()
     }
@@ -66,7 +66,7 @@ impl<E: Env> ClusterCopy<E> {
         tokio::select! {
             biased;
             answered = asked => answered.ok_or(ProposeClusterError::NoQuorum),
-            // It has to wait in line there; whoever asks tries again.
+            // Allows for queueing on shard 0. The caller retries.
             () = self.env.sleep(PROPOSE_MAX * 2) => Err(ProposeClusterError::NoQuorum),
         }
     }

@@ -56,13 +56,13 @@ pub struct ClusterCallV1 {
     pub index: u64,
 }
 
-/// The replica id of the cluster group's member on a founding node. Volumes' replicas start far
-/// above.
+/// The replica id of the cluster group's member on a founding node. The replica ids of volumes
+/// start far above these.
 pub fn cluster_replica(node: NodeId) -> ReplicaId {
     ReplicaId(u64::from(node.0))
 }
 
-/// A cluster command could not be carried out; whether it was is unknown.
+/// A cluster command was not confirmed. It may still have been applied.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum ProposeClusterError {
     /// No leader answered in time.
@@ -82,7 +82,7 @@ pub struct ClusterMember<E: Env> {
 }
 
 impl<E: Env> ClusterMember<E> {
-    /// Starts the member that `replica` is.
+    /// Starts the member stored in `replica`.
     pub(crate) async fn start(
         context: &ShardContext<E>,
         links: &Rc<Links<E>>,
@@ -110,7 +110,7 @@ impl<E: Env> ClusterMember<E> {
         Ref::map(self.machine.borrow(), ClusterMachine::state)
     }
 
-    /// Forms the group of all founders; called on every node, done by the lowest.
+    /// Forms the group from all founders. Only the founder with the lowest id calls this.
     ///
     /// # Errors
     /// [`ProposeError`].
@@ -157,7 +157,7 @@ impl<E: Env> ClusterMember<E> {
         })
     }
 
-    /// Waits until this node has applied the entry at `index`, or too long.
+    /// Waits until this node has applied the entry at `index`, for at most `ATTEMPT_MAX`.
     async fn wait_applied(&self, index: u64) {
         let mut applied = self.group.applied();
         let reached = applied.wait_for(|id| id.is_some_and(|id| id.index >= index));

@@ -1,5 +1,5 @@
-//! The cluster group as a shard has it: shard 0 its member, the others a copy of the state; the
-//! group's machine, and how any node gets a command into its log.
+//! A shard's access to the cluster group: shard 0 runs a member, and the others keep a copy of the
+//! state. Also has the group's state machine, and routes commands to its leader.
 
 mod copy;
 mod machine;
@@ -20,7 +20,7 @@ pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
 
-/// The cluster group, for the shard that has this.
+/// One shard's handle on the cluster group.
 pub(crate) enum ClusterGroup<E: Env> {
     /// On shard 0.
     Member(ClusterMember<E>),
@@ -28,14 +28,14 @@ pub(crate) enum ClusterGroup<E: Env> {
     Copy(ClusterCopy<E>),
 }
 
-/// Tells when the state may have changed.
+/// Signals that the state may have changed.
 pub(crate) enum Changes {
     Applied(watch::Receiver<Option<LogId>>),
     Published(watch::Receiver<Arc<ClusterState>>),
 }
 
 impl Changes {
-    /// What changed up to now is known.
+    /// Marks all changes so far as seen.
     pub(crate) fn seen(&mut self) {
         match self {
             Self::Applied(applied) => drop(applied.borrow_and_update()),
@@ -74,7 +74,7 @@ impl<E: Env> ClusterGroup<E> {
         }
     }
 
-    /// Tells when the state may have changed.
+    /// Subscribes to changes of the state.
     pub(crate) fn changes(&self) -> Changes {
         match self {
             Self::Member(member) => Changes::Applied(member.group().applied()),

@@ -11,8 +11,8 @@ use super::ClusterGroup;
 use crate::shards::Proposal;
 
 impl<E: Env> ClusterGroup<E> {
-    /// Shard 0's service to the others: the state as it changes, and their proposals. Ends, and with it
-    /// their part in the cluster, when shard 0 takes no part any more.
+    /// Publishes each new state to the other shards, and proposes their commands. Returns when
+    /// shard 0 stops serving, which takes the other shards out of the cluster too.
     pub(crate) async fn serve_other_shards(
         self: Rc<Self>,
         env: E,
@@ -45,7 +45,7 @@ impl<E: Env> ClusterGroup<E> {
                     if let Some(publish) = publish.upgrade() {
                         publish_state(&cluster, &publish);
                     }
-                    // Who asked may have given up.
+                    // The requesting shard may have timed out.
                     let _ = reply.send(proposed.ok());
                 });
             }

@@ -17,23 +17,23 @@ use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
 
-/// Longest that an administrator waits for a family to take its leases or content over: an election
-/// and some.
+/// Longest that an administrator waits for a volume's group to commit leases or content: an
+/// election plus a margin.
 const INSTALL_MAX: Duration = Duration::from_secs(10);
 
 /// Longest wait for one answer of one node.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
 
-/// Why a family did not take over what it was told.
+/// Why a volume's group did not commit a change of leases, size or content.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum LeaseError {
     /// There is no such volume.
     #[error("there is no volume {0}: see the list of volumes")]
     VolumeUnknown(VolumeId),
-    /// No leader answered in time. What the cluster group has decided stands: asked again, it goes on.
+    /// No leader replied in time. The cluster group's decision stands, and a retry completes it.
     #[error("volume {0:?} has no quorum of replicas: check its nodes, then ask again")]
     NoQuorum(String),
-    /// What was said of a volume's content was said by who may not write to it.
+    /// The caller tried to set a volume's content under a lease that does not allow writing.
     #[error(
         "lease {} of volume {volume:?} is not in force, or only reads: what it says of the content \
          is not taken", .epoch.get()

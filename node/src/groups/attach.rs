@@ -1,9 +1,9 @@
-//! Attachments: who may write a volume, and moving its leader to who serves the writer.
+//! Attachments: admits a volume's writers, and moves its leader to the node that serves the writer.
 //!
-//! An attachment is a committed entry before its first I/O (guarantee **fenced**). Under a lease it
-//! takes the place of the one that the holder had; without one the leader lets it take over only from
-//! one whose serving node is gone or does not know it any more. What the old one still sends is
-//! refused at apply, on every replica.
+//! An attachment is committed to the log before its first I/O (guarantee **fenced**). Under a lease
+//! it replaces the holder's previous attachment. Without a lease it replaces another attachment
+//! only if that one's serving node is gone or no longer holds it. Every replica refuses late writes
+//! of the old attachment at apply.
 
 use std::time::Duration;
 
@@ -20,8 +20,8 @@ use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 use crate::peers::wire::{Frame, Kind};
 
-/// How long the leader waits for the node of another attachment to speak for it. Its silence is
-/// safe: taking over fences it.
+/// How long the leader waits for a node to confirm that its attachment is alive. Timing out is
+/// safe, because the new attachment fences the old one.
 const ALIVE_MAX: Duration = Duration::from_millis(1500);
 
 impl<E: Env> Groups<E> {
@@ -46,10 +46,10 @@ impl<E: Env> Groups<E> {
         self.attachments.borrow().contains_key(&AttachmentId(attachment))
     }
 
-    /// Makes an attachment a writer, if this node leads and nobody else may go on.
+    /// Makes an attachment a writer, if this node leads and no other writer takes precedence.
     ///
-    /// Under a lease the holder's word counts: the attachment that it had before is torn. Without one
-    /// the node of another attachment is asked whether that is alive.
+    /// A lease holder always replaces its own previous attachment. Without a lease, the leader
+    /// first asks the current writer's node whether that attachment is alive.
     pub(crate) async fn attach_here(
         &self,
         group_id: GroupId,
@@ -109,8 +109,9 @@ async fn admit<E: Env>(
         None => Ok(attached(Generation(reply.generation), reply.size)),
         Some(Refusal::NotLeased) => Ok(AttachOutcome::NotLeased),
         Some(Refusal::Leased) => Ok(AttachOutcome::Leased),
-        // The attachment that came between may belong to the same host, which has given up on this
-        // one. So it is not replaced here: the serving node asks again if its host still waits.
+        // The attachment that won the race may come from the same host, which has then abandoned
+        // this one. So do not replace it here: the serving node retries if its host is still
+        // waiting.
         Some(Refusal::Raced) => Err(Redirect::NotLeader(Some(groups.config.node))),
         Some(other @ (Refusal::Shrinks | Refusal::ContentConflict)) => {
             unreachable!("an attachment was refused with {other:?}")

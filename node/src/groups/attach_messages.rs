@@ -9,7 +9,7 @@ const HELD: u32 = 3;
 const NOT_LEASED: u32 = 4;
 const LEASED: u32 = 5;
 
-/// What a volume's leader made of a request to attach.
+/// The leader's decision on a request to attach.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum AttachOutcome {
     /// The attachment that `node` serves may use the volume, which has `size` bytes.
@@ -22,10 +22,10 @@ pub(crate) enum AttachOutcome {
     Leased,
 }
 
-/// Asks for the writer's right.
+/// Asks the leader to attach a client.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachV1 {
-    /// The attachment: random, a retry repeats it.
+    /// The attachment's id: random, and the same in every retry.
     #[prost(uint64, tag = "1")]
     pub attachment: u64,
     /// The node that serves it.
@@ -37,7 +37,7 @@ pub struct AttachV1 {
     /// The lease under which it asks; 0 = none.
     #[prost(uint64, tag = "4")]
     pub epoch: u64,
-    /// It only wants to read: nobody else has to leave, and the log need not know.
+    /// The client only reads, so it displaces no writer and needs no log entry.
     #[prost(bool, tag = "5")]
     pub reads_only: bool,
 }
@@ -56,11 +56,11 @@ pub struct AttachmentV1 {
 /// The answer to attach and detach.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachReplyV1 {
-    /// 0 attached, 1 not the leader, 2 stopped here, 3 held by another, 4 no such lease is in force,
-    /// 5 the volume is leased.
+    /// 0 attached, 1 not the leader, 2 stopped here, 3 held by another, 4 no such lease is in
+    /// force, 5 the volume is leased.
     #[prost(uint32, tag = "1")]
     code: u32,
-    /// The node to ask next, or that holds it.
+    /// The node to ask next, or the node whose attachment holds the volume.
     #[prost(uint32, tag = "2")]
     node: u32,
     /// The attachment's generation.

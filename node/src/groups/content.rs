@@ -16,10 +16,10 @@ use super::{Groups, leases};
 use crate::peers::calls::Tag;
 use crate::peers::redirect::{DONE, Redirect};
 
-/// What a volume holds, as its own record says.
+/// A volume's content record, after a request to read or set it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContentReply {
-    /// It holds something else, and was left as it is.
+    /// The volume holds something else, so the record was not changed.
     pub refused: bool,
     /// What it holds.
     pub content: Content,
@@ -27,16 +27,16 @@ pub struct ContentReply {
     pub ever_written: bool,
 }
 
-/// What a volume is to hold.
+/// Asks the leader to set or read a volume's content record.
 #[derive(Clone, PartialEq, Message)]
 pub struct ContentAskV1 {
-    /// Its kind, as in the family's log; 0 only asks.
+    /// The kind of content, encoded as in the volume's log; 0 = only read.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// The type of its file system, if it is to be one.
+    /// The file system type, if the content is a file system.
     #[prost(string, tag = "2")]
     fs_type: String,
-    /// The lease under which it is said; 0 = by an administrator.
+    /// The author's lease; 0 = the author is an administrator.
     #[prost(uint64, tag = "3")]
     epoch: u64,
 }
@@ -50,25 +50,24 @@ pub struct ContentReplyV1 {
     /// The node to ask next.
     #[prost(uint32, tag = "2")]
     node: u32,
-    /// What was asked would destroy something: nothing was changed.
+    /// The request would destroy data, so nothing was changed.
     #[prost(bool, tag = "3")]
     refused: bool,
     /// What the volume holds: its kind.
     #[prost(uint32, tag = "4")]
     content: u32,
-    /// The type of its file system, if it is one.
+    /// The file system type, if the content is a file system.
     #[prost(string, tag = "5")]
     fs_type: String,
     /// Whether anything was ever written to it.
     #[prost(bool, tag = "6")]
     ever_written: bool,
-    /// The lease that was named is not in force, or what was said under it is refused because it
-    /// only reads.
+    /// The request was refused because its lease is not in force or is read-only.
     #[prost(bool, tag = "7")]
     not_leased: bool,
 }
 
-/// What the leader made of a [`ContentAskV1`].
+/// The leader's result for a [`ContentAskV1`].
 pub(crate) struct ContentOutcome {
     reply: ContentReply,
     /// It was refused because of the lease.
@@ -90,7 +89,7 @@ impl ContentReplyV1 {
     fn outcome(self) -> Result<ContentOutcome, Redirect> {
         let Self { code, node, refused, ever_written, not_leased, .. } = self;
         Redirect::check(code, node)?;
-        // A newer leader may know other kinds. What is unknown must not be formatted.
+        // A newer leader may report a kind unknown here. Such a volume must not be formatted.
         let content = Content::from_kind(self.content, &self.fs_type).unwrap_or(Content::Raw);
         Ok(ContentOutcome { reply: ContentReply { refused, content, ever_written }, not_leased })
     }
@@ -154,7 +153,8 @@ async fn propose<E: Env>(
     lease: Option<Epoch>,
 ) -> Result<ContentOutcome, Redirect> {
     if let Some(lease) = lease {
-        // The holder may know of its lease before this node does. Whether it is in force, apply decides.
+        // The holder may learn of its lease before this node does, so install it first. Apply
+        // decides whether it is in force.
         leases::is_in_force(groups, member, lease).await?;
     }
     let command = SetContentUnderV1 {

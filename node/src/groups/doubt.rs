@@ -1,11 +1,11 @@
-//! What becomes of a replica's last writes that a crash left without their payload, before the replica
-//! takes part in its group.
+//! Resolves a replica's last log entries if a crash left them without a valid payload. Runs before
+//! the replica joins its group.
 //!
-//! Such a write was under way when the power went, and was acknowledged to nobody; or it was
-//! acknowledged and has rotted since. The disk can't tell (docs/disk-format.md, row R5), the other
-//! members can: one has the payload, or knows that the entry was committed, or none of them has it, and it is void.
-//! Until they have said so the replica neither votes nor acknowledges: without it, those who lack the
-//! entry are mostly no majority.
+//! Such a write was either torn by a power loss and never acknowledged, or acknowledged and
+//! corrupted since. The disk can't distinguish the two (docs/disk-format.md, row R5), but the other
+//! members can: one has the payload, or one knows that the entry was committed, or none has it and
+//! it is void. Until they reply, the replica neither votes nor acknowledges. Without it, the
+//! members that lack the entry usually can't form a majority.
 
 use std::time::Duration;
 
@@ -18,22 +18,22 @@ use bytes::Bytes;
 use super::Groups;
 use super::fetch::Told;
 
-/// Longest wait for a member's word; the next round asks again.
+/// Longest wait for a member's reply; the next round asks again.
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
 /// What is known of an entry in doubt.
 enum Verdict {
-    /// Its payload.
+    /// A peer supplied the payload.
     Payload(Bytes),
-    /// What is at its place in the log is committed.
+    /// The entry at this log index is committed.
     Committed,
-    /// It was acknowledged to nobody, or nobody has it any more.
+    /// The entry was never acknowledged, or no member has it any more.
     Void,
     /// Too few members have answered.
     Open,
 }
 
-/// Whether the replica may take part in its group. Asks the members about what is in doubt, once.
+/// Asks the members once about each entry in doubt. Returns whether the replica may join its group.
 pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>) -> bool {
     let own = replica.id();
     while let Some(id) = replica.doubtful_entry() {

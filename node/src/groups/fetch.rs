@@ -49,15 +49,15 @@ pub struct EntryV1 {
     pub index: u64,
 }
 
-/// What a member that can't give an entry's payload knows of it.
+/// The reply of a member that can't supply an entry's payload.
 #[derive(Clone, Copy, PartialEq, Message)]
 struct EntryReplyV1 {
-    /// What is at its place in the log is committed, and is not known to be another entry.
+    /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
 }
 
-/// What one member knows.
+/// What one member knows about an entry.
 pub(crate) enum Told {
     Payload(Bytes),
     Committed,
@@ -123,7 +123,7 @@ impl<E: Env> Groups<E> {
         let plain = Frame::plain(Kind::Call, 0, Tag::Entry.message(&ask));
         let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..plain };
         let reply = match self.links.call(node, Lane::Data, frame, longest).await {
-            // Its pool was replaced since, or it never had the replica.
+            // The peer's pool was replaced, or the peer never had the replica.
             Err(PeerError::ReplicaNotHere) => return Ok(Told::Nothing),
             reply => reply?,
         };
@@ -136,8 +136,8 @@ impl<E: Env> Groups<E> {
         }
     }
 
-    /// Answers a peer that asks for the payload of exactly that entry: also while the replica takes no part
-    /// in its group itself.
+    /// Answers a peer's request for the payload of exactly that entry. Works even while the local
+    /// replica has not joined its group.
     pub(crate) async fn answer_entry(
         &self,
         frame: &Frame,

@@ -1,11 +1,12 @@
-//! A member that has forgotten what it acknowledged: found by its leader, said to the member.
+//! Handles a member that has lost entries that it acknowledged. Its leader detects this and
+//! notifies it.
 //!
-//! A disk that loses confirmed writes, or was put back to an older copy, leaves a replica that looks
-//! whole to itself. The leader knows better while it lives: who says "conflict" at an entry that it
-//! had acknowledged in the same term, before it was asked, does not have it any more. The consensus
-//! library would offer the same position for ever. So the member is told; it makes itself a suspect,
-//! and is brought up as any other (hazard F6, `mend`). A member whose program does not know this call
-//! answers with an error: it stays behind until the next term.
+//! A disk that drops confirmed writes, or is restored from an older copy, leaves a replica that
+//! looks intact to itself. A running leader notices: the member reports a conflict at an entry that
+//! it had acknowledged in the same term, before the request was sent. openraft would retry that
+//! position for ever, so the leader notifies the member, which marks itself suspect and catches up
+//! like any other suspect (hazard F6, `node/src/repair/replicas.rs`). A member whose version lacks
+//! this call returns an error, and stays behind until the next term.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +23,7 @@ use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Hears what a leader has to say of this member's log.
+/// Handles a leader's `LogEnd` or `Forgotten` call.
 pub(crate) async fn hear_of_log<E: Env>(
     group: &Group<E>,
     tag: Tag,
@@ -34,7 +35,7 @@ pub(crate) async fn hear_of_log<E: Env>(
     }
 }
 
-/// What a member does that is told so.
+/// Marks this replica suspect if it really lacks the entry that it acknowledged.
 async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
     let entry = log_id(message.entry_term, message.entry_index);
     let found = group.has_forgotten(message.term, entry).await;
@@ -47,16 +48,18 @@ async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, 
     Ok(FlagV1 { flag })
 }
 
-/// Tells the members where the log of their leader ends, which is this replica. A suspect that knows nothing
-/// of the end of its own would vote for nobody: without that word nobody may be elected once this leader
-/// has let go or handed over. Answers whether a majority has heard it and votes, and the suspect that asked has
-/// heard it: one that can't be reached is not helped by another leader.
+/// Sends the end of this leader's log to the other members. A suspect that does not know where its
+/// own log ended refuses all votes, which could block the election after this leader steps down.
+///
+/// Returns whether a majority has received the end and will vote, and `suspect` has received it
+/// too: a new leader would not help a suspect that is unreachable.
 pub(crate) async fn tell_end<E: Env>(
     groups: &Groups<E>,
     group: &Group<E>,
     suspect: ReplicaId,
 ) -> bool {
-    // To the processes that run now. One that starts later may have lost what it acknowledges meanwhile.
+    // Address only the processes that run now. One that starts later may have lost entries
+    // acknowledged in the meantime.
     let connection = |node| groups.links.connection(node, Lane::Control).ok();
     let members: Vec<(ReplicaId, Connection)> = groups
         .other_members(group)
@@ -66,7 +69,8 @@ pub(crate) async fn tell_end<E: Env>(
     let (Some(term), Ok(Some(last))) = (group.leading_term(), group.last_log_id().await) else {
         return false;
     };
-    // They would ask for this entry for ever, also if power is lost here before it is durable.
+    // Make the entry durable first: suspects would insist on it even if a power loss destroyed it
+    // here.
     if group.replica().settle_log().await.is_err() {
         return false;
     }
@@ -90,8 +94,8 @@ pub(crate) async fn tell_end<E: Env>(
             .all(|voters| voters.intersection(&vote).count() * 2 > voters.len())
 }
 
-/// Whether a member that was told the end votes for somebody who has as much. One with an older program does
-/// not know the call; mostly it does.
+/// Whether the member will now vote for a candidate whose log reaches that end. An older version
+/// does not know the call, but usually votes.
 fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
     match answer {
         Ok(reply) => decode::<FlagV1>(reply.body.clone()).is_ok_and(|votes| votes.flag),
@@ -103,7 +107,7 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
     }
 }
 
-/// What a member does that is told so.
+/// Records the end of the leader's log, and replies whether this member will vote.
 async fn told_end<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
     let last = log_id(message.entry_term, message.entry_index);
     let votes = group.replica().learn_end(message.term, last).await;

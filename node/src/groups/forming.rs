@@ -1,9 +1,9 @@
-//! How the Raft group of a new volume begins.
+//! Forms the Raft group of a new volume.
 //!
-//! A volume's replicas do not change before it is ready, so each writes the same first entry itself, and
-//! any majority of them can elect a leader: the volume depends on no single node. To save the wait for an
-//! election time-out, the lowest replica campaigns as soon as all are there. One that is made later
-//! joins like a follower that has been away.
+//! A volume's replica set is fixed until the volume is ready, so each replica writes the same first
+//! entry itself. Any majority can then elect a leader, and no single node is essential. To avoid an
+//! election time-out, the replica with the lowest id campaigns as soon as all exist. A replica
+//! created later joins like a follower that has been away.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,13 +17,15 @@ use ballast_raft_store::types::{Member, Membership};
 
 use super::Groups;
 
-/// How long a new volume waits for the replica of a node that answers. Making one takes milliseconds.
+/// How long a new volume waits for a reachable node to create its replica, which normally takes
+/// milliseconds.
 const STRAGGLER_MAX: Duration = Duration::from_secs(5);
 
 /// How long one round of `reconcile` waits for the first election.
 const ELECTION_MAX: Duration = Duration::from_secs(1);
 
-/// The replicas of a volume that is being created; `None` when it is ready, and may have others.
+/// The replicas of a volume that is being created; `None` once it is ready and its replica set may
+/// change.
 fn founders<E: Env>(groups: &Groups<E>, group_id: GroupId) -> Option<Vec<Replica>> {
     let state = groups.cluster.state();
     let is_new = state.volume_of_group(group_id)?.phase == VolumePhase::Creating;
@@ -56,7 +58,7 @@ pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
         if group.replica().last().is_some() {
             group.campaign_first().await;
         } else if group.initialize(members(&all)).await.is_err() {
-            // An older program made this replica, with an empty log.
+            // An older version created this replica with an empty log.
             return;
         }
         let mut applied = group.applied();
@@ -69,7 +71,8 @@ pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
     }
 }
 
-/// Whether it is for `own` to form the group of these replicas. `answers`: whether a node does.
+/// Whether `own` should form the group of these replicas now. `answers` returns whether a node is
+/// reachable.
 fn can_form(all: &[Replica], own: &Replica, answers: impl Fn(NodeId) -> bool) -> bool {
     let all_but_away = all.iter().filter(|it| answers(it.node));
     let (there, others): (Vec<&Replica>, Vec<&Replica>) =

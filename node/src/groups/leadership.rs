@@ -1,4 +1,5 @@
-//! Moves a group's leadership: to the writer's node, away from a leader that is cut off, or on request.
+//! Moves a group's leadership: to the writer's node, away from a leader that is cut off, or on
+//! request.
 
 use std::time::Duration;
 
@@ -23,7 +24,8 @@ pub struct MoveLeaderV1 {
     /// The node to lead.
     #[prost(uint32, tag = "1")]
     node: u32,
-    /// The replica that asks because it is suspect, and takes entries of newer leaders only; 0 = none.
+    /// The requesting replica, if it is suspect and so accepts entries only from a newer leader; 0
+    /// = none.
     #[prost(uint64, tag = "2")]
     suspect: u64,
 }
@@ -37,7 +39,7 @@ impl MoveLeaderV1 {
 /// The answer to a change of leader.
 #[derive(Clone, PartialEq, Message)]
 pub struct MovedV1 {
-    /// 0 called for, 1 not the leader, 2 stopped here, 3 refused.
+    /// 0 transfer started, 1 not the leader, 2 stopped here, 3 refused.
     #[prost(uint32, tag = "1")]
     code: u32,
     /// The node to ask next.
@@ -50,7 +52,7 @@ pub struct MovedV1 {
 
 const REFUSED: u32 = 3;
 
-/// What a leader made of a request to hand over.
+/// A leader's decision on a request to hand over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Moved {
     /// It has begun the transfer to that node, or is that node.
@@ -77,8 +79,8 @@ impl MovedV1 {
 }
 
 impl<E: Env> Groups<E> {
-    /// Hands the lead to another member that is connected and in sync, and answers to whom.
-    /// The next one by replica id comes first: where that is no better off, it comes to each in turn.
+    /// Transfers leadership to another connected, in-sync member, and returns that member's node.
+    /// Prefers the next replica by id, so that repeated transfers reach every member in turn.
     pub(crate) async fn pass_lead_on(&self, group: &Group<E>) -> Option<NodeId> {
         group.leading_term()?;
         let own = group.replica().id();
@@ -94,8 +96,8 @@ impl<E: Env> Groups<E> {
         None
     }
 
-    /// Takes the lead of a family from a leader that another node can't reach and this one can. Best
-    /// effort, as every move of a leader: who asked looks where it went.
+    /// Asks a volume's leader to hand over to this node, for a caller that can't reach the leader.
+    /// Best effort, like every transfer: the caller must look for the leader again.
     pub(crate) async fn take_lead_here(&self, group_id: GroupId) -> Result<Moved, Redirect> {
         let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let own = self.config.node;
@@ -134,7 +136,7 @@ impl<E: Env> Groups<E> {
         Ok(hand_over(&group, node).await.map_or_else(Moved::Refused, |()| Moved::To(node)))
     }
 
-    /// Answers a peer that asks for another leader. A suspect asks so because it needs a newer term.
+    /// Answers a peer's request for a change of leader. A suspect sends one to force a newer term.
     pub(crate) async fn answer_move_leader(
         &self,
         group_id: GroupId,
@@ -152,7 +154,7 @@ impl<E: Env> Groups<E> {
         }
         let moved = self.move_leader_here(group_id, to).await?;
         if let Moved::Refused(_) = moved {
-            // The suspect can't know who is in sync.
+            // The suspect can't know which members are in sync, so try the others.
             if let Some(node) = self.pass_lead_on(&group).await {
                 return Ok(Moved::To(node));
             }
@@ -175,7 +177,7 @@ fn voter_on<E: Env>(group: &Group<E>, node: NodeId) -> Result<ReplicaId, String>
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     let voters: std::collections::BTreeSet<u64> = membership.voter_ids().collect();
-    // A node whose pool was replaced may have two for a moment: the new one has the higher id.
+    // After a pool replacement a node may briefly have two voters. The new one has the higher id.
     let (&target, _) = membership
         .nodes()
         .filter(|(id, member)| member.node == node && voters.contains(id))

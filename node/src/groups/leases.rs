@@ -1,10 +1,10 @@
-//! Leases, and sizes, on their way from the cluster group into the families' own logs.
+//! Copies leases and sizes from the cluster group into each volume's own log.
 //!
-//! The cluster group decides who holds a lease; a family fences by what its own log says (hazard
-//! F10), and checks writes against the size that it says. Owns the way between the two: the leader
-//! proposes what the cluster knows, when it is asked, when somebody attaches under a lease that it has
-//! not heard of, and in each round of `reconcile`.
-//! Never decides about a lease. Write path, before step 3.
+//! The cluster group decides who holds a lease, but a volume fences writes (hazard F10) and checks
+//! their range by its own log. The volume's leader proposes the cluster's leases and size on
+//! request, when a client attaches under a lease that the log lacks, and in each round of
+//! `reconcile`. Never decides about a lease. This happens before step 3 of a write
+//! (`volume/src/write.rs`).
 
 use std::time::Duration;
 
@@ -23,19 +23,19 @@ use crate::peers::redirect::{DONE, Redirect};
 /// How much later than another node this one may know what the cluster group has decided.
 pub(crate) const COPY_LAG_MAX: Duration = Duration::from_secs(1);
 
-/// Asks the leader to take over what the cluster group decided about its volume.
+/// Asks a volume's leader to commit the cluster group's decisions about the volume.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct InstallLeasesV1 {
-    /// The revision of the leases that the asker knows: this or a newer one.
+    /// The lease revision that the caller knows. The leader must commit this or a newer one.
     #[prost(uint64, tag = "1")]
     revision: u64,
-    /// The size in bytes that the asker knows: this or a larger one.
+    /// The size in bytes that the caller knows. The leader must commit this or a larger one.
     #[prost(uint64, tag = "2")]
     size: u64,
-    /// The lease whose holder waits for the answer; 0 = nobody's.
+    /// The lease whose holder waits for the reply; 0 = none.
     #[prost(uint64, tag = "3")]
     epoch: u64,
-    /// The revision of the cluster's state that the leader is to have heard of; 0 = whichever it has.
+    /// The revision of the cluster state that the leader must have reached; 0 = any.
     #[prost(uint64, tag = "4")]
     cluster_revision: u64,
 }
@@ -72,8 +72,9 @@ impl InstallReplyV1 {
 }
 
 impl<E: Env> Groups<E> {
-    /// Has the volume's leader commit the leases and the size that the cluster group knows. After that
-    /// no write under an ended lease is applied. `lease` is the one whose holder waits for this.
+    /// Has the volume's leader commit the leases and the size that the cluster group knows. After
+    /// that no write under an ended lease is applied. `lease` is the one whose holder waits for
+    /// this.
     pub(crate) async fn install_leases(
         &self,
         volume: VolumeId,
@@ -88,8 +89,8 @@ impl<E: Env> Groups<E> {
             .await
     }
 
-    /// Makes a volume's leader hand over if it knows less of the cluster's state than this node. Best
-    /// effort. On the wire it is an install that names only that state's revision.
+    /// Makes a volume's leader hand over if it knows less of the cluster's state than this node.
+    /// Best effort. On the wire it is an install that names only that state's revision.
     pub(super) async fn probe_leader(&self, leader: NodeId, group_id: GroupId) {
         let cluster_revision = self.cluster.state().revision();
         let ask = InstallLeasesV1 { cluster_revision, ..InstallLeasesV1::default() };
@@ -158,8 +159,8 @@ async fn catch_up_or_hand_over<E: Env>(
     Err(Redirect::NotLeader(heir))
 }
 
-/// Proposes the size and the leases that this node knows of, where the family has older ones. For
-/// the leader.
+/// On the leader: proposes the size and leases from the cluster state, if the volume's log has
+/// older ones.
 pub(crate) async fn bring_up<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
@@ -180,8 +181,9 @@ pub(crate) async fn bring_up<E: Env>(
     Ok(())
 }
 
-/// A cluster that was recovered from an old copy of its state may have leases that the family has ended
-/// since. Their holders stay fenced: the cluster releases them, and until then the family takes nothing over.
+/// A cluster recovered from an old copy of its state may list leases that the volume has since
+/// ended. Their holders must stay fenced, so this releases them in the cluster, and fails the
+/// install until none is left.
 async fn release_revived<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
@@ -203,8 +205,8 @@ async fn release_revived<E: Env>(
     Err(ExecuteError::Stopped)
 }
 
-/// Whether the family knows that lease, once it has heard what the cluster group decided. For the
-/// leader, before it takes an attachment.
+/// Whether the lease is in force in the volume's group, after installing the cluster group's
+/// decisions if necessary. The leader calls this before it admits an attachment.
 pub(crate) async fn is_in_force<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
@@ -222,8 +224,7 @@ pub(crate) async fn is_in_force<E: Env>(
     Ok(member.state().leases().grant(epoch).is_some())
 }
 
-/// Waits until the state of the cluster group as it is known here is such, for as long as it may
-/// lag.
+/// Waits until the local cluster state satisfies `such`, for at most `COPY_LAG_MAX`.
 async fn wait_for_cluster_state<E: Env>(groups: &Groups<E>, such: impl Fn(&ClusterState) -> bool) {
     let heard = async {
         let mut changes = groups.cluster.changes();

@@ -1,10 +1,10 @@
-//! Keeps the members of each group that leads here what the cluster group says they should be.
+//! Keeps the membership of each group led here in line with the cluster state.
 //!
-//! A replica whose pool was lost is replaced by one with a new id (hazard F5): that joins as a
-//! learner, is brought up like any follower that is far behind, and becomes a voter in the same
-//! change that takes the old one out. Where a group that is led elsewhere has other members than it
-//! should have, its leader is asked whether it has heard of that: one that does not hear the cluster
-//! group makes room. Never makes or drops a replica: `reconcile` does.
+//! A replica whose pool was lost is replaced by one with a new id (hazard F5). The replacement
+//! joins as a learner, catches up like any follower that is far behind, and becomes a voter in the
+//! same change that removes the old replica. If a group led elsewhere has the wrong members, this
+//! node probes its leader, which hands over if it is cut off from the cluster group. Never creates
+//! or drops a replica: `reconcile` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -23,12 +23,11 @@ use super::Groups;
 
 const ROUND: Duration = Duration::from_secs(1);
 
-/// How long a round waits for a change of members. One that takes longer stays in the log, and a later
-/// round finishes it: a group without a majority must not stop the repairs of the others.
+/// How long a round waits for a change of members. One that takes longer stays in the log, and a
+/// later round finishes it: a group without a majority must not stop the repairs of the others.
 const CHANGE_MAX: Duration = Duration::from_secs(3);
 
-/// Every so many rounds a member of a group that is not what it should be asks whether its leader has
-/// heard of that.
+/// Rounds between a follower's probes of its leader, while their group has the wrong members.
 const ASK_ROUNDS: u32 = 5;
 
 impl<E: Env> Groups<E> {
@@ -44,7 +43,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-/// `unsettled` has for how many rounds in turn a group that is led elsewhere was not what it should be.
+/// `unsettled` counts, for each group led elsewhere, the consecutive rounds with the wrong members.
 async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<GroupId, u32>) {
     if let Some(group) = groups.cluster.group() {
         timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
@@ -72,12 +71,12 @@ async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<GroupId, u32
     }
 }
 
-/// A group that a recovery took up again has members fewer than its volume is to have replicas: the cluster
-/// is told who is left, and places others. Answers whether there was something to tell.
+/// After a recovery a group may have fewer members than its volume needs. Reports the survivors to
+/// the cluster, which then places new replicas. Returns whether a report was due.
 async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool {
     let group_id = group.replica().group_id();
     let Members { voters, is_joint, .. } = members_of(group);
-    // A learner that is lost again before it was filled holds nothing.
+    // Count only voters: a learner that is lost before it has caught up holds nothing.
     let members = {
         let state = groups.cluster.state();
         let voters = voters.into_iter().map(ReplicaId);
@@ -87,7 +86,7 @@ async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool 
         }
         members
     };
-    // Only who leads for certain knows.
+    // Only a confirmed leader knows the current members.
     if group.wake_and_pass_gate().await.is_err() {
         return true;
     }
@@ -102,8 +101,8 @@ async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool 
     true
 }
 
-/// The cluster group's members. A replacement counts once its pool was seen; who is replaced counts until
-/// then, unless a recovery took the member out.
+/// The members that the cluster group should have. A replacement counts once the cluster has seen
+/// its pool. Until then the old member counts, unless a recovery removed it.
 fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u64, Member> {
     let known = members_of(group).known;
     let state = groups.cluster.state();
@@ -116,7 +115,8 @@ fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u
     let founders = groups.config.founders.iter().filter(|it| !is_taken_out(it.node));
     let founders = founders.map(|founder| {
         let own = ReplicaId(u64::from(founder.node.0));
-        // One that waits for its next pool is in the group as it was; its first id would be an older one.
+        // A node that waits for a new pool keeps its current member, which may be newer than its
+        // founding id.
         let held = known.iter().filter(|(_, member)| member.node == founder.node);
         let held = held.map(|(&id, _)| ReplicaId(id)).max();
         let member = joined.get(&founder.node).copied().or(held).unwrap_or(own);
@@ -133,8 +133,8 @@ fn wanted_of_volume<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTre
         return None;
     }
     let all = state.replicas_of(group_id);
-    // A replica that is still to be made can't be brought up yet. One that the group was formed without is a
-    // member already.
+    // A replica that does not exist yet can't catch up, so leave it out. But if the group was
+    // formed without it, it is already a member.
     let voters = members_of(group).voters;
     let is_member = |replica: &&Replica| match replica.state {
         ReplicaState::Creating => voters.contains(&replica.id.0),
@@ -144,7 +144,7 @@ fn wanted_of_volume<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTre
         .filter(is_member)
         .map(|replica| (replica.id.0, Member { node: replica.node }))
         .collect();
-    // While one is missing the group may grow, and nothing else.
+    // While a replica is missing, the group may only grow.
     let only_grows = voters.iter().all(|id| wanted.contains_key(id));
     (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
 }
@@ -153,9 +153,9 @@ fn wanted_of_volume<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTre
 struct Members {
     voters: BTreeSet<u64>,
     known: BTreeMap<u64, Member>,
-    /// Those that have all but what is on its way (`ballast_volume::in_sync`).
+    /// The members that are caught up, except for entries in flight (`ballast_volume::in_sync`).
     level: BTreeSet<ReplicaId>,
-    /// A change was begun and not ended.
+    /// A membership change is in progress.
     is_joint: bool,
 }
 
@@ -172,28 +172,28 @@ fn members_of<E: Env>(group: &Group<E>) -> Members {
     }
 }
 
-/// Whether a group is not, or not yet, what this node has heard that it should be.
+/// Whether the group's voters differ from `wanted`, unless `wanted` is out of date.
 fn is_unsettled<E: Env>(group: &Group<E>, wanted: &BTreeMap<u64, Member>) -> bool {
     let Members { voters, known, .. } = members_of(group);
     !is_outdated(wanted, &known) && !voters.iter().eq(wanted.keys())
 }
 
-/// A node's ids only rise: whether the group knows a newer one, so that this node's view of the
-/// cluster is old.
+/// Whether this node's cluster state is stale. A node's replica ids only increase, so it is stale
+/// if the group has a higher id on some node.
 fn is_outdated(wanted: &BTreeMap<u64, Member>, known: &BTreeMap<u64, Member>) -> bool {
     wanted
         .iter()
         .any(|(id, old)| known.iter().any(|(other, member)| member.node == old.node && other > id))
 }
 
-/// Learners that were replaced in their turn before they became voters.
+/// Learners that were themselves replaced before they became voters.
 fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTreeSet<u64> {
     let is_replaced = |id: u64, node| known.range(id + 1..).any(|(_, later)| later.node == node);
     let learners = known.iter().filter(|(id, _)| !voters.contains(id));
     learners.filter(|(id, member)| is_replaced(**id, member.node)).map(|(id, _)| *id).collect()
 }
 
-/// One step towards `wanted`, if this node leads the group and it is not there yet.
+/// Moves the membership one step towards `wanted`, if this node leads the group.
 async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     if group.leading_term().is_none() {
         return;
@@ -206,13 +206,13 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     if is_outdated(&wanted, &known) {
         return;
     }
-    // It may sleep; a change of members is something to be awake for.
+    // The group may be asleep, and must be awake to change its members.
     if group.wake_and_pass_gate().await.is_err() {
         return;
     }
     let group_id = group.replica().group_id();
     if is_joint {
-        // Whoever began the change has judged it: it is finished, not turned round.
+        // The leader that began this change has checked it, so finish it instead of reverting it.
         let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         if let Err(error) = group.raft().change_membership(finish, false).await {
             tracing::warn!(family = %group_id, %error, "change of members not finished");
@@ -233,9 +233,9 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
         }
         return;
     }
-    // Until its replacement is level, the lost one stays: it counts for nothing but the size of a
-    // majority. A group of one (after a recovery) becomes one of two on the way to three: either of them
-    // stops it then, but no write is on one disk only.
+    // A lost replica stays a voter until its replacement has caught up; it only affects the size of
+    // a majority. A group of one (after a recovery) passes through two on its way to three. A
+    // failure of either member then stops it, but no write is on a single disk.
     let before = |node| known.iter().find(|(id, old)| voters.contains(id) && old.node == node);
     let target: BTreeSet<u64> = wanted
         .iter()
@@ -244,7 +244,7 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
             false => before(member.node).map(|(&id, _)| id),
         })
         .collect();
-    // Lost ones without a successor on their node go when others can take their places.
+    // Remove a lost replica without a successor on its node only once another can take its place.
     let shrinks = target.len() < wanted.len().min(voters.len());
     if shrinks || target == voters {
         return;

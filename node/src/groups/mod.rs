@@ -1,7 +1,7 @@
 //! The Raft groups that have a member on this shard, kept as the cluster group says they should be.
 //!
-//! Owns the running members, the attachments that this node vouches for, and whether the cluster has
-//! accepted the pool. Knows no host protocol, and repairs nothing.
+//! Owns the running members, the attachments that this node vouches for, and whether the cluster
+//! has accepted the pool. Knows no host protocol, and repairs nothing.
 
 mod ask_leader;
 mod attach;
@@ -73,17 +73,17 @@ pub(crate) struct Groups<E: Env> {
     cluster: Rc<ClusterGroup<E>>,
     space: Rc<Space<E>>,
     volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup<E>>>,
-    /// Replicas that take no part any more, and of which the log has told.
+    /// Inactive replicas that have already been reported in a log message.
     told_of: RefCell<BTreeSet<ReplicaId>>,
-    /// Families that are being started or stopped right now.
+    /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
     /// Attachments that a client of this node holds now.
     attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
     /// Whether the cluster has accepted this start of the pool.
     standing: RefCell<Standing>,
-    /// A later start of the pool that the cluster knows, as it told this process.
+    /// A later start of this pool, as reported to this process by the cluster group.
     told: Cell<Option<PoolStart>>,
-    /// Why the cluster group refused this start when it was asked last; it is asked again.
+    /// Why the cluster group last refused this start. The node keeps retrying.
     not_accepted: RefCell<Option<String>>,
 }
 
@@ -118,7 +118,7 @@ impl<E: Env> Groups<E> {
         })
     }
 
-    /// The member that is here of that family's group, or of the cluster group.
+    /// The local member of a volume's group or of the cluster group.
     pub(crate) fn group(&self, group_id: GroupId) -> Option<Group<E>> {
         match group_id {
             GroupId::CLUSTER => self.cluster.group().cloned(),
@@ -133,12 +133,12 @@ impl<E: Env> Groups<E> {
         self.cluster.group().cloned().into_iter().chain(volume_groups).collect()
     }
 
-    /// The family's member on this shard, if it runs.
+    /// The volume group's member on this shard, if it runs.
     pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
 
-    /// All families that run on this shard.
+    /// All volume groups that run on this shard.
     pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup<E>> {
         self.volume_groups.borrow().values().cloned().collect()
     }

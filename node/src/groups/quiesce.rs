@@ -1,4 +1,4 @@
-//! Puts idle families of this node to sleep, and wakes them when a node is lost.
+//! Puts this node's idle volume groups to sleep, and wakes them when a node is lost.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -15,7 +15,7 @@ use crate::peers::calls::{FlagV1, Tag, decode};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Looks at all families in the time after which one sleeps.
+/// How many times per `sleep_after` the groups are checked for idleness.
 const ROUNDS: u32 = 5;
 const ANSWER_MAX: Duration = Duration::from_secs(1);
 
@@ -47,7 +47,7 @@ impl<E: Env> Groups<E> {
         }
     }
 
-    /// The link to a node went down: what it led may be without a leader.
+    /// Handles a lost link: the groups that `node` led may now have no leader.
     pub(crate) fn lost_node(&self, node: NodeId) {
         for member in self.volume_groups.borrow().values() {
             member.group().lost_node(node);

@@ -1,7 +1,8 @@
 //! The receiving side of Raft: votes, heartbeats and streams of entries from other nodes.
 //!
-//! Step 5 of a write, on a follower. A replica that is not here is never created by a message, and a
-//! suspect neither leads nor acknowledges to its old leader (hazards F5, F6).
+//! Step 5 of a write, on a follower: entries come from `node/src/server.rs` and go through openraft
+//! to `raft-store/src/log/append.rs`. A message never creates a missing replica, and a suspect
+//! neither leads nor acknowledges to its old leader (hazards F5, F6).
 
 use std::rc::Rc;
 
@@ -20,7 +21,7 @@ use crate::peers::raft_codec as codec;
 use crate::peers::wire::Frame;
 
 impl<E: Env> Groups<E> {
-    /// The group that a frame speaks to, if exactly that replica is here.
+    /// The group that a frame is addressed to, if exactly that replica is here.
     pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
         let group = self.group(frame.group_id);
         group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
@@ -45,8 +46,8 @@ impl<E: Env> Groups<E> {
             Tag::Transfer => {
                 let request = codec::decode_transfer(body).map_err(refused)?;
                 let is_next = request.to_node_id() == &group.replica().id().0;
-                // The library would have it campaign, whatever forbids its elections: what it may have
-                // lost, and a vote of it, would be missing (hazard F6).
+                // openraft would campaign even with elections disabled, although this replica may
+                // have lost entries or a vote (hazard F6).
                 if is_next && !group.replica().condition().may_take_lead() {
                     return Err(refused("this replica has lost something: it does not lead"));
                 }
@@ -75,7 +76,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-/// Step 5 of a write on a follower: entries of one leader, in order, into the log.
+/// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
 pub(crate) async fn follow<E: Env>(
     group: Group<E>,
     frames: mpsc::Receiver<Frame>,
@@ -100,8 +101,8 @@ pub(crate) async fn follow<E: Env>(
     let mut answers = std::pin::pin!(group.raft().stream_append(requests));
     while let Some(answer) = answers.next().await {
         reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
-        // After the entry, which is a sign of life of the leader: before it, the first tick of a
-        // woken member would campaign (hazard 14).
+        // Wake only after the entry has shown that the leader is alive. Otherwise the member would
+        // campaign on its first tick (hazard 14).
         group.wake();
     }
     match stop.borrow_mut().take() {

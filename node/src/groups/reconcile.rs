@@ -1,8 +1,8 @@
-//! Makes this node what the cluster group says it should be, again and again.
+//! The loop that brings this shard's replicas in line with the cluster state.
 //!
-//! Each step is idempotent and looks at what is there: a crash between any two is made good by the
-//! next round. A replica is made only while the cluster knows it as "creating", so a pool that
-//! lost one never makes it anew under the same id (hazard F5).
+//! Each step is idempotent and starts from the actual state, so the next round recovers from a
+//! crash between any two steps. A replica is created only while the cluster lists it as "creating",
+//! so a pool that lost one never recreates it under the same id (hazard F5).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use crate::cluster_group::cluster_replica;
 const ROUND_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a start waits for what peers know of last writes; then the rounds go on with it.
+/// How long start-up waits for peers to resolve entries in doubt. Later rounds keep trying.
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
 
 impl<E: Env> Groups<E> {
@@ -38,7 +38,7 @@ impl<E: Env> Groups<E> {
                 return;
             }
             if !self.is_accepted() {
-                // What was in doubt when no peer was there yet.
+                // Retry the replicas that stayed in doubt because no peer was reachable.
                 start_existing(&self).await;
                 announce(&self).await;
             }
@@ -48,7 +48,7 @@ impl<E: Env> Groups<E> {
             tokio::select! {
                 biased;
                 going_on = changes.next() => if !going_on {
-                    // Shard 0 has ended: nobody knows what this one should be any more.
+                    // Shard 0 has stopped, so this shard no longer receives the cluster state.
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
                 () = env.sleep(ROUND_MAX) => {}
@@ -57,13 +57,13 @@ impl<E: Env> Groups<E> {
     }
 }
 
-/// What is on the pool runs at once: it needs no quorum of the cluster group to serve. But a family
-/// with one replica has no peer that would stop a pool which went back in time: it waits until the
-/// cluster has accepted the pool.
+/// Starts the pool's replicas at once: they serve without a quorum of the cluster group. A volume
+/// with one replica waits until the cluster has accepted the pool, because it has no peer that
+/// would detect a rolled-back pool.
 async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
     let known = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.shard);
     if known != Some(groups.shard) {
-        // It is new, or configured for another shard than it was; the cluster will say.
+        // The pool is new, or is now configured for a different shard. The cluster will decide.
         return;
     }
     let mut in_doubt = Vec::new();
@@ -73,7 +73,8 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
         if group_id == ballast_block::GroupId::CLUSTER || is_running {
             continue;
         }
-        // A member joins in only once its creation was confirmed; that may not be known here yet.
+        // A member starts only once its creation is confirmed, which the local state may not show
+        // yet.
         let (known, alone) = {
             let state = groups.cluster.state();
             let known = state.replica(replica.id()).map(|replica| replica.state);
@@ -86,7 +87,7 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
             }
         }
     }
-    // Links to those who know are being made.
+    // Links to the peers that can resolve the doubt are still coming up.
     let end = groups.env.now().after(PEERS_THERE_MAX);
     while !in_doubt.is_empty() && groups.env.now() < end {
         groups.env.sleep(RETRY_PAUSE).await;
@@ -101,7 +102,7 @@ async fn form_cluster<E: Env>(groups: &Rc<Groups<E>>) {
     let Some(cluster) = groups.cluster.member() else { return };
     let lowest = groups.config.founders.iter().map(|founder| founder.node).min();
     let own = cluster.group().replica().id();
-    // A replacement joins the group that there is.
+    // A replacement joins the existing group instead.
     if lowest == Some(groups.config.node) && own == cluster_replica(groups.config.node) {
         let _ = cluster.form().await;
     }
@@ -124,8 +125,8 @@ async fn round<E: Env>(groups: &Rc<Groups<E>>) {
     report_pool(groups).await;
 }
 
-/// What the state wants on this pool. What it has on others of this shard is not ours to make: they
-/// were here before this one.
+/// The replicas that the cluster state places on this pool. Those on the shard's earlier pools must
+/// not be created here.
 fn own_replicas(
     state: &ClusterState,
     node: NodeId,
@@ -154,7 +155,7 @@ async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
 }
 
 async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
-    // The one that this one replaces takes no part any more. Its data stays for the time being.
+    // Stop this replica's predecessor, but keep its data for now.
     stop_others(groups, replica).await;
     let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes };
     let made = async {
@@ -175,7 +176,8 @@ async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume
     if !running {
         match groups.pool.replica(replica.id) {
             Some(stored) => groups.start_group(stored).await,
-            // It may have voted and acknowledged: under its id it is never made anew.
+            // The missing replica may have voted and acknowledged, so never recreate it under its
+            // id.
             None => return successor::of_missing(groups, replica, volume).await,
         }
     }
@@ -186,7 +188,7 @@ async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume
     bring_up(groups, volume).await;
 }
 
-/// Stops the family's member if it is one that this replica has taken the place of.
+/// Stops the volume's running member if `replica` has replaced it.
 async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
     let running = groups.volume_group(replica.group_id);
     if let Some(member) = running.filter(|it| it.group().replica().id() < replica.id) {
@@ -195,8 +197,8 @@ async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
     }
 }
 
-/// The family's own log decides on the size that writes are checked against, and under which leases
-/// they are taken.
+/// On the leader: copies the volume's size and leases into its own log, by which writes are
+/// checked.
 async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
     let member = groups.volume_group(volume.group_id);
     let leads = |member: &VolumeGroup<E>| member.group().leading_term().is_some();
@@ -209,7 +211,7 @@ async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
     }
 }
 
-/// A lost replica must not vote or acknowledge any more; its data stays, for people to look at.
+/// Stops a lost replica, which must no longer vote or acknowledge. Its data is kept for inspection.
 async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
     let member = groups.volume_groups.borrow_mut().remove(&replica.group_id);
     if let Some(member) = member {
@@ -219,7 +221,7 @@ async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 }
 
 async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
-    // With those that it took the place of, if they are still here.
+    // Also remove any predecessors that are still on the pool.
     let mut ids: Vec<_> =
         groups.pool.replicas().iter().map(|one| (one.group_id(), one.id())).collect();
     ids.retain(|(group_id, id)| *group_id == replica.group_id && *id <= replica.id);
@@ -247,7 +249,7 @@ mod tests {
         PoolId::from_bytes([number; 16])
     }
 
-    /// A start of a node with a pool on shard 1: its boot counter and its incarnation.
+    /// Reports a start of a node with a pool on shard 1. `start` is (boot counter, incarnation).
     fn boots(state: &mut ClusterState, node: NodeId, number: u8, start: (u64, u64)) {
         let (boot_counter, incarnation) = start;
         let space = PoolSpace { capacity_bytes: 1 << 30, used_bytes: 0 };
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_from_before_a_pool_was_replaced_makes_no_replica_on_what_replaced_it() {
+    fn a_stale_cluster_state_creates_no_replica_on_a_replacement_pool() {
         let mut state = older();
         let before = own_replicas(&state, NODE, ShardId(1), pool(1))[0].0;
         assert!(!knows(&state, pool(9), (1, 200)));

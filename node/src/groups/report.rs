@@ -1,4 +1,4 @@
-//! What this node knows of itself, for peers and administrators.
+//! Builds this node's status report for peers and administrators.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,22 +22,22 @@ use crate::peers::wire::{Frame, Kind};
 /// Longest wait for a peer's report: an administrator waits for it.
 const REPORT_MAX: Duration = Duration::from_secs(1);
 
-/// Entries that a replica may be behind its leader and still count as in sync, where the leader's
-/// program is of before leaders said who is level.
+/// How many entries a replica may lag and still count as in sync. Used only if the leader's version
+/// does not report which members are caught up.
 const NEAR_ENTRIES: u64 = 256;
 
 impl ReplicaReportV1 {
-    /// Whether this replica, which leads, and `replica` itself say that `replica` is in sync
-    /// (`ballast_volume::in_sync`). Both must: a leader that sleeps does not notice that a node is
-    /// gone, and a replica does not know what it lacks.
+    /// Whether both this report, the leader's, and `replica`'s own show that `replica` is in sync
+    /// (`ballast_volume::in_sync`). Neither is enough alone: a sleeping leader does not notice a
+    /// lost node, and a replica does not know what it lacks.
     pub fn says_in_sync(&self, replica: &Self) -> bool {
-        // A learner counts for nothing yet, and neither does who is about to become a voter: should
-        // another one be lost now, there might be no majority.
+        // A learner does not count, even while it is being promoted: losing another member now
+        // might leave no majority.
         let votes = self.voters.contains(&replica.replica);
         if replica.suspect || replica.term != self.term || !votes {
             return false;
         }
-        // It may have restarted with less since its leader heard it last.
+        // The replica may have restarted with a shorter log since it last replied to the leader.
         if self.asleep && replica.last_index < self.last_index {
             return false;
         }
@@ -50,8 +50,8 @@ impl ReplicaReportV1 {
     }
 }
 
-/// What people, placement and schedulers are told of a pool: what volumes can use of it, and what of that
-/// they do.
+/// A pool's space as reported to users, placement and schedulers: the capacity available to
+/// volumes, and how much of it they use.
 pub(crate) fn pool_space(space: Space) -> PoolSpace {
     PoolSpace { capacity_bytes: space.capacity, used_bytes: space.taken() }
 }
@@ -163,8 +163,8 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
     }
 }
 
-/// Who counts for every leader that there may be: a change of members is in force at who has it in
-/// its log, and another one may lead before that is a majority.
+/// The voters that count under every possible leader. A membership change takes effect on a member
+/// as soon as it is in its log, and a member without it may be elected until a majority has it.
 fn voters_in_force(members: &StoredMembership, applied_index: u64) -> Vec<u64> {
     let configs = members.membership().get_joint_config();
     let applied = members.log_id().is_none_or(|id| id.index <= applied_index);
@@ -224,16 +224,16 @@ mod tests {
     }
 
     #[test]
-    fn neither_reserves_nor_dead_blocks_are_told() {
+    fn reported_space_excludes_reserves_and_dead_blocks() {
         let space = Space { total: 100, capacity: 70, used: 90, live: 30, free: 40 };
         assert_eq!(pool_space(space), PoolSpace { capacity_bytes: 70, used_bytes: 30 });
-        // What was admitted as it became full may be beyond.
+        // Writes admitted while the pool filled up may exceed its capacity.
         let full = Space { live: 72, free: 0, ..space };
         assert_eq!(pool_space(full).free_bytes(), 0);
     }
 
     #[test]
-    fn who_is_about_to_become_a_voter_does_not_count_yet() {
+    fn a_learner_being_promoted_does_not_count_as_a_voter_yet() {
         assert_eq!(in_force(&[&[1, 2, 3]], 5, 9), [1, 2, 3]);
         assert_eq!(in_force(&[&[1, 2, 3], &[1, 3, 4]], 10, 9), [1, 3], "begun");
         assert_eq!(in_force(&[&[1, 2, 3], &[1, 3, 4]], 10, 10), [1, 3], "half-way");

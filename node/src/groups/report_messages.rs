@@ -1,11 +1,11 @@
-//! What a node reports of itself and its replicas, as it travels. [`super::report`] fills it in.
+//! The wire format of a node's report on itself and its replicas. [`super::report`] fills it in.
 
 use prost::Message;
 
 /// What a node knows of one of its replicas.
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplicaReportV1 {
-    /// The family.
+    /// The Raft group.
     #[prost(uint64, tag = "1")]
     pub group_id: u64,
     /// The replica.
@@ -41,43 +41,44 @@ pub struct ReplicaReportV1 {
     /// Last purged index.
     #[prost(uint64, tag = "12")]
     pub purged_index: u64,
-    /// On the leader: the replicas that votes and majorities count, whoever leads next. While the
-    /// members change, those that count before and after; none until the end of that is applied.
+    /// On the leader: the replicas that count as voters under any next leader. During a membership
+    /// change, those in both configurations; empty while the change's final entry is not yet
+    /// applied.
     #[prost(uint64, repeated, tag = "13")]
     pub voters: Vec<u64>,
-    /// Who may write, as applied here.
+    /// The attachments that may write, as applied here.
     #[prost(message, repeated, tag = "14")]
     pub writers: Vec<WriterV1>,
-    /// On the leader: the members that are level (`ballast_volume::in_sync`).
+    /// On the leader: the members that are caught up (`ballast_volume::in_sync`).
     #[prost(uint64, repeated, tag = "15")]
     pub level: Vec<u64>,
-    /// Whether it says who is level; older programs don't.
+    /// Whether `level` is filled in; older versions leave it empty.
     #[prost(bool, tag = "16")]
     pub says_level: bool,
-    /// Blocks that another replica has otherwise, as a scrub found.
+    /// Blocks that a scrub found to differ on another replica.
     #[prost(uint64, tag = "17")]
     pub differing: u64,
-    /// Damaged blocks that no other replica could give, as a scrub found.
+    /// Damaged blocks that a scrub could not repair from any other replica.
     #[prost(uint64, tag = "18")]
     pub unrepaired: u64,
-    /// For how long the oldest write has been waiting here for room in a pool, in milliseconds.
+    /// How long the oldest write has been waiting here for space in a pool, in milliseconds.
     #[prost(uint64, tag = "19")]
     pub waits_ms: u64,
-    /// It leads, and no majority follows it: its hosts wait.
+    /// The replica leads, but no majority follows it, so its hosts are stalled.
     #[prost(bool, tag = "20")]
     pub alone: bool,
-    /// Its group sleeps: what it says of other members dates from when it fell asleep.
+    /// The group sleeps, so the data on other members dates from when it fell asleep.
     #[prost(bool, tag = "21")]
     pub asleep: bool,
-    /// Bytes of the volume that are written and not trimmed; older programs don't say.
+    /// Bytes of the volume that are written and not trimmed. Older versions omit it.
     #[prost(uint64, optional, tag = "22")]
     pub used_bytes: Option<u64>,
-    /// On the leader: the members that pull a difference from it now.
+    /// On the leader: the members that are resyncing from it.
     #[prost(message, repeated, tag = "23")]
     pub rebuilds: Vec<RebuildV1>,
 }
 
-/// How far a replica has come that pulls a difference.
+/// The progress of one replica's resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct RebuildV1 {
     /// The replica.
@@ -115,16 +116,16 @@ pub struct NodeReportV1 {
     /// The nodes that this one has a link to.
     #[prost(uint32, repeated, tag = "6")]
     pub links: Vec<u32>,
-    /// The pool's disk or file. This and what follows is empty where an older program reports.
+    /// The pool's disk or file. Older versions leave this and the following fields empty.
     #[prost(string, tag = "7")]
     pub pool_path: String,
-    /// The version of its program.
+    /// Its software version.
     #[prost(string, tag = "8")]
     pub version: String,
     /// Its wall clock, in milliseconds since 1970.
     #[prost(uint64, tag = "9")]
     pub wall_ms: u64,
-    /// By node: why the handshake with it fails, although it answers.
+    /// For each reachable peer whose handshake fails, the reason.
     #[prost(btree_map = "uint32, string", tag = "10")]
     pub refusals: std::collections::BTreeMap<u32, String>,
     /// Why the cluster group does not accept this start.

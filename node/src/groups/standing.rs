@@ -1,4 +1,5 @@
-//! Whether the cluster has accepted this start of the pool: announcing it, and stopping when it is refused.
+//! Whether the cluster has accepted this start of the pool: announcing it, and stopping when it is
+//! refused.
 //!
 //! A refused node stops all its groups. It votes for nothing and serves nothing, but stays up and
 //! reports the reason.
@@ -20,21 +21,21 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
 const REFUSED_PAUSE: Duration = Duration::from_secs(1);
 
-/// What the cluster makes of this start of the pool. It only moves down this list.
+/// The cluster's verdict on this start of the pool. It only ever advances to a later variant.
 #[derive(PartialEq, Eq)]
 pub(super) enum Standing {
     /// Volumes with several replicas serve already, but no replica is created or removed.
     Unannounced,
     Accepted,
-    /// For good, and for this reason.
+    /// Refused permanently, for this reason.
     Refused(String),
 }
 
-/// Tells the cluster that this node is there, with this start of its pool.
+/// Registers this node, and this start of its pool, with the cluster.
 pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
     let Some(own) = groups.config.own() else { return };
     if groups.pool.level() < groups.cluster.state().level() {
-        // It is rising; the cluster takes no new pool below its own level.
+        // The pool is still being raised, and the cluster accepts no new pool below its own level.
         return groups.env.sleep(RETRY_PAUSE).await;
     }
     let register = Command::RegisterNode(RegisterNode {
@@ -46,17 +47,18 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
     let identity = groups.links.identity();
     let known = groups.cluster.state().pool(identity.pool).map(|pool| pool.shard);
     if let Some(known) = known.filter(|&known| known != identity.shard) {
-        // The cluster would say the same, in words only: told here, it is a refusal for ever.
+        // The cluster would refuse this too, but only as text. Detected here, the refusal is
+        // permanent.
         let (pool, reported) = (identity.pool, identity.shard);
         let refusal = Refusal::PoolShardDiffers { pool, known, reported };
         return groups.refuse(&refusal.to_string());
     }
-    // The pool may rise with the first word from a peer: its level is looked up after that.
+    // The first handshake with a peer may raise the pool, so read its level only after registering.
     if !is_taken(groups, &register).await || !is_taken(groups, &booted(groups)).await {
         return;
     }
-    // Older states may name replicas of a pool that this one replaced; made here, they would be
-    // voters that have forgotten everything (hazard F5).
+    // An older state may list replicas of the pool that this one replaced. Created here, they would
+    // be voters that have forgotten everything (hazard F5).
     if !knows_this_start(groups) {
         tracing::debug!("accepted, but not known here yet");
         return groups.env.sleep(RETRY_PAUSE).await;
@@ -74,12 +76,14 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
     tracing::info!(node = %own.node, "node is part of the cluster");
 }
 
-/// Tells the cluster of this node. False after a pause if it has to be told again, or is refused.
+/// Proposes one step of the announcement, and returns whether the cluster accepted it. Pauses first
+/// if the caller has to retry.
 async fn is_taken<E: Env>(groups: &Rc<Groups<E>>, command: &Command) -> bool {
     let pause = match groups.cluster.propose(command).await {
         Ok(Reply::Done) => return true,
         Ok(Reply::PoolOlder { known }) => {
-            // This process lives: said again, it is no late report of an earlier one.
+            // Retry with `known` attached. That proves that the report comes from a live process,
+            // and is not a delayed one from an earlier start.
             let boot = groups.links.identity().boot;
             tracing::error!(?known, boot, "the cluster knows a later start of this pool");
             groups.told.set(Some(known));
@@ -131,13 +135,13 @@ pub(crate) fn booted<E: Env>(groups: &Groups<E>) -> Command {
     })
 }
 
-/// Whether the state here has this start of the pool, and so all that was decided before it.
+/// Whether the local cluster state includes this start of the pool, and so every earlier decision.
 pub(crate) fn knows_this_start<E: Env>(groups: &Groups<E>) -> bool {
     let own = groups.links.identity();
     knows(&groups.cluster.state(), own.pool, (own.boot, own.incarnation))
 }
 
-/// `start`: its boot counter and its incarnation.
+/// Whether `state` records this `start` (boot counter, incarnation) of the pool.
 pub(super) fn knows(state: &ClusterState, pool: PoolId, start: (u64, u64)) -> bool {
     state.pool(pool).is_some_and(|known| (known.boot_counter, known.incarnation) == start)
 }
@@ -146,8 +150,7 @@ pub(super) fn space<E: Env>(groups: &Groups<E>) -> PoolSpace {
     report::pool_space(groups.pool.space())
 }
 
-/// Stops taking part once the cluster knows a later start of this node's pool than this one, which it
-/// had accepted.
+/// Stops an accepted node once the cluster records a later start of its pool.
 pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
     let own = groups.links.identity();
     let known = groups.cluster.state().pool(own.pool).copied();
@@ -161,7 +164,8 @@ pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
 }
 
 impl<E: Env> Groups<E> {
-    /// Makes the verdict the cluster's, so that everybody shows it; the peer can't say it itself.
+    /// Records in the cluster state that a peer's pool is lost, so that every node shows it. The
+    /// refused peer can't report that itself.
     pub(crate) fn declare_lost(self: &Rc<Self>, pool: &Pool) {
         let (cluster, pool) = (self.cluster.clone(), *pool);
         self.env.spawn(async move {
@@ -171,13 +175,13 @@ impl<E: Env> Groups<E> {
                 Ok(_) => {
                     tracing::error!(pool = %id, node = %pool.node, "pool was rolled back: lost")
                 }
-                // It will try again, and be refused again.
+                // The peer will reconnect and be refused again, which retries this.
                 Err(error) => tracing::debug!(pool = %id, %error, "loss of a pool not noted yet"),
             }
         });
     }
 
-    /// The cluster does not take this node's pool, and never will: nothing of it may take part.
+    /// Stops all groups and links, because the cluster has permanently refused this node's pool.
     pub(crate) fn refuse(self: &Rc<Self>, reason: &str) {
         if self.refusal().is_some() {
             return;

@@ -1,8 +1,8 @@
-//! Replicas that can't be made good get successors: new ids on the same pool.
+//! Replaces a replica that can't be repaired with a successor: a new id on the same pool.
 //!
-//! Owns the order. A successor is asked for only when the group's leader says that a majority is in
-//! sync without the old one; that one's data is freed only when a membership without it is committed.
-//! Until then it may be the copy that is needed (hazard 27).
+//! Owns the order of the steps. The node requests a successor only once the leader confirms that a
+//! majority is in sync without the old replica. It frees the old data only once a membership
+//! without that replica is committed. Until then the group may still need that copy (hazard 27).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -24,21 +24,23 @@ use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Longest wait of a leader for its change of members; the next round asks again.
+/// Longest that a leader waits for its membership change; the next round asks again.
 const RETIRE_MAX: Duration = Duration::from_secs(3);
 
-/// Asks a leader whether a majority is in sync without a replica, by answers that it gets from now on.
+/// Asks a leader whether a majority is in sync without a replica, judging only by acknowledgements
+/// that arrive after the request.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct RetireV1 {
     #[prost(uint64, tag = "1")]
     replica: u64,
-    /// If so, the replica is to leave the group; yes then means that this is committed.
+    /// If so, also remove the replica from the group. A yes then means that the removal is
+    /// committed.
     #[prost(bool, tag = "2")]
     remove: bool,
 }
 
 impl<E: Env> Groups<E> {
-    /// Answers a [`RetireV1`]; no, unless this node leads the family.
+    /// Answers a [`RetireV1`]. The answer is no unless this node leads the volume.
     pub(crate) async fn retire_here(&self, group_id: GroupId, ask: RetireV1) -> FlagV1 {
         let Some(group) = self.group(group_id) else { return FlagV1 { flag: false } };
         let mut flag = group.has_majority_without(ReplicaId(ask.replica)).await;
@@ -72,14 +74,15 @@ async fn retire<E: Env>(
     let Some(leader) = others.leader else { return false };
     let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
     match groups.links.call(leader, Lane::Control, frame, 2 * RETIRE_MAX).await {
-        // The report of an older program is all that it can say.
+        // An older version lacks this call, so rely on its report alone.
         Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => !ask.remove,
         reply => reply.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|it| it.flag),
     }
 }
 
-/// Asks for a successor of a replica that the cluster knows here and the pool does not: the disk has
-/// lost the record that made it. The replicas of a volume do not change before it is ready.
+/// Requests a successor for a replica that the cluster lists on this pool, but whose creation
+/// record the disk has lost. While the volume is being created its replica set is fixed, so this
+/// only logs.
 pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) {
     if volume.phase != VolumePhase::Creating {
         ask(groups, replica.group_id, replica.id, "the pool does not have it any more").await;
@@ -89,7 +92,8 @@ pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, vo
     }
 }
 
-/// Asks, in every round, the cluster group for a successor of a replica that takes no part any more, if it can be missed.
+/// Asks the cluster group to replace an inactive replica, if its group can do without it. Called in
+/// every round.
 async fn ask<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId, why: &str) {
     let others = Others::of(groups, group_id, replica).await;
     if groups.told_of.borrow_mut().insert(replica) {
@@ -114,7 +118,7 @@ fn predecessors<E: Env>(groups: &Groups<E>, replica: &Replica) -> Vec<Stored<E>>
     all
 }
 
-/// Frees what predecessors of a replica had, once the group does without them.
+/// Frees a replica's predecessors once the group no longer needs them.
 pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Replica) {
     let Some(successor) = groups.pool.replica(replica.id) else { return };
     for old in predecessors(groups, replica) {
@@ -134,8 +138,9 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
     }
 }
 
-/// Where the pool has no room for both, the old one leaves the group before its successor is filled, if all
-/// others are in sync. Answers whether it has left. It took no part, so the group needs no member more than before.
+/// If the pool has no space for both replicas, and all others are in sync, removes the old one from
+/// the group before its successor is filled. Returns whether it was removed. The old replica was
+/// inactive, so the group depends on no more members than before.
 async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
     if !successor.lacks_space_for_resync() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
@@ -145,12 +150,12 @@ async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &St
     others.are_all() && retire(groups, old.group_id(), &others, ask).await
 }
 
-/// The voters of a group but one, as its leader sees them.
+/// A group's voters other than one given replica, as the leader sees them.
 #[derive(Debug, Default)]
 struct Others {
     leader: Option<NodeId>,
     in_sync: usize,
-    /// With the one.
+    /// The number of voters, including that replica.
     voters: usize,
 }
 
@@ -204,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn only_who_has_the_data_counts() {
+    fn only_caught_up_replicas_count_towards_a_majority() {
         assert_eq!(told(true, &[1, 2], &[]), (true, true));
         assert_eq!(told(true, &[1, 3], &[(2, 1_000)]), (false, false), "made, and empty");
         assert_eq!(told(false, &[], &[(2, 900)]), (true, true));

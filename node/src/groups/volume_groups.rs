@@ -1,4 +1,4 @@
-//! The families on this node: made, started and stopped as the cluster group says.
+//! Creates, starts and stops this node's volume groups, as the cluster group directs.
 
 use std::rc::Rc;
 
@@ -17,7 +17,7 @@ use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
 
 struct Services<E: Env> {
-    /// Weak, because the groups own the family that owns this.
+    /// Weak, because `Groups` owns the volume group that owns these services.
     groups: std::rc::Weak<Groups<E>>,
     space: Rc<Space<E>>,
     group_id: GroupId,
@@ -56,10 +56,10 @@ impl<E: Env> NodeServices for Services<E> {
 }
 
 impl<E: Env> Groups<E> {
-    /// Makes the replica of a new volume on this node's pool; harmless when it is there.
+    /// Creates a volume's replica on this node's pool, unless it exists.
     ///
     /// # Errors
-    /// The pool's reason, for people.
+    /// The pool's error, as text.
     pub(super) async fn make_replica(
         &self,
         replica: ReplicaId,
@@ -76,8 +76,8 @@ impl<E: Env> Groups<E> {
         made.map(|_| ()).map_err(|error| error.to_string())
     }
 
-    /// Starts a family's member on this node, unless what it wrote last is in doubt: then it is to be
-    /// tried again.
+    /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
+    /// caller must retry.
     pub(super) async fn start_group(self: &Rc<Self>, replica: Replica<E>) {
         let group_id = replica.group_id();
         if !doubt::is_settled(self, &replica).await {
@@ -109,10 +109,10 @@ impl<E: Env> Groups<E> {
         self.changing.borrow_mut().remove(&group_id);
     }
 
-    /// Stops a family's member and drops its replica: the volume was deleted.
+    /// Stops the member of a deleted volume and drops its replica.
     ///
     /// # Errors
-    /// The pool's reason, for people.
+    /// The pool's error, as text.
     pub(super) async fn remove_replica(
         &self,
         group_id: GroupId,

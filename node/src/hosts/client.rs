@@ -1,7 +1,8 @@
 //! A host's attachment to a volume, on the node that serves the host. Any node serves any volume.
 //!
-//! [`commands`] cuts each command into operations. This file takes each to the leader, here or on
-//! another node, and retries through failovers. A retry carries the same request number, so apply
+//! Reads and writes arrive from [`commands`], cut into operations. This file routes each to the
+//! leader: to `volume/src/volume_group.rs` on this node, or through `node/src/hosts/operate.rs` to
+//! another. It retries through failovers. A retry carries the same request number, so apply
 //! recognises it and does not write twice (guarantee **linearizable**).
 
 mod commands;
@@ -39,8 +40,8 @@ pub const OPERATION_MAX: Duration = Duration::from_secs(300);
 /// Longest wait for the leader's answer before the operation is sent again, under the same number.
 const ATTEMPT_MAX: Duration = Duration::from_secs(5);
 
-/// How long the link to a leader is down before a replica that still hears it is asked to take the
-/// lead over: longer than a lost connection takes to come back.
+/// How long the link to a leader may be down before this node asks a replica that still reaches the
+/// leader to take over. Longer than a reconnect takes.
 const LEADER_UNREACHABLE_MAX: Duration = Duration::from_secs(1);
 const TAKE_LEAD_MAX: Duration = Duration::from_secs(2);
 
@@ -53,7 +54,7 @@ pub enum AttachError {
     /// Another attachment holds it.
     #[error("volume is attached for writing by a client of {0}")]
     Held(NodeId),
-    /// The lease that it names is not in force, or does not let its holder write.
+    /// The client's lease is not in force, or does not let its holder write.
     #[error("{0} is not in force for this")]
     NotLeased(Epoch),
     /// The volume is leased, and the client names no lease.
@@ -75,11 +76,11 @@ pub struct VolumeClient<E: Env> {
     next_request: Cell<u64>,
     outstanding: RefCell<BTreeSet<u64>>,
     search: LeaderSearch,
-    /// A leader that the link is down to, and since when, or since when a replica was asked last to
-    /// take over from it.
+    /// A leader that this node has no link to, and when that was noticed or a takeover was last
+    /// requested.
     unreachable: Cell<Option<(NodeId, Instant)>>,
-    /// Operations that leaders on other nodes have answered, and how many of those the replica here is
-    /// known to have applied.
+    /// Operations that leaders on other nodes have answered, and how many of those the replica here
+    /// is known to have applied.
     answered_elsewhere: Cell<u64>,
     applied_here: Cell<u64>,
     meter: Rc<VolumeMeter>,
@@ -97,9 +98,9 @@ impl<E: Env> Drop for Request<'_, E> {
 }
 
 impl<E: Env> VolumeClient<E> {
-    /// Opens the volume `name`; for writing, makes it a writer. `epoch`: the lease that it is opened
-    /// under. Asks until a leader answers: who calls sets the end, and may drop this at any
-    /// time. An attachment that was made all the same stands for nobody, and the next one takes over.
+    /// Opens the volume `name` under the lease `epoch`, as a writer unless `read_only`. Retries
+    /// until a leader replies, so the caller sets the deadline and may drop the future at any time.
+    /// If an attachment is committed anyway, no client holds it and the next one takes over.
     ///
     /// # Errors
     /// [`AttachError`].
@@ -155,7 +156,7 @@ impl<E: Env> VolumeClient<E> {
         known.max(self.size_told())
     }
 
-    /// The largest size of the volume that a client here was told before this node knew of it; else 0.
+    /// The largest size reported to a client here ahead of this node's cluster state; 0 if none.
     pub(crate) fn size_told(&self) -> u64 {
         self.hosts.nbd_sizes.of(self.group_id)
     }
@@ -208,8 +209,8 @@ impl<E: Env> VolumeClient<E> {
         )
     }
 
-    /// Stands up for the attachment no longer: another one may take over and fence what is still
-    /// in flight, whose host is gone.
+    /// Stops vouching for the attachment, whose host is gone. Another attachment may then take over
+    /// and fence the writes still in flight.
     pub fn let_go(&self) {
         self.hosts.groups.release_attachment(self.attachment);
     }
@@ -218,7 +219,7 @@ impl<E: Env> VolumeClient<E> {
         !self.read_only && !self.hosts.groups.holds_attachment(self.attachment.0)
     }
 
-    /// Ends the attachment, as far as a leader can be told; otherwise the next one takes over.
+    /// Ends the attachment if a leader is reachable. Otherwise the next attachment replaces it.
     pub async fn detach(&self) {
         if self.read_only {
             return;
@@ -233,7 +234,8 @@ impl<E: Env> VolumeClient<E> {
         }
     }
 
-    /// Reads leave nothing behind that their answer would clear up: they hold up no number.
+    /// Assigns the next request number. Reads need no duplicate detection, so they never count as
+    /// outstanding.
     fn request(&self, operation: &Operation) -> Request<'_, E> {
         let number = self.next_request.get();
         self.next_request.set(number + 1);
@@ -256,10 +258,11 @@ impl<E: Env> VolumeClient<E> {
                     self.search.found(target);
                     return Ok(reply);
                 }
-                // ENOSPC says "not written"; an attempt before this one may still be (hazard F10).
+                // ENOSPC promises that nothing was written, but an earlier attempt may still be
+                // applied (hazard F10).
                 Err(ExecuteError::Failed(IoError::NoSpace)) if perhaps_proposed => {}
                 Err(ExecuteError::Failed(error)) => return Err(error),
-                // A full pool may keep it waiting for minutes: not for a host that has gone.
+                // A full pool can hold a write for minutes. Stop waiting once its host has gone.
                 Err(ExecuteError::NotAdmittedYet) if self.has_let_go() => {
                     return Err(IoError::ShuttingDown);
                 }
@@ -274,9 +277,9 @@ impl<E: Env> VolumeClient<E> {
         }
     }
 
-    /// The replica on `via` says that `leader` leads. If only this node can't reach it, it keeps its
-    /// majority and would lead for ever, while the host here waits: the lead must move to a replica
-    /// that both reach (hazard F12).
+    /// Asks the replica on `via`, which named `leader`, to take over if this node can't reach the
+    /// leader. A leader that is cut off only from this node keeps its majority, so the host here
+    /// would wait for ever (hazard F12).
     async fn move_unreachable_leader(&self, via: NodeId, leader: NodeId) {
         let own = self.hosts.config.node;
         if leader == own || via == own {
@@ -303,7 +306,7 @@ impl<E: Env> VolumeClient<E> {
             "no link to the leader: asked another replica to take the lead");
     }
 
-    /// Whether it makes sense to go on trying.
+    /// Fails if the node is stopping, the volume is gone or the operation has timed out.
     fn may_retry(&self, start: Instant) -> Result<(), IoError> {
         if *self.hosts.stopping.borrow() {
             return Err(IoError::ShuttingDown);
@@ -317,7 +320,8 @@ impl<E: Env> VolumeClient<E> {
         Ok(())
     }
 
-    /// Where the leader is likely to be. For a deleted volume that is here, where the attempt fails.
+    /// Where the leader is likely to be. For a deleted volume that is here, where the attempt
+    /// fails.
     fn target(&self) -> NodeId {
         let next = self.search.next(|| self.hosts.groups.leader_candidates(self.group_id));
         next.unwrap_or(self.hosts.config.node)
@@ -355,7 +359,8 @@ impl<E: Env> VolumeClient<E> {
             let member = member.ok_or(ExecuteError::Stopped)?;
             let elsewhere = self.answered_elsewhere.get();
             if is_read(operation) && self.applied_here.get() < elsewhere {
-                // After a pause of this machine the replica here may trust a lease older than those answers.
+                // If this machine was paused, the local replica may still trust a leader lease that
+                // predates those replies.
                 member.group().confirm_leadership().await?;
                 self.applied_here.set(elsewhere);
             }

@@ -1,5 +1,5 @@
-//! Counters of hosts' commands. Plain numbers, read when metrics are collected; only durations go into
-//! histograms at once.
+//! Counters of hosts' commands. Plain numbers, read when metrics are collected; only durations go
+//! into histograms at once.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -14,7 +14,7 @@ use crate::counter::add;
 /// Kinds of commands, as their label.
 pub(crate) const KINDS: [&str; 5] = ["read", "write", "trim", "flush", "status"];
 
-/// Which of [`KINDS`] a command is, and how many bytes it is about.
+/// A command's index in [`KINDS`], and the bytes that it covers.
 pub(crate) fn kind_of(command: &IoCommand) -> (usize, u64) {
     match command {
         IoCommand::Read { range } => (0, range.length),
@@ -30,7 +30,7 @@ pub(crate) fn kind_of(command: &IoCommand) -> (usize, u64) {
 pub(crate) struct VolumeMeter {
     /// Commands that were answered.
     pub(crate) commands: [Cell<u64>; KINDS.len()],
-    /// Bytes that they were about; of those answered without an error.
+    /// Bytes covered by the successful commands.
     pub(crate) bytes: [Cell<u64>; KINDS.len()],
     /// Commands that were answered with an error.
     pub(crate) errors: [Cell<u64>; KINDS.len()],

@@ -1,6 +1,9 @@
-//! Serves volumes to hosts: NBD connections, and the routing of their commands to each volume's leader.
+//! Serves volumes to hosts: NBD connections, and the routing of their commands to each volume's
+//! leader.
 //!
-//! Owns connections, sessions and the memory of requests. Never decides whether a write is applied.
+//! Owns connections, sessions and request memory. Never decides whether a write is applied. Reads
+//! and writes forwarded by other nodes pass through here, from `node/src/server.rs` to
+//! `volume/src/volume_group.rs`.
 
 mod client;
 mod meters;
@@ -54,7 +57,7 @@ pub(crate) struct Hosts<E: Env> {
     nbd_connections: Cell<usize>,
     nbd_sessions: Sessions<E>,
     nbd_sizes: SizesTold,
-    /// Told when there is one connection less.
+    /// Notified whenever a connection closes.
     nbd_closed: Notify,
     request_memory: Rc<RequestMemory>,
     nbd_addresses: RefCell<Vec<Address>>,

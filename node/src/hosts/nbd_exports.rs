@@ -1,6 +1,6 @@
-//! Volumes as NBD exports: which there are, and the attachment behind one that a client opens.
+//! Volumes as NBD exports: lists them, and attaches a client to the one that it opens.
 //!
-//! Knows no socket: [`crate::nbd_target`] has the connection.
+//! Never touches a socket: `node/src/hosts/nbd_target.rs` owns the connection.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -61,7 +61,7 @@ impl<E: Env> Exports<'_, E> {
         Ok(ready.map(|volume| volume.name.clone()).collect())
     }
 
-    /// The volume that a client means.
+    /// The volume that a client's export name refers to.
     pub(crate) fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
         let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
         let name = match (&open.name.volume, names.len()) {
@@ -89,7 +89,8 @@ impl<E: Env> Exports<'_, E> {
         opened.unwrap_or_else(|| Err(self.no_leader(open)))
     }
 
-    /// The shard that handed the client over may know the volume a moment earlier than this one.
+    /// Waits briefly for the volume to appear: the shard that handed the client over may have a
+    /// newer cluster state.
     async fn hear_of(&self, open: &OpenExport) {
         let known = async {
             let mut changes = self.hosts.cluster.changes();
@@ -98,7 +99,8 @@ impl<E: Env> Exports<'_, E> {
         timeout(&self.hosts.env, COPY_LAG_MAX, known).await;
     }
 
-    /// Why there is none, as far as this node sees.
+    /// The error for a volume without a leader. It lists the replicas' nodes that this node can't
+    /// reach.
     fn no_leader(&self, open: &OpenExport) -> OpenExportError {
         let volume = match self.volume_of(open) {
             Ok(volume) => volume,
@@ -176,7 +178,7 @@ fn open_max(config: &NodeConfig) -> Duration {
     Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
 }
 
-/// Who holds the volume's leases, for people.
+/// A human-readable list of the volume's lease holders.
 fn holders(volume: &Volume) -> String {
     let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
     if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
@@ -185,7 +187,8 @@ fn holders(volume: &Volume) -> String {
 fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
     let read_only = open.name.access == Access::ReadOnly;
     let multi_connection = read_only || open.name.conn.is_some();
-    // Names and epochs repeat from cluster to cluster: by the id a client knows that it is at the right one.
+    // Names and epochs can repeat across clusters. The id lets a client check that it has the right
+    // volume.
     let (name, description) = (volume.name.clone(), volume.id.to_string());
     ExportInfo { name, description, size, read_only, multi_connection }
 }

@@ -1,9 +1,12 @@
-//! Connections of one NBD client that share an attachment: lanes of a session.
+//! Sessions: the connections of one NBD client that share an attachment.
 //!
-//! Owns which sessions there are on this shard, who is in them, and when one has ended. Once it has,
-//! nothing of it is run any more, whatever still arrives on its lanes, and nobody can join it: a
-//! request that the client asks again is run by a later attachment only, whose generation fences
-//! everything of this one. docs/nbd.md has the argument. Never touches a socket.
+//! Owns this shard's sessions, their members, and when each ends. An ended session runs no further
+//! request and accepts no new connection. So a request that the client resends runs only under a
+//! later attachment, whose generation fences the old one. docs/nbd.md has the argument. Never
+//! touches a socket.
+//!
+//! `node/src/hosts/nbd_target.rs` checks each read and write of a session here before it passes it
+//! to `node/src/hosts/client/commands.rs`.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,25 +21,25 @@ use tokio::sync::{OnceCell, watch};
 use super::Hosts;
 use super::client::{AttachError, VolumeClient};
 
-/// Names a session: its volume, the lease that it is under, the client's number.
+/// Identifies a session: its volume, its lease, and the number that the client chose.
 pub(crate) type SessionKey = (GroupId, Option<Epoch>, u64);
 
 /// The sessions that can be joined.
 pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<SharedSession<E>>>>;
 
-/// What the lanes of a session have in common.
+/// The state that a session's connections share.
 pub(crate) struct SharedSession<E: Env> {
     key: SessionKey,
     client: OnceCell<Rc<VolumeClient<E>>>,
-    /// Every lane that ever joined: a number that comes twice is a new connection of a client whose
-    /// old one may still hold requests.
+    /// Every connection index that has ever joined. A repeated index means that the client has
+    /// reconnected, while its old connection may still hold requests.
     joined: RefCell<BTreeSet<u16>>,
     present: Cell<usize>,
     orders: Cell<HandleOrders>,
     ended: watch::Sender<bool>,
 }
 
-/// One lane's place in its session. Dropped before it departs, it ends the session.
+/// One connection's membership in its session. Dropping it without `depart` ends the session.
 pub(crate) struct SessionMember<E: Env> {
     hosts: Rc<Hosts<E>>,
     session: Rc<SharedSession<E>>,
@@ -44,8 +47,8 @@ pub(crate) struct SessionMember<E: Env> {
     left: bool,
 }
 
-/// Joins a session, or makes it. One of that name whose lane of this number is taken, or was, ends:
-/// the client has begun anew.
+/// Joins a session, creating it if necessary. If the connection index was used before, the client
+/// has started over, so the old session ends and a new one replaces it.
 pub(crate) fn join<E: Env>(
     hosts: &Rc<Hosts<E>>,
     (group_id, epoch): (GroupId, Option<Epoch>),
@@ -90,11 +93,11 @@ impl<E: Env> SharedSession<E> {
 }
 
 impl<E: Env> SessionMember<E> {
-    /// The attachment, made by `open` if no lane has made it yet; none when the session has ended
-    /// meanwhile.
+    /// Returns the session's attachment, calling `open` if no connection has made one yet. `None`
+    /// if the session has ended meanwhile.
     ///
     /// # Errors
-    /// Those of `open`. Another lane that waits tries again.
+    /// Those of `open`. The next waiting connection then tries again.
     pub(crate) async fn attached<F>(
         &self,
         open: impl FnOnce() -> F,
@@ -111,8 +114,8 @@ impl<E: Env> SessionMember<E> {
         Ok(Some(client.clone()))
     }
 
-    /// Whether a request that came on this lane may be run. One that was on another lane before ends
-    /// the session.
+    /// Whether a request received on this connection may run. A request that has moved here from
+    /// another connection ends the session.
     pub(crate) fn may_run(&self, handle: u64) -> bool {
         let mut orders = self.session.orders.get();
         let belongs = orders.belongs(self.conn, handle);
@@ -125,7 +128,7 @@ impl<E: Env> SessionMember<E> {
         !self.has_ended()
     }
 
-    /// From now on nothing of the session is run, and every lane closes its connection.
+    /// Ends the session: no further request runs, and all its connections close.
     pub(crate) fn end(&self) {
         self.session.end(&self.hosts);
     }
@@ -138,13 +141,13 @@ impl<E: Env> SessionMember<E> {
     pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<E> {
         let mut ended = self.session.ended.subscribe();
         async move {
-            // Its session outlives it, as the place does.
+            // The member, and so the session's sender, outlives this future.
             let _ = ended.wait_for(|&ended| ended).await;
         }
     }
 
-    /// The lane's connection is closed and nothing of it is in flight any more. What the last lane of
-    /// a session leaves behind is the attachment, to be given up.
+    /// Leaves the session, once the connection is closed and has nothing in flight. Returns the
+    /// attachment to the last connection, which must detach it.
     pub(crate) fn depart(mut self, said_good_bye: bool) -> Option<Rc<VolumeClient<E>>> {
         self.left = said_good_bye;
         let is_last = self.session.present.get() == 1;

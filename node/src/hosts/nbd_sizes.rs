@@ -1,21 +1,22 @@
-//! Sizes of volumes that clients here were told.
+//! Volume sizes that this node has reported to its clients.
 //!
-//! A volume's group may have taken a new size before this node hears of it from the cluster group. A
-//! client that is told so takes it for the volume's size on all of its connections to this node: so
-//! must their sessions. Never decides anything: whether a write is inside the volume its group says.
+//! A volume's group may commit a new size before this node's cluster state shows it. A client that
+//! receives the new size assumes it on all its connections to this node, so their sessions must
+//! accept it too. Never decides whether a write is inside the volume: the volume's group does.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use ballast_block::GroupId;
 
-/// What was told that this node does not know otherwise: hardly ever anything.
+/// The reported sizes that are ahead of this node's cluster state. Almost always empty.
 #[derive(Default)]
 pub(crate) struct SizesTold(RefCell<BTreeMap<GroupId, u64>>);
 
 impl SizesTold {
-    /// A client is told a size, in bytes. `known` are those that the node has from the cluster group;
-    /// what those have caught up with, or a volume that is gone, is forgotten.
+    /// Records that a client was sent `size`, in bytes. `known` returns a volume's size in the
+    /// cluster state. Drops the entries that the state has caught up with, and those of deleted
+    /// volumes.
     pub(crate) fn tell(
         &self,
         group_id: GroupId,
@@ -31,7 +32,7 @@ impl SizesTold {
         }
     }
 
-    /// The largest that was told of a volume, 0 where nothing is to be remembered.
+    /// The largest size recorded for a volume; 0 if none.
     pub(crate) fn of(&self, group_id: GroupId) -> u64 {
         self.0.borrow().get(&group_id).copied().unwrap_or(0)
     }
@@ -42,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_told_counts_until_it_is_known() {
+    fn a_reported_size_is_kept_until_the_cluster_state_catches_up() {
         let (grown, other) = (GroupId(1), GroupId(2));
         let told = SizesTold::default();
         let known = |group_id| (group_id == grown).then_some(10);

@@ -1,4 +1,7 @@
 //! Moves bytes between an NBD session and its socket, and closes the socket without losing replies.
+//!
+//! The last stop of a read or write: `node/src/hosts/nbd_target.rs` sends the replies of
+//! `nbd/src/session.rs` to the host through here.
 
 use std::future::poll_fn;
 use std::io::{self, IoSlice};
@@ -9,10 +12,11 @@ use ballast_nbd::Session;
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
-/// Bytes thrown away at once while a client closes its side.
+/// Bytes discarded per read while waiting for a client to close its side.
 const UNREAD_BYTES: usize = 16 << 10;
 
-/// Returns when a client that waits in its handshake has gone. What it sends ahead is kept.
+/// Returns when a client disconnects while it waits in the handshake. The session keeps any bytes
+/// that the client sends early.
 pub(super) async fn hang_up<S: AsyncRead + Unpin>(
     stream: &mut S,
     session: &mut Session,
@@ -58,8 +62,8 @@ pub(super) async fn flush<S: AsyncWrite + Unpin>(
     Ok(())
 }
 
-/// Sends what is answered, says that no more follows, and waits for the client to close. A socket that
-/// is closed while it holds bytes that nobody read takes back what is still on its way to the client.
+/// Sends the pending replies, shuts down the write side, and waits for the client to close. Closing
+/// a socket with unread input would discard replies that are still in transit.
 pub(super) async fn close<S>(mut stream: S, session: &mut Session) -> io::Result<()>
 where
     S: AsyncRead + AsyncWrite + Unpin,

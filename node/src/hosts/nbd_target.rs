@@ -1,9 +1,13 @@
 //! NBD clients: the socket, the session, and the commands in flight. Steps 1, 2 and 8 of a write.
 //!
-//! One task per connection; what several of one client have in common is [`crate::nbd_sessions`]. It begins on shard 0, which listens, and travels to the volume's shard
-//! when the client opens an export. It reads only while the session wants input, so what a client may have
-//! in flight is bounded by the session; a write's payload goes from the socket straight into an
-//! aligned, pooled buffer.
+//! Reads and writes begin and end here. `nbd/src/session.rs` parses the host's bytes into commands,
+//! which continue in `node/src/hosts/client/commands.rs`.
+//!
+//! Each connection has one task; `node/src/hosts/nbd_sessions.rs` has the state that a client's
+//! connections share. Shard 0 accepts a connection, and hands it to the volume's shard when the
+//! client opens an export. The task reads only while the session wants input, which bounds what a
+//! client has in flight. A write's payload goes from the socket straight into an aligned, pooled
+//! buffer.
 
 use std::cell::Cell;
 use std::future::{Future, poll_fn};
@@ -30,17 +34,17 @@ use super::nbd_exports::{Attached, Exports, Opened};
 use super::nbd_socket::{close, flush, hang_up, poll_send};
 use crate::shards::HandOver;
 
-/// Pause after an accept that failed, for want of file descriptors maybe.
+/// Pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
-/// How long a client may take over its last answers, and over closing its side, before it is cut off.
+/// How long a client has to read its last replies and close its side before it is cut off.
 pub(crate) const CLOSING_MAX: Duration = Duration::from_secs(1);
 
-/// Shortest time from a request to the end of its session for want of room.
+/// Minimum time that a request waits before a full pool ends its session.
 const HELD_MIN: Duration = Duration::from_secs(10);
 
 impl<E: Env> Hosts<E> {
-    /// Waits until every client's connection is closed, but not for one that does not close its side.
+    /// Waits until all client connections are closed, for at most `CLOSING_MAX`.
     pub(crate) async fn all_closed(&self) {
         let closed = async {
             loop {
@@ -58,7 +62,7 @@ impl<E: Env> Hosts<E> {
         }
     }
 
-    /// Goes on with a connection that another shard of this node accepted.
+    /// Resumes a connection that another shard of this node accepted.
     pub(crate) fn resume_nbd(
         self: &Rc<Self>,
         stream: E::Stream,
@@ -110,14 +114,14 @@ struct Connection<E: Env> {
     running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
     /// Disarms the time limit of the handshake.
     handshake_done: Rc<Cell<bool>>,
-    /// Whether the client asks again what a session leaves without an answer.
+    /// Whether the client resends the requests that are unanswered when a session ends.
     holds: bool,
-    /// Of the cluster's state when the volume's size was looked at last.
+    /// The cluster state's revision when the volume's size was last checked.
     revision_seen: u64,
     _counted: Counted<E>,
 }
 
-/// A connection among those that the limit is for.
+/// Counts a connection against the connection limit until dropped.
 struct Counted<E: Env>(Rc<Hosts<E>>);
 
 impl<E: Env> Counted<E> {
@@ -136,7 +140,7 @@ impl<E: Env> Drop for Counted<E> {
 
 /// How serving a connection ended.
 enum Served {
-    /// The client has said good-bye, or its session is over.
+    /// The client has disconnected, or its session is over.
     Ended,
     /// The export is another shard's.
     Elsewhere(ShardId, OpenExport),
@@ -147,7 +151,8 @@ enum Served {
 enum Ending {
     /// The client disconnected in good order, with nothing in flight.
     GoodBye,
-    /// This side ends it: the node stops, or the session was fenced. Pending replies are still sent.
+    /// This side ends it: the node stops, or the session was fenced. Pending replies are still
+    /// sent.
     Closing,
     /// The socket failed, or the client broke the protocol. Nothing more is sent.
     Lost,
@@ -171,7 +176,7 @@ impl<E: Env> Connection<E> {
         }
     }
 
-    /// Serves the client; `asked` is what it waits for already.
+    /// Serves the client. `asked` is the pending request of a connection that was handed over.
     async fn run(mut self, asked: Option<OpenExport>) {
         let mut stopping = self.hosts.stopping.subscribe();
         let limit = self.hosts.env.sleep(Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX));
@@ -219,8 +224,8 @@ impl<E: Env> Connection<E> {
             (Attached::Alone(client), _) => client.let_go(),
         }
         let mut stopping = hosts.stopping.subscribe();
-        // What is in flight runs to its end: dropped half-way, a write would leave its lock while
-        // its entry is on its way.
+        // Let commands in flight finish: a dropped write would release its range lock while its
+        // entry is still in flight.
         let in_flight = async {
             tokio::select! {
                 biased;
@@ -232,7 +237,7 @@ impl<E: Env> Connection<E> {
             if ending != Ending::Lost {
                 tokio::select! {
                     biased;
-                    // A client that is gone by now has nothing left to hear.
+                    // Ignore errors: a client that has gone needs no replies.
                     _ = close(stream, &mut session) => {}
                     () = hosts.env.sleep(CLOSING_MAX) => {}
                 }
@@ -275,8 +280,8 @@ impl<E: Env> Connection<E> {
         }
     }
 
-    /// A volume may grow while a client uses it; looked at when the cluster's state has changed, or
-    /// another client here was told so before it has.
+    /// Passes the volume's growth on to the session. Checks when the cluster state has changed, or
+    /// when another client here has received a size that the state lacks.
     fn note_growth(&mut self) {
         let Some(client) = self.attached.client() else { return };
         let revision = self.hosts.cluster.state().revision();
@@ -286,14 +291,16 @@ impl<E: Env> Connection<E> {
         }
     }
 
-    /// The shard of this node that serves the export, if it is another one and there.
+    /// The shard to hand this connection to, if the export belongs to another shard that can accept
+    /// it.
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
         let shard = self.exports().volume_of(open).ok()?.shard;
         let elsewhere = open.purpose == Purpose::Attach && shard != self.hosts.shard;
         (elsewhere && self.hosts.channels.reserve(shard).is_ok()).then_some(shard)
     }
 
-    /// The only way out of a shard; what the client sent and was not looked at goes along.
+    /// Moves the connection to another shard, with any input not yet parsed. No other path leaves a
+    /// shard.
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
         let handed =
@@ -406,8 +413,9 @@ impl<E: Env> Connection<E> {
     }
 }
 
-/// What a client hears that asks again: of a full pool, or a lost majority, nothing but the session's end. Its
-/// file system would take the error for one of the disk.
+/// Runs a command for a client that resends unanswered requests. A full pool or a lost majority
+/// ends the session instead of failing the command, which the client's file system would treat as a
+/// disk error.
 async fn held<E: Env>(
     env: &E,
     command: impl Future<Output = Result<IoReply, IoError>>,
@@ -415,7 +423,8 @@ async fn held<E: Env>(
     let begun = env.now();
     match command.await {
         Err(IoError::NoSpace | IoError::TimedOut) => {
-            // A node may be configured to refuse at once; sessions must not follow each other so.
+            // A node may be configured to refuse at once. Keep the client from reconnecting in a
+            // tight loop.
             env.sleep(HELD_MIN.saturating_sub(env.now().since(begun))).await;
             Err(IoError::ShuttingDown)
         }

@@ -1,7 +1,10 @@
-//! Operations of hosts between nodes: from the node that serves a client to the leader.
+//! Encodes host operations, and their replies, between the serving node and the leader.
 //!
-//! A frame's checksums leave its payload out: here the blocks carry their own, both ways, and are checked
-//! where they come in (guarantee **checked**).
+//! A forwarded read or write comes from `node/src/hosts/client.rs` and leaves through
+//! `node/src/peers/connection.rs`. On the leader, `node/src/hosts/mod.rs` decodes and runs it.
+//!
+//! A frame's checksums do not cover its payload. So the blocks carry their own in both directions,
+//! and the receiver verifies them (guarantee **checked**).
 
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
@@ -57,7 +60,7 @@ pub struct OperateV1 {
     /// The request's number.
     #[prost(uint64, tag = "6")]
     pub request: u64,
-    /// Requests below are answered.
+    /// All requests with a lower number have been answered.
     #[prost(uint64, tag = "7")]
     pub answered_below: u64,
     /// The node that serves the attachment.
@@ -66,16 +69,16 @@ pub struct OperateV1 {
     /// The lease that the attachment was made under; 0 = none.
     #[prost(uint64, tag = "9")]
     pub epoch: u64,
-    /// Of a write: one CRC-32 for each block that it touches, of the part that it writes. None from an
-    /// older sender.
+    /// For a write: one CRC-32 per block, over the part that is written. Older versions send none.
     #[prost(fixed32, repeated, tag = "10")]
     pub crcs: Vec<u32>,
 }
 
-/// The answer to an operation; data travels as the frame's payload, padded to whole blocks.
+/// The reply to an operation; data travels as the frame's payload.
 #[derive(Clone, PartialEq, Message)]
 pub struct OperateReplyV1 {
-    /// 0 done, 1 not the leader, 2 stopped here, 16 and up a final error (see `operate.rs`).
+    /// 0 done, 1 not the leader, 2 stopped here, 3 not admitted yet, 16 and up a final error (see
+    /// `ERRORS`).
     #[prost(uint32, tag = "1")]
     pub code: u32,
     /// The node to ask next; 0 = unknown.
@@ -84,8 +87,8 @@ pub struct OperateReplyV1 {
     /// Runs of a read or a status: length, and whether it has data.
     #[prost(message, repeated, tag = "3")]
     pub runs: Vec<RunV1>,
-    /// Of a read: one CRC-32 for each block that has data, of the part that was asked for. None from an
-    /// older sender.
+    /// For a read: one CRC-32 per block with data, over the requested part. Older versions send
+    /// none.
     #[prost(fixed32, repeated, tag = "4")]
     pub crcs: Vec<u32>,
 }
@@ -133,8 +136,8 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
 /// The reverse of [`encode`].
 ///
 /// # Errors
-/// [`PeerError::Refused`] for an operation that this program does not know, and for data that is not
-/// what was sent.
+/// [`PeerError::Refused`] for an operation that this version does not know, and for data damaged in
+/// transit.
 pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operation), PeerError> {
     let invalid = |what: &str| PeerError::Refused(format!("operation has invalid {what}"));
     let (start, length) = (message.start, message.length);
@@ -253,7 +256,7 @@ fn read_parts(
         let fits = usize::try_from(run.length).ok().filter(|&bytes| bytes <= data.len());
         parts.push(match fits {
             Some(bytes) if run.data => ReadPart::Data(data.split_to(bytes)),
-            // A peer that answers nonsense is as one that can't answer: ask again.
+            // Treat a malformed reply like a missing one, so that the caller retries.
             _ if run.data => return Err(ExecuteError::Stopped),
             _ => ReadPart::Hole(run.length),
         });
@@ -287,7 +290,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_survive() {
+    fn operations_round_trip() {
         let origin = Origin {
             attachment: AttachmentId(1),
             generation: Generation(2),
@@ -336,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_survive() {
+    fn operation_replies_round_trip() {
         let read = Operation::Read(ByteRange::new(0, 7));
         let parts = vec![ReadPart::Hole(4), ReadPart::Data(Bytes::from_static(b"xyz"))];
         let (reply, payload) = encode_reply(Ok(OperationReply::Data(parts, Vec::new())));

@@ -1,4 +1,4 @@
-//! Makes pools: an explicit act of an administrator, never of a node that starts.
+//! Formats pools. Only an administrator does this, never a starting node.
 
 use ballast_block::{GroupId, PoolId, ReplicaId, VolumeId};
 use ballast_env::Env;
@@ -10,13 +10,13 @@ use crate::config::NodeConfig;
 use crate::context::{check, open};
 use crate::error::StartNodeError;
 
-/// Makes a founding node's first pool: an explicit act of an administrator, once. Never called by
-/// starting a node. `replacement` names the member of the cluster group that the cluster gave to
-/// the node's next pool when the one before was given up: the old one's promises are forgotten, so
-/// its id must not come back (hazard F5).
+/// Formats a founding node's first pool. An administrator does this once; a starting node never
+/// does. `replacement` is the cluster group member that the cluster assigned when the node's
+/// previous pool was abandoned. The old member's promises are lost, so its id must not be reused
+/// (hazard F5).
 ///
 /// # Errors
-/// [`StartNodeError`]; nothing is written unless everything in the configuration is right.
+/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
 pub async fn format<E: Env>(
     env: &E,
     config: &NodeConfig,
@@ -42,11 +42,11 @@ pub async fn format<E: Env>(
     Ok(id)
 }
 
-/// Makes a pool for a further shard of a node, which has nothing on it yet. As [`format()`], an act of
-/// an administrator.
+/// Formats an empty pool for a shard other than 0. As with [`format()`], only an administrator does
+/// this.
 ///
 /// # Errors
-/// [`StartNodeError`]; nothing is written unless everything in the configuration is right.
+/// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
 pub async fn format_further<E: Env>(
     env: &E,
     config: &NodeConfig,
@@ -58,8 +58,8 @@ pub async fn format_further<E: Env>(
     Ok(Pool::format(env, &config.pool, options).await?)
 }
 
-/// Refuses what [`format()`] and [`format_further`] would refuse, but for a file to be created that
-/// exists. Writes nothing: for making several pools, or none.
+/// Runs the checks of [`format()`] and [`format_further`] without writing, so that a caller can
+/// format several pools or none. Does not check whether a file to be created already exists.
 ///
 /// # Errors
 /// [`StartNodeError`].

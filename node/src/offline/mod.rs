@@ -1,4 +1,4 @@
-//! What is done to the pools of a node that does not run: formatting them, and recovery.
+//! Operations on the pools of a stopped node: formatting and recovery.
 
 pub mod format;
 pub mod recover;

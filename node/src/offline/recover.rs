@@ -1,9 +1,9 @@
-//! Takes a cluster up again whose majority is lost for good: docs/guide/recover.md.
+//! Recovers a cluster that has lost its majority for good: docs/guide/recover.md.
 //!
-//! Runs in the place of a node, on each one that is left, while all are stopped. Owns which groups have no
-//! majority any more, and what is written into their logs so that those who are left elect a leader among
-//! themselves; after that everything goes the ways of a running cluster. Nothing is written while a plan is
-//! made. A copy that can't serve a whole volume is left as it is, to be read out.
+//! Runs on each surviving node while all nodes are stopped. Finds the groups without a majority,
+//! and appends entries to their logs so that the survivors can elect a leader. Normal operation
+//! does the rest. Planning writes nothing. A replica that can't serve a whole volume is left
+//! untouched, so that its data can be exported.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,10 +29,10 @@ use crate::config::NodeConfig;
 use crate::context::open;
 use crate::error::StartNodeError;
 
-/// Longest wait for a node that should be stopped to take a connection.
+/// Connect time-out for checking that another node is stopped.
 const ANSWER_MAX: Duration = Duration::from_secs(3);
 
-/// Why nothing was done.
+/// Why a recovery was refused or failed.
 #[derive(Debug, Error)]
 pub enum RecoverError {
     /// A pool can't be opened for reading.
@@ -53,7 +53,7 @@ pub enum RecoverError {
          `ballast-inspect export`"
     )]
     NoClusterState(String),
-    /// The copy is there and damaged.
+    /// The copy of the cluster's state is damaged.
     #[error(
         "the copy of the cluster's state in {path} is damaged ({problem}): take the cluster up on another \
          node that is left, or read volumes out with `ballast-inspect export`"
@@ -67,15 +67,15 @@ pub enum RecoverError {
     /// Not a node or pool of this cluster.
     #[error("{name:?} is no node and no pool of this cluster; its nodes are {nodes}")]
     Unknown {
-        /// What was said.
+        /// The name given.
         name: String,
-        /// The names that there are.
+        /// The names of the cluster's nodes.
         nodes: String,
     },
-    /// This node is the one that is left.
+    /// The administrator named this node, or one of its pools, as lost.
     #[error("{0:?} is this node, or a pool of it: name those that are lost for good")]
     Own(String),
-    /// The way of a running cluster is the safe one.
+    /// The cluster group still has a majority, so replacing the pools online is the safe way.
     #[error(
         "most nodes are left ({left} of {voters} have the cluster's state): start them, then give up the \
          lost pools with `ballastctl pool replace`, with --force if it has to be. Volumes that have no majority after that \
@@ -85,15 +85,15 @@ pub enum RecoverError {
     ClusterHasMajority {
         /// Members that are left.
         left: usize,
-        /// All that vote.
+        /// All voters.
         voters: usize,
     },
-    /// Too many are lost for the cluster group, and nobody said so.
+    /// The cluster group has lost its majority, but the administrator named nothing as lost.
     #[error(
         "{0} members of the cluster group are on pools that are lost: say with --lost which nodes or pools never come back"
     )]
     NothingNamed(usize),
-    /// It may have what this command would do without.
+    /// Another node is running. It may hold data that this recovery would discard.
     #[error(
         "{name} answers at {address}: stop it first. A node that runs is not lost; one that has a new disk \
          is started after this"
@@ -107,7 +107,7 @@ pub enum RecoverError {
     /// The pool failed while it was written.
     #[error("{0}: nothing that was decided is half done; run the same command again")]
     Write(#[from] PoolFailure),
-    /// The same at its end.
+    /// The pool failed during the final checkpoint.
     #[error("{0}: nothing that was decided is half done; run the same command again")]
     Checkpoint(#[from] CheckpointError),
 }
@@ -115,26 +115,26 @@ pub enum RecoverError {
 /// What becomes of a group.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fate {
-    /// A majority is left: it goes on by itself when the nodes are started.
+    /// A majority survives, so the group resumes by itself when the nodes start.
     HasMajority,
-    /// It is taken up, by those of its members.
+    /// The group is recovered with these surviving members.
     TakenUp(BTreeMap<ReplicaId, Member>),
-    /// The copy here can't serve it.
+    /// The local replica can't serve the volume, for this reason.
     Unfit(String),
 }
 
 /// A group with a replica on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Group {
-    /// Which.
+    /// The group's id.
     pub group_id: GroupId,
-    /// The volume's name; of the cluster group `cluster`.
+    /// The volume's name, or `cluster` for the cluster group.
     pub name: String,
     /// The replica here.
     pub replica: ReplicaId,
     /// The last entry here, as term and index.
     pub last: (u64, u64),
-    /// How many vote.
+    /// The number of voters.
     pub voters: usize,
     /// What becomes of it.
     pub fate: Fate,
@@ -148,15 +148,15 @@ pub struct Plan {
     pub groups: Vec<Group>,
     /// Volumes of which all replicas are lost: name and id.
     pub gone: Vec<(String, String)>,
-    /// Volumes without a majority whose remaining replicas are on other nodes, with these.
+    /// Volumes without a majority that survive only on other nodes, with the names of those nodes.
     pub elsewhere: Vec<(String, Vec<String>)>,
     /// The names of all nodes.
     pub nodes: BTreeMap<NodeId, String>,
-    /// For nodes whose first pool is lost: the number to format the next one with.
+    /// For each node whose first pool is lost: the member id to format its replacement with.
     pub replacements: Vec<(String, ReplicaId)>,
-    /// The pools that are lost from then on.
+    /// The pools that the recovery declares lost.
     lost: BTreeSet<PoolId>,
-    /// Checksum of what the administrator named.
+    /// Checksum of the nodes and pools that the administrator named as lost.
     decision: u32,
     generation: u64,
 }
@@ -168,7 +168,7 @@ impl Plan {
     }
 }
 
-/// What the copy of the cluster's state here says, with what the administrator adds.
+/// The local copy of the cluster state, and the pools that the administrator named as lost.
 struct View {
     state: ClusterState,
     named: BTreeSet<PoolId>,
@@ -185,8 +185,9 @@ impl View {
         pools.peek().is_some() && pools.all(|pool| self.is_lost(pool))
     }
 
-    /// Whether a member of a group is left. One that this copy of the state does not know was replaced; or it
-    /// is newer than the copy, and then its node tells.
+    /// Whether a member of a group survives. A member missing from this copy of the state was
+    /// either replaced, or is newer than the copy. A newer one survives unless its node has lost
+    /// that shard.
     fn is_left(&self, shard: ShardId, id: ReplicaId, member: &Member) -> bool {
         let of_cluster = self.state.node(member.node).filter(|node| node.cluster_member() == id);
         match self.state.replica(id) {
@@ -214,8 +215,8 @@ impl View {
         Fate::TakenUp(left.map(member).collect())
     }
 
-    /// What becomes of the group of a replica here. The only one of its group can't be brought up by another
-    /// when its log has lost something: it is taken up as well.
+    /// The fate of a local replica's group. A sole voter that has lost part of its log has no peer
+    /// to catch up from, so it needs recovery too.
     fn fate_of<E: Env>(&self, shard: ShardId, replica: &Replica<E>) -> Fate {
         let members = replica.last_membership();
         let own = replica.id();
@@ -230,8 +231,8 @@ impl View {
     }
 }
 
-/// Says what taking the cluster up would do on this node, and writes nothing. `shards` are the
-/// configurations of the node's shards, `lost` names nodes (by name or number) and pools.
+/// Plans the recovery on this node, and writes nothing. `shards` are the configurations of the
+/// node's shards; `lost` names nodes (by name or number) and pools.
 ///
 /// # Errors
 /// [`RecoverError`].
@@ -289,7 +290,8 @@ async fn cluster_state<E: Env>(
     }
 }
 
-/// The same for the same nodes and pools, whatever they are called and whichever copy of the state knows them.
+/// A checksum of the lost nodes and pools. It does not depend on how they were named, or on which
+/// copy of the state resolves them.
 fn decision_of(state: &ClusterState, lost: &[String]) -> u32 {
     let meant = lost.iter().map(|name| {
         let node = state.find_node(name).map(|node| node.id.to_string());
@@ -299,7 +301,7 @@ fn decision_of(state: &ClusterState, lost: &[String]) -> u32 {
     crc32(Vec::from_iter(meant).join(" ").as_bytes())
 }
 
-/// The pools that are meant.
+/// Resolves the names in `lost` to pools.
 fn named(
     state: &ClusterState,
     node: NodeId,
@@ -334,7 +336,7 @@ async fn cluster_group<E: Env>(
     let is_given_up =
         |pool: &PoolId| view.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
     match &fate {
-        // Said again of what was taken up already, it is no error.
+        // Naming pools that are already recorded as lost is no error.
         Fate::HasMajority if !view.named.iter().all(is_given_up) => {
             let is_left = |id: &u64| {
                 members.get_node(id).is_some_and(|it| view.is_left(ShardId(0), ReplicaId(*id), it))
@@ -360,7 +362,7 @@ async fn cluster_group<E: Env>(
     Ok(group(0, member, "cluster".to_owned(), voters, fate).await)
 }
 
-/// A volume's group, if this replica is one that counts.
+/// The plan for a volume's group, if both the volume and this replica are ready.
 async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -> Option<Group> {
     let known = view.state.replica(replica.id())?;
     let volume = view.state.volume_of_group(replica.group_id())?;
@@ -372,8 +374,8 @@ async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -
         Fate::TakenUp(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
-        // A first entry is its own: alone it would serve zeroes in the place of the volume. Without one it
-        // does not even know its group.
+        // A replica writes its first entry itself: with only that, it would serve zeroes instead of
+        // the volume. With no entry, it does not even know its group.
         _ if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) => {
             Fate::Unfit("it was still being made: it has nothing of the volume".to_owned())
         }
@@ -398,7 +400,7 @@ async fn group<E: Env>(
     Group { group_id, name, replica, last: last.map_or((0, 0), part), voters, fate, shard }
 }
 
-/// Why a replica can't serve without others, if so: what it lacks nobody could give it.
+/// Why a replica can't serve alone, if so: no peer is left to supply what it lacks.
 fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
     if !replica.map_problems().is_empty() || replica.lost().is_some() {
         return Some("its extent map is damaged".to_owned());
@@ -412,8 +414,8 @@ fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
     certain.map(|id| format!("entry {} of its log is damaged", id.index))
 }
 
-/// Volumes without a majority that have no replica here: those with none anywhere, and the others with the
-/// nodes that have one.
+/// The volumes without a majority that have no replica here. Returns those with no surviving
+/// replica, and the rest with the nodes that have one.
 #[expect(clippy::type_complexity, reason = "two lists, named where they are taken")]
 fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
@@ -438,7 +440,7 @@ fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String,
     (gone, elsewhere)
 }
 
-/// Does what a plan says, on this node. Repeated after a crash, it goes on where it was.
+/// Carries out a plan on this node. A rerun after a crash resumes where it stopped.
 ///
 /// # Errors
 /// [`RecoverError`].
@@ -451,7 +453,8 @@ pub async fn carry_out<E: Env>(
     if takes_cluster {
         check_silent(env, &shards[0]).await?;
     }
-    // The cluster group last: as long as it waits, the same command finds the rest to do.
+    // Recover the cluster group last: until then, a rerun of the same command finds the remaining
+    // work.
     for (shard, config) in shards.iter().enumerate().rev() {
         let mut here: Vec<(&Group, &BTreeMap<ReplicaId, Member>)> = Vec::new();
         for group in plan.groups.iter().rev().filter(|group| group.shard == shard) {
@@ -475,7 +478,8 @@ pub async fn carry_out<E: Env>(
             let end = replica.force(plan.decision, payloads).await?;
             tracing::warn!(name = group.name, replica = %group.replica, %end, "taken up");
         }
-        // It leaves behind what the log has lost: found again, that would make a replica suspect again.
+        // The checkpoint moves past the damage in the log. Found again at the next start, it would
+        // make the replica suspect again.
         pool.close().await?;
     }
     Ok(())
@@ -487,7 +491,7 @@ fn only(left: &BTreeMap<ReplicaId, Member>) -> Membership {
     Membership::new(vec![voters], nodes).expect("all voters are there")
 }
 
-/// Refuses to go on without a node that lives.
+/// Fails if any other node is running.
 async fn check_silent<E: Env>(env: &E, config: &NodeConfig) -> Result<(), RecoverError> {
     for founder in config.founders.iter().filter(|founder| founder.node != config.node) {
         let answers = tokio::select! {

@@ -1,13 +1,13 @@
-//! Which pools take part (hazard F5): peers that are let in, and what a node does that is not.
+//! Decides which peers, and so which pools, may take part in the cluster (hazard F5).
 //!
-//! Of two processes on copies of one pool, or on one disk that is attached twice, only one takes part:
-//! both would vote under the same ids. A later start is not let in while the one before is heard, which
-//! alone has what was acknowledged since the copy was made; once both are known to live, the later one stops.
-//! Else it takes its place, and the one before
-//! is cut off, told so, and stops.
+//! Two processes on copies of one pool, or on one disk attached twice, would vote under the same
+//! ids, so only one is admitted. The later start is refused while the earlier one still responds,
+//! because only the earlier one has the writes acknowledged since the copy. If both prove to be
+//! alive, the later one stops. Otherwise it replaces the earlier one, which is disconnected,
+//! notified, and stops.
 //!
-//! A pool whose contents went back in time is told by its boot counter and by its marks, by every
-//! peer that knows better and by the cluster group; it is lost then, whatever its counter is later.
+//! The cluster group, and every peer with a newer record, detects a rolled-back pool by its boot
+//! counter and marks. The pool then stays lost, whatever counter it reports later.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -31,11 +31,11 @@ pub(crate) struct Admission<E: Env> {
     links: Rc<Links<E>>,
     /// The newest start of each peer's pool that this process has seen (hazard F5).
     boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
-    /// The last process of each peer whose place a later start of the same pool took.
+    /// For each peer, the last process that a later start of the same pool superseded.
     outrun: RefCell<BTreeMap<NodeId, u64>>,
-    /// The last process of each peer that was started beside a living one, on a copy of its pool.
+    /// For each peer, the last process that started on a copy of a pool that was still serving.
     copies: RefCell<BTreeMap<NodeId, u64>>,
-    /// Pools of peers that a living process has shown to have gone back in time.
+    /// Peers' pools that a live process has proved to be rolled back.
     rolled_back: RefCell<BTreeSet<PoolId>>,
 }
 
@@ -46,11 +46,11 @@ impl<E: Env> Admission<E> {
         Rc::new(Self { env, shard, links, boots, outrun, copies, rolled_back })
     }
 
-    /// Refuses a peer whose pool is another than the cluster knows, or has gone back in time.
+    /// Refuses a peer whose pool is not the one that the cluster knows, or was rolled back.
     ///
-    /// A greeting may be of a process that has ended, and have waited for long. So it proves nothing
-    /// against the pool; an answer does, to whom asked while a later start was known: `asked_with` is
-    /// what was known then. Once that is so, the peer is told when it greets again.
+    /// A hello may be a delayed one from a process that has exited, so it proves no rollback. A
+    /// reply to this node's own hello does, if a later start was already known before dialling;
+    /// `asked_with` has the pools as known then. The peer gets the verdict at its next hello.
     pub(crate) fn admit(
         self: &Rc<Self>,
         state: &ClusterState,
@@ -59,7 +59,7 @@ impl<E: Env> Admission<E> {
         declare_lost: impl FnOnce(&Pool),
     ) -> Result<(), Refusal> {
         if self.outrun.borrow().get(&peer.node) == Some(&peer.incarnation) {
-            // It does live, so its pool did not go back in time: it was copied.
+            // The superseded process is alive, so its pool was copied, not rolled back.
             return Err(Refusal { text: outrun(peer.pool), lost: true });
         }
         if self.copies.borrow().get(&peer.node) == Some(&peer.incarnation) {
@@ -113,7 +113,7 @@ impl<E: Env> Admission<E> {
     }
 }
 
-/// Lets this start take the place of the one before, if that is not heard any more.
+/// Lets this start of a peer supersede the previous one, if that has gone silent.
 fn take_place<E: Env>(admission: &Rc<Admission<E>>, peer: &Identity) -> Result<(), Refusal> {
     let mut boots = admission.boots.borrow_mut();
     if let Some(&(pool, boot, incarnation)) = boots.get(&peer.node)
@@ -152,8 +152,9 @@ fn take_place<E: Env>(admission: &Rc<Admission<E>>, peer: &Identity) -> Result<(
     Ok(())
 }
 
-/// Asks the `earlier` process of a node. If it answers after a `later` start has greeted, that is no restart but
-/// a copy, and must not wait for the earlier one's end: it would serve old data of volumes that have one replica.
+/// Probes a node's `earlier` process. If it replies after the hello of a `later` start, that start
+/// is a copy and not a restart. The copy must stay refused even after the earlier process exits, or
+/// it would serve stale data of single-replica volumes.
 fn prove_copy<E: Env>(admission: &Rc<Admission<E>>, later: Identity, earlier: u64) {
     let connection = admission.links.connection(later.node, Lane::Control).ok();
     let Some(connection) = connection.filter(|it| it.peer() == Some((later.node, earlier))) else {
@@ -170,7 +171,7 @@ fn prove_copy<E: Env>(admission: &Rc<Admission<E>>, later: Identity, earlier: u6
     });
 }
 
-/// The reason given to a process whose place a later start of its pool has taken.
+/// The refusal sent to a process that a later start of its pool has superseded.
 pub(crate) fn outrun(pool: PoolId) -> String {
     format!(
         "a later start of pool {pool} takes part in the cluster: a copy of it runs, or its disk is \
@@ -178,8 +179,8 @@ pub(crate) fn outrun(pool: PoolId) -> String {
     )
 }
 
-/// What this node knows of the peer's pool; a pool that the peer's node is not known by is refused,
-/// because it would bring a member of the cluster group that has forgotten everything.
+/// The cluster's record of the peer's pool. Refuses an unexpected pool, because it would bring a
+/// member of the cluster group that has forgotten everything.
 fn known_pool<E: Env>(
     admission: &Admission<E>,
     state: &ClusterState,

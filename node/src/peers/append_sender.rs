@@ -1,7 +1,8 @@
 //! The sending half of a stream of AppendEntries: one frame per request.
 //!
-//! Step 5 of a write, between openraft and the connection. After a small frame the next one waits for
-//! the answer, and so carries more entries. Large frames are pipelined.
+//! Step 5 of a write: `node/src/peers/append_stream.rs` passes openraft's requests in, and the
+//! frames go to `node/src/peers/connection.rs`. After a small frame the next one waits for the
+//! reply, and so carries more entries. Large frames are pipelined.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -22,21 +23,19 @@ use super::raft_codec as codec;
 use super::raft_net::{Asked, RaftClient};
 use super::wire::{Frame, Kind};
 
-/// Longest that news of a commit waits for entries to travel with. Only followers learn of it, who
-/// apply a little later: a frame of its own would cost each of them, and this node, as much as an
-/// entry.
+/// Longest that a new commit index waits to piggyback on entries. This only delays apply on
+/// followers, while a separate frame would cost every node as much as an entry.
 const COMMIT_HOLD: Duration = Duration::from_millis(5);
 
-/// A frame with fewer bytes of entries has to be answered before the next ones are sent: what is
-/// proposed meanwhile travels together and shares a disk write and an answer (a fifth of a 4 KiB
-/// write's CPU at a depth of 32). Larger ones follow each other without a pause, so that the network
-/// and the disk work at the same time.
+/// A frame with fewer bytes of entries must be answered before the next is sent. Entries proposed
+/// meanwhile then share one frame, disk write and reply (a fifth of a 4 KiB write's CPU at a depth
+/// of 32). Larger frames are pipelined, so that network and disk work in parallel.
 const PIPELINE_FRAME_BYTES: usize = 256 << 10;
 
 /// A frame that waits for its answer.
 pub(super) struct Sent {
     pub asked: Asked,
-    /// Of entries.
+    /// The size of its entries; 0 if it has none.
     pub bytes: usize,
     /// The index of the first entry, if there is one.
     pub first: Option<u64>,
@@ -53,7 +52,7 @@ pub(super) struct Progress {
     pub since: Cell<Instant>,
     pub error: RefCell<Option<PeerError>>,
     pub changed: tokio::sync::Notify,
-    /// Told of each answer.
+    /// Notified on each reply.
     pub received: tokio::sync::Notify,
 }
 
@@ -112,11 +111,11 @@ impl<E: Env> Sender<E> {
             if waits_for(&request, client.acks.unsendable()) {
                 return Err(PeerError::BehindRetention);
             }
-            // A heartbeat must succeed also where the member lacks the entry.
+            // Heartbeats never skip: they must succeed even if the member lacks the entry.
             let skips = client.lane == Lane::Data && client.skip_damaged(&mut request);
             self.send(&request, skips).await?;
             if skips {
-                // The next stream begins behind what the member then has.
+                // The next stream starts after the last entry that the member confirms.
                 return Ok(());
             }
         }
@@ -135,7 +134,8 @@ impl<E: Env> Sender<E> {
             self.client.acks.note_commit(asked.sent, commit.index);
         }
         self.progress.push(Sent { asked, bytes, first, skips });
-        // A full queue is no reason to start over: a follower that catches up is as slow as its disk.
+        // Wait on a full queue instead of restarting: a follower catches up only as fast as its
+        // disk.
         let frame = Frame { payload, ..self.client.frame(Kind::Append, self.id, body) };
         self.connection.send_in_turn(frame).await?;
         self.progress.changed.notify_one();
@@ -143,23 +143,24 @@ impl<E: Env> Sender<E> {
     }
 }
 
-/// Whether this request is empty because entries up to `unsendable` can't be read: a stream that
-/// waits for them would hold them for ever.
+/// Whether this request is empty because entries up to `unsendable` can't be read. A stream that
+/// waited for them would block their purge for ever.
 fn waits_for(request: &AppendEntriesRequest<TypeConfig>, unsendable: Option<u64>) -> bool {
     let below = request.prev_log_id.is_some_and(|prev| Some(prev.index) < unsendable);
     below && request.entries.is_empty()
 }
 
-/// The requests of a stream, without those that only tell a commit which the next one tells, too.
+/// A stream's requests, minus commit-only requests that the next request supersedes.
 ///
-/// openraft matches answers to requests by log id alone, so one that is never sent lacks no answer.
+/// openraft matches replies to requests by log id alone, so it misses no reply to a dropped
+/// request.
 struct Requests<'a, S> {
     input: &'a mut S,
     held: Option<AppendEntriesRequest<TypeConfig>>,
-    /// The last entry sent: what repeats it is no probe for the follower's log.
+    /// The last entry sent. An empty request that follows it is not a probe of the follower's log.
     last: Option<LogId>,
-    /// Started with the first that is held, and again only after its end: to start a timer costs a
-    /// system call, so not each one held has its own.
+    /// Started for the first held request, and restarted only after it fires. Starting a timer
+    /// costs a system call, so held requests share one.
     timer: Option<LocalBoxFuture<'static, ()>>,
 }
 
@@ -179,7 +180,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S>
             } else {
                 self.input.next().await
             };
-            // What comes later in a stream tells at least as much: it takes the place of what waits.
+            // A later request carries at least the same commit index, so it replaces the held one.
             let Some(request) = request else { return self.held.take() };
             self.held = None;
             match request.entries.last() {

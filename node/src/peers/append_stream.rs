@@ -1,8 +1,8 @@
-//! One stream of AppendEntries to a follower: its answers, in order, and when to give up on them.
+//! One stream of AppendEntries to a follower: delivers the replies in order, and times them out.
 //!
-//! Step 5 of a write; [`super::append_sender`] is the sending half. A follower that makes no progress,
-//! or has not answered entries that the log wants to drop, gets an error: only that lets openraft
-//! purge the log (hazard F8).
+//! Step 5 of a write, after `node/src/peers/raft_net.rs` and before [`super::append_sender`], the
+//! sending half. The stream fails if the follower makes no progress, or has not acknowledged
+//! entries that are due to be purged: only an error lets openraft purge the log (hazard F8).
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -22,12 +22,12 @@ use super::connection::{Connection, PeerError};
 use super::raft_net::{RaftClient, Rpc, unreachable};
 use super::wire::{Frame, Kind};
 
-/// Longest wait for an answer on a stream that has one outstanding. A dead or stopped peer is
-/// noticed earlier, by its silence; this is for one whose disk hangs.
+/// Longest wait for an outstanding reply. This catches a peer whose disk hangs; the link detects a
+/// dead or stopped peer sooner.
 const STREAM_PROGRESS_MAX: Duration = Duration::from_secs(10);
 
-/// Longest wait for the answer to entries that the log is not to keep any more. What is not answered
-/// yet holds up the purge: a peer that hangs would have the log grow until its silence is noticed.
+/// Longest wait for the reply to entries that are due to be purged. They block the purge, so a hung
+/// peer would otherwise let the log grow until its link times out.
 const UNKEPT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// One running stream: a task sends, answers arrive in order.
@@ -115,7 +115,8 @@ impl<E: Env> OpenStream<E> {
         };
         self.round_trip.record(now.since(asked.sent).as_secs_f64());
         match self.client.take(asked, &reply.body)? {
-            // openraft has not asked for that entry, and must not search by this answer.
+            // openraft did not ask about that entry, so the conflict must not steer its search for
+            // the matching index.
             Err(StreamAppendError::Conflict(_)) if skips => {
                 Err(unreachable(&PeerError::BehindRetention))
             }

@@ -1,6 +1,7 @@
-//! Calls between nodes: a tag byte, then a Raft message (peers/raft_codec.rs) or protobuf.
+//! Calls between nodes: a tag byte, then a Raft message (`node/src/peers/raft_codec.rs`) or
+//! protobuf.
 //!
-//! Fields are only ever added; an unknown tag is refused by name.
+//! Fields are only ever added. An unknown tag is refused as an "unknown call".
 
 use bytes::{BufMut, Bytes};
 use prost::Message;
@@ -13,15 +14,15 @@ use super::connection::PeerError;
 pub enum Tag {
     /// Raft: a vote.
     Vote = 1,
-    /// Raft: would you vote.
+    /// Raft: a pre-vote.
     PreVote = 2,
     /// Raft: take over leadership.
     Transfer = 3,
     /// Raft: one AppendEntries outside a stream (a heartbeat).
     Append = 4,
-    /// Raft: a state is offered; the receiver pulls what differs and installs it.
+    /// Raft: offers a snapshot; the receiver pulls the changes and installs them.
     Offer = 5,
-    /// One page of the difference that an offer named.
+    /// One page of an offered resync.
     ResyncPage = 6,
     /// The bytes of one block, for a repair.
     Block = 7,
@@ -35,33 +36,34 @@ pub enum Tag {
     AttachmentAlive = 11,
     /// A command for the leader of the cluster group.
     Propose = 12,
-    /// What this node knows of its pool and groups.
+    /// The receiver's report on its pool and groups.
     NodeReport = 13,
-    /// Hand the leadership of a family to another replica.
+    /// Hand the leadership of a group to another replica.
     MoveLeader = 14,
-    /// What leaders elsewhere may count on in this node's pool.
+    /// The space that leaders may reserve in the sender's pool.
     SpaceReport = 15,
-    /// Sleep with this group, which is idle and in sync.
+    /// Put this member to sleep: its group is idle and in sync.
     Sleep = 16,
     /// The payload of one log entry, for a repair.
     Entry = 17,
-    /// Take over the lead of a family: the asker can't reach its leader.
+    /// Take over the leadership of a volume, because the caller can't reach its leader.
     TakeLead = 18,
-    /// Take over the leases and the size of a family's volume that the cluster group knows.
+    /// Commit the cluster group's leases and size to the volume's log.
     InstallLeases = 19,
-    /// What a family's volume holds, or is to hold: a [`ContentAskV1`].
+    /// Read or set a volume's content record: a `ContentAskV1`.
     Content = 20,
     /// The receiver has forgotten what it acknowledged.
     Forgotten = 21,
-    /// Lend a view of what is applied, to pull from: see `refill.rs`.
+    /// Lend a view of the applied state to pull from: see `node/src/repair/refill.rs`.
     View = 22,
-    /// What this process knows of feature levels, after it raised its pools to one.
+    /// Raise the receiver's pools to a feature level, and report its levels.
     Level = 23,
-    /// What a replica holds of a stretch, to be compared: see `compare.rs`.
+    /// A replica's block versions in a range, for comparison: see `node/src/repair/compare.rs`.
     Stretch = 24,
-    /// Where the sender's log ends, which leads: for a suspect that does not know what it had.
+    /// The end of the leader's log, for a suspect that does not know where its own ended.
     LogEnd = 25,
-    /// Whether the group can do without a replica, for its leader: see `successor.rs`.
+    /// Asks a leader whether its group can do without a replica: see
+    /// `node/src/groups/successor.rs`.
     Retire = 26,
 }
 

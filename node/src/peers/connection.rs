@@ -1,7 +1,9 @@
-//! One connection between two nodes: a queue out, frames in, calls and streams matched by id.
+//! One connection between two nodes: queues outgoing frames, and matches replies to calls and
+//! streams by id.
 //!
-//! Owns the queue's byte bound (guarantee **bounded**) and the pending calls. Never retries: who
-//! asked decides.
+//! Owns the queue's byte bound (guarantee **bounded**) and the pending calls. Leaves retries to the
+//! caller. Entries come from `node/src/peers/append_sender.rs`, forwarded reads and writes from
+//! `node/src/hosts/client.rs`; both continue in `node/src/peers/wire.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -29,10 +31,10 @@ pub enum PeerError {
     /// The connection ended before the answer.
     #[error("connection to the peer ended before its answer")]
     ConnectionEnded,
-    /// More waits for it than the queue may hold: it is slow or hangs.
+    /// The send queue is full: the peer is slow or hangs.
     #[error("queue to the peer is full")]
     QueueFull,
-    /// No answer to entries that are no longer to be kept.
+    /// The peer has not acknowledged entries that are due to be purged.
     #[error("peer is slower than the log may grow")]
     BehindRetention,
     /// No answer within the limit.
@@ -44,12 +46,12 @@ pub enum PeerError {
     /// The replica lacks what it acknowledged.
     #[error("replica has forgotten what it acknowledged")]
     HasForgotten,
-    /// The peer refused; the text is for people.
+    /// The peer refused, with a human-readable reason.
     #[error("peer refused: {0}")]
     Refused(String),
 }
 
-/// How the refusal of a call begins that a node's program does not know: what others go by.
+/// The start of the refusal for a call that this version does not know. Peers match on this text.
 pub const UNKNOWN_CALL: &str = "unknown call";
 
 enum Waiting {
@@ -64,7 +66,7 @@ struct State {
     next_id: u64,
     closed: bool,
     last_heard: Instant,
-    /// The node and the process on the other side, once it was let in.
+    /// The peer's node and incarnation, once it is admitted.
     peer: Option<(NodeId, u64)>,
 }
 
@@ -112,7 +114,7 @@ impl Connection {
         Ok(())
     }
 
-    /// Queues a frame once there is room for it.
+    /// Queues a frame, waiting while the queue is full.
     ///
     /// # Errors
     /// [`PeerError::ConnectionEnded`].
@@ -171,12 +173,12 @@ impl Connection {
         id
     }
 
-    /// The process on the other side was let in.
+    /// Records the admitted peer.
     pub fn belongs_to(&self, peer: &Identity) {
         self.state.borrow_mut().peer = Some((peer.node, peer.incarnation));
     }
 
-    /// The node and the process on the other side, if it was let in.
+    /// The peer's node and incarnation, if it was admitted.
     pub fn peer(&self) -> Option<(NodeId, u64)> {
         self.state.borrow().peer
     }
@@ -186,12 +188,12 @@ impl Connection {
         self.state.borrow_mut().last_heard = now;
     }
 
-    /// When the other side was last heard.
+    /// When the last frame arrived.
     pub fn last_heard(&self) -> Instant {
         self.state.borrow().last_heard
     }
 
-    /// Hands an answer to who waits for it.
+    /// Hands a reply to the call or stream that waits for it.
     pub fn deliver(&self, frame: Frame) {
         let mut state = self.state.borrow_mut();
         let result = |frame: Frame| match frame.kind {
@@ -211,7 +213,7 @@ impl Connection {
         }
     }
 
-    /// Closes it: everything that waits fails, the pump ends.
+    /// Closes the connection, which fails all pending calls and streams and ends the pump.
     pub fn close(&self) {
         let waiting = {
             let mut state = self.state.borrow_mut();

@@ -1,8 +1,9 @@
-//! Connections that this node makes: where it looks for a peer, its side of the handshake, and the pump.
+//! Outgoing connections: finding a peer's address, the dialling side of the handshake, and the
+//! pump.
 //!
-//! A peer that has moved is followed to the address that it names when it calls and is let in. The address
-//! in the cluster's state is never dialled: copies of a cluster's pools that are started elsewhere, for a
-//! test or a rescue, would call the nodes that they were copied from.
+//! A peer that has moved is dialled at the address in its hello, once it has been admitted. The
+//! address in the cluster state is never dialled: copies of a cluster's pools started elsewhere,
+//! for a test or a rescue, would call the original nodes.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -23,8 +24,8 @@ use super::identity::{Identity, Refusal};
 use super::links::{HANDSHAKE_MAX, Handler, Lane, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 
-/// How long a node can't be reached before its log says why: links that come and go, and nodes that start side by side,
-/// are no news.
+/// How long a peer must be unreachable before a warning is logged. Brief outages, and nodes that
+/// start at about the same time, need none.
 const UNREACHABLE_TOLD_AFTER: Duration = Duration::from_secs(10);
 const REDIAL_MIN: Duration = Duration::from_millis(50);
 const REDIAL_MAX: Duration = Duration::from_secs(1);
@@ -38,10 +39,10 @@ type Lookups<'a> = BTreeMap<Address, LocalBoxFuture<'a, io::Result<Vec<Address>>
 /// Why an attempt gave no link.
 #[derive(Debug, Error)]
 enum NoLink {
-    /// Nobody answered, or another node did.
+    /// Nothing answered at the address, or a different node did.
     #[error(transparent)]
     Unreachable(#[from] PeerError),
-    /// It answered, and one side does not let the other in.
+    /// The peer answered, but one side refused the other.
     #[error("{0}")]
     Refused(String),
 }
@@ -53,7 +54,7 @@ pub(super) struct Dialler<E: Env> {
     pub(super) lane: Lane,
     /// The peer's address in this node's configuration.
     pub(super) configured: Address,
-    /// This node's address there.
+    /// This node's own address in its configuration.
     pub(super) own: Address,
     pub(super) handler: Rc<dyn Handler>,
 }
@@ -90,9 +91,11 @@ impl<E: Env> Dialler<E> {
         }
     }
 
-    /// Tries each place where the peer may be. Answers the one that gave a link, once that has ended.
+    /// Tries each possible address of the peer. If one gives a link, runs the link until it ends
+    /// and returns that address.
     ///
-    /// Where it was `last` comes first and needs no name server, which may keep its data on these volumes.
+    /// The `last` working address comes first because it needs no name server, which may itself
+    /// store its data on these volumes.
     async fn round<'a>(
         &'a self,
         last: Option<Address>,
@@ -114,7 +117,7 @@ impl<E: Env> Dialler<E> {
                 }
                 match self.once(&address).await {
                     Ok(()) => return Ok(address),
-                    // A refusal says more than silence does.
+                    // Prefer to report a refusal: it is more informative than silence.
                     Err(refused @ NoLink::Refused(_)) => failures.push_front(refused),
                     Err(silence) => failures.push_back(silence),
                 }

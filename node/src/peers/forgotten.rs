@@ -13,20 +13,21 @@ use super::calls::Tag;
 use super::links::{Lane, Links};
 use super::wire::Frame;
 
-/// Longest wait for the member's answer; it writes to its disk before.
+/// Longest wait for the member's reply, which follows a disk write.
 pub(crate) const ANSWER_MAX: Duration = Duration::from_secs(5);
 
-/// Of a leader to a member that lacks an entry which it acknowledged; or to a suspect, about the end of the
-/// leader's log.
+/// A leader's message to a member that lacks an entry that it acknowledged. Also carries the end of
+/// the leader's log to a suspect.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ForgottenV1 {
     /// The leader's term.
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The last entry that the member acknowledged in that term, or that the leader has: its own term,
+    /// The term of the last entry that the member acknowledged to this leader, or of the leader's
+    /// last entry.
     #[prost(uint64, tag = "2")]
     pub entry_term: u64,
-    /// and its index.
+    /// The index of that entry.
     #[prost(uint64, tag = "3")]
     pub entry_index: u64,
 }

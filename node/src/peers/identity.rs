@@ -1,4 +1,4 @@
-//! Who a process is, as it says in the handshake: docs/peer-wire.md.
+//! The identity that a process presents in the handshake: docs/peer-wire.md.
 
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_cluster::Marks;
@@ -7,37 +7,38 @@ use bytes::Bytes;
 
 use super::connection::PeerError;
 
-/// Who a process is, as it tells its peers.
+/// The identity that a process presents to its peers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Identity {
     /// The cluster.
     pub cluster: ClusterId,
     /// The node.
     pub node: NodeId,
-    /// The shard of that node: peers are those of the same number.
+    /// The shard. It links only to shards with the same number on other nodes.
     pub shard: ShardId,
     /// Its pool.
     pub pool: PoolId,
-    /// How often the pool was opened.
+    /// The pool's boot counter, which rises with each start and each new mark.
     pub boot: u64,
     /// Random, new with each start of the process.
     pub incarnation: u64,
-    /// What the pool says of its past, as it was opened.
+    /// The pool's marks, which reveal a rollback.
     pub marks: Marks,
     /// The pool's member of the cluster group. Only shard 0's has one.
     pub member: Option<ReplicaId>,
-    /// The highest feature level that its program knows.
+    /// The highest feature level that its version supports.
     pub known: Level,
-    /// The cluster's feature level, as known there when it said this.
+    /// The cluster's feature level, as the sender knew it during the handshake.
     pub level: Level,
 }
 
-/// Why a peer is not let in.
+/// Why a peer is not admitted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Refusal {
-    /// For people.
+    /// The human-readable reason.
     pub text: String,
-    /// Its pool is lost, for ever: by an entry of the cluster group, whoever says so.
+    /// The refusal is final, whichever node sends it: the pool is lost, or another process serves
+    /// it.
     pub lost: bool,
 }
 
@@ -113,10 +114,10 @@ impl Identity {
         }
     }
 
-    /// Who said a hello or answered one, and whether with a refusal.
+    /// Decodes a hello or its reply into the sender's identity and any refusal.
     ///
     /// # Errors
-    /// [`PeerError::Refused`] when it is neither.
+    /// [`PeerError::Refused`] if the body is neither.
     pub fn decode(body: Bytes) -> Result<(Self, Option<Refusal>), PeerError> {
         let damaged = || PeerError::Refused("handshake can't be decoded".into());
         let hello: HelloV1 = prost::Message::decode(body).map_err(|_| damaged())?;
@@ -141,7 +142,7 @@ impl Identity {
     }
 }
 
-/// Where the sender of a hello says that it is reached. Older programs don't say.
+/// The address that the sender of a hello announces. Older versions send none.
 pub fn address_in(hello: Bytes) -> Option<Address> {
     let hello: HelloV1 = prost::Message::decode(hello).ok()?;
     Address::parse_tcp(&hello.address)

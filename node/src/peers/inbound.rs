@@ -1,7 +1,8 @@
-//! Connections that peers dialled: the handshake's other side, and what arrives afterwards.
+//! Incoming connections: the accepting side of the handshake, and the frames that follow.
 //!
-//! Only shard 0 listens. A peer says which shard it is; if that is another one here, the connection
-//! travels there ([`crate::shards`]) before anything is answered.
+//! Only shard 0 listens. If a hello names another shard, the connection is handed to that shard
+//! ([`crate::shards`]) before any reply. Entries and forwarded reads and writes come from
+//! `node/src/peers/wire.rs` and continue in `node/src/server.rs`.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -17,7 +18,8 @@ use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
 use crate::shards::{HandOver, HandOverError};
 
-/// Messages of one stream that wait for the group: beyond it the connection is not read on.
+/// Most frames of one stream that may wait for the group. At the limit, reading from the connection
+/// pauses.
 const STREAM_FRAMES_MAX: usize = 64;
 
 /// Serves a connection that was accepted: here, or on the shard that it is for.
@@ -182,8 +184,8 @@ impl<E: Env> Inbound<E> {
                 Ok((body, payload)) => Frame { payload, ..Frame::plain(Kind::CallReply, id, body) },
                 Err(error) => Frame::plain(Kind::Failed, id, encode_failure(&error)),
             };
-            // Who reads faster than the network is told in turn; what else goes over this connection goes on. One that has
-            // ended needs no answer.
+            // If a peer requests data faster than the network carries it, its replies wait here
+            // without blocking other traffic. A closed connection needs no reply.
             let _ = connection.send_in_turn(reply).await;
         });
     }
@@ -196,7 +198,7 @@ impl<E: Env> Inbound<E> {
         }
         let sender = streams.get(&id).expect("inserted above");
         if sender.send(frame).await.is_err() {
-            // The group ended the stream and said so; what still arrives for it is dropped.
+            // The group has ended the stream and notified the sender. Drop late frames.
         }
     }
 

@@ -1,8 +1,8 @@
 //! Which node to ask next when a group's leader is wanted, and how long to pause before.
 //!
-//! A node that was named as the leader, or has answered as one, comes first. Without one, the search
-//! alternates between the leader that the local member believes in, which may be out of date, and all
-//! members in turn. Pure: callers send, sleep and decide when to give up.
+//! A node that was named as the leader, or has answered as one, comes first. Without one, the
+//! search alternates between the leader that the local member believes in, which may be out of
+//! date, and all members in turn. Pure: callers send, sleep and decide when to give up.
 
 use std::cell::Cell;
 use std::time::Duration;
@@ -62,7 +62,7 @@ impl LeaderSearch {
         self.unavailable.set((redirect == Redirect::Unavailable).then_some(asked));
         // A leader that is cut off names itself for ever.
         let hint = redirect.hint().filter(|&hint| hint != asked);
-        // A late failure of an old attempt says nothing against a leader that was found since.
+        // A late failure of an old attempt must not discard a leader found since.
         self.leader.set(hint.or(self.leader.get().filter(|&leader| leader != asked)));
         hint
     }

@@ -1,9 +1,9 @@
-//! Links to all peers: which are up, and who is at their other ends. Connections are made in
+//! The links to all peers, with their state and each peer's identity. Connections are made in
 //! `super::dial` and `super::inbound`.
 //!
-//! A link names cluster, node, pool and boot counter before anything else is said (hazard F5), and
-//! a process incarnation, so that peers notice a restart at once (hazard 13). A link that is silent
-//! for [`SILENCE_MAX`] is closed: a stopped process keeps its sockets open for ever.
+//! A link first exchanges cluster, node, pool and boot counter (hazard F5), and a process
+//! incarnation, so that peers notice a restart at once (hazard 13). A link that is silent for
+//! [`SILENCE_MAX`] is closed: a stopped process keeps its sockets open for ever.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -32,10 +32,10 @@ use crate::shards::ShardChannels;
 /// How long a connection may be silent before it counts as dead.
 pub const SILENCE_MAX: Duration = Duration::from_millis(2500);
 pub(super) const PING_INTERVAL: Duration = Duration::from_millis(500);
-/// A process that lives is heard so often at least: with each ping, and one may be late.
+/// A live process sends a frame at least this often, allowing for one late ping.
 const HEARD_WITHIN: Duration = Duration::from_millis(1200);
 pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(2);
-/// Pause after an accept that failed, for want of file descriptors maybe.
+/// Pause after a failed accept, for example when file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// The two connections of a link.
@@ -47,20 +47,21 @@ pub enum Lane {
     Control,
 }
 
-/// What the node does with what peers send.
+/// The node's callbacks for handshakes, calls and link events.
 pub trait Handler: 'static {
-    /// What is known now of the pools of a peer.
+    /// A peer's pools in the current cluster state.
     fn known(&self, node: NodeId) -> Vec<Pool>;
 
-    /// Whether a peer may talk to this node; the text of a refusal goes to it. `asked_with`: it has
-    /// answered, and this was known when it was asked; none: it has said so by itself, at any time.
+    /// Decides whether to admit a peer, which receives the text of a refusal. If the peer replied
+    /// to this node's hello, `asked_with` has its pools as known before dialling. It is `None` for
+    /// the peer's own hello, which may be of any age.
     fn admit(&self, peer: &Identity, asked_with: Option<&[Pool]>) -> Result<(), Refusal>;
 
     /// The cluster's feature level, as known here.
     fn level(&self) -> Level;
 
-    /// Raises this node's pool to a level that a peer says the cluster has: before anything of that level
-    /// can come from it.
+    /// Raises this node's pool to the cluster level that a peer reports, before the peer can send
+    /// data of that level.
     fn raise_pool(&self, level: Level) -> LocalBoxFuture<'static, Result<(), String>>;
 
     /// A peer of the same cluster says that this node's pool is lost.
@@ -93,7 +94,7 @@ pub trait Handler: 'static {
 pub(super) struct Dialled {
     pub(super) connections: BTreeMap<Lane, Connection>,
     pub(super) identity: Option<Identity>,
-    /// Where it said that it is reached, when it was let in last.
+    /// The address that the peer announced when it was last admitted.
     pub(super) announced: Option<Address>,
     /// Why the last handshake with it failed, although it answered.
     pub(super) refusal: Option<String>,
@@ -105,10 +106,11 @@ pub struct Links<E: Env> {
     pub(super) env: E,
     identity: Cell<Identity>,
     pub(super) buffers: BufferPool,
-    /// The ways to the other shards of this node.
+    /// The channels to the other shards of this node.
     pub(super) channels: Rc<ShardChannels<E>>,
     pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
-    /// The last refusal of a caller and its time, by node; under `None` for all that are no peers.
+    /// Each caller's last refusal and its time. Callers that are not configured peers share the key
+    /// `None`.
     turned_away: RefCell<BTreeMap<Option<NodeId>, (String, Instant)>>,
     /// Connections that peers dialled, to be closed with the rest.
     accepted: RefCell<Vec<Connection>>,
@@ -140,7 +142,7 @@ impl<E: Env> Links<E> {
         self.identity.get()
     }
 
-    /// From now on this process says that its pool has this counter and these marks.
+    /// Sets the boot counter and marks that later handshakes present.
     pub(crate) fn renew_identity(&self, boot: u64, marks: Marks) {
         self.identity.set(Identity { boot, marks, ..self.identity.get() });
     }
@@ -155,7 +157,7 @@ impl<E: Env> Links<E> {
         peer.connections.get(&lane).cloned().ok_or(PeerError::NotConnected)
     }
 
-    /// Who answered under that node id last, while its link is up.
+    /// The peer's identity from the last handshake, while its link is up.
     pub fn peer(&self, node: NodeId) -> Option<Identity> {
         let peers = self.peers.borrow();
         peers.get(&node).filter(|peer| !peer.connections.is_empty()).and_then(|peer| peer.identity)
@@ -186,7 +188,8 @@ impl<E: Env> Links<E> {
     /// The peers that run and whose handshake fails, and why.
     pub(crate) fn refusals(&self) -> Vec<(NodeId, String)> {
         let peers = self.peers.borrow();
-        // One that has moved is not dialled until it is let in.
+        // A peer that has moved is not dialled until it is admitted, so use the refusal of its own
+        // call.
         let as_caller = |node| {
             let (refusal, at) = self.turned_away.borrow().get(&Some(node))?.clone();
             (self.env.now().since(at) < SILENCE_MAX).then_some(refusal)
@@ -195,7 +198,7 @@ impl<E: Env> Links<E> {
         peers.iter().filter_map(|(&node, peer)| Some((node, why(node, peer)?))).collect()
     }
 
-    /// Notes that a peer called and was let in.
+    /// Records that a peer connected and was admitted.
     pub(super) fn let_in(&self, node: NodeId, announced: Option<Address>) {
         self.turned_away.borrow_mut().remove(&Some(node));
         if let Some(peer) = self.peers.borrow_mut().get_mut(&node) {
@@ -203,7 +206,8 @@ impl<E: Env> Links<E> {
         }
     }
 
-    /// Notes that a caller was refused. Answers whether the reason is new: it calls again every second.
+    /// Records that a caller was refused. Returns whether the reason is new, as the caller retries
+    /// every second.
     pub(super) fn turn_away(&self, node: NodeId, refusal: &str) -> bool {
         let key = self.peers.borrow().contains_key(&node).then_some(node);
         let before =
@@ -241,7 +245,7 @@ impl<E: Env> Links<E> {
         }
     }
 
-    /// Whether a process of that node is heard now.
+    /// Whether a frame has recently arrived from that process of `node`.
     pub(crate) fn hears(&self, node: NodeId, process: u64) -> bool {
         let now = self.env.now();
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
@@ -252,8 +256,8 @@ impl<E: Env> Links<E> {
         })
     }
 
-    /// Closes what leads to or comes from another process of this peer's node: one that was replaced,
-    /// and may live on beside it, on a copy of its pool.
+    /// Closes all connections with other processes of this peer's node. A superseded process may
+    /// still be running on a copy of the pool.
     pub(crate) fn close_others(&self, peer: &Identity) {
         let (peers, accepted) = (self.peers.borrow(), self.accepted.borrow());
         let dialled = peers.values().flat_map(|peer| peer.connections.values());
@@ -273,7 +277,7 @@ impl<E: Env> Links<E> {
         accepted.push(connection.clone());
     }
 
-    /// Accepts peers until the listener fails.
+    /// Accepts peers until the task is dropped.
     pub async fn accept<L>(self: Rc<Self>, listener: L, handler: Rc<dyn Handler>)
     where
         L: Listener<Stream = E::Stream>,

@@ -1,7 +1,8 @@
 //! Raft messages as frame bodies: a frozen binary encoding (docs/peer-wire.md).
 //!
-//! Entries travel as their encoded headers in the body, their blocks as the frame's payload, back
-//! to back, so that each lands block-aligned at the receiver.
+//! The body holds the entries' headers. The frame's payload holds their blocks, back to back, so
+//! that each lands block-aligned at the receiver. For a write, `node/src/peers/append_sender.rs`
+//! encodes and `node/src/groups/raft_server.rs` decodes.
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
@@ -37,7 +38,8 @@ pub enum DecodeMessageError {
 
 type Decoded<T> = Result<T, DecodeMessageError>;
 
-/// Behind the matched log id of an append reply: the replica is suspect, mixed or without its map.
+/// Follows the matched log id in an append reply if the replica is suspect, partly resynced or
+/// without its map.
 const NOT_WHOLE: u8 = 1;
 
 fn put_vote(vote: &Vote, out: &mut Vec<u8>) {
@@ -149,8 +151,8 @@ fn decode_entry(header: &[u8], blocks: &mut Bytes) -> Decoded<Entry> {
     Ok(entry)
 }
 
-/// The answer to one AppendEntries of a stream, and whether who answers is whole: it holds all that it
-/// ever acknowledged, and can read it.
+/// Encodes the reply to one AppendEntries. `whole` means that the replying replica holds, and can
+/// read, everything that it ever acknowledged.
 pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, whole: bool) -> Bytes {
     let mut out = Vec::with_capacity(32);
     match reply {
@@ -158,7 +160,7 @@ pub fn encode_append_reply(reply: &StreamAppendResult<TypeConfig>, whole: bool) 
             out.put_u8(0);
             put_log_id(matched.as_ref(), &mut out);
             if !whole {
-                // Behind what older programs read.
+                // Placed last, where older versions ignore it.
                 out.put_u8(NOT_WHOLE);
             }
         }
@@ -254,7 +256,7 @@ pub fn decode_transfer(mut body: &[u8]) -> Decoded<TransferLeaderRequest<TypeCon
     Ok(TransferLeaderRequest::new(vote, to, get_log_id(input)?))
 }
 
-/// What Raft says of a snapshot.
+/// Raft's snapshot metadata.
 pub type Meta = SnapshotMeta<
     openraft::type_config::alias::CommittedLeaderIdOf<TypeConfig>,
     u64,
@@ -313,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn append_survives_and_damage_is_seen() {
+    fn append_round_trips_and_damage_is_detected() {
         let request = append();
         let (body, parts) = encode_append(&request);
         let joined = Bytes::from(parts.concat());
@@ -330,7 +332,7 @@ mod tests {
     }
 
     #[test]
-    fn small_messages_survive() {
+    fn small_messages_round_trip() {
         let mut request = VoteRequest::new(vote(), Some(log_id(1, 2)));
         request.leadership_transfer = true;
         assert_eq!(decode_vote(&encode_vote(&request)).unwrap(), request);

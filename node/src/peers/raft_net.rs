@@ -1,6 +1,7 @@
-//! Raft's network: what a group of this node sends to its members elsewhere.
+//! Raft's network: sends a local group's messages to its members on other nodes.
 //!
-//! Step 5 of a write, towards the followers. Single calls are here; streams of entries continue in
+//! Step 5 of a write, towards the followers: openraft calls this after the proposal in
+//! `volume/src/group.rs`. Single calls are here; streams of entries continue in
 //! [`super::append_stream`], and arrive in `node/src/groups/raft_server.rs`.
 
 use std::future::Future;
@@ -52,7 +53,7 @@ pub struct RaftNet<E: Env> {
     replica: Replica<E>,
     /// Where views are kept while a peer pulls them.
     transfers: Rc<Transfers<E>>,
-    /// When members followed this replica, if it leads.
+    /// The members' acknowledgements, while this replica leads.
     acks: Acks,
 }
 
@@ -99,7 +100,7 @@ impl<E: Env> RaftNetworkFactory<TypeConfig> for RaftNet<E> {
     }
 }
 
-/// One group's way to one of its members. Clones share what it has noted.
+/// A group's client for one remote member. Clones share the recorded acknowledgements.
 #[derive(Clone)]
 pub struct RaftClient<E: Env> {
     pub(super) env: E,
@@ -134,9 +135,9 @@ impl<E: Env> RaftClient<E> {
         }
     }
 
-    /// Notes what the member answered to a request. One that has forgotten what it had acknowledged when
-    /// that was sent is told so, and the consensus library gets an error: it takes for granted that
-    /// no member forgets.
+    /// Decodes and records the member's reply. If the member has lost an entry that it acknowledged
+    /// before the request was sent, notifies it and returns an error, because openraft assumes that
+    /// members never lose entries.
     pub(super) fn take(
         &self,
         request: Asked,
@@ -163,8 +164,9 @@ impl<E: Env> RaftClient<E> {
         Ok(result)
     }
 
-    /// Where a request is empty because the next entry is damaged here, makes it ask whether the member has that
-    /// entry already. Else a leader that has not applied it could never commit, nor the member be elected.
+    /// If a request is empty because the next entry is damaged here, turns it into a probe for
+    /// whether the member has that entry. Otherwise a leader that has not applied the entry could
+    /// never commit, nor could the member be elected.
     pub(super) fn skip_damaged(&self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
         let prev = request.prev_log_id.filter(|_| request.entries.is_empty());
         let damaged = prev.and_then(|prev| self.replica.damaged_entry_after(prev));
@@ -178,13 +180,13 @@ impl<E: Env> RaftClient<E> {
     }
 }
 
-/// What has to be known of a request when its answer comes.
+/// The facts about a request that are needed to judge its reply.
 #[derive(Clone, Copy)]
 pub(super) struct Asked {
     /// The leader's term.
     pub(super) term: u64,
     pub(super) sent: Instant,
-    /// What the member had acknowledged in that term before.
+    /// The last entry that the member had acknowledged in that term when the request was sent.
     pub(super) acknowledged: Option<LogId>,
 }
 
@@ -220,8 +222,8 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
         Box::pin(async move {
-            // openraft waits between tries inside its request stream: who fails without taking from
-            // it is called again at once, for ever.
+            // openraft backs off inside its request stream. Failing without reading from the stream
+            // would cause a busy loop of retries.
             let Some(first) = input.next().await else {
                 return Ok(futures_util::stream::empty().boxed_local());
             };

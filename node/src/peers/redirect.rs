@@ -33,7 +33,7 @@ impl Redirect {
         }
     }
 
-    /// Passes a reply that reports success. An unknown code never does.
+    /// Returns `Ok` if the reply's code means success. An unknown code is a failure.
     pub(crate) fn check(code: u32, node: u32) -> Result<(), Self> {
         match code {
             DONE => Ok(()),

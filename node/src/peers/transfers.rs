@@ -21,7 +21,7 @@ pub struct OfferV1 {
     /// The machine's state.
     #[prost(bytes = "bytes", tag = "3")]
     pub state: Bytes,
-    /// The family's sequence.
+    /// The volume's write sequence.
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
 }
@@ -44,8 +44,8 @@ impl<E: Env> Transfers<E> {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    /// Drops views that fill the pool: hosts' writes go before a peer that catches up. The peer keeps what
-    /// it has pulled, and is offered a newer view.
+    /// Drops views that fill the pool, because host writes take priority over a resync. The peer
+    /// keeps what it has pulled, and is offered a newer view.
     pub fn evict(&self) {
         self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
     }

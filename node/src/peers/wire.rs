@@ -1,6 +1,7 @@
 //! Frames between nodes: layout, reading, writing. docs/peer-wire.md describes it.
 //!
-//! Step 5 of a write on its way to the followers. A frame is a fixed header, a body (protobuf or a
+//! Step 5 of a write, between `node/src/peers/connection.rs` on the leader and
+//! `node/src/peers/inbound.rs` on a follower. A frame is a fixed header, a body (protobuf or a
 //! frozen binary encoding) and a payload of whole blocks, which lands in block-aligned memory so
 //! that it goes to the disk without a copy. Never interprets a body.
 
@@ -17,7 +18,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 
-/// The version of the frames that this program speaks.
+/// The version of the frame format.
 pub const WIRE_VERSION: u8 = 1;
 
 /// Bytes of the fixed header.
@@ -25,8 +26,8 @@ pub const HEADER_BYTES: usize = 56;
 
 const MAGIC: u16 = 0x4c42;
 
-/// Read buffer of a peer connection, in bytes: small frames arrive many at a time. What it holds of
-/// a payload is copied, so it is not larger.
+/// Read buffer of a peer connection, in bytes. Holds many small frames per read, but is kept small
+/// because payload that lands in it must be copied.
 const READ_BUFFER_BYTES: usize = 16 << 10;
 
 /// What a frame is.
@@ -41,7 +42,7 @@ pub enum Kind {
     Append = 3,
     /// One answer of a stream.
     AppendReply = 4,
-    /// The sender of a stream has no more.
+    /// Ends a stream.
     AppendEnd = 5,
     /// A request (`id` = call); the body names it.
     Call = 6,
@@ -71,11 +72,12 @@ pub struct Frame {
     pub kind: Kind,
     /// The call or stream it belongs to.
     pub id: u64,
-    /// The family it speaks of (0 also where it speaks of none).
+    /// The Raft group that it concerns (also 0 if it concerns none).
     pub group_id: GroupId,
     /// The sender's replica.
     pub from: ReplicaId,
-    /// The receiver's replica: an unknown one is answered "not here", never made (hazard F5).
+    /// The receiver's replica. The receiver answers "not here" for an unknown one, and never
+    /// creates it (hazard F5).
     pub to: ReplicaId,
     /// The message.
     pub body: Bytes,
@@ -84,7 +86,7 @@ pub struct Frame {
 }
 
 impl Frame {
-    /// A frame without family and payload.
+    /// A frame without group or payload.
     pub fn plain(kind: Kind, id: u64, body: Bytes) -> Self {
         let none = ReplicaId(0);
         Self { kind, id, group_id: GroupId(0), from: none, to: none, body, payload: Vec::new() }
@@ -118,7 +120,7 @@ impl Frame {
     }
 }
 
-/// A connection that can't be read on.
+/// Why no more frames can be read from a connection.
 #[derive(Debug, Error)]
 pub enum ReadFrameError {
     /// The other side closed it, or it broke.
@@ -133,7 +135,7 @@ pub enum ReadFrameError {
     /// More than a frame may hold.
     #[error("peer frame of {0} bytes is over the limit")]
     FrameTooLarge(usize),
-    /// What follows a frame that must be answered first was read along with it.
+    /// The peer sent more bytes after a frame whose reply it had to wait for.
     #[error("peer sent {0} bytes more before the answer to its last frame: it must await that")]
     BytesReadAhead(usize),
 }
@@ -142,7 +144,7 @@ pub enum ReadFrameError {
 pub struct FrameReader<R> {
     inner: R,
     pool: BufferPool,
-    /// `ahead[start..end]` is received and not taken.
+    /// `ahead[start..end]` is received but not yet consumed.
     ahead: Box<[u8]>,
     start: usize,
     end: usize,
@@ -154,11 +156,10 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Self { inner, pool, ahead: vec![0; READ_BUFFER_BYTES].into(), start: 0, end: 0 }
     }
 
-    /// Gives the connection back, for somebody else to read on behind the frames taken.
+    /// Returns the connection, so that another reader can continue after the frames consumed.
     ///
     /// # Errors
-    /// [`ReadFrameError::BytesReadAhead`] when more was received than those frames: it would be
-    /// lost.
+    /// [`ReadFrameError::BytesReadAhead`] if further bytes are buffered, which would be lost.
     pub fn into_inner(self) -> Result<R, ReadFrameError> {
         match self.end - self.start {
             0 => Ok(self.inner),
@@ -166,7 +167,8 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Fills `target`. Where much is missing it is read in place, else along with what follows.
+    /// Fills `target`. Reads a large remainder directly into it, and a small one through the
+    /// read-ahead buffer.
     async fn fill(&mut self, target: &mut [u8]) -> std::io::Result<()> {
         let mut filled = 0;
         loop {
@@ -273,7 +275,7 @@ impl OutQueue {
         self.bytes = 0;
     }
 
-    /// Writes some of what waits, as much as one system call takes.
+    /// Writes as much of the queue as one system call accepts.
     pub fn poll_write<W: AsyncWrite + Unpin>(
         &mut self,
         writer: &mut W,

@@ -1,10 +1,10 @@
-//! Whether replicas of a volume hold the same, block by block, while hosts go on writing.
+//! Compares the replicas of a volume block by block, while hosts keep writing.
 //!
-//! Every block of a map names the write that made it, by its place in the family's order, and has its
-//! checksum. One replica is looked at, then another that has applied as much, then the first again,
-//! once it has applied as much as that: what did not change there meanwhile must be the same on both
-//! sides. That is a fraction of a percent of the payload, so no digests go before it. Never decides
-//! between two sides: which one is right is not known here.
+//! The map has each block's checksum and the sequence of the write that made it. The comparison
+//! samples replica A, then B once it has applied as much as A, then A again once it has applied as
+//! much as B. A block that did not change on A must be equal on both. This metadata is a fraction
+//! of a percent of the payload, so no digests are exchanged first. Never picks a side: it can't
+//! know which replica is right.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -27,37 +27,37 @@ use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Longest wait for an answer: the peer may have to apply what the asker has, read a MiB from a busy disk,
-/// and mend it.
+/// Longest wait for a reply: the peer may have to catch up with the caller, read a MiB from a busy
+/// disk, and repair it.
 const ANSWER_MAX: Duration = Duration::from_secs(20);
 
-/// How long a read for a peer gives way to hosts: somebody waits for it.
+/// How long a read for a peer yields to host I/O. Short, because the caller is waiting.
 const PATIENCE: Duration = Duration::from_millis(5);
 
-/// First block that no volume has.
+/// One past the last block of the largest possible volume.
 const BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
-/// Asks what a replica holds between two blocks.
+/// Asks for a replica's block versions in a range.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct StretchAskV1 {
     /// The first block.
     #[prost(uint64, tag = "1")]
     pub(crate) from: u64,
-    /// The first block behind; the answer may end before it.
+    /// The end of the range, exclusive. The reply may stop earlier.
     #[prost(uint64, tag = "2")]
     pub(crate) end: u64,
-    /// It has to have this write applied.
+    /// The sequence that the replica must have applied first.
     #[prost(uint64, tag = "3")]
     pub(crate) applied: u64,
-    /// It is to read all of that from its disk, and to mend what is damaged.
+    /// Whether the replica must also read the range from disk and repair any damage.
     #[prost(bool, tag = "4")]
     pub(crate) reads: bool,
 }
 
-/// What it holds, and what was read of it.
+/// A replica's block versions in a range, and the result of reading them.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct StretchV1 {
-    /// The first block behind what the answer is about.
+    /// The first block after the range that the reply covers.
     #[prost(uint64, tag = "1")]
     next: u64,
     /// The last write applied.
@@ -72,7 +72,7 @@ pub(crate) struct StretchV1 {
     /// Blocks and map pages that were damaged.
     #[prost(uint64, tag = "5")]
     pub(crate) damaged: u64,
-    /// Blocks of them that no other replica could give.
+    /// The damaged blocks that no other replica could supply.
     #[prost(uint64, repeated, tag = "6")]
     pub(crate) unrepaired: Vec<u64>,
 }
@@ -92,14 +92,14 @@ pub(crate) enum CantSay {
 }
 
 impl CantSay {
-    /// Whether the replica may be able to say it in a moment.
+    /// Whether the failure may be transient.
     pub(crate) fn may_pass(&self) -> bool {
         matches!(self, CantSay::Peer(PeerError::Refused(_)))
     }
 }
 
 impl<E: Env> Repair<E> {
-    /// Says what the replica here holds, once it has applied as much as the asker.
+    /// Returns the local replica's block versions, once it has applied as much as the caller.
     pub(crate) async fn answer_stretch(
         &self,
         group: &Group<E>,
@@ -160,7 +160,7 @@ pub(crate) async fn ask<E: Env>(
         repair.answer_stretch(&group.ok_or(PeerError::ReplicaNotHere)?, ask).await?
     } else {
         let peer = repair.links.peer(node).ok_or(PeerError::NotConnected)?;
-        // Programs that know levels know this call.
+        // Every version with feature levels supports this call.
         if !peer.known.has(Feature::RaisedLevel) {
             return Err(CantSay::OlderProgram);
         }
@@ -195,9 +195,9 @@ fn versions(stretch: &Stretch, range: &Range<u64>) -> BTreeMap<u64, Version> {
     blocks.filter(|(block, _)| range.contains(block)).collect()
 }
 
-/// Blocks of `range` that differ between a replica that was looked at twice and another that was
-/// looked at in between: `theirs` had applied what `before` had, and `after` has applied what `theirs`
-/// had.
+/// The blocks of `range` that differ between two replicas. `before` and `after` are samples of one,
+/// and `theirs` is a sample of the other taken in between. Each sample has applied at least as much
+/// as the previous one.
 fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<u64>) -> Vec<u64> {
     if before.written == theirs.written {
         return Vec::new();
@@ -207,7 +207,8 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     let differs = |block: &&u64| {
         let (mine, other) = (before.get(block), theirs.get(block));
         let is_late = |(_, sequence, _): &Version| Some(*sequence) > known;
-        // A hole does not say since when: there may have been something while the other was looked at.
+        // A hole has no sequence: the block may have been written and trimmed between the two
+        // samples.
         let may_be_later = mine.is_none() && other.is_some_and(is_late);
         mine != other && mine == after.get(block) && !may_be_later
     };
@@ -217,21 +218,21 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     blocks.iter().filter(differs).copied().collect()
 }
 
-/// What came of comparing a stretch with another replica.
+/// The result of comparing a stretch with another replica.
 #[derive(Debug, Default)]
 pub(crate) struct Compared {
     /// Blocks that differ.
     pub(crate) blocks: Vec<u64>,
-    /// Bytes that the other one read.
+    /// Bytes that the other replica read.
     pub(crate) bytes: u64,
     /// Damage that it found.
     pub(crate) damaged: u64,
-    /// Blocks that it could not mend.
+    /// Blocks that it could not repair.
     pub(crate) unrepaired: Vec<u64>,
 }
 
-/// Compares what `mine` held from block `from` on with another replica, which reads it on the way if
-/// asked to.
+/// Compares `before`, a sample of `mine` starting at block `from`, with another replica. With
+/// `reads`, that replica also reads the blocks from disk.
 pub(crate) async fn with<E: Env>(
     repair: &Repair<E>,
     group_id: GroupId,
@@ -259,15 +260,15 @@ pub(crate) async fn with<E: Env>(
     Ok(compared)
 }
 
-/// What one replica says of a block.
+/// One replica's version of a block.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Side {
     /// Where it is.
     pub node: NodeId,
     /// The replica.
     pub replica: ReplicaId,
-    /// The write that made the block, by its place in the volume's order, and its checksum; `None`: nothing
-    /// is written there. Or why it is not known.
+    /// The sequence of the write that made the block, and its checksum. `None` for a hole; `Err`
+    /// with the reason if the replica could not report it.
     pub holds: Result<Option<(Sequence, u32)>, String>,
 }
 
@@ -282,17 +283,17 @@ impl fmt::Display for Side {
     }
 }
 
-/// A block that differs between replicas at one position of the log: our own fault, or memory that is
-/// not to be trusted.
+/// A block that differs between replicas at the same log position. The cause is a bug in Ballast or
+/// faulty memory.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     /// The block.
     pub block: u64,
-    /// What every replica says.
+    /// Each replica's version of the block.
     pub sides: Vec<Side>,
 }
 
-/// Asks every replica for what it has of a block, and keeps that in the log.
+/// Collects every replica's version of a block, and logs them as an error.
 pub(crate) async fn evidence<E: Env>(
     repair: &Repair<E>,
     group_id: GroupId,
@@ -318,7 +319,7 @@ pub(crate) async fn evidence<E: Env>(
 mod tests {
     use super::*;
 
-    /// A replica that has applied so much, with (block, write, checksum).
+    /// A sample of a replica at sequence `applied`, with blocks as (block, write, checksum).
     fn stretch(applied: u64, blocks: &[(u64, u64, u32)]) -> Stretch {
         let written = blocks.iter().map(|&(start, sequence, crc)| Written {
             branch: BranchId(1),
@@ -330,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn only_what_stood_still_is_compared() {
+    fn only_blocks_unchanged_between_samples_are_compared() {
         let same = stretch(9, &[(1, 5, 50), (2, 6, 60)]);
         for (what, theirs, after, wanted) in [
             ("the same", stretch(9, &[(1, 5, 50), (2, 6, 60)]), &same, &[][..]),

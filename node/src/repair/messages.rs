@@ -1,4 +1,4 @@
-//! Pages of a difference as they travel between nodes. Fields are only ever added.
+//! The wire format of resync pages. Fields are only ever added.
 
 use ballast_block::{BranchId, Sequence};
 use ballast_raft_store::replica::{DiffChange, DiffPage, DiffRecord};
@@ -7,10 +7,10 @@ use prost::Message;
 
 use crate::peers::connection::PeerError;
 
-/// Asks for a page of a difference.
+/// Asks for one page of a resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResyncPageAskV1 {
-    /// The offer's name for the view.
+    /// The view's transfer id, from the offer.
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
     /// Changes with a greater sequence are wanted.
@@ -19,18 +19,18 @@ pub struct ResyncPageAskV1 {
     /// From this block on.
     #[prost(uint64, tag = "3")]
     pub from_block: u64,
-    /// Only what was trimmed is wanted; an older sender gives everything.
+    /// Asks only for trimmed ranges. An older version ignores this and sends everything.
     #[prost(bool, tag = "4")]
     pub holes: bool,
 }
 
-/// A page of a difference; the blocks travel as the frame's payload, in order.
+/// One page of a resync; the blocks travel as the frame's payload, in order.
 #[derive(Clone, PartialEq, Message)]
 pub struct ResyncPageV1 {
     /// The changes.
     #[prost(message, repeated, tag = "1")]
     pub records: Vec<ChangeV1>,
-    /// Where to go on.
+    /// The block at which the next page starts.
     #[prost(uint64, optional, tag = "2")]
     pub next: Option<u64>,
 }

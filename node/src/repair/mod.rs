@@ -1,6 +1,7 @@
-//! Finds damage on this shard and repairs it from peers; brings replicas up that are behind the log.
+//! Finds damage on this shard and repairs it from peers. Resyncs replicas that are too far behind
+//! to catch up from the log.
 //!
-//! Owns the transfers under way and what scrubbing has found. Never changes the members of a group.
+//! Owns the running transfers and the scrub findings. Never changes the members of a group.
 
 mod compare;
 mod messages;
@@ -38,14 +39,14 @@ pub use self::scrub::ScrubNow;
 use self::scrub::Scrubs;
 pub use self::verify::Verified;
 
-/// Differences that a node had to do with since its start.
+/// A node's resync totals since it started.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resyncs {
     /// Bytes that its replicas pulled.
     pub received: u64,
     /// Bytes that peers pulled from it.
     pub sent: u64,
-    /// Differences that were installed here.
+    /// Resyncs installed here.
     pub installed: u64,
 }
 
@@ -58,19 +59,19 @@ pub(crate) struct Repair<E: Env> {
     transfers: Rc<Transfers<E>>,
     cluster: Rc<ClusterGroup<E>>,
     groups: Rc<Groups<E>>,
-    /// Views that peers pull from to mend their maps.
+    /// Views that peers pull from to repair their maps.
     views: Views<E>,
-    /// What arrived of differences that broke.
+    /// Interrupted resyncs, kept so that they can resume.
     broken: RefCell<BTreeMap<ReplicaId, Incoming<E>>>,
-    /// What reading all of the pool has found.
+    /// The scrub findings.
     scrubs: Scrubs,
-    /// Differences that peers pull from here now.
+    /// The resyncs that peers are pulling from here.
     rebuilds: Rebuilds,
-    /// Bytes that differences brought to replicas here.
+    /// Resync bytes that local replicas received.
     resync_received: Cell<u64>,
-    /// Bytes of differences that peers pulled from here.
+    /// Resync bytes that peers pulled from here.
     resync_sent: Cell<u64>,
-    /// Differences installed here.
+    /// Resyncs installed here.
     resyncs: Cell<u64>,
 }
 
@@ -114,8 +115,7 @@ impl<E: Env> Repair<E> {
         }
     }
 
-    /// Puts a peer's copy in the place of each of these blocks, which are damaged here. Answers whether
-    /// every one was to be had.
+    /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.
     async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
             let Some(payload) = self.groups.fetch_block(replica.group_id(), block).await else {

@@ -1,7 +1,8 @@
-//! How far the differences have come that peers pull from this shard. For people only.
+//! Estimates the progress of the resyncs that peers pull from this shard. For display only.
 //!
-//! The map bounds a difference by whole ranges, of which few blocks may have changed. So the bound of what
-//! is left is scaled by how the payload so far compares with its bound. For a full copy the two are equal.
+//! The map gives only an upper bound for a resync's size: it counts whole ranges, in which few
+//! blocks may have changed. So the remaining bound is scaled by the ratio of payload to bound so
+//! far. For a full copy that ratio is 1.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use super::Repair;
 use super::messages::ResyncPageAskV1;
 use crate::groups::RebuildV1;
 
-/// One difference under way. Sizes are bytes.
+/// One running resync. Sizes are in bytes.
 struct Progress {
     group_id: GroupId,
     to: ReplicaId,
@@ -24,8 +25,8 @@ struct Progress {
     pass: Pass,
 }
 
-/// The pages that were asked for since one sequence. A difference that goes on after a break has several:
-/// what changed meanwhile in the part that is done, then the rest.
+/// The pages requested with one `since` sequence. A resumed resync has several passes: new changes
+/// in the finished part, then the rest.
 #[derive(Default)]
 struct Pass {
     since: Option<Sequence>,
@@ -43,13 +44,13 @@ impl Progress {
             replica: self.to.0,
             done_bytes: self.sent,
             left_bytes: (bound_left as f64 * share) as u64,
-            // Over a second at least: the first page alone says nothing about the rate.
+            // Average over at least a second: the first page alone gives no useful rate.
             bytes_per_second: self.sent * 1000 / milliseconds.max(1000),
         }
     }
 }
 
-/// By the numbers of their transfers.
+/// The running resyncs, by transfer id.
 #[derive(Default)]
 pub(crate) struct Rebuilds(RefCell<BTreeMap<u64, Progress>>);
 
@@ -58,7 +59,7 @@ pub(crate) struct Given {
     pub(crate) to: ReplicaId,
     pub(crate) ask: ResyncPageAskV1,
     pub(crate) bytes: u64,
-    /// Where the next one begins; none behind the last.
+    /// Where the next page starts; `None` after the last.
     pub(crate) next: Option<u64>,
 }
 
@@ -86,7 +87,7 @@ pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
 }
 
 impl<E: Env> Repair<E> {
-    /// The replicas of a family that pull from here now.
+    /// The progress of each replica of a volume that is resyncing from here.
     pub(crate) fn rebuilds_of(&self, group_id: GroupId) -> Vec<RebuildV1> {
         let all = self.rebuilds.0.borrow();
         let of_group = all.iter().filter(|(_, progress)| progress.group_id == group_id);

@@ -1,29 +1,29 @@
-//! How far a difference on its way has come, through breaks and newer views: plain bookkeeping for
-//! [`crate::resync`].
+//! Tracks a resync's progress across interruptions and newer views. Pure bookkeeping for
+//! `node/src/repair/resync.rs`.
 
 use std::collections::BTreeMap;
 
 use ballast_block::Sequence;
 use ballast_raft_store::replica::LostBlocks;
 
-/// How far what was put aside reaches: from each of these blocks to the next, every change up to the
-/// sequence is there.
+/// Maps the first block of each range to the sequence up to which all its changes have been
+/// received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Reach(BTreeMap<u64, Sequence>);
 
-/// What is asked for next.
+/// The range to request next.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
     /// The first block.
     pub(crate) from: u64,
-    /// The first block behind it; none: to the end of the volume.
+    /// The end of the range, exclusive; `None`: the end of the volume.
     pub(crate) end: Option<u64>,
-    /// What is there reaches so far.
+    /// The range already has all changes up to this sequence.
     pub(crate) since: Sequence,
 }
 
 impl Reach {
-    /// Nothing since then, and nothing at all of what is lost.
+    /// Starts with all blocks at `since`, except the `lost` ones, which need a full copy.
     pub(crate) fn new(since: Sequence, lost: Option<LostBlocks>) -> Self {
         let mut reach = BTreeMap::from([(0, since)]);
         if let Some(LostBlocks { start, end }) = lost {
@@ -42,7 +42,7 @@ impl Reach {
         Some(Gap { from, end, since })
     }
 
-    /// What the gap lacked is there up to the block `next`; none: to the end of the volume.
+    /// Records that `gap` has reached `to`, up to block `next` (`None`: the end of the volume).
     pub(crate) fn filled(&mut self, gap: Gap, next: Option<u64>, to: Sequence) {
         assert!(gap.since < to, "a resync only goes forward: {gap:?} to {to}");
         self.0.insert(gap.from, to);
@@ -63,13 +63,13 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_resync_goes_on_with_what_changed_meanwhile_and_the_rest() {
+    fn an_interrupted_resync_pulls_new_changes_and_then_the_rest() {
         let mut reach = Reach::new(Sequence(5), None);
         let all = Gap { from: 0, end: None, since: Sequence(5) };
         assert_eq!(reach.gap(Sequence(9)), Some(all));
         reach.filled(all, Some(100), Sequence(9));
         assert_eq!(reach, sequences([(0, 9), (100, 5)]));
-        // It broke; the next view is newer.
+        // The resync was interrupted, and the next view is newer.
         let again = Gap { from: 0, end: Some(100), since: Sequence(9) };
         assert_eq!(reach.gap(Sequence(12)), Some(again));
         reach.filled(again, Some(40), Sequence(12));
@@ -88,10 +88,10 @@ mod tests {
 
     const BLOCKS: u64 = 12;
 
-    /// Against a list of how far each block is: nothing is asked for since later than it is, and at
-    /// the end all of it is there.
+    /// Checks against a per-block model: no request skips a change, and every block is complete at
+    /// the end.
     #[test]
-    fn no_block_lacks_a_change_however_often_it_breaks() {
+    fn no_block_misses_a_change_however_often_a_resync_is_interrupted() {
         let mut state = 7_u64;
         let mut below = |end: u64| {
             state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);

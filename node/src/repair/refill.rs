@@ -1,8 +1,8 @@
-//! Brings back what a damaged page of a replica's map had: from a view that a peer lends.
+//! Restores the blocks of a damaged map page from a view that a peer lends.
 //!
-//! Any replica of the group may lend one, for what is applied is committed; it only has to have
-//! applied all that the asker had. So nobody needs to lead, and replicas that have lost different
-//! pages help each other. Meanwhile the log goes on here (`ballast_raft_store::replica::ResyncBase`).
+//! Applied data is committed, so any replica that has applied as much as the caller can lend a
+//! view. No leader is needed, and replicas that have lost different pages can repair each other.
+//! The local replica keeps following the log meanwhile (`ballast_raft_store::replica::ResyncBase`).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -26,23 +26,23 @@ use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Longest wait for a view: the peer may have to apply what the asker has applied.
+/// Longest wait for a view: the peer may first have to catch up with the caller.
 const VIEW_MAX: Duration = Duration::from_millis(2 * VIEW_WAIT_MS_MAX);
 
-/// Pause between sweeps of a replica that lacks nothing: what is left to free lies among log entries that are still
-/// kept, and a sweep reads a header for each batch in the pool.
+/// Pause between sweeps of a replica whose map is complete. The space still to be freed lies among
+/// retained log entries, and a sweep reads the header of every batch in the pool.
 const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
 
-/// Pause after a try that found no room: each costs as much as it pulled.
+/// Pause after an attempt that ran out of space. Each attempt costs all the data that it pulled.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
 
-/// The names of lent views begin here, those of offered ones at 1.
+/// The first id of lent views. The ids of offered views start at 1.
 const NAMES: u64 = 1 << 63;
 
 /// Asks for a view of a group's volume.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ViewAskV1 {
-    /// It has to have this entry applied.
+    /// The log index that the lender must have applied.
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
@@ -50,15 +50,15 @@ pub struct ViewAskV1 {
 /// A view that is lent.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ViewV1 {
-    /// Its name, for the pages to come: [`ResyncPageAskV1::transfer`].
+    /// The view's id, for use as [`ResyncPageAskV1::transfer`].
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
-    /// The family's sequence that it shows.
+    /// The volume's sequence in this view.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
 }
 
-/// Views that peers pull from, one for each that asks.
+/// The views lent to peers, one per requesting replica.
 pub(crate) struct Views<E: Env> {
     lent: RefCell<BTreeMap<ReplicaId, Lent<E>>>,
     next: Cell<u64>,
@@ -92,7 +92,8 @@ impl<E: Env> Views<E> {
         Some(view.pin.clone())
     }
 
-    /// Takes back views that nobody pulls from, or that fill the pool: they hold what was overwritten since.
+    /// Drops views that are idle or fill the pool: a view pins the data overwritten since it was
+    /// taken.
     pub(crate) fn evict(&self, now: Instant) {
         let kept = Duration::from_secs(VIEW_KEPT_SECONDS);
         self.lent
@@ -102,7 +103,7 @@ impl<E: Env> Views<E> {
 }
 
 impl<E: Env> Repair<E> {
-    /// Lends a view of what is applied here, as soon as that is as much as the asker had.
+    /// Lends a view of the local replica, once it has applied as much as the caller.
     pub(crate) async fn lend_view(
         &self,
         group: &Group<E>,
@@ -130,10 +131,10 @@ impl<E: Env> Repair<E> {
     }
 }
 
-/// What runs for replicas that have lost part of their map.
+/// The refill tasks of replicas that have lost part of their map.
 pub(crate) struct Refills {
     running: BTreeMap<ReplicaId, (Rc<Cell<bool>>, OwnedTask)>,
-    /// When replicas that lack nothing were swept last.
+    /// When each replica with a complete map was last swept.
     swept: BTreeMap<ReplicaId, Instant>,
 }
 
@@ -142,7 +143,7 @@ impl Refills {
         Self { running: BTreeMap::new(), swept: BTreeMap::new() }
     }
 
-    /// Sees to it that one runs for this replica.
+    /// Starts a task that refills or sweeps this replica, unless one is running.
     pub(crate) fn keep<E: Env>(&mut self, repair: &Rc<Repair<E>>, group: &Group<E>) {
         self.running.retain(|_, (runs, _)| runs.get());
         let id = group.replica().id();
@@ -165,7 +166,7 @@ impl Refills {
                 None => Ok(()),
             };
             let is_full = matches!(refilled, Err(ResyncError::Full(_)));
-            // What the lost part had is in the way, or of no use any more.
+            // Free the lost part's old blocks if their space is needed or the refill is complete.
             let swept = match is_full || replica.lost().is_none() {
                 true => replica.sweep().await.unwrap_or(0),
                 false => 0,
@@ -182,10 +183,10 @@ impl Refills {
     }
 }
 
-/// Goes round the peers, each of which may have what the one before had not.
+/// Pulls from each peer in turn, as one may have blocks that another lacks.
 async fn refill<E: Env>(repair: &Repair<E>, group: &Group<E>) -> Result<(), ResyncError> {
     let replica = group.replica();
-    // It would go on with what the map had when it broke.
+    // An interrupted resync must not resume: it relies on the map as it was then.
     repair.broken.borrow_mut().remove(&replica.id());
     let resync = replica.resync(ResyncBase::Lost).await?;
     let index = replica.applied().map_or(0, |id| id.index);
@@ -213,7 +214,7 @@ enum Stopped {
     Here(ResyncError),
 }
 
-/// Takes what is lost from one peer, block by block upwards.
+/// Pulls the lost range from one peer, in block order.
 async fn fill<E: Env>(
     repair: &Repair<E>,
     group: &Group<E>,
@@ -243,15 +244,15 @@ async fn fill<E: Env>(
             return Err(Stopped::Peer(refused("its view goes back")));
         }
         if !resync.found(next) {
-            // Another try has to bring that, too.
+            // More of the map was lost meanwhile. A later attempt must fetch that too.
             return Ok(());
         }
     }
     Ok(())
 }
 
-/// Waits a moment for what the view has to be applied here: until then blocks are of different moments,
-/// and none can be read. Answers whether it is.
+/// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,
+/// a replica refilled from that view mixes different points in time and can't be read.
 pub(crate) async fn reach<E: Env>(
     repair: &Repair<E>,
     group: &Group<E>,

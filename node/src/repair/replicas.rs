@@ -1,11 +1,11 @@
-//! Mends what recovery or a read found damaged on this node's pool, from the peers.
+//! Repairs, from peers, the damage that recovery or a read found on this node's pool.
 //!
-//! Retained log entries whose payload is damaged get it back by log id (hazard 20). Where nobody has
-//! it any more, a leader gives its log up to there, and who lacks it gets the difference; if it is
-//! not applied either, the leader steps aside. A suspect replica asks its leader to hand over,
-//! because only a leader of a newer term may bring it up (hazard F6). Blocks whose damage keeps the
-//! cleaner from freeing their segments are had from a peer. What can't be mended yet is tried again in
-//! the next round.
+//! The damaged payload of a retained log entry is fetched by log id (hazard 20). If no peer has it,
+//! a leader purges its log up to that entry, and members that lack it get a resync; if the entry is
+//! not applied yet, the leader resigns instead. A suspect replica asks its leader to hand over,
+//! because it may catch up only under a newer term (hazard F6). Damaged blocks that keep the
+//! cleaner from freeing a segment are fetched from a peer. Failed repairs are retried in the next
+//! round.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -25,7 +25,7 @@ use crate::groups::{MoveLeaderV1, Moved, Told};
 const ROUND: Duration = Duration::from_secs(2);
 const FETCH_MAX: Duration = Duration::from_secs(5);
 
-/// Blocks that a peer gives back in about the time that a handover takes.
+/// How many blocks a refill fetches in about the time of a leadership transfer.
 const SOON_BLOCKS: u64 = 4096;
 
 /// Entries fetched in one round of one replica: bounds what a badly damaged log asks of its peers.
@@ -50,7 +50,8 @@ impl<E: Env> Repair<E> {
         }
     }
 
-    /// Repairs what the cleaner could not move, and what a crash tore. It may have to wait for room, so nothing else waits for it.
+    /// Repairs blocks that the cleaner could not move or that a crash tore. Runs as its own task,
+    /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
         loop {
             let env = &self.env;
@@ -58,7 +59,7 @@ impl<E: Env> Repair<E> {
                 for block in replica.take_unmoved() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }
-                // Without a leader the peers are away, or have not applied it yet.
+                // Without a leader, the peers are unreachable or have not applied those writes yet.
                 if self
                     .groups
                     .group(replica.group_id())
@@ -72,7 +73,8 @@ impl<E: Env> Repair<E> {
     }
 }
 
-/// `held_up` has what could not be mended in the last round, by replica, of entries not applied.
+/// Repairs a replica's damaged log entries. `held_up` has, per replica, the first unapplied entry
+/// that the last round could not repair.
 async fn repair_entries<E: Env>(
     repair: &Rc<Repair<E>>,
     group: &Group<E>,
@@ -92,7 +94,7 @@ async fn repair_entries<E: Env>(
                 continue;
             }
             Err(Unfetched { are_all_heard, .. }) => {
-                // It does not hinder a follower: that may wait for those who are not heard.
+                // The damage does not block a follower, so it can wait for unreachable members.
                 if are_all_heard || group.leading_term().is_some() {
                     applied = Some(id);
                 }
@@ -118,10 +120,10 @@ async fn repair_entries<E: Env>(
     }
 }
 
-/// Gives up the log up to a damaged entry that is applied and that no peer has in its own log any
-/// more, or none that is heard. A leader can't send it, nor anything behind it to a member of which
-/// it does not know that it has it: that member could never acknowledge again. It gets the
-/// difference, whose blocks are had from any replica's map.
+/// Purges the log up to a damaged, applied entry that no reachable peer still has in its log. A
+/// leader can't send that entry, nor any later one to a member not known to have it, so that member
+/// could never acknowledge again. After the purge the member gets a resync, whose blocks any
+/// replica's map can supply.
 async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
     let replica = group.replica();
     let is_covered = replica.checkpointed().is_some_and(|(covered, _)| covered >= id);
@@ -138,14 +140,15 @@ async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
     }
 }
 
-/// If the others can elect a leader, gives up the lead because of a damaged entry that is not applied here and that nobody has in his
-/// log, or nobody who is heard: it can't be sent, so nothing behind it is ever committed. It was
-/// never acknowledged, or those who applied it can lead without this replica.
+/// Resigns over a damaged, unapplied entry that no reachable peer has in its log, provided that the
+/// others can elect a leader. The entry can't be sent, so nothing after it could commit. Either it
+/// was never acknowledged, or the members that applied it can lead without this replica.
 async fn step_aside<E: Env>(group: &Group<E>, id: LogId, others_can_elect: bool) {
     let Some(term) = group.leading_term() else { return };
     let replica = group.replica().id();
     if !others_can_elect {
-        // A member that comes back may have the entry, and a leader can't take its resignation back.
+        // A member that comes back may have the entry, and a leader can't take its resignation
+        // back.
         return tracing::error!(%replica, term, %id,
             "leads with a log entry that is damaged and not applied: waits for the other replicas");
     }
@@ -156,10 +159,11 @@ async fn step_aside<E: Env>(group: &Group<E>, id: LogId, others_can_elect: bool)
     }
 }
 
-/// No member has an entry, of those that are heard.
+/// No member that replied has the entry.
 struct Unfetched {
     are_all_heard: bool,
-    /// Those that are heard are a majority without this replica, whose longer log votes for none of them.
+    /// The members that replied form a majority without this replica, which would not vote for them
+    /// because its log is longer.
     others_can_elect: bool,
 }
 
@@ -188,13 +192,13 @@ async fn fetch<E: Env>(
     Err(Unfetched { are_all_heard, others_can_elect })
 }
 
-/// Whether no leader can bring this replica up any more.
+/// Whether this replica may have lost its vote, which no leader can restore.
 fn vote_lost<E: Env>(group: &Group<E>) -> bool {
     matches!(group.replica().health(), Health::Suspect { vote_lost: true, .. })
 }
 
-/// Has what the replica's map has lost brought back, and the room of what it knew freed. Where that is much and this replica leads, one that
-/// can read it leads meanwhile.
+/// Refills the lost part of the replica's map, and frees the space that it referenced. If the part
+/// is large and this replica leads, hands over to a member that can read it.
 async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut Refills) {
     let lost = group.replica().lost();
     if lost.is_some() || group.replica().has_leaked() {
@@ -214,8 +218,9 @@ async fn ask_for_newer_term<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>) {
     let Health::Suspect { term, end, .. } = replica.health() else { return };
     let is_brought_up = || group.followed_term().is_some_and(|followed| followed > term);
     if is_brought_up() {
-        // Its leader may be lost before that is done. Until it knows its end it would vote for nobody, and a
-        // leader that is asked to lead tells it.
+        // The leader may fail before this replica has caught up, and the replica refuses all votes
+        // until it knows its log end. Asking the leader to hand over to itself makes it send that
+        // end.
         if let Some(leader) = group.leader_node().filter(|_| end.is_none()) {
             ask_to_hand_over(repair, group, leader, leader).await;
         }
@@ -235,7 +240,7 @@ async fn ask_for_newer_term<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>) {
     }
 }
 
-/// Answers whether it led and does so.
+/// Asks `to` to hand over to `heir`. Returns whether `to` was the leader and agreed.
 async fn ask_to_hand_over<E: Env>(
     repair: &Repair<E>,
     group: &Group<E>,

@@ -1,9 +1,10 @@
-//! Brings a replica that is behind the leader's log up by difference (hazards F8, F9).
+//! Delta resync of a replica that is too far behind to catch up from the leader's log (hazards F8,
+//! F9).
 //!
-//! The receiver pulls: pages of what changed since its own sequence, from the view that the leader
-//! pinned. They are put aside, then one record switches them in. Only what changed travels; what has
-//! arrived when a connection breaks is kept for a while, and the next difference goes on from it.
-//! Where the pool has no room for that, changes replace what is there as they come
+//! The receiver pulls pages of the changes since its own sequence, from a view that the leader has
+//! pinned. It stages them, then installs them all with one record. If the connection breaks, it
+//! keeps the staged pages for a while, and the next resync resumes from them. If the pool has no
+//! space for staging, changes replace the old data as they arrive
 //! (docs/decisions/0004-resync-in-place.md).
 
 use std::cell::Cell;
@@ -33,28 +34,30 @@ use crate::peers::raft_codec;
 use crate::peers::transfers::OfferV1;
 use crate::peers::wire::{Frame, Kind};
 
-/// Payload of one page of a difference, in bytes: a frame holds it with its description.
+/// Payload of one resync page, in bytes. It must fit one frame together with its records.
 pub const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
 
-/// Rounds of repair of one page: damage may strike again, or a block be overwritten meanwhile, whose
-/// older version nobody else has; the next view does not show it any more.
+/// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
+/// overwritten, so that no peer has the old version; the next view no longer includes it.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-/// Pause before a difference that found no room is tried again.
+/// Pause before retrying a resync that ran out of space.
 const FULL_PAUSE: Duration = Duration::from_secs(5);
 
-/// How long what arrived of a broken difference is kept: longer than a connection takes to come back
-/// and a leader to be elected. It takes room on the pool.
+/// How long the data of an interrupted resync may occupy the pool. Longer than a reconnect plus an
+/// election.
 const KEPT_MAX: Duration = Duration::from_secs(60);
 
-/// The refusal of a page whose view was dropped. Part of the wire: the receiver goes by these words.
+/// The refusal of a page whose view was dropped. Part of the wire format: the receiver matches on
+/// this text.
 const VIEW_DROPPED: &str = "transfer is over";
 
 impl<E: Env> Repair<E> {
-    /// Takes an offered state: pulls what differs, installs it. Answers this replica's vote after it.
+    /// Accepts an offered snapshot: pulls the changes and installs them. Returns this replica's
+    /// resulting vote.
     pub(crate) async fn accept_offer(
         &self,
         group: Group<E>,
@@ -88,10 +91,11 @@ impl<E: Env> Repair<E> {
         Ok(installed.vote)
     }
 
-    /// Gives a page of a view that a peer pulls. What is damaged of it here is first mended from others.
+    /// Returns one page of a view to a peer, after repairing any damaged blocks in it from other
+    /// replicas.
     ///
-    /// A peer may go on to pull after this process has started anew, and given the number to another volume's view: so
-    /// it has to be one of the replica that is asked.
+    /// A peer may keep pulling after this process has restarted and reused the transfer id for
+    /// another volume. So the view must belong to the replica that the call addresses.
     pub(crate) async fn answer_page(
         &self,
         call: &Frame,
@@ -134,27 +138,27 @@ impl<E: Env> Repair<E> {
 }
 
 fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {
-    // What has begun in place goes on in place; what the map has lost is no use to anybody, nor is there
-    // anything to be kept from being mixed.
+    // A resync that began in place must continue in place. A replica that has lost part of its map
+    // has no consistent state to protect either.
     match replica.lost().is_some() || replica.is_partly_resynced() {
         true => ResyncBase::InPlace(sequence),
         false => ResyncBase::Applied,
     }
 }
 
-/// A difference on its way into a replica.
+/// A resync that a local replica is receiving.
 pub(crate) struct Incoming<E: Env> {
     resync: Resync<E>,
     base: ResyncBase,
-    /// What the replica had applied when it began.
+    /// The replica's last applied entry when the resync began.
     applied: Option<LogId>,
     reach: Reach,
-    /// In place, trims are pulled first, to make room: from this block on that is still to do. Once is enough,
-    /// as the pages with data have them, too.
+    /// The block from which trims remain to be pulled. An in-place resync pulls trims first, to
+    /// free space. One pass is enough, as the data pages include them too.
     holes_from: Option<u64>,
-    /// The view that was pulled last.
+    /// The sequence of the view that was pulled last.
     sequence: Sequence,
-    /// If nothing goes on with it until then, it is dropped.
+    /// When an interrupted resync is dropped, unless it has resumed.
     kept_until: Instant,
 }
 
@@ -172,7 +176,8 @@ impl<E: Env> Incoming<E> {
     }
 }
 
-/// Keeps what arrived of a difference that broke. In place only how far it came needs keeping.
+/// Keeps an interrupted resync so that it can resume. An in-place resync needs only its progress
+/// kept.
 fn keep<E: Env>(
     repair: &Repair<E>,
     replica: &Replica<E>,
@@ -184,11 +189,11 @@ fn keep<E: Env>(
     repair.broken.borrow_mut().insert(replica.id(), incoming);
 }
 
-/// The difference that broke, if the one to `to` can go on with it.
+/// Returns the replica's interrupted resync, if it can resume towards sequence `to`.
 fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Option<Incoming<E>> {
     let mut kept = repair.broken.borrow_mut().remove(&replica.id())?;
-    // A new leader may not have applied all that was put aside: it would be there before its time.
-    // And what the log brought meanwhile would be here twice.
+    // A new leader may not have applied all staged changes, which would then appear too early. And
+    // changes applied from the log meanwhile would be here twice.
     if kept.sequence.max(kept.resync.since()) > to || kept.applied != replica.applied() {
         return None;
     }
@@ -199,7 +204,7 @@ fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Opti
     Some(kept)
 }
 
-/// Lets go of what broken differences left behind and nobody goes on with.
+/// Drops interrupted resyncs that have expired, or whose staged data occupies a full pool.
 pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
     let now = repair.env.now();
     let full = repair.pool.space_report().full;
@@ -212,8 +217,8 @@ pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
     });
 }
 
-/// Tells that a difference can't be taken, and waits: the leader offers again at once, but room does
-/// not come that fast, and each try costs as much as it pulled.
+/// Logs that the replica can't accept a resync, and pauses. The leader would offer again at once,
+/// but space is not freed that fast, and each attempt costs all the data that it pulled.
 async fn not_taken<E: Env>(
     repair: &Repair<E>,
     replica: &Replica<E>,
@@ -229,13 +234,13 @@ async fn not_taken<E: Env>(
     refused(error)
 }
 
-/// Why a difference stopped before its end.
+/// Why a resync stopped early.
 enum Stopped {
-    /// The peer has none since then.
+    /// The peer can't supply the changes since the requested sequence.
     NoDelta(String),
     /// The peer does not answer.
     Peer(PeerError),
-    /// The replica does not take it.
+    /// The local replica can't store the changes.
     NotTaken(ResyncError),
 }
 
@@ -244,9 +249,9 @@ struct Pulling<'a, E: Env> {
     repair: &'a Repair<E>,
     source: Source<'a, E>,
     transfer: u64,
-    /// What the view goes to.
+    /// The view's sequence.
     sequence: Sequence,
-    /// Payload that came, in bytes.
+    /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
 }
 
@@ -275,7 +280,7 @@ impl<E: Env> Pulling<'_, E> {
                     first_base(replica, sequence)
                 }
                 (Stopped::NoDelta(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
-                    // What was trimmed so long ago is forgotten there.
+                    // The sender no longer tracks trims that old.
                     tracing::warn!(replica = %replica.id(), reason, "no difference: pulls everything");
                     ResyncBase::Empty
                 }
@@ -321,7 +326,7 @@ impl<E: Env> Pulling<'_, E> {
         while let Some(from) = incoming.holes_from {
             let gap = Gap { from, end: None, since: incoming.resync.since() };
             let mut page = self.page(gap, from == 0, true).await?;
-            // An older sender gives everything.
+            // An older version sends data too.
             page.records.retain(|record| record.change == DiffChange::Hole);
             incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
             incoming.holes_from = page.next;

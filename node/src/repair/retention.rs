@@ -20,7 +20,7 @@ impl<E: Env> Repair<E> {
             self.views.evict(env.now());
             let groups = self.groups.all();
             let wanted = self.pool.purge_wanted();
-            // Side by side: one that hangs keeps no other from giving up its log.
+            // Concurrently, so that a hung group does not keep the others from trimming their logs.
             futures_util::future::join_all(groups.iter().map(|one| one.trim_log(keep))).await;
             tokio::select! {
                 biased;

@@ -1,9 +1,10 @@
-//! Reads everything on this node's pool once in a set time, also where nobody else ever reads: on
-//! followers, and what hosts have forgotten.
+//! Reads this node's whole pool once per period, including data that is otherwise never read:
+//! followers' copies and cold blocks.
 //!
-//! What is damaged is had from peers at once, or by `mend.rs` and `refill.rs`; what was read is compared
-//! with another replica. Owns order and pace. Where it was is not kept: after a restart it begins with
-//! any replica, anywhere in it, so that nothing is left out for ever on a node that is restarted often.
+//! Damage is repaired from peers, at once or by `node/src/repair/replicas.rs` and
+//! `node/src/repair/refill.rs`. Each stretch read is compared with another replica. Owns order and
+//! pace. The position is not persisted: a pass starts at a random replica and block, so that a node
+//! that restarts often skips nothing for ever.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -23,17 +24,17 @@ use super::Repair;
 use super::compare::{self, CantSay};
 use crate::counter::add;
 
-/// After a start there is more urgent work.
+/// Delay before the first pass, as a starting node has more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
 
-/// How often places are looked at again at which something could not be mended.
+/// How often unrepaired and differing blocks are rechecked.
 const LOOK_AGAIN: Duration = Duration::from_secs(300);
 
-/// How long a replica is waited for whose map has lost something: it is being brought back.
+/// Pause before retrying a replica that has lost part of its map and is being refilled.
 const TRY_AGAIN: Duration = Duration::from_secs(30);
 const TRIES_MAX: u32 = 20;
 
-/// Places on the pool, by replica and block.
+/// A set of blocks, as (replica, block).
 type Places = RefCell<BTreeSet<(ReplicaId, u64)>>;
 
 /// What scrubbing has found so far.
@@ -43,29 +44,29 @@ pub(crate) struct Scrubs {
     pub(crate) damaged: Cell<u64>,
     /// Blocks that were compared with those of another replica.
     pub(crate) compared: Cell<u64>,
-    /// The last time that everything was read: when that ended, by both clocks, and what was damaged.
+    /// The last complete pass: its end by the monotonic and the wall clock, and its damage count.
     pub(crate) last: Cell<Option<(Instant, u64, u64)>>,
-    /// Blocks that are damaged here and that no peer could give.
+    /// Damaged blocks that no peer could supply.
     pub(crate) unrepaired: Places,
-    /// Blocks that another replica has otherwise.
+    /// Blocks that differ on another replica.
     differing: Places,
 }
 
-/// What is known of a pool by reading it.
+/// A pool's scrub status.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ScrubNow {
-    /// How long ago it was last read whole; `None`: not since the start.
+    /// Time since the last complete pass; `None` if there was none since the start.
     pub whole_ago: Option<Duration>,
     /// Blocks that were compared with those of another replica since the start.
     pub compared: u64,
-    /// Blocks that are damaged and that no peer could give.
+    /// Damaged blocks that no peer could supply.
     pub unrepaired: usize,
-    /// Blocks that another replica has otherwise.
+    /// Blocks that differ on another replica.
     pub differing: usize,
 }
 
 impl<E: Env> Repair<E> {
-    /// What is known of its pool by reading it.
+    /// The scrub status of this shard's pool.
     pub fn scrubbed(&self) -> ScrubNow {
         let scrubs = &self.scrubs;
         let whole_ago = scrubs.last.get().map(|(at, ..)| self.env.now().since(at));
@@ -76,7 +77,7 @@ impl<E: Env> Repair<E> {
 }
 
 impl Scrubs {
-    /// Blocks of a replica that another one has otherwise, and damaged ones that no peer could give.
+    /// A replica's counts of differing blocks and of unrepaired blocks.
     pub(crate) fn found(&self, replica: ReplicaId) -> (u64, u64) {
         let of = |places: &Places| {
             places.borrow().range((replica, 0)..=(replica, u64::MAX)).count() as u64
@@ -85,7 +86,7 @@ impl Scrubs {
     }
 }
 
-/// Takes `blocks` for all that there is between two blocks of a replica; answers those that are new.
+/// Replaces a replica's findings in `from..end` with `blocks`, and returns the new ones.
 fn renew(places: &Places, id: ReplicaId, (from, end): (u64, u64), blocks: &[u64]) -> Vec<u64> {
     let mut places = places.borrow_mut();
     let before: Vec<_> = places.range((id, from)..(id, end)).copied().collect();
@@ -95,7 +96,7 @@ fn renew(places: &Places, id: ReplicaId, (from, end): (u64, u64), blocks: &[u64]
     blocks.iter().copied().filter(|&block| !before.contains(&(id, block))).collect()
 }
 
-/// What reading a stretch came to.
+/// The result of reading a stretch.
 #[derive(Default)]
 pub(crate) struct Read {
     pub(crate) bytes: u64,
@@ -103,8 +104,8 @@ pub(crate) struct Read {
     pub(crate) unrepaired: Vec<u64>,
 }
 
-/// Reads what a replica here has between two blocks, or the first part of it, from the disk, and mends what
-/// is damaged.
+/// Reads a local replica's blocks in `from..end`, or a prefix of them, from disk, and repairs any
+/// damage.
 pub(crate) async fn read<E: Env>(
     repair: &Repair<E>,
     replica: &Replica<E>,
@@ -118,7 +119,7 @@ pub(crate) async fn read<E: Env>(
             unrepaired.push(damaged.block);
         }
     }
-    // What is reported as mended stays so through a crash.
+    // Checkpoint, so that a reported repair survives a crash.
     if unrepaired.len() < seen.damaged.len() {
         let problem = |error: CheckpointError| ReadError::Disk {
             replica: replica.id(),
@@ -133,7 +134,8 @@ pub(crate) async fn read<E: Env>(
     Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired }))
 }
 
-/// Reads such a stretch and compares it; answers the first block behind it, and the bytes read.
+/// Reads a stretch and compares it with a peer. Returns the first block after it, and the bytes
+/// read.
 async fn examine<E: Env>(
     repair: &Repair<E>,
     replica: &Replica<E>,
@@ -158,8 +160,8 @@ async fn examine<E: Env>(
     Ok((stretch.next, read.bytes))
 }
 
-/// Blocks that the next replica by id has otherwise, if there is one: so each is compared, whoever leads and
-/// wherever the others are in their own round.
+/// Returns the blocks that differ on the next replica by id, if there is one. This covers every
+/// replica, regardless of which one leads and how far the others' scrubs are.
 async fn compare_with_next<E: Env>(
     repair: &Repair<E>,
     replica: &Replica<E>,
@@ -168,7 +170,7 @@ async fn compare_with_next<E: Env>(
 ) -> Result<Option<Vec<u64>>, CantSay> {
     let group_id = replica.group_id();
     let mut members = compare::members(repair, group_id);
-    // One that was replaced, and the cluster group's, have no place among them.
+    // Replaced replicas and the cluster group's replica are not listed.
     let own = members.iter().position(|(_, id)| *id == replica.id());
     members.rotate_left(own.unwrap_or(0));
     let Some((mine, others)) = members.split_first().filter(|_| own.is_some()) else {
@@ -184,15 +186,15 @@ async fn compare_with_next<E: Env>(
     outcome
 }
 
-/// How fast it goes.
+/// The rate limit of a pass.
 struct Pace {
     bytes_per_second: u64,
-    /// When places were last looked at again.
+    /// When the findings were last rechecked.
     looked: Instant,
 }
 
 impl Pace {
-    /// For so many bytes in half of the time: the rest is for what hosts take, and for restarts.
+    /// A rate that reads `bytes` in half the period, leaving the rest for host I/O and restarts.
     fn new(bytes: u64, period: Duration, now: Instant) -> Self {
         let wanted = bytes / (period / 2).as_secs().max(1);
         let range = SCRUB_BYTES_PER_SECOND_MIN..=SCRUB_BYTES_PER_SECOND_MAX;
@@ -203,12 +205,12 @@ impl Pace {
         Duration::from_secs_f64(bytes as f64 / self.bytes_per_second as f64)
     }
 
-    /// How long one read gives way to hosts.
+    /// How long one read yields to host I/O.
     fn patience(&self) -> Duration {
         self.time_of(SCRUB_READ_BYTES as u64)
     }
 
-    /// Rests for what is left of the time that so many bytes have.
+    /// Sleeps for the rest of the time allotted to `bytes`.
     async fn rest<E: Env>(&self, env: &E, begun: Instant, bytes: u64) {
         let left = self.time_of(bytes).saturating_sub(env.now().since(begun));
         if !left.is_zero() {
@@ -218,7 +220,7 @@ impl Pace {
 }
 
 impl<E: Env> Repair<E> {
-    /// Reads all, then rests until it is time again.
+    /// Scrubs the pool once per `period`, and rechecks the findings in between.
     pub(crate) async fn run_scrub(self: Rc<Self>, period: Duration) {
         let env = &self.env;
         env.sleep(BEGIN_AFTER.min(period)).await;
@@ -237,7 +239,7 @@ impl<E: Env> Repair<E> {
 async fn pass<E: Env>(repair: &Repair<E>, period: Duration) {
     let env = &repair.env;
     let damaged = repair.scrubs.damaged.get();
-    // What only a start reads is not read, but written anew.
+    // Data that only start-up reads is rewritten instead of scrubbed.
     if let Err(error) = repair.pool.checkpoint().await {
         tracing::warn!(%error, "no checkpoint before a scrub");
     }
@@ -256,7 +258,7 @@ async fn pass<E: Env>(repair: &Repair<E>, period: Duration) {
     tracing::info!(pool = %repair.pool.id(), is_whole, damaged, "pool was scrubbed");
 }
 
-/// Answers whether all of it was read.
+/// Scrubs a replica's log. Returns whether all of it was read.
 async fn read_log<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &Pace) -> bool {
     let env = &repair.env;
     let mut at = Some(0);
@@ -279,7 +281,7 @@ async fn read_log<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &Pace) -> boo
     true
 }
 
-/// Goes round a volume from anywhere in it. Answers whether all of it was read.
+/// Scrubs a replica's blocks from a random start, wrapping around. Returns whether all were read.
 async fn read_blocks<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &mut Pace) -> bool {
     let env = &repair.env;
     let end = repair.pool.replica(id).map_or(0, |replica| replica.mapped_end());
@@ -314,7 +316,8 @@ async fn read_blocks<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &mut Pace)
     true
 }
 
-/// Looks again at what could not be mended, or differed: it may have been overwritten, or a peer be back.
+/// Rechecks unrepaired and differing blocks: a host may have overwritten them, or a peer may be
+/// back.
 async fn look_again<E: Env>(repair: &Repair<E>) {
     let scrubs = &repair.scrubs;
     let places: BTreeSet<_> = {

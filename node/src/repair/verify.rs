@@ -1,7 +1,7 @@
-//! Reading and comparing all replicas of a volume because an administrator asks.
+//! Reads and compares all replicas of a volume at an administrator's request.
 //!
-//! Done piece by piece, each asked for by itself: nothing is left here when who asks goes away, and any
-//! node of the volume's shard can go on. Every replica reads its own disk and mends what is damaged.
+//! The caller requests one piece at a time, so no state remains here if it goes away, and any node
+//! can continue on the volume's shard. Every replica reads its own disk and repairs any damage.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -15,31 +15,30 @@ use futures_util::future::join_all;
 use super::Repair;
 use super::compare::{self, Difference, Member, StretchAskV1};
 
-/// About how long a piece takes: who asks sees that it goes on.
+/// Target duration of a piece, so that the caller sees steady progress.
 const PIECE: Duration = Duration::from_secs(1);
 
-/// How often a replica is asked again that could not say at once, and after which pause: it may be behind
-/// for a moment.
+/// How many times to ask a replica that may be briefly behind, and the pause between attempts.
 const ASKS: u32 = 5;
 const PAUSE: Duration = Duration::from_millis(200);
 
-/// Differences that are looked into in one piece: if there are more, these tell enough.
+/// Most differing blocks examined in one piece. More would add no information.
 const DIFFERENCES_MAX: usize = 100;
 
-/// What came of a piece.
+/// The result of verifying one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// The block to go on from; `None` at the end of the volume.
+    /// The block at which the next piece starts; `None` at the end of the volume.
     pub next: Option<u64>,
     /// Bytes that were read, on all nodes together.
     pub bytes: u64,
     /// Blocks and map pages that were damaged, and on which node.
     pub damaged: BTreeMap<NodeId, u64>,
-    /// Blocks of them that no other replica could give.
+    /// The damaged blocks that no other replica could supply.
     pub unrepaired: BTreeSet<(NodeId, u64)>,
     /// Blocks that differ between replicas.
     pub differing: Vec<Difference>,
-    /// Replicas of which not all was read and compared, and why.
+    /// The replicas that were not fully read and compared, and why.
     pub left_out: BTreeMap<NodeId, String>,
 }
 
@@ -54,8 +53,8 @@ impl Verified {
 }
 
 impl<E: Env> Repair<E> {
-    /// Reads and compares a piece of a volume on all its nodes, from a block on. For a node of the volume's
-    /// shard.
+    /// Reads and compares a piece of a volume on all its nodes, starting at block `from`. Call it
+    /// on the volume's shard.
     ///
     /// # Errors
     /// Each replica's reason, when no replica can be read at all.
@@ -63,7 +62,7 @@ impl<E: Env> Repair<E> {
         let mut asks = 1;
         let (members, left_out) = loop {
             let found = level(self, volume.group_id).await;
-            // After an election nobody is known to be level for a moment.
+            // Just after an election, no member is known to be caught up.
             if found.1.is_empty() || asks == ASKS {
                 break found;
             }
@@ -89,8 +88,8 @@ impl<E: Env> Repair<E> {
     }
 }
 
-/// The replicas to compare, the nearest first: it says where there is something. Who is behind its leader
-/// would only show what was there once, and is left out.
+/// The replicas to compare, and those left out because they lag and would show only old data. The
+/// local replica comes first, as the first one determines which ranges hold data.
 async fn level<E: Env>(
     repair: &Repair<E>,
     group_id: GroupId,
@@ -115,8 +114,8 @@ async fn level<E: Env>(
     (members, left_out)
 }
 
-/// Reads and compares what lies in one page of the map; answers the first block behind it, if any
-/// replica could be read.
+/// Reads and compares the blocks of one map page. Returns the first block after them, or `None` if
+/// no replica could be read.
 async fn stretch<E: Env>(
     repair: &Repair<E>,
     group_id: GroupId,

@@ -1,6 +1,8 @@
-//! Space in the pools of this node and its peers: reports to the peers, and reservations for writes.
+//! Space in the pools of this node and its peers: reports to the peers, and reservations for
+//! writes.
 //!
-//! Step 3 of a write. The rules are in [`table`]; this file connects them with clock, pool and links.
+//! Step 3 of a write: `volume/src/write.rs` calls in through `node/src/groups/volume_groups.rs`.
+//! The rules follow in [`table`]; this file connects them with clock, pool and links.
 
 mod queue;
 mod table;
@@ -26,17 +28,17 @@ use self::queue::Waiter;
 pub(crate) use self::table::SpaceReportV1;
 use self::table::SpaceTable;
 
-/// How often a node tells its room.
+/// How often a node sends its space report.
 pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// How often while its credit is what writers may use in about one interval.
+/// The report interval while writers could use up the credit in about one normal interval.
 pub const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
 
-/// How often the queue is looked through while somebody waits: a word may have come, or the pace
-/// allows the next one.
+/// How often a waiting write rescans the queue: a report may have arrived, or pacing may admit the
+/// next write.
 const ASK_AGAIN: Duration = Duration::from_millis(10);
 
-/// Credit below which a node tells its room more often, in bytes: a fast disk's half second.
+/// Credit below which a node reports more often, in bytes: half a second of writes to a fast disk.
 const CREDIT_SHORT: u64 = 256 << 20;
 
 /// The space reservations of one shard.
@@ -76,8 +78,8 @@ impl<E: Env> Space<E> {
         &self.table
     }
 
-    /// Waits for room in turn: [`Reservation::Taken`], [`Reservation::Full`], or [`Reservation::Wait`] when the time of one
-    /// attempt is over.
+    /// Queues for space. Returns [`Reservation::Taken`], [`Reservation::Full`], or
+    /// [`Reservation::Wait`] if this attempt times out.
     pub(crate) async fn wait(
         self: &Rc<Self>,
         claim: SpaceClaim,
@@ -97,7 +99,7 @@ impl<E: Env> Space<E> {
             if self.env.now().since(start) >= Duration::from_millis(SPACE_ATTEMPT_MS_MAX) {
                 return Reservation::Wait;
             }
-            // A full pool has room again when its node says so.
+            // Only a new report can release a write that a full pool holds.
             let pause = if place.held.get() { TELL_INTERVAL } else { ASK_AGAIN };
             tokio::select! {
                 biased;
@@ -107,7 +109,7 @@ impl<E: Env> Space<E> {
         }
     }
 
-    /// Tells the peers what this node has room for, again and again, and people when its pool is full.
+    /// Periodically sends this node's space report to its peers, and logs when the pool is full.
     pub(crate) async fn run_reports(self: Rc<Self>) {
         let (mut was_full, mut held) = (false, false);
         loop {
@@ -132,7 +134,7 @@ impl<E: Env> Space<E> {
             for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
                 let frame = Frame::plain(Kind::Call, 0, Tag::SpaceReport.message(&report));
                 if let Ok(connection) = self.links.connection(founder.node, Lane::Control) {
-                    // The answer is of no interest: an unsent word is followed by the next.
+                    // Ignore failure and reply: the next report supersedes this one.
                     let _ = connection.send(frame);
                 }
             }
@@ -142,12 +144,12 @@ impl<E: Env> Space<E> {
     }
 }
 
-/// Notes what this node itself has room for, which is always of now.
+/// Refreshes this node's own entry in the table from its pool.
 fn note_own_space<E: Env>(space: &Space<E>) {
     space.table.note(space.config.node, space.pool.space_report().into(), space.env.now());
 }
 
-/// Keeps a waiter's place for a while when it goes.
+/// On drop, marks the waiter as absent. The queue keeps its position for a while.
 struct PlaceKept<E: Env> {
     space: Rc<Space<E>>,
     place: Rc<Waiter>,

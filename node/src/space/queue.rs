@@ -1,7 +1,8 @@
-//! Who waits for room, in order of arrival.
+//! The writes that wait for space, in order of arrival.
 //!
-//! Owns places and answers; what there is to give is the table's (`room.rs`). A write that large
-//! ones of other volumes, or small ones, came before gets its turn after them, and none starves.
+//! Owns their positions and results. `node/src/space/mod.rs` enqueues a write, and
+//! `node/src/space/table.rs` grants it space. Writes take turns regardless of size and volume, so
+//! none starves.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use tokio::sync::Notify;
 /// A write that waits.
 #[derive(Clone, Copy, Debug)]
 pub struct SpaceClaim {
-    /// Its volume's family.
+    /// The volume's group.
     pub group_id: GroupId,
     /// What it asks for.
     pub ask: SpaceRequest,
@@ -31,20 +32,20 @@ impl SpaceClaim {
     }
 }
 
-/// Somebody's place in the queue.
+/// A write's entry in the queue.
 pub(crate) struct Waiter {
     pub(crate) claim: SpaceClaim,
-    /// Where it needs room.
+    /// The nodes on which it needs space.
     pub(crate) nodes: Vec<NodeId>,
-    /// When it came first.
+    /// When it first entered the queue.
     pub(crate) since: Instant,
-    /// It waits for a full pool to have room, and so for no credit: it holds up nobody.
+    /// The write waits for a full pool and not for credit, so it blocks no other write.
     pub(crate) held: Cell<bool>,
     /// The answer, once there is one.
     pub(crate) answer: Cell<Option<Reservation>>,
-    /// Told when there is one.
+    /// Notified when `answer` is set.
     pub(crate) answered: Notify,
-    /// When it went away, to come again perhaps.
+    /// When its attempt ended. A retry may follow.
     left: Cell<Option<Instant>>,
 }
 
@@ -58,18 +59,18 @@ impl Waiter {
     }
 }
 
-/// All who wait.
+/// All waiting writes.
 #[derive(Default)]
 pub(crate) struct SpaceQueue {
     places: BTreeMap<u64, Rc<Waiter>>,
     by_key: BTreeMap<Key, u64>,
     next: u64,
-    /// Nodes that somebody waits for who came before whoever comes next.
+    /// The nodes that queued writes wait for. A new write to one of them must queue too.
     awaited: BTreeSet<NodeId>,
 }
 
 impl SpaceQueue {
-    /// Takes a place at the end, or the one that was kept.
+    /// Enqueues a write at the end, or at the position kept from its previous attempt.
     pub(crate) fn enter(
         &mut self,
         claim: SpaceClaim,
@@ -96,7 +97,7 @@ impl SpaceQueue {
         waiter
     }
 
-    /// Goes, and may come again.
+    /// Marks a waiter as absent, and keeps its position for a retry.
     pub(crate) fn leave(&mut self, waiter: &Rc<Waiter>, now: Instant) {
         waiter.left.set(Some(now));
         if self.places.is_empty() {
@@ -104,7 +105,7 @@ impl SpaceQueue {
         }
     }
 
-    /// Goes for good, unless the same write has come again meanwhile.
+    /// Removes a waiter, unless a retry of the same write has taken its position.
     pub(crate) fn remove(&mut self, waiter: &Rc<Waiter>) {
         let key = waiter.claim.key();
         let Some(place) = self.by_key.get(&key).copied() else { return };
@@ -114,7 +115,7 @@ impl SpaceQueue {
         }
     }
 
-    /// Gives up the places of those who did not come again.
+    /// Drops the positions of writes that were not retried in time.
     pub(crate) fn forget_absent(&mut self, now: Instant) {
         let kept = Duration::from_millis(SPACE_PLACE_MS);
         let is_kept = |left: Instant| now.since(left) <= kept;
@@ -123,7 +124,7 @@ impl SpaceQueue {
         self.by_key.retain(|_, place| places.contains_key(place));
     }
 
-    /// Those who wait now, in order of arrival.
+    /// The writes that are waiting now, in order of arrival.
     pub(crate) fn present(&self) -> impl Iterator<Item = &Rc<Waiter>> {
         self.places.values().filter(|waiter| waiter.left.get().is_none())
     }
@@ -132,7 +133,7 @@ impl SpaceQueue {
         self.awaited = nodes;
     }
 
-    /// Whether somebody waits for room on `node`.
+    /// Whether a queued write waits for space on `node`.
     pub(crate) fn is_awaited(&self, node: NodeId) -> bool {
         self.awaited.contains(&node)
     }

@@ -1,18 +1,19 @@
-//! Room in the pools of this node and its peers (hazard F11).
+//! Reserves space in the pools of this node and its peers (hazard F11). A write comes here from
+//! `node/src/space/mod.rs`, and continues in `volume/src/write.rs`.
 //!
-//! Every node tells its peers what leaders may count on, a few times a second. A leader takes room in
-//! the pool of every node of the volume that is heard before it proposes a write: what was admitted
-//! is never refused. As a pool's credit runs out its writers are slowed down to what its keeper
-//! frees; at none they wait in turn (`room_queue.rs`).
+//! Every node reports its credit to its peers a few times a second. Before a leader proposes a
+//! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
+//! write is never refused. As a pool's credit runs low, writers are slowed to the rate at which its
+//! keeper frees space. At zero they queue (`node/src/space/queue.rs`).
 //!
-//! The rest of a pool that is nearly full belongs to all of its volumes: none takes more of it than it leaves.
-//! So one that fills the pool is held first, and the small writes of its neighbours go on.
+//! All volumes share the rest of a nearly full pool: none may take more than it leaves. So the
+//! volume that is filling the pool is held first, while its neighbours' small writes continue.
 //!
-//! A pool is full when what lives fills it. Then writes that add blocks are held, until something is trimmed
-//! or deleted, or for as long as a write may wait; those that overwrite go on. They can't stand still:
-//! what lives does not grow by them, so the keeper always finds segments that are partly dead
-//! (docs/disk-format.md, "Space"), and it moves what lives in those to segments that no write may take.
-//! Trims need no room from here, and have segments of their own as well.
+//! A pool is full when live data fills it. Writes that add blocks are then held until a trim or a
+//! deletion frees space, or until they time out. Overwrites continue and can't stall: they add no
+//! live data, so the keeper always finds partly dead segments (docs/disk-format.md, "Space"), and
+//! it moves their live data to segments that no write may use. Trims reserve no space here, and
+//! also have segments of their own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -28,33 +29,35 @@ use prost::Message;
 
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
 
-/// A word older than this is no word: the node lags or is gone.
+/// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
 
-/// Least time between two looks through the queue.
+/// Minimum time between two scans of the queue.
 const SERVE_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Room as last heard.
+/// A node's last space report, and the reservations against it.
 struct NodeSpace {
     report: SpaceReportV1,
     at: Instant,
-    /// Bytes taken since.
+    /// Bytes reserved since the report.
     taken: u64,
-    /// When the next write may go, were it to keep to the pace exactly.
+    /// When the next write is due under exact pacing.
     next: Instant,
-    /// When a write last got room.
+    /// When a write last reserved space.
     last: Instant,
-    /// That it is full for longer than writes wait was logged.
+    /// Whether a refusal has been logged since the pool became full.
     refuses: bool,
 }
 
-/// What volumes took of the rest of pools that are nearly full, in bytes, and in which term: what they took
-/// and gave back while they were led elsewhere is not known here, so with each term they begin anew.
+/// For each volume, a term and the bytes that it took from nearly full pools in that term. The
+/// count restarts with each term, because this node does not know what the volume took or freed
+/// under other leaders.
 #[derive(Default)]
 struct Shares(BTreeMap<GroupId, (u64, u64)>);
 
 impl Shares {
-    /// Whether a write that adds blocks may have its part of what the word of a pool leaves.
+    /// Whether a write that adds blocks keeps its volume within its share of the pool's remaining
+    /// space.
     fn allow(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
         report.rest.is_none_or(|rest| self.taken(claim) + claim.ask.adds <= rest)
     }
@@ -80,19 +83,19 @@ impl Shares {
     }
 }
 
-/// The rooms of all nodes.
+/// The space reports of all nodes, and the reservations against them.
 pub struct SpaceTable {
     heard: RefCell<BTreeMap<NodeId, NodeSpace>>,
     shares: RefCell<Shares>,
     pub(super) queue: RefCell<SpaceQueue>,
-    /// When the queue was looked through last.
+    /// When the queue was last scanned.
     served: Cell<Instant>,
     /// How long a write that adds blocks waits for a full pool.
     patience: Duration,
 }
 
 impl NodeSpace {
-    /// Whether the word still says something.
+    /// Whether the report is recent enough to use.
     fn counts(&self, now: Instant) -> bool {
         now.since(self.at) <= FRESH_MAX
     }
@@ -102,13 +105,14 @@ impl NodeSpace {
         self.report.credit.saturating_sub(self.taken)
     }
 
-    /// Whether a write of `bytes` may not go now.
+    /// Whether a write of `bytes` must wait, for credit or for pacing.
     fn is_short(&self, bytes: u64, now: Instant) -> bool {
         self.left() < bytes || self.next.since(now) > Duration::from_millis(SPACE_AHEAD_MS)
     }
 
     fn take(&mut self, bytes: u64, now: Instant) {
-        // All that is left takes ROOM_SPREAD_MS: the less it is, the slower it goes.
+        // Spread the remaining credit over `SPACE_SPREAD_MS`, so that writes slow down as it
+        // shrinks.
         let spread = Duration::from_millis(SPACE_SPREAD_MS).as_nanos();
         let nanos = u128::from(bytes) * spread / u128::from(self.left().max(1));
         let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
@@ -125,7 +129,7 @@ impl SpaceTable {
         Self { heard, shares, queue, served, patience }
     }
 
-    /// Notes what a node said.
+    /// Records a node's space report.
     pub fn note(&self, node: NodeId, report: SpaceReportV1, now: Instant) {
         let mut heard = self.heard.borrow_mut();
         let old = heard.get(&node);
@@ -134,7 +138,8 @@ impl SpaceTable {
         heard.insert(node, NodeSpace { report, at: now, taken: 0, next, last, refuses });
     }
 
-    /// A node's link is down: writes need not wait for its next word. It says one as soon as it is back.
+    /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
+    /// reports again as soon as it is back.
     pub fn forget(&self, node: NodeId) {
         self.heard.borrow_mut().remove(&node);
     }
@@ -144,14 +149,14 @@ impl SpaceTable {
         self.queue.borrow().present().filter(|waiter| waiter.held.get()).count()
     }
 
-    /// For how long the oldest write of a volume has been waiting for room.
+    /// How long the oldest write of a volume has been waiting for space.
     pub fn waits(&self, group_id: GroupId, now: Instant) -> Duration {
         let queue = self.queue.borrow();
         let own = queue.present().filter(|waiter| waiter.claim.group_id == group_id);
         own.map(|waiter| now.since(waiter.since)).max().unwrap_or_default()
     }
 
-    /// Whether one of these nodes that is heard has little left.
+    /// Whether any of these nodes has recently reported a full or nearly full pool.
     pub fn is_scarce(&self, nodes: &[NodeId], now: Instant) -> bool {
         let heard = self.heard.borrow();
         let mut counted =
@@ -159,13 +164,13 @@ impl SpaceTable {
         counted.any(|one| one.report.full || one.report.rest.is_some())
     }
 
-    /// A volume made so much of what it has dead.
+    /// Credits a volume's share with `bytes` of live data that it has freed.
     pub fn give_back(&self, group_id: GroupId, bytes: u64) {
         self.shares.borrow_mut().give_back(group_id, bytes);
     }
 
-    /// Takes room for a write on each of these nodes that is heard, or on none; never before somebody
-    /// who waits for room on one of them.
+    /// Reserves space for a write on all of these nodes that have a recent report, or on none.
+    /// Never overtakes a write that is queued for one of them.
     pub fn take(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
         let mut heard = self.heard.borrow_mut();
         let mut shares = self.shares.borrow_mut();
@@ -185,15 +190,15 @@ impl SpaceTable {
         reservation
     }
 
-    /// [`Self::serve`], unless somebody else has just called it: each of many who wait does.
+    /// Calls [`Self::serve`] unless it has just run, since every waiter calls this.
     pub(super) fn serve_if_due(&self, now: Instant) {
         if now.since(self.served.get()) >= SERVE_INTERVAL {
             self.serve(now);
         }
     }
 
-    /// Gives room to those who wait, in the order in which they came. Who waits for one node does
-    /// not hold up writes to others.
+    /// Grants space to the waiting writes in order of arrival. A write that waits for one node does
+    /// not block writes to other nodes.
     fn serve(&self, now: Instant) {
         self.served.set(now);
         let mut heard = self.heard.borrow_mut();
@@ -212,8 +217,8 @@ impl SpaceTable {
     }
 }
 
-/// The answer to a waiter whose turn comes after that of those who wait for the nodes `awaited`;
-/// nothing when it has to go on waiting.
+/// Decides on one waiter; `None` if it must keep waiting. `awaited` has the nodes that earlier
+/// waiters are waiting for.
 fn answer(
     (heard, shares, awaited): (
         &mut BTreeMap<NodeId, NodeSpace>,
@@ -239,7 +244,7 @@ fn answer(
     }
     waiter.held.set(!full.is_empty());
     if !full.is_empty() {
-        // It waits for no credit, so those that overwrite go before it.
+        // This write is not waiting for credit, so overwrites may overtake it.
         let waited = now.since(waiter.since);
         if waited < patience {
             return None;
@@ -247,7 +252,7 @@ fn answer(
         full.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.group_id), waited));
         return Some(Reservation::Full);
     }
-    // What has waited for nothing but a larger one in front of it goes after all.
+    // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
     if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
         take_on(heard, shares, &waiter.nodes, waiter.claim, now);
         return Some(Reservation::Taken);
@@ -281,7 +286,8 @@ fn take_on(
     claim: SpaceClaim,
     now: Instant,
 ) {
-    // Before anything is taken: a node is listed twice while it has a replica and its successor.
+    // Check before reserving anything: a node is listed twice while it has a replica and its
+    // successor.
     for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
         assert!(claim.ask.bytes <= one.left(), "{claim:?} exceeds the credit of {}", one.left());
     }
@@ -295,19 +301,20 @@ fn take_on(
     shares.take(claim, is_scarce);
 }
 
-/// What a pool has room for.
+/// A pool's space report.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct SpaceReportV1 {
-    /// Something may be written: not full, and some credit.
+    /// The pool is writable: it is not full and has credit.
     #[prost(bool, tag = "1")]
     pub flag: bool,
     /// Bytes that may be appended at once.
     #[prost(uint64, tag = "2")]
     pub credit: u64,
-    /// What lives fills the pool.
+    /// Live data fills the pool.
     #[prost(bool, tag = "3")]
     pub full: bool,
-    /// Bytes that may still live, when they are few and several volumes need them. Older programs don't say.
+    /// Bytes left for live data, if they are few and several volumes share them. Older versions
+    /// omit it.
     #[prost(uint64, optional, tag = "4")]
     pub rest: Option<u64>,
 }
@@ -397,7 +404,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_node_that_is_heard_takes_only_what_overwrites() {
+    fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
         let both = [NodeId(1), NodeId(2)];
         assert_eq!(table.take(&both, ask(1, MIB), NOW), Reservation::Taken);
@@ -410,14 +417,14 @@ mod tests {
     }
 
     #[test]
-    fn what_adds_blocks_is_held_goes_on_by_itself_and_is_refused_in_the_end() {
+    fn a_write_that_adds_blocks_is_held_until_space_is_freed_or_it_times_out() {
         let table = table();
         let at = |seconds| NOW.after(Duration::from_secs(seconds));
         table.note(NodeId(1), report(100 * MIB, true), NOW);
         let held = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        // Who overwrites does not wait behind it.
+        // An overwrite does not queue behind the held write.
         let overwrites = overwrite(2, MIB);
         assert_eq!(table.take(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
         table.note(NodeId(1), report(100 * MIB, true), at(59));
@@ -433,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn without_credit_writes_wait_for_the_next_word() {
+    fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
         table.note(NodeId(1), report(MIB / 2, false), NOW);
         assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
@@ -443,9 +450,9 @@ mod tests {
         assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
     }
 
-    /// With a credit that nobody renews, writers get slower and slower, and never all of it.
+    /// If the credit is not renewed, writers keep slowing down and never use all of it.
     #[test]
-    fn the_less_is_left_the_slower_it_goes() {
+    fn writes_slow_down_as_credit_runs_out() {
         let table = table();
         table.note(NodeId(1), report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
@@ -462,7 +469,8 @@ mod tests {
                 break;
             }
         }
-        // 1 - 1/e of it in the first second, as much of the rest in the next one.
+        // Writers use 1 - 1/e of the credit in the first second, and the same share of the rest in
+        // the next.
         assert!((38..44).contains(&marks[0]) && (53..58).contains(&marks[1]), "{marks:?}");
     }
 
@@ -479,7 +487,7 @@ mod tests {
         table.note(NodeId(1), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
-        // Neither a newcomer nor one that came later goes before it.
+        // Neither a new write nor one queued later overtakes the large write.
         assert_eq!(table.take(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
@@ -498,7 +506,7 @@ mod tests {
     }
 
     #[test]
-    fn what_fits_goes_before_what_waits_in_vain() {
+    fn a_write_that_fits_eventually_overtakes_one_that_does_not() {
         let table = table();
         table.note(NodeId(1), report(MIB / 2, false), NOW);
         let large = enter(&table, 1, MIB, &[1]);
@@ -515,7 +523,7 @@ mod tests {
     }
 
     #[test]
-    fn who_asks_again_has_kept_his_place_for_a_while() {
+    fn a_retried_write_keeps_its_queue_position_for_a_while() {
         let table = table();
         table.note(NodeId(1), report(0, false), NOW);
         let first = enter(&table, 1, MIB, &[1]);
@@ -526,7 +534,7 @@ mod tests {
         table.note(NodeId(1), report(MIB, false), soon);
         table.serve(soon);
         assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
-        // Who does not come back holds up nobody.
+        // A write that is not retried blocks no other.
         let third = enter(&table, 3, MIB, &[1]);
         table.queue.borrow_mut().leave(&third, soon);
         let later = soon.after(Duration::from_secs(2));

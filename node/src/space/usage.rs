@@ -1,4 +1,4 @@
-//! Keeps the count of each replica's used space near the present, in a small share of the shard's time.
+//! Keeps each replica's count of used space current, using a small share of the shard's time.
 
 use std::collections::VecDeque;
 use std::rc::Rc;
@@ -9,10 +9,11 @@ use ballast_env::Env;
 
 use super::Space;
 
-/// How often the replicas are asked whether they have something to count.
+/// How often the replicas are checked for a pending recount.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// A real pause, not a yield: only then are sockets and the disk looked at before the next step.
+/// A real sleep, not a yield: only a sleep lets the runtime poll sockets and disk before the next
+/// step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
 impl<E: Env> Space<E> {

@@ -1,6 +1,7 @@
 //! Cuts a host's command into operations that each fit one log entry, and joins their replies.
 //!
-//! Comes after the NBD session; each operation goes on in [`VolumeClient::run_at_leader`].
+//! Reads and writes come from `node/src/hosts/nbd_target.rs`. Each operation continues in
+//! [`VolumeClient::run_at_leader`] (`node/src/hosts/client.rs`).
 
 use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::geometry::BLOCK_SIZE_U64;
@@ -49,7 +50,7 @@ impl<E: Env> VolumeClient<E> {
         }
     }
 
-    /// What all nodes understand, whichever leads.
+    /// The cluster's feature level, which every possible leader supports.
     fn level(&self) -> Level {
         self.hosts.cluster.state().level()
     }
@@ -88,8 +89,8 @@ impl<E: Env> VolumeClient<E> {
     }
 
     async fn run_all(&self, operations: Vec<Operation>) -> Result<IoReply, IoError> {
-        // All are awaited, also after an error: dropping one half-way would release its range lock
-        // while its entry may still be on its way.
+        // Await every operation, even after an error: dropping one would release its range lock
+        // while its entry may still be in flight.
         let all =
             join_all(operations.into_iter().map(|operation| self.run_at_leader(operation))).await;
         all.into_iter().collect::<Result<Vec<_>, _>>()?;
@@ -97,7 +98,7 @@ impl<E: Env> VolumeClient<E> {
     }
 
     async fn status(&self, range: ByteRange) -> Result<IoReply, IoError> {
-        // Who asks for more gets the beginning, and asks for the rest.
+        // A larger request gets the first part, and the client asks again for the rest.
         let range = ByteRange { length: range.length.min(STATUS_BYTES_MAX), ..range };
         let blocks = range.covering_blocks();
         let reply = self.run_at_leader(Operation::Status(blocks)).await?;
