@@ -27,8 +27,8 @@ impl fmt::Display for PageAddress {
     }
 }
 
-/// Largest page, in bytes; pages are written back to back, not padded to blocks. Most are below
-/// 16 KiB; only the directory entry of a MiB with millions of versions gets near.
+/// Largest page, in bytes, before the pool pads it to whole blocks. Most pages are below 16 KiB;
+/// only the directory entry of a MiB with millions of versions gets near the limit.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
 /// A page could not be read or queued. Holds the lower layer's message.
