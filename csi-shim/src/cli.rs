@@ -40,9 +40,9 @@ pub struct Cli {
     /// How volumes become block devices.
     #[arg(long, value_enum, default_value_t = Nbd::Auto)]
     pub nbd: Nbd,
-    /// Connections per volume that the kernel's NBD client has: 1 to 16, at most one per processor; 1
-    /// unless said, 4 before Linux 5.10. With more than one, a server that takes 10 s for a request is
-    /// taken for dead.
+    /// Connections per volume that the kernel's NBD client has: 1 to 16, at most one per processor;
+    /// 1 unless said, 4 before Linux 5.10. With more than one, a server that takes 10 s for a
+    /// request is taken for dead.
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=16))]
     pub nbd_connections: Option<u16>,
     /// NBD addresses to try before those that the controller gives: HOST:PORT, separated by commas.
@@ -118,7 +118,7 @@ fn parse_endpoint(text: &str) -> Result<PathBuf, String> {
     }
 }
 
-/// The kubelet makes labels of segments, and does not register a driver with one that can't be a label.
+/// The kubelet turns segments into labels, and rejects a driver whose segment is not a valid label.
 fn parse_segment(text: &str) -> Result<(String, String), String> {
     let rule = format!(
         "up to {TOPOLOGY_VALUE_BYTES_MAX} letters, digits, '-', '_' and '.', with a letter or \
@@ -140,7 +140,7 @@ fn parse_segment(text: &str) -> Result<(String, String), String> {
     }
 }
 
-/// A word that is no level would be taken for the name of a target, and nothing else be logged.
+/// Rejects unknown levels: `EnvFilter` would take one for a target name and log nothing else.
 fn parse_level(text: &str) -> Result<String, String> {
     let known = |word: &str| {
         let level = word.rsplit('=').next().unwrap_or(word).trim();
@@ -154,10 +154,10 @@ fn parse_level(text: &str) -> Result<String, String> {
     }
 }
 
-/// An NBD address on a command line.
+/// Parses an NBD address from a command line.
 ///
 /// # Errors
-/// What to type instead.
+/// A hint at the expected form.
 pub fn parse_address(text: &str) -> Result<Address, String> {
     Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
 }

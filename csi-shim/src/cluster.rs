@@ -1,8 +1,8 @@
-//! Questions to the cluster, within the deadline of the call that asks them.
+//! Requests to the cluster, bounded by the deadline of the CSI call that makes them.
 //!
-//! Any daemon will do: the client asks the next when one does not answer. When none can (an
-//! election, a restart) the round is repeated until the deadline is near: the orchestrator would
-//! only call again, later.
+//! Any daemon will do: the client tries the next when one does not answer. If none can answer (an
+//! election, a restart), it retries them all until the deadline is near, since the orchestrator
+//! would only call again later.
 
 use std::future::Future;
 use std::time::Duration;
@@ -17,16 +17,16 @@ use crate::names;
 /// For callers that set no deadline: longer than any sidecar's own by default.
 const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Kept of the deadline, so that the caller hears our answer and not only that time ran out.
+/// Reserved from the deadline, so that the caller gets our reply and not just a timeout.
 const MARGIN: Duration = Duration::from_millis(300);
 
-/// Between two rounds: about how long an election takes.
+/// Pause before retrying the daemons: about as long as an election.
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Between two looks at a volume that is being created.
+/// Polling interval for a volume that is being created or grown.
 const LOOK: Duration = Duration::from_millis(100);
 
-/// How much later than another daemon one may hear what was decided.
+/// How far one daemon's view may lag behind another's.
 const LAG: Duration = Duration::from_secs(2);
 
 /// The daemons of a cluster.
@@ -35,7 +35,7 @@ pub struct Cluster {
     client: Client,
 }
 
-/// The daemons, for one call.
+/// A cluster client bound to one call's deadline.
 #[derive(Clone)]
 pub struct Asking {
     client: Client,
@@ -51,7 +51,7 @@ impl Cluster {
         Ok(Cluster { client: Client::new(urls)? })
     }
 
-    /// To be asked on behalf of this call.
+    /// A client bound to this request's deadline.
     pub fn asked_by<T>(&self, request: &Request<T>) -> Asking {
         let asking = self.within(timeout_of(request).unwrap_or(DEFAULT_DEADLINE));
         // For the nodes' logs: `CreateVolumeRequest` and the like.
@@ -59,7 +59,7 @@ impl Cluster {
         Asking { client: asking.client.with_reason(call), ..asking }
     }
 
-    /// To be asked for so long.
+    /// A client whose deadline is just short of `time` from now.
     pub fn within(&self, time: Duration) -> Asking {
         let time = time.checked_sub(MARGIN).unwrap_or(time / 2);
         Asking { client: self.client.clone(), deadline: Instant::now() + time }
@@ -67,7 +67,7 @@ impl Cluster {
 }
 
 impl Asking {
-    /// The same daemons for so long from now, whatever is left of the call's time.
+    /// The same client with a deadline `time` from now, regardless of the call's own.
     pub fn anew(&self, time: Duration) -> Asking {
         Asking { client: self.client.clone(), deadline: Instant::now() + time }
     }
@@ -93,7 +93,7 @@ impl Asking {
         }
     }
 
-    /// Lets others come to rest before something is looked at again, if there is time for that.
+    /// Pauses before a retry so that concurrent changes can settle. Returns false if time is short.
     pub async fn pause(&self) -> bool {
         let is_time = self.deadline.saturating_duration_since(Instant::now()) > 2 * PAUSE;
         if is_time {
@@ -105,7 +105,7 @@ impl Asking {
     /// A volume by its id, with its replicas.
     ///
     /// # Errors
-    /// NOT_FOUND also for what is being deleted, and for names: an id is what CreateVolume gave.
+    /// NOT_FOUND, also for a volume being deleted and for a name: only ids from CreateVolume match.
     pub async fn volume(&self, id: &str) -> Result<(api::Volume, Vec<api::Replica>), Refusal> {
         if !names::is_volume_id(id) {
             return Err(Refusal::VolumeUnknown(id.to_owned()));
@@ -114,7 +114,7 @@ impl Asking {
         found.ok_or_else(|| Refusal::VolumeUnknown(id.to_owned()))
     }
 
-    /// As [`Asking::volume`], with all that was decided before: for who decides by it.
+    /// Like [`Asking::volume`], but sees every earlier commit. For callers that act on the result.
     ///
     /// # Errors
     /// As [`Asking::volume`].
@@ -126,8 +126,8 @@ impl Asking {
         self.get(id, true).await?.ok_or_else(unknown)
     }
 
-    /// A volume that is to have grown so far. A daemon that has not heard of it is given time: to an
-    /// orchestrator "too small" is final.
+    /// Fetches a volume that should have grown to `required` bytes. Gives a lagging daemon time to
+    /// catch up, because an orchestrator treats "too small" as final.
     ///
     /// # Errors
     /// As [`Asking::volume`].
@@ -186,7 +186,7 @@ impl Asking {
         Ok(volume)
     }
 
-    /// What a volume waits for that is being created, for people.
+    /// A human-readable reason why a volume is still being created.
     async fn missing(&self, volume: &api::Volume) -> String {
         let list = |client: Client| async move { client.list_nodes(Default::default()).await };
         let (nodes, replicas) = match (self.ask(list).await, self.volume(&volume.id).await) {

@@ -1,7 +1,7 @@
-//! What ControllerPublishVolume tells the node that stages.
+//! The publish context, which ControllerPublishVolume passes to the staging node.
 //!
-//! Kept by the orchestrator as strings for as long as the volume is published, and read by other
-//! versions of this driver: keys are added, never changed.
+//! The orchestrator stores it as strings while the volume is published, and other versions of this
+//! driver read it: keys may be added, never changed.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,18 +21,18 @@ const ADDRESSES: &str = "nbdAddresses";
 pub struct PublishContext {
     /// The volume's name.
     pub volume: String,
-    /// The lease's fencing number.
+    /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
     /// The lease's mode.
     pub mode: LeaseMode,
-    /// Whether the lease lets its holder write.
+    /// Whether the lease forbids writes.
     pub read_only: bool,
-    /// Where it is served, the best first. May be empty: then the node must know.
+    /// NBD addresses, best first. If empty, the node must have its own configured.
     pub addresses: Vec<Address>,
 }
 
 impl PublishContext {
-    /// As the wire has it.
+    /// Encodes the context for the wire.
     pub fn to_map(&self) -> BTreeMap<String, String> {
         let addresses: Vec<String> = self.addresses.iter().map(Address::to_string).collect();
         let pairs = [
@@ -45,10 +45,10 @@ impl PublishContext {
         pairs.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
     }
 
-    /// From what the orchestrator gives back.
+    /// Parses the map that the orchestrator passes back.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT for what is missing or can't be read.
+    /// INVALID_ARGUMENT for a missing or malformed value.
     pub fn parse(map: &BTreeMap<String, String>) -> Result<PublishContext, Refusal> {
         let text = |key: &'static str| {
             map.get(key).map(String::as_str).ok_or_else(|| {
@@ -72,7 +72,7 @@ impl PublishContext {
         })
     }
 
-    /// The name of the NBD export: only under this lease does it open.
+    /// The name of the NBD export, which opens only under this lease.
     pub fn export(&self) -> String {
         export_name(&self.volume, self.read_only, self.epoch)
     }
@@ -84,16 +84,16 @@ pub fn export_name(volume: &str, read_only: bool, epoch: u64) -> String {
     format!("{volume}@{access}lease={epoch}")
 }
 
-/// Reads a list of addresses, separated by commas.
+/// Parses a comma-separated list of addresses.
 ///
 /// # Errors
-/// The first that is none.
+/// The first entry that is not an address.
 pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
     let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
     words.map(|word| Address::parse(word).map_err(|()| word.to_owned())).collect()
 }
 
-/// A host and a port, as TCP is connected to.
+/// A host and TCP port to connect to.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address(String);
 

@@ -1,7 +1,7 @@
 //! Why a call is refused, and the one place that gives each reason its gRPC code.
 //!
-//! The codes are those that the CSI specification names for the situation. What the cluster itself
-//! refuses passes through with its own code and words.
+//! The codes follow the CSI specification. The cluster's own errors pass through with their code
+//! and message.
 
 use std::path::PathBuf;
 
@@ -22,9 +22,9 @@ pub enum Refusal {
     FieldTooLong {
         /// Its name.
         field: &'static str,
-        /// What it has.
+        /// Its length.
         bytes: usize,
-        /// What it may have.
+        /// The maximum length.
         max: usize,
     },
     /// A StorageClass parameter that this driver does not have.
@@ -43,27 +43,27 @@ pub enum Refusal {
     /// VolumeAttributesClass is not supported.
     #[error("parameter {0:?} can't be changed: this driver has no mutable parameters")]
     ParameterMutable(String),
-    /// A way of using a volume that there is not.
+    /// An unsupported volume capability.
     #[error("{0}")]
     CapabilityUnsupported(String),
     /// The publish context is not one that the controller gave.
     #[error("publish_context is not valid: {0}")]
     ContextInvalid(String),
-    /// A page of no possible length.
+    /// A negative page length.
     #[error("max_entries can't be {0}: use 0 for all")]
     EntriesInvalid(i32),
-    /// A path that is not absolute, or leads upwards.
+    /// A path that is relative or contains `..`.
     #[error("{field} can't be {path:?}: use an absolute path")]
     PathInvalid {
-        /// Which.
+        /// The field's name.
         field: &'static str,
         /// Its value.
         path: String,
     },
-    /// What is no mount option.
+    /// A mount flag that is not a mount option.
     #[error("mount flag {0:?} is not valid: give options only, such as noatime")]
     FlagInvalid(String),
-    /// Nobody said where volumes are served.
+    /// Neither the publish context nor the command line gives an NBD address.
     #[error(
         "no NBD address is known: the cluster's nodes tell none, so give this node --nbd-address"
     )]
@@ -71,7 +71,7 @@ pub enum Refusal {
     /// The volume is staged in another way.
     #[error("volume {0:?} is staged on this node in another way: unstage it first")]
     StagedDiffers(String),
-    /// A publish context that was overtaken.
+    /// The publish context has been superseded by a newer lease.
     #[error("volume {volume:?} was staged under a newer lease than {epoch}: publish it again")]
     LeaseOld {
         /// The volume.
@@ -82,7 +82,7 @@ pub enum Refusal {
     /// Stage comes before publish.
     #[error("volume {0:?} is not staged on this node: stage it first")]
     NotStaged(String),
-    /// What is in memory of it is not all written, or somebody uses it.
+    /// The device is still writing back, or is in use.
     #[error(
         "volume {volume:?} is still held by the kernel of this node as {devices}: what was written \
          to it is on its way to its servers, or it is mounted elsewhere on this node; try again"
@@ -90,7 +90,7 @@ pub enum Refusal {
     DeviceHeld {
         /// The volume.
         volume: String,
-        /// Where.
+        /// The devices that are held.
         devices: String,
     },
     /// Unpublish comes before unstage.
@@ -98,26 +98,26 @@ pub enum Refusal {
     PublishedStill {
         /// The volume.
         volume: String,
-        /// Where.
+        /// The target path.
         target: PathBuf,
     },
-    /// The same target in another way.
+    /// The volume is already published at this target with different settings.
     #[error("volume {volume:?} is published at {target:?} in another way: unpublish it first")]
     PublishedDiffers {
         /// The volume.
         volume: String,
-        /// Where.
+        /// The target path.
         target: PathBuf,
     },
-    /// RWOP.
+    /// A ReadWriteOncePod volume is already published at another target.
     #[error("volume {volume:?} has a single publisher, and is published at {target:?}")]
     PublishedOnce {
         /// The volume.
         volume: String,
-        /// Where.
+        /// The existing target path.
         target: PathBuf,
     },
-    /// After an I/O error, and a pod still has it.
+    /// The file system shut down after an I/O error, and a pod still uses it.
     #[error(
         "the file system of volume {volume:?} has shut itself down on this node after an error, and a pod has \
          it at {target:?}: when that pod is deleted, the volume is checked and mounted anew"
@@ -125,7 +125,7 @@ pub enum Refusal {
     FileSystemDead {
         /// The volume.
         volume: String,
-        /// Where.
+        /// The pod's target path.
         target: PathBuf,
     },
     /// A device that can be written can't be published for reading only.
@@ -133,7 +133,7 @@ pub enum Refusal {
         "volume {0:?} is a raw device that this node may write: for reading only it must be          published so by the controller"
     )]
     DeviceWritable(String),
-    /// Not where the caller says.
+    /// The volume is not at the path that the caller gave.
     #[error("volume {volume:?} is not at {path:?}")]
     NotAt {
         /// The volume.
@@ -141,7 +141,7 @@ pub enum Refusal {
         /// Where it was looked for.
         path: PathBuf,
     },
-    /// never-format-data.
+    /// The content can't be mounted and must not be formatted over (never-format-data).
     #[error("volume {volume:?} can't be mounted: {problem}")]
     ContentUnusable {
         /// The volume.
@@ -160,17 +160,17 @@ pub enum Refusal {
         /// How the check ended.
         said: String,
     },
-    /// A tool failed, or hangs, while the volume's writes find no room.
+    /// A tool failed or hung while the volume's pools were out of space.
     #[error("volume {volume:?} lacks room: {pools}. Make room first, it may be why: {seen}")]
     SpaceLacks {
         /// The volume.
         volume: String,
-        /// The cluster's words.
+        /// The cluster's description of the pools.
         pools: String,
-        /// What the host saw. Its code holds: what is left to undo is the same.
+        /// The host's error. Its code is kept, because the same cleanup is needed.
         seen: Box<Refusal>,
     },
-    /// The host did not do it.
+    /// An operation on the host failed.
     #[error(transparent)]
     Host(Box<HostError>),
     /// A bug of ours.
@@ -188,7 +188,7 @@ pub enum Refusal {
     /// A size range without a possible size.
     #[error("{0}")]
     CapacityOutOfRange(String),
-    /// It exists, and is different.
+    /// A volume of this name exists with different properties.
     #[error("volume {name:?} exists and is different: {difference}; use another name")]
     VolumeDiffers {
         /// Its name.
@@ -205,7 +205,7 @@ pub enum Refusal {
          storage use volumes with --hosts any"
     )]
     HostUnknown(String),
-    /// A name that the specification allows, and no host can have.
+    /// A node id that the specification allows but that is too long for a host name.
     #[error("there is no node {host:?}: give the --node-id of one, which has at most {max} bytes")]
     HostImpossible {
         /// What was given.
@@ -213,7 +213,7 @@ pub enum Refusal {
         /// The longest name.
         max: usize,
     },
-    /// It is being made.
+    /// The volume is still being created.
     #[error("volume {name:?} is still being created: {waits_for}")]
     VolumeNotReady {
         /// Its name.
@@ -227,12 +227,12 @@ pub enum Refusal {
     /// Another call for the same volume runs.
     #[error("another call for volume {0:?} is running: try again when it has ended")]
     CallRunning(String),
-    /// The host was granted a lease while this call was to see to it that it has none.
+    /// The host was granted a lease while this call was unpublishing it.
     #[error(
         "the leases of volume {0:?} changed while this call ran: call again if it is still wanted"
     )]
     LeasesChanged(String),
-    /// The cluster's answer lacks what it must have.
+    /// The cluster's reply lacks a required field.
     #[error(
         "the cluster's answer has no {0}: ballast-csi and ballastd do not fit; use one version"
     )]
@@ -243,8 +243,8 @@ pub enum Refusal {
 }
 
 impl Refusal {
-    /// Whether the orchestrator takes this for the end of the matter, and never asks for the undoing of what was
-    /// done so far: so does the kubelet with all codes but these.
+    /// Whether the orchestrator treats this error as final and never asks to undo partial work. The
+    /// kubelet does so for all codes except those below.
     pub fn is_final(&self) -> bool {
         let passing = [
             Code::Cancelled,
@@ -324,7 +324,7 @@ impl From<Refusal> for Status {
     }
 }
 
-/// The longest id or name that the specification allows, in bytes, but for a host's.
+/// The specification's limit on ids and names other than node ids, in bytes.
 const FIELD_BYTES_MAX: usize = 128;
 
 /// A required name of a host.

@@ -59,9 +59,8 @@ impl Identity for IdentityService {
         Ok(Response::new(GetPluginCapabilitiesResponse { capabilities }))
     }
 
-    /// Ready whenever the process answers: a cluster that can't be asked now is no reason to
-    /// restart the driver, and whoever needs the cluster is told so by the call that needs it. The
-    /// first probe after the start only makes the connections.
+    /// Always reports ready: an unreachable cluster is no reason to restart the driver, and calls
+    /// that need the cluster report that themselves. The first probe only opens the connections.
     async fn probe(&self, _: Request<ProbeRequest>) -> Result<Response<ProbeResponse>, Status> {
         let health = self.cluster.within(PROBE_TIME);
         let answer =

@@ -1,10 +1,10 @@
 //! `ballast-csi`: the CSI driver (Container Storage Interface 1.12).
 //!
-//! Translates, checks and retries: a volume's state is the cluster's, asked over the
-//! administration interface; what a host has attached and mounted is the kernel's, with a small
-//! record beside it. Never on the write path: once a volume is staged, its I/O goes from the kernel
-//! (or, in development, from the link process of `link`) to a node's NBD target. `docs/csi.md` is
-//! the page for users.
+//! The driver translates, validates and retries. The cluster holds volume state, reached through
+//! the administration interface; the kernel holds what is attached and mounted, supplemented by a
+//! small record on the host. The driver is never on the write path: once a volume is staged, its
+//! I/O goes from the kernel (or, in development, from the process in `link`) to a node's NBD
+//! target. `docs/csi.md` is the page for users.
 
 pub mod attach;
 pub mod cli;
@@ -36,5 +36,5 @@ pub mod v1 {
 /// The driver's name: volumes and nodes in Kubernetes carry it, so it never changes.
 pub const DRIVER_NAME: &str = "csi.ballast.storage";
 
-/// The topology key whose value is a host's name, in what every node says of itself.
+/// The topology key under which every node reports its host name.
 pub const NODE_TOPOLOGY_KEY: &str = "topology.csi.ballast.storage/node";

@@ -28,7 +28,7 @@ pub enum Access {
     Block,
     /// A file system.
     Mount {
-        /// As asked for; empty = not said.
+        /// The requested type; empty if unspecified.
         fs_type: String,
         /// Options for mount(8).
         flags: Vec<String>,
@@ -97,7 +97,7 @@ fn mounted(mount: &MountVolume) -> Result<Access, Refusal> {
              (fsGroupPolicy File)",
         ));
     }
-    // Several in one text, as mount(8) takes them, and as some StorageClasses have them.
+    // Split comma-separated flags, which mount(8) accepts and some StorageClasses use.
     let flags = mount.mount_flags.iter().flat_map(|flags| flags.split(','));
     let flags: Vec<String> =
         flags.map(str::trim).filter(|flag| !flag.is_empty()).map(str::to_owned).collect();
@@ -107,7 +107,7 @@ fn mounted(mount: &MountVolume) -> Result<Access, Refusal> {
     Ok(Access::Mount { fs_type, flags })
 }
 
-/// A file system that volumes can be formatted with, or none said.
+/// Checks that `fs_type` is a supported file system, or empty.
 ///
 /// # Errors
 /// INVALID_ARGUMENT for any other.
@@ -160,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn mount_flags_are_one_each() {
+    fn comma_separated_mount_flags_are_split() {
         let parsed = |flags: &[&str]| {
             let mount_flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
             mounted(&MountVolume { mount_flags, ..Default::default() }).ok()
@@ -174,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn half_a_capability_is_none() {
+    fn an_incomplete_capability_is_refused() {
         assert!(parse(None).is_err());
         assert!(parse(Some(&VolumeCapability::default())).is_err());
         assert!(parse_all(&[]).is_err());

@@ -1,15 +1,15 @@
 //! From a CSI name (any text of up to 128 bytes) to a Ballast name (a DNS label of up to 63).
 //!
-//! Deterministic, so that a repeated CreateVolume finds its volume. A name that can be kept is
-//! kept; any other becomes what can be read of it, and a hash of the whole. Names that look like
-//! the outcome of a mapping are mapped too, so that no kept name meets a mapped one.
+//! Deterministic, so that a repeated CreateVolume finds its volume. A valid name is kept; any other
+//! becomes a readable prefix plus a hash of the whole. Names that look already mapped are mapped
+//! too, so that a kept name never collides with a mapped one.
 
 use ballast_block::limits::NAME_BYTES_MAX;
 use uuid::Uuid;
 
 use crate::limits::{TOPOLOGY_PREFIX_BYTES_MAX, TOPOLOGY_VALUE_BYTES_MAX};
 
-/// Before the hash.
+/// Separates the readable prefix from the hash.
 const MARK: &str = "-x";
 /// Hexadecimal digits of 128 bits.
 const HASH_DIGITS: usize = 32;
@@ -30,8 +30,8 @@ pub fn volume_name(csi: &str) -> String {
     format!("{readable}{MARK}{:032x}", fnv(csi.as_bytes()))
 }
 
-/// The value of a topology segment for a host's name: the name itself, or what fits of it and a hash.
-/// Orchestrators make labels of these values, which are shorter than names of hosts may be.
+/// The value of a topology segment for a host's name: the name itself, or what fits of it and a
+/// hash. Orchestrators make labels of these values, which are shorter than names of hosts may be.
 pub fn topology_value(host: &str) -> String {
     let is_edge = |c: Option<char>| c.is_some_and(|c| c.is_ascii_alphanumeric());
     if host.len() <= TOPOLOGY_VALUE_BYTES_MAX
@@ -51,7 +51,8 @@ pub fn is_topology_value(text: &str) -> bool {
     text.len() <= TOPOLOGY_VALUE_BYTES_MAX && is_word(text, "-_.")
 }
 
-/// Whether Kubernetes takes a text as the key of a label. It bounds the prefix as a whole, not its parts.
+/// Whether Kubernetes takes a text as the key of a label. It bounds the prefix as a whole, not its
+/// parts.
 pub fn is_topology_key(text: &str) -> bool {
     let Some((prefix, name)) = text.split_once('/') else { return is_topology_value(text) };
     prefix.len() <= TOPOLOGY_PREFIX_BYTES_MAX
@@ -91,8 +92,8 @@ fn is_mapped(name: &str) -> bool {
     })
 }
 
-/// FNV-1a with 128 bits: enough against chance. Names come from the orchestrator's provisioner, who
-/// has no reason to look for collisions.
+/// 128-bit FNV-1a, enough against accidental collisions. Names come from the orchestrator's
+/// provisioner, which has no reason to construct any.
 fn fnv(bytes: &[u8]) -> u128 {
     const BASIS: u128 = 0x6c62_272e_07bb_0142_62b8_2175_6295_c58d;
     const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_can_be_kept_is_kept() {
+    fn valid_names_are_kept_unchanged() {
         for name in ["pvc-7e0ec0a1-47d5-4f0e-9a4b-7b4b1d1f8a55", "a", "0", "db-0"] {
             assert_eq!(volume_name(name), name);
         }

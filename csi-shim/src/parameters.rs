@@ -1,7 +1,7 @@
 //! The parameters of a StorageClass.
 //!
-//! A parameter that this driver does not have is refused by its name: a mistyped one must not be a
-//! volume with other properties than its owner believes.
+//! An unknown parameter is refused by name, so that a typo can't silently create a volume with
+//! unintended properties.
 
 use std::collections::BTreeMap;
 
@@ -17,10 +17,10 @@ pub const DEFAULT_REPLICAS: u32 = 3;
 /// The key in a volume's context that carries the class's file system to the node.
 pub const FS_TYPE: &str = "fsType";
 
-/// The class's file system as Kubernetes writes it; its provisioner takes it out, others may not.
+/// Kubernetes' key for the file system type. Its provisioner strips the key; others may not.
 const KUBERNETES_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
-/// What the external-provisioner adds about the claim when told so. Names only: nothing follows.
+/// Claim metadata that the external-provisioner can be configured to add. Accepted and ignored.
 const ABOUT_THE_CLAIM: [&str; 3] = [
     "csi.storage.k8s.io/pvc/name",
     "csi.storage.k8s.io/pvc/namespace",
@@ -30,10 +30,10 @@ const ABOUT_THE_CLAIM: [&str; 3] = [
 /// Where the first replica goes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Placement {
-    /// Where there is room.
+    /// Wherever there is space.
     #[default]
     Spread,
-    /// Beside the pod that will use it, if there is room.
+    /// On the node of the pod that will use it, if there is space.
     Local,
 }
 
@@ -42,9 +42,9 @@ pub enum Placement {
 pub struct Parameters {
     /// 1, 3 or 5.
     pub replicas: u32,
-    /// Where.
+    /// Where the first replica goes.
     pub placement: Placement,
-    /// For volumes whose capability names no file system; empty = not said.
+    /// For volumes whose capability names no file system; empty if unspecified.
     pub fs_type: String,
 }
 
@@ -110,7 +110,7 @@ impl Parameters {
         if wants_xfs { XFS_BYTES_MIN } else { VOLUME_BYTES_MIN }
     }
 
-    /// What the node is to know of them.
+    /// The parameters that the node service needs.
     pub fn volume_context(&self) -> BTreeMap<String, String> {
         let said = !self.fs_type.is_empty();
         said.then(|| (FS_TYPE.to_owned(), self.fs_type.clone())).into_iter().collect()
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn others_are_refused_by_their_names() {
+    fn unknown_and_invalid_parameters_are_refused_by_name() {
         for (name, value) in [
             ("replica", "3"),
             ("csi.storage.k8s.io/fsType", "ext4"),

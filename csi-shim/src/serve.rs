@@ -30,7 +30,7 @@ use crate::v1::node_server::NodeServer;
 /// How long calls that run at SIGTERM may take to end.
 const LAST_CALLS: Duration = Duration::from_secs(15);
 
-/// How long, after that, work may take whose caller has gone. What is cut off then is as after a kill.
+/// Further time for work whose caller has gone. Work still running then ends as if killed.
 const LAST_WORK: Duration = Duration::from_secs(5);
 
 /// Why the process can't run.
@@ -51,16 +51,16 @@ pub enum ServeError {
     /// Another process serves it.
     #[error("socket {0:?} is served by another process: end it first")]
     SocketInUse(PathBuf),
-    /// There is something else.
+    /// The path exists but is not a socket.
     #[error("{0:?} is not a socket: remove it, or choose another path")]
     NotASocket(PathBuf),
-    /// The folder for records.
+    /// The state folder can't be used.
     #[error("--state-dir {0:?} can't be used ({1})")]
     State(PathBuf, #[source] io::Error),
-    /// What the Node service needs of the host.
+    /// The host lacks something that the Node service needs.
     #[error("{0}")]
     Host(#[from] HostError),
-    /// The process lacks what it needs.
+    /// The async runtime can't be started.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] io::Error),
     /// The server ended by itself.
@@ -85,7 +85,7 @@ pub fn start_logging(level: &str) {
     let _ = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .with_writer(io::stderr)
-        // It would tell of a full disk on the same standard error, and panic when that fails, too.
+        // The logger would report a full disk to the same stderr, and panic when that fails too.
         .log_internal_errors(false)
         .with_ansi(io::stderr().is_terminal())
         .try_init();
@@ -125,7 +125,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
         .add_optional_service(controller)
         .add_optional_service(node.map(NodeServer::new))
         .serve_with_incoming_shutdown(UnixListenerStream::new(listener), async {
-            // The sender never goes without a word.
+            // The sender is never dropped without sending.
             let _ = stopped.await;
         });
     tracing::info!(endpoint = %cli.endpoint.display(), mode = ?cli.mode, "serving");
@@ -146,7 +146,7 @@ async fn serve(cli: Cli) -> Result<(), ServeError> {
 fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeService, ServeError> {
     let state = |error| ServeError::State(cli.state_dir.clone(), error);
     std::fs::create_dir_all(&cli.state_dir).map_err(state)?;
-    // Paths are compared with the kernel's, which has no links in them.
+    // Resolve symlinks, so that paths match those the kernel reports.
     let folder = cli.state_dir.canonicalize().map_err(state)?;
     let program = std::env::current_exe().map_err(state)?;
     let is_deleted = is_deleted(cluster.clone());
@@ -161,17 +161,17 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
     Ok(NodeService::new(host, cluster, attacher, &folder)?)
 }
 
-/// Asks the cluster, from any thread.
+/// Builds the callback that asks the cluster, from any thread, whether a volume is deleted.
 pub(crate) fn is_deleted(cluster: Cluster) -> IsDeleted {
     let runtime = tokio::runtime::Handle::current();
     Box::new(move |volume_id| {
         let (asking, volume_id) = (cluster.within(DELETED_TIME), volume_id.to_owned());
         let (answer, answered) = std::sync::mpsc::channel();
         runtime.spawn(async move {
-            // Whoever asks waits.
+            // Can't fail: the caller is blocked on the receiver.
             let _ = answer.send(matches!(asking.find(&volume_id).await, Ok(None)));
         });
-        // Dropped without an answer when the process ends.
+        // The sender is dropped unused if the process is shutting down.
         answered.recv().unwrap_or(false)
     })
 }

@@ -1,4 +1,4 @@
-//! Where the nodes of a cluster serve NBD, and which of them a host tries first. Asks nobody.
+//! Where a cluster's nodes serve NBD, and in which order a host tries them. Does no I/O.
 
 use std::net::SocketAddr;
 
@@ -9,17 +9,17 @@ use crate::context::Address;
 /// NBD's own port.
 pub const NBD_PORT: u16 = 10809;
 
-/// This port of the host where a node's peers reach it.
+/// The host of a node's peer address, with this port.
 pub fn beside_peers(node: &api::Node, port: u16) -> Option<Address> {
     let (host, _) = node.peer_address.rsplit_once(':')?;
     Address::parse(&format!("{host}:{port}")).ok()
 }
 
-/// Where one of these nodes serves. A node tells that of itself only: one that was not asked is taken to have the
-/// port of one that was.
+/// A node's NBD address. Nodes report only their own, so one without a report is assumed to use the
+/// same port as one that reported.
 pub fn of_node(node: &api::Node, all: &[api::Node]) -> Option<Address> {
     match listener(node) {
-        // Such an address would name the host that connects to it.
+        // A wildcard or loopback address would lead the client to its own host.
         Some(it) if it.ip().is_unspecified() || it.ip().is_loopback() => {
             beside_peers(node, it.port())
         }
@@ -33,7 +33,8 @@ fn listener(node: &api::Node) -> Option<SocketAddr> {
     all.min_by_key(|it| it.ip().is_loopback())
 }
 
-/// Where a volume is served, the best first: on the host itself, by its leader, by its other replicas, by the rest.
+/// Where a volume is served, the best first: on the host itself, by its leader, by its other
+/// replicas, by the rest.
 pub fn ranked(
     host: &str,
     leader: u32,
@@ -80,7 +81,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_serves_where_it_says_and_others_on_the_same_port() {
+    fn a_reported_nbd_address_is_used_and_its_port_assumed_for_other_nodes() {
         let both = |told: &[&str]| {
             let node = |id| api::Node { peer_address: format!("n{id}:7430"), ..Default::default() };
             let mut all = [1, 2].map(node);

@@ -22,8 +22,8 @@ impl Wanted {
     /// Checks a range.
     ///
     /// # Errors
-    /// INVALID_ARGUMENT for negative numbers or a limit under what is required, OUT_OF_RANGE when no
-    /// volume can be of such a size.
+    /// INVALID_ARGUMENT for negative numbers or a limit under what is required, OUT_OF_RANGE when
+    /// no volume can be of such a size.
     pub fn parse(range: Option<&CapacityRange>) -> Result<Wanted, Refusal> {
         let Some(range) = range else { return Ok(Wanted { required: None, limit: None }) };
         let bytes = |number: i64| {
@@ -44,7 +44,7 @@ impl Wanted {
         wanted.size().map(|_| wanted)
     }
 
-    /// The same range, for a volume that can't be smaller than this. Where none was asked for it stays so.
+    /// Raises the required size to `bytes`. An unset one stays unset, unless the limit is lower.
     pub fn at_least(&self, bytes: u64) -> Wanted {
         let least = self.limit.filter(|limit| *limit < bytes).map(|_| bytes);
         Wanted { required: self.required.map(|required| required.max(bytes)).or(least), ..*self }

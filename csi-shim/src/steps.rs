@@ -1,9 +1,9 @@
 //! Named points between two steps of a call, at which tests stop the process.
 //!
-//! For tests only: with [`STOP_AT`] in its environment the process stops itself (SIGSTOP) when it gets
-//! to one of the points named there, once at each. The test then kills it, or a server, and lets it go
-//! on. Without the variable a point costs one comparison. Tests walk through [`Step::ALL`], so a new
-//! point is tried without being listed anywhere else.
+//! For tests only: with [`STOP_AT`] in its environment the process stops itself (SIGSTOP) when it
+//! gets to one of the points named there, once at each. The test then kills it, or a server, and
+//! lets it go on. Without the variable a point costs one comparison. Tests walk through
+//! [`Step::ALL`], so a new point is tried without being listed anywhere else.
 
 use std::collections::BTreeSet;
 use std::sync::{LazyLock, Mutex, PoisonError};
@@ -61,7 +61,7 @@ steps! {
         /// The lease is taken.
         LeaseTaken,;
     Stage:
-        /// The record's new file is there and has not its name yet.
+        /// The record's temporary file is written but not yet renamed.
         RecordHalfWritten,
         /// The record is there.
         RecordWritten,
@@ -71,9 +71,9 @@ steps! {
         LinkMounted,
         /// losetup was started.
         LoopStarted,
-        /// What the kernel's connections will be is kept.
+        /// The connections for the kernel are recorded.
         ConnectionKept,
-        /// The kernel has them.
+        /// The kernel has the connections.
         KernelConnected,
         /// The volume is a device.
         Attached,
@@ -104,11 +104,11 @@ steps! {
         /// The cluster has the volume's new size, and takes writes up to there.
         VolumeGrown,;
     NodeExpand:
-        /// The link was told to look.
+        /// The link was signalled to reread the size.
         LinkTold,
         /// The link's file has the new size.
         LinkGrown,
-        /// losetup was started, to have the loop device look.
+        /// losetup was started to refresh the loop device's size.
         LoopGrowthStarted,
         /// The kernel was told the new size.
         SizeTold,
@@ -148,11 +148,11 @@ steps! {
         VolumeDeleted,;
 }
 
-/// What only the kernel's NBD client comes to.
+/// The steps reached only with the kernel's NBD client.
 pub const OF_KERNEL: &[Step] =
     &[Step::ConnectionKept, Step::KernelConnected, Step::SizeTold, Step::KernelDisconnected];
 
-/// What only links come to.
+/// The steps reached only with links.
 pub const OF_LINKS: &[Step] = &[
     Step::LinkStarted,
     Step::LinkMounted,
@@ -177,7 +177,7 @@ pub fn reached(step: Step) {
         return;
     }
     drop(to_come);
-    // To this thread, which therefore goes no further; the others stop with it.
+    // `raise` signals this thread, so it stops right here; the other threads stop with it.
     if let Err(error) = raise(Signal::SIGSTOP) {
         tracing::error!(%error, ?step, "the process does not stop for its test");
     }

@@ -99,7 +99,7 @@ async fn a_volume_is_created_once_however_often_it_is_asked_for() {
 }
 
 #[tokio::test]
-async fn what_can_not_be_is_refused_before_the_cluster_is_asked() {
+async fn invalid_requests_are_refused_before_the_cluster_is_asked() {
     let (fake, controller) = controller().await;
     let mut cases = Vec::new();
     cases.push((CreateVolumeRequest { name: String::new(), ..wanted("") }, Code::InvalidArgument));
@@ -150,7 +150,7 @@ async fn placement_local_prefers_the_pods_node_and_only_storage_nodes() {
     near.parameters.insert("placement".to_owned(), "local".to_owned());
     near.accessibility_requirements = Some(TopologyRequirement {
         requisite: Vec::new(),
-        // The pod's node, and behind it all others of the cluster, as the provisioner names them.
+        // The pod's node, followed by all the others, as the provisioner lists them.
         preferred: vec![topology("node-2"), topology("node-3"), topology("node-1")],
     });
     let mut far = near.clone();
@@ -168,9 +168,9 @@ async fn placement_local_prefers_the_pods_node_and_only_storage_nodes() {
     assert!(fake.last_created().preferred_nodes.is_empty());
 }
 
-/// "No room" is all that a scheduler makes of a small answer. What else is wrong CreateVolume says in words.
+/// A scheduler reads a small capacity only as "out of space". CreateVolume explains other problems.
 #[tokio::test]
-async fn no_space_is_said_of_space_only() {
+async fn low_capacity_is_reported_only_for_lack_of_space() {
     let (_fake, controller) = controller().await;
     let capacity = async |name: &str, value: &str| {
         let parameters = BTreeMap::from([(name.to_owned(), value.to_owned())]);
@@ -190,7 +190,7 @@ async fn no_space_is_said_of_space_only() {
 }
 
 #[tokio::test]
-async fn an_xfs_is_as_large_as_its_smallest() {
+async fn an_xfs_volume_is_rounded_up_to_the_xfs_minimum() {
     let (fake, controller) = controller().await;
     let mut small = wanted("small");
     small.parameters.insert("fsType".to_owned(), "xfs".to_owned());
@@ -258,9 +258,9 @@ async fn publishing_takes_a_lease_and_tells_the_node_all_it_needs() {
     }
 }
 
-/// A daemon goes on with what it was asked after the driver gave up and asked another one.
+/// A daemon keeps working on a request after the driver has moved to another daemon.
 #[tokio::test]
-async fn what_comes_late_neither_takes_a_lease_nor_gives_one_back() {
+async fn late_requests_neither_acquire_nor_release_a_lease() {
     let (fake, controller) = controller().await;
     let volume = create(&controller, "pvc-1").await;
     let first = publish(&volume, "node-1", mounted(Mode::SingleNodeWriter));
@@ -289,7 +289,7 @@ async fn what_comes_late_neither_takes_a_lease_nor_gives_one_back() {
     assert_eq!(fake.leases("pvc-1"), [], "it was granted after it was given up");
 }
 
-/// The call goes on when its caller has gone; another controller may be in charge by then.
+/// A call continues after its caller has gone; another controller may be in charge by then.
 #[tokio::test]
 async fn a_call_that_is_overtaken_does_not_undo_what_came_after() {
     let (fake, controller) = controller().await;
@@ -390,9 +390,10 @@ async fn volumes_grow_and_never_shrink() {
     assert_eq!(nothing.expect_err("no range").code(), Code::InvalidArgument);
 }
 
-/// A call that ended between the two is made again: a host must not be told to grow to it before.
+/// A call that ends between the two states is retried. Hosts must not grow before the size is in
+/// force.
 #[tokio::test]
-async fn a_size_that_is_decided_and_not_in_force_is_no_growth() {
+async fn expansion_fails_until_the_committed_size_is_in_force() {
     let (fake, controller) = controller().await;
     let volume = create(&controller, "pvc-1").await;
     let expand = async |within: u64| {
@@ -447,7 +448,7 @@ async fn a_second_call_for_a_volume_is_turned_away_while_one_runs() {
 async fn a_call_whose_caller_has_gone_runs_to_its_end_before_the_next() {
     let (fake, controller) = controller().await;
     let volume = create(&controller, "pvc-1").await;
-    // Until it is seen that the call goes on.
+    // Stall the call until the test has seen that it outlives its caller.
     fake.lose_quorum(u32::MAX);
     let published = publish(&volume, "node-1", mounted(Mode::SingleNodeWriter));
     let call = controller.controller_publish_volume(request(published));
@@ -569,7 +570,7 @@ async fn every_advertised_capability_has_a_working_call() {
 }
 
 #[tokio::test]
-async fn what_is_not_advertised_says_so() {
+async fn unadvertised_calls_return_unimplemented() {
     let (_fake, controller) = controller().await;
     let codes = [
         controller.create_snapshot(request(Default::default())).await.map(drop),

@@ -6,7 +6,7 @@ use ballast_env::network::Address;
 use serde::Deserialize;
 use thiserror::Error;
 
-/// A text that is no address.
+/// Why an address can't be parsed.
 #[derive(Debug, Error)]
 pub enum AddressError {
     /// Where only TCP will do.
@@ -41,7 +41,7 @@ impl TryFrom<String> for TcpAddress {
     }
 }
 
-/// That, or `unix:PATH`.
+/// A TCP address or `unix:PATH`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(try_from = "String")]
 pub struct ListenAddress(pub Address);

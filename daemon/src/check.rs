@@ -1,5 +1,5 @@
-//! `ballastd check`: looks at all that a node needs, before its first start or when it does not start. Changes
-//! nothing on the machine.
+//! `ballastd check`: checks a node's prerequisites, before its first start or when it fails to
+//! start. Changes nothing on the machine.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -27,10 +27,10 @@ use crate::logging::say;
 use crate::settings::Settings;
 use crate::{process, wipe};
 
-/// How long another node may take to say who it is.
+/// How long another node may take to identify itself.
 const ANSWER_MAX: Duration = Duration::from_secs(2);
 
-/// What looking at something came to.
+/// The result of one check.
 enum Found {
     Good(String),
     /// Nothing that keeps the node from starting.
@@ -38,7 +38,7 @@ enum Found {
     Bad(String),
 }
 
-/// What was found so far, printed as it comes.
+/// Prints findings as they come and counts the bad ones.
 #[derive(Default)]
 struct Report {
     bad: usize,
@@ -61,7 +61,8 @@ impl Report {
 /// Checks and prints.
 ///
 /// # Errors
-/// [`DaemonError::Config`] when the file is not valid, [`DaemonError::Unready`] when something else is wrong.
+/// [`DaemonError::Config`] when the file is not valid, [`DaemonError::Unready`] when something else
+/// is wrong.
 pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     let settings = Settings::load(&arguments.config, &arguments.overrides)?;
     settings.check_machine(process::machine_memory())?;
@@ -124,7 +125,7 @@ fn pool(config: &NodeConfig, file: &Path) -> Found {
     }
 }
 
-/// Where the node listens, with the setting that says so.
+/// The node's TCP listen addresses, each with the name of its setting.
 fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let first = settings.first();
     let peer = first.peer_listen.as_ref().or(first.own().map(|it| &it.peer_address));
@@ -140,7 +141,8 @@ fn resolve(address: &Address) -> io::Result<Vec<SocketAddr>> {
     address.to_string().to_socket_addrs().map(Iterator::collect)
 }
 
-/// Debian's /etc/hosts gives a machine's own name the address 127.0.1.1, where no other machine gets to.
+/// Detects a peer listener that other machines can't reach: Debian's /etc/hosts maps a machine's
+/// own name to 127.0.1.1.
 pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
     let is_loopback = |address| Some(resolve(address).ok()?.first()?.ip().is_loopback());
     let own = &config.own()?.peer_address;
@@ -165,7 +167,8 @@ fn listener(address: &Address) -> Found {
     }
 }
 
-/// Who answers at an address. It is asked in the name of no cluster, so it refuses, and nothing changes there.
+/// Identifies the node at an address. The hello names no cluster, so the node refuses it and
+/// changes nothing.
 async fn identify(env: &LinuxEnv, address: &Address) -> io::Result<Option<Identity>> {
     let mut stream = env.connect(address).await?;
     let nobody = Identity {
@@ -210,7 +213,7 @@ fn peer(cluster: ClusterId, founder: &Founder) -> Found {
     }
 }
 
-/// What the process may do; only this one, which ends soon, has it done to.
+/// Tests the process's privileges by using them. This affects only this short-lived process.
 fn rights(wants_lock: bool, report: &mut Report) {
     let said = |done: io::Result<()>, remedy: &str| match done {
         Ok(()) => Found::Good("permitted".to_owned()),

@@ -25,15 +25,16 @@ pub enum Command {
     /// Makes the pools of a new node, all or none, or one of them. Never done by `run`; what ever
     /// was a pool is refused.
     Format(FormatArguments),
-    /// Looks at all that a node needs before its first start: the file, its disks, addresses and rights, and the other
-    /// nodes. Changes nothing.
+    /// Looks at all that a node needs before its first start: the file, its disks, addresses and
+    /// rights, and the other nodes. Changes nothing.
     #[command(after_help = CHECK_HELP)]
     Check(CheckArguments),
-    /// Takes away what makes a disk or file a pool, so that it can be used again. What lies on it is lost.
+    /// Takes away what makes a disk or file a pool, so that it can be used again. What lies on it
+    /// is lost.
     #[command(after_help = WIPE_HELP)]
     Wipe(WipeArguments),
-    /// Takes the cluster up again from the disks that are left, when most are lost for good. Says what it
-    /// would do; does it with --yes only (docs/guide/recover.md).
+    /// Takes the cluster up again from the disks that are left, when most are lost for good. Says
+    /// what it would do; does it with --yes only (docs/guide/recover.md).
     Recover(RecoverArguments),
     /// Runs a whole cluster on this machine for development: one process per node.
     #[command(after_help = DEV_HELP)]
@@ -135,8 +136,8 @@ pub struct FormatArguments {
     /// Destroy what an existing file or disk holds, unless it is a Ballast pool.
     #[arg(long, conflicts_with = "create")]
     pub overwrite_foreign: bool,
-    /// Make only the pool of this shard, its place in `pools` counted from 0: a disk that was added,
-    /// or takes the place of one.
+    /// Make only the pool of this shard, its place in `pools` counted from 0: a disk that was
+    /// added, or takes the place of one.
     #[arg(long, value_name = "SHARD")]
     pub shard: Option<u32>,
     /// Make only shard 0's pool, in the place of one that was given up: the number that
@@ -154,8 +155,8 @@ pub struct RecoverArguments {
     /// The configuration file of the node (TOML; docs/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
-    /// A node, by name or number, or a pool, by id, that never comes back; may be given more than once.
-    /// Not needed for what was given up already with `ballastctl pool replace --force`.
+    /// A node, by name or number, or a pool, by id, that never comes back; may be given more than
+    /// once. Not needed for what was given up already with `ballastctl pool replace --force`.
     #[arg(long, value_name = "NODE|POOL")]
     pub lost: Vec<String>,
     /// Why, for the log.

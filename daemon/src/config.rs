@@ -1,5 +1,5 @@
-//! The configuration file: what may stand in it, and reading it. `docs/configuration.md` is the
-//! page for users; its example is parsed by a test here.
+//! The configuration file's schema and parsing. `docs/configuration.md` is the page for users; a
+//! test here parses its example.
 
 use std::path::{Path, PathBuf};
 
@@ -22,7 +22,7 @@ pub struct ConfigFile {
     pub node: u32,
     /// The pool, where the node has one: a disk, partition or file.
     pub pool: Option<PathBuf>,
-    /// The pools, where it has several. Their places stay: each is a shard's.
+    /// The pools, if the node has several. Their order must not change: the index is the shard.
     pub pools: Option<Vec<PathBuf>>,
     /// All nodes of the cluster.
     pub nodes: Vec<NodeEntry>,
@@ -34,7 +34,7 @@ pub struct ConfigFile {
     /// Logging.
     #[serde(default)]
     pub log: Log,
-    /// Raft's times.
+    /// Raft timing.
     #[serde(default)]
     pub raft: RaftTimes,
     /// How volumes behave.
@@ -50,10 +50,10 @@ pub mod cluster_id {
     use ballast_block::ClusterId;
     use serde::{Deserialize, Deserializer, Serializer};
 
-    /// From a UUID.
+    /// Parses a UUID.
     ///
     /// # Errors
-    /// When it is none.
+    /// When the text is not a UUID.
     pub fn deserialize<'de, D: Deserializer<'de>>(deserializer: D) -> Result<ClusterId, D::Error> {
         let text = String::deserialize(deserializer)?;
         let parsed = uuid::Uuid::try_parse(&text);
@@ -87,7 +87,7 @@ pub struct NodeEntry {
 #[derive(Clone, Debug, Default, PartialEq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Listen {
-    /// For peers, if not where they are told to connect.
+    /// For peers, if different from the address they connect to.
     pub peer: Option<TcpAddress>,
     /// For NBD clients.
     #[serde(default)]
@@ -124,7 +124,7 @@ pub enum LogFormat {
     Json,
 }
 
-/// Raft's times, in milliseconds.
+/// Raft timing, in milliseconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct RaftTimes {
@@ -132,7 +132,7 @@ pub struct RaftTimes {
     pub heartbeat_ms: Option<u64>,
     /// Least time without a leader before a follower campaigns.
     pub election_min_ms: Option<u64>,
-    /// Most; also the leader's lease.
+    /// The upper bound on that time; also the length of the leader's lease.
     pub election_max_ms: Option<u64>,
 }
 
@@ -144,15 +144,16 @@ pub struct Volumes {
     pub leader_follows_writer: bool,
     /// Whether an export needs a lease.
     pub leases: Leases,
-    /// What reads rest on.
+    /// How a leader confirms its leadership for reads.
     pub reads: ReadPolicy,
     /// Log kept per volume for followers that lag.
     pub retention: Option<Size>,
-    /// Seconds that a write which adds blocks waits for a full pool; none: `limits::NO_SPACE_SECONDS_MAX`.
+    /// Seconds that a write which adds blocks waits for a full pool; none:
+    /// `limits::NO_SPACE_SECONDS_MAX`.
     pub no_space_seconds: Option<u64>,
     /// Days in which everything is read once; none: `limits::SCRUB_DAYS`.
     pub scrub_days: Option<u64>,
-    /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
+    /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
 }
 
@@ -163,18 +164,18 @@ pub enum Leases {
     /// Always.
     #[default]
     Required,
-    /// Whoever connects may use a volume that has none: for development.
+    /// Any client may use a volume that has no lease. For development.
     Optional,
 }
 
-/// What a leader's reads rest on.
+/// How a leader confirms its leadership before serving a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ReadPolicy {
-    /// Its lease for the only writer on its own node, a majority for all others.
+    /// The leader lease for a sole writer on the leader's node; a majority for all other clients.
     #[default]
     Auto,
-    /// Its lease, by its clock.
+    /// The leader lease, timed by the leader's clock.
     Lease,
     /// A majority that is asked each time.
     ReadIndex,
@@ -201,7 +202,7 @@ impl Default for Volumes {
 pub struct Memory {
     /// Whether it is kept from being paged out.
     pub lock: bool,
-    /// What clients' requests may hold together; none: `limits::REQUEST_MEMORY_BYTES`.
+    /// Total memory for client requests; defaults to `limits::REQUEST_MEMORY_BYTES`.
     pub requests: Option<Size>,
 }
 
@@ -219,15 +220,15 @@ pub enum ConfigError {
     Unreadable {
         /// The file.
         path: PathBuf,
-        /// What the system says.
+        /// The system's error.
         problem: std::io::Error,
     },
-    /// It is in another encoding.
+    /// The file is not UTF-8.
     #[error("configuration {} is not UTF-8 in line {line}: save it as UTF-8", path.display())]
     Encoding {
         /// The file.
         path: PathBuf,
-        /// Of the first byte that is none.
+        /// The line of the first invalid byte.
         line: usize,
     },
     /// It is not TOML, or not what is expected: names line and key.
@@ -240,7 +241,7 @@ pub enum ConfigError {
         /// What to write instead, for mistakes that are common.
         hint: Option<&'static str>,
     },
-    /// A setting has a value that can't be.
+    /// A setting has an invalid value.
     #[error("configuration: {setting} {problem}")]
     Setting {
         /// The key.
@@ -310,7 +311,7 @@ mod tests {
     }
 
     #[test]
-    fn each_pool_is_the_one_of_a_shard() {
+    fn each_pool_gets_its_own_shard() {
         let pool = "pool = \"/dev/disk/by-id/nvme-example_0001\"";
         let several = example().replacen(pool, "pools = [\"/dev/zero\", \"/dev/null\"]", 1);
         for (text, pools) in [
@@ -340,7 +341,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_that_can_not_be_are_refused_by_name() {
+    fn invalid_settings_are_refused_by_name() {
         const POOL: &str = "pool = \"/dev/disk/by-id/nvme-example_0001\"";
         let example = example();
         let many = format!("pools = {:?}", (0..17).map(|n| n.to_string()).collect::<Vec<_>>());

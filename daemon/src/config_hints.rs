@@ -1,4 +1,4 @@
-//! What to write instead, where the TOML parser's own words would mislead.
+//! Hints for common mistakes where the TOML parser's message would mislead.
 
 /// The parser's message, with the hint in the place of its own advice.
 pub fn advised(error: &toml::de::Error, hint: Option<&str>) -> String {

@@ -13,7 +13,7 @@ use crate::config::ConfigError;
 /// Why `ballastd` ends before its work is done.
 #[derive(Debug, Error)]
 pub enum DaemonError {
-    /// The command line asks for what can't be.
+    /// The command line is invalid.
     #[error("{0}")]
     Usage(String),
     /// The configuration file is wrong.
@@ -22,14 +22,14 @@ pub enum DaemonError {
     /// The node could not be formatted or started.
     #[error(transparent)]
     StartNode(#[from] StartNodeError),
-    /// Files of pools are made once, by people.
+    /// The pool does not exist. Only an administrator creates pool files, and only once.
     #[error(
         "the pool {0} is not there: see why its disk is missing. On a new node make it with `ballastd format \
          --config FILE --create SIZE`; where one was before, and is gone for good, run `ballastctl pool replace` on another node \
          first, and add --create SIZE to the command that it prints"
     )]
     PoolMissing(PathBuf),
-    /// What is to be formatted holds something that has a name.
+    /// The disk to format holds recognisable foreign data.
     #[error(
         "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"
     )]
@@ -39,7 +39,7 @@ pub enum DaemonError {
         /// What is there.
         holds: String,
     },
-    /// What is to be wiped is not what was named.
+    /// The disk to wipe is in use, or does not hold the named pool.
     #[error("{}: {problem}", path.display())]
     Wipe {
         /// The disk or file.
@@ -50,7 +50,7 @@ pub enum DaemonError {
     /// `ballastd check` has found something, and printed it.
     #[error("{0} wrong, see above")]
     Unready(usize),
-    /// The cluster could not be taken up again.
+    /// The cluster could not be recovered.
     #[error(transparent)]
     Recover(#[from] RecoverError),
     /// The node stopped by itself.
@@ -64,9 +64,9 @@ pub enum DaemonError {
     Listen {
         /// What was to be served.
         purpose: &'static str,
-        /// Where.
+        /// The listen address.
         address: String,
-        /// What the system says.
+        /// The system's error.
         problem: io::Error,
     },
     /// A system call on a file failed.
@@ -76,15 +76,15 @@ pub enum DaemonError {
         action: &'static str,
         /// The file or folder.
         path: PathBuf,
-        /// What the system says.
+        /// The system's error.
         problem: io::Error,
     },
-    /// Something of the system that has no file name failed.
+    /// A system operation that involves no file failed.
     #[error("can't {action}: {problem}")]
     System {
         /// What was to be done.
         action: &'static str,
-        /// What the system says.
+        /// The system's error.
         problem: io::Error,
     },
     /// The development cluster did not come up, or is not what the folder says.

@@ -1,4 +1,4 @@
-//! `ballastd format`: makes the pools of a new node, or one of them, as an explicit act.
+//! `ballastd format`: creates one or all of a new node's pools, only on explicit request.
 
 use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
@@ -14,18 +14,18 @@ use crate::{logging, wipe};
 /// How to make a pool.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Making {
-    /// As a new file of that many bytes.
+    /// Create the pool as a new file of this many bytes.
     pub create: Option<u64>,
-    /// Although something lies there, unless it is a pool.
+    /// Overwrite existing data, unless it is a pool.
     pub overwrite_foreign: bool,
-    /// In the place of one that was given up, which had a member of the cluster group.
+    /// The new cluster group member, when replacing a pool that held one.
     pub replacement: Option<ReplicaId>,
 }
 
-/// Formats the pools of the configuration, or the one that is asked for, and prints their ids.
+/// Formats all configured pools, or the requested one, and prints their ids.
 ///
 /// # Errors
-/// [`DaemonError`]; what ever was a pool is refused, and then no pool is made.
+/// [`DaemonError`]; a disk that has ever been a pool is refused, and then no pool is made.
 pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
     let settings = Settings::load(&arguments.config, &arguments.overrides)?;
     let wanted = wanted(arguments, settings.shards.len())?;

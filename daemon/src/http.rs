@@ -35,7 +35,7 @@ pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
             Ok((stream, _)) => {
                 let (access, metrics) = (access.clone(), metrics.clone());
                 tokio::spawn(async move {
-                    // A client that is slow or talks nonsense is of no interest.
+                    // Ignore errors from slow or malformed requests.
                     let _ = tokio::time::timeout(
                         CLIENT_MAX + HEALTHY_MAX,
                         answer(stream, &access, &metrics),
@@ -59,7 +59,7 @@ async fn answer(stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper:
             _ => text(StatusCode::METHOD_NOT_ALLOWED, "use GET\n"),
         })
     });
-    // Idle connections that were kept alive would use up the few that there may be.
+    // No keep-alive: idle connections would use up the few connection slots.
     let mut server = http1::Builder::new();
     server.keep_alive(false).half_close(true).max_buf_size(HTTP_HEAD_BYTES_MAX);
     server.serve_connection(TokioIo::new(stream), service).await
@@ -81,7 +81,7 @@ async fn page(uri: &Uri, access: &Access, metrics: &Metrics) -> Response<String>
     }
 }
 
-/// Alive: every shard that serves answers. One that has ended is no reason to end the others.
+/// Liveness: every serving shard answers. An ended shard is no reason to restart the others.
 async fn healthy(access: &Access) -> Result<(), String> {
     let serving = access.shards.iter().filter(|shard| shard.is_serving());
     let answers = serving.map(async |shard| {

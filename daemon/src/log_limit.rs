@@ -1,7 +1,7 @@
-//! Bounds the log, whatever happens: each statement of the code, ours or a library's, has its own allowance.
+//! Rate-limits the log. Each log statement, ours or a library's, has its own allowance.
 //!
-//! So what repeats can't crowd out what is rare. Changes that were made on request are never left out, and
-//! neither is what somebody switched on to look for a fault (`debug`, `trace`).
+//! Repeated messages therefore can't crowd out rare ones. Completed administrative changes are
+//! never dropped, nor is `debug` or `trace` output, which is enabled to diagnose a fault.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
@@ -35,7 +35,8 @@ impl Accounts {
         is_allowed
     }
 
-    /// Gives a minute's allowance back. Answers the lines that were left out in it, by target.
+    /// Restores one minute's allowance. Returns the number of lines dropped in that minute, by
+    /// target.
     fn end_minute(&mut self) -> BTreeMap<&'static str, u64> {
         let mut left_out = BTreeMap::new();
         for (&(target, _), account) in &mut self.0 {
@@ -64,7 +65,7 @@ impl<S: Subscriber> Layer<S> for Limit {
     }
 }
 
-/// Renews the allowances, and says what was left out, until the process ends.
+/// Renews the allowances and logs the dropped counts every minute, until the process ends.
 pub async fn renew() {
     loop {
         tokio::time::sleep(Duration::from_secs(60)).await;
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_repeats_is_counted_and_does_not_silence_the_rest() {
+    fn repeated_lines_are_counted_and_do_not_silence_others() {
         let mut accounts = Accounts(BTreeMap::new());
         let flood = |it: &mut Accounts| (0..1000).filter(|_| it.allows(("a", Some(1)))).count();
         assert_eq!(flood(&mut accounts), 200);

@@ -10,9 +10,8 @@ use tracing_subscriber::util::SubscriberInitExt;
 use crate::config::{Log, LogFormat};
 use crate::log_limit::Limit;
 
-/// The consensus library tells every step at `info`, and at `warn` every heartbeat that a node which is away does
-/// not hear: hundreds of lines a second with many volumes. What an administrator needs of it is told by our own
-/// code.
+/// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
+/// hundreds of lines a second with many volumes. Our own code logs what administrators need.
 const QUIET: &str = "openraft=error";
 
 /// Starts logging. Only the first call of a process has an effect.
@@ -20,9 +19,9 @@ pub fn start(log: &Log) {
     let Ok(filter) = filter(&log.level) else { return };
     let lines = tracing_subscriber::fmt()
         .with_env_filter(filter)
-        // A shard's thread has its name.
+        // Shard threads are named after their shards.
         .with_thread_names(true)
-        // To complain of a closed terminal there would end the node.
+        // Reporting a closed terminal to that same terminal would panic and end the node.
         .log_internal_errors(false)
         .with_writer(std::io::stderr)
         .with_ansi(std::io::stderr().is_terminal());
@@ -58,7 +57,7 @@ fn filter(level: &str) -> Result<EnvFilter, String> {
     EnvFilter::builder().parse(format!("{QUIET},{level}")).map_err(|_| wrong())
 }
 
-/// Prints a line for people. A reader that takes only the beginning is no reason to break off what is done.
+/// Prints a line to stdout. Ignores errors, so that a closed pipe does not abort the work.
 pub fn say(text: &str) {
     let _ = writeln!(std::io::stdout(), "{text}");
 }

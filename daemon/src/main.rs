@@ -1,8 +1,8 @@
-//! `ballastd`: reads its configuration, brings the real outside world, runs a storage node.
+//! `ballastd`: reads its configuration and runs a storage node in the real Linux environment.
 //!
-//! Owns the command line, the configuration file, the administration and metrics listeners and
-//! the development cluster. What a node does is in `node`. Exit codes: 0 done, 1 failed, 2 wrong
-//! usage or configuration.
+//! Owns the command line, the configuration file, the administration and metrics listeners and the
+//! development cluster. What a node does is in `node`. Exit codes: 0 done, 1 failed, 2 wrong usage
+//! or configuration.
 
 mod address;
 mod admin;

@@ -1,4 +1,4 @@
-//! What the kernel says of processes, and what this one asks of it.
+//! Process statistics from the kernel, and this process's protection from memory reclaim.
 
 use ballast_env::linux::{lock_memory, mark_io_flusher};
 use nix::unistd::{SysconfVar, sysconf};
@@ -21,7 +21,7 @@ pub struct Usage {
 }
 
 impl Usage {
-    /// Of this process, now; zeroes where `/proc` does not tell.
+    /// This process's current usage; zero for values that `/proc` does not provide.
     pub fn now() -> Self {
         let stat = std::fs::read_to_string("/proc/self/stat").unwrap_or_default();
         // The name, in parentheses, may hold blanks.
@@ -56,8 +56,8 @@ pub fn machine_memory() -> u64 {
     pages.zip(system(SysconfVar::PAGE_SIZE)).map_or(u64::MAX, |(pages, size)| pages * size)
 }
 
-/// Keeps this process from waiting for its own volumes when memory is short (docs/guide/memory.md).
-/// A node serves without that too: what is not permitted is said in the log, with the remedy.
+/// Keeps this process from waiting for its own volumes when memory is short
+/// (`docs/guide/memory.md`). If a privilege is missing, logs the remedy and the node serves anyway.
 pub fn stay_out_of_reclaim(lock: bool) {
     let flusher = mark_io_flusher();
     if !lock {
@@ -91,7 +91,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_is_seen() {
+    fn usage_and_liveness_of_this_process_are_read() {
         let usage = Usage::now();
         assert!(usage.resident_bytes > 1 << 20 && usage.resident_bytes < usage.virtual_bytes);
         assert!(usage.open_files > 2 && usage.threads >= 1 && usage.start_seconds > 0.0);

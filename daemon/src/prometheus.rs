@@ -1,8 +1,8 @@
 //! The metrics page: what the node counts, and what the process uses.
 //!
-//! Counters and gauges are set when the page is asked for, from what the node keeps; so series of
-//! volumes that are gone vanish by a timeout. Histograms are fed as things happen. What a shard's
-//! thread counts gets the shard's number as a label; what is the process' has none.
+//! Each scrape sets counters and gauges from the node's state, so the series of deleted volumes
+//! expire by timeout. Histograms are updated as events happen. Metrics from a shard's thread carry
+//! the shard number as a label; process-wide metrics do not.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,16 +22,15 @@ use crate::process::Usage;
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
 
-/// Upper bounds of latency histograms, in seconds: doubling from what one disk write costs to what
-/// a failover takes, then to what hosts give up at.
+/// Bucket bounds of latency histograms, in seconds: doubling from one disk write up to a failover,
+/// then on to the hosts' timeouts.
 const BUCKETS: [f64; 20] = [
     25e-6, 50e-6, 100e-6, 200e-6, 400e-6, 800e-6, 1.6e-3, 3.2e-3, 6.4e-3, 12.8e-3, 25.6e-3,
     51.2e-3, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 20.0, 60.0,
 ];
-/// Series that were not set for this long are gone: their volume or peer is.
+/// A series that is not set for this long is dropped: its volume or peer is gone.
 const STALE: Duration = Duration::from_secs(5);
-/// How often what histograms were fed is folded into their buckets: bounds the memory between two
-/// scrapes.
+/// How often histogram samples are folded into buckets, which bounds memory between scrapes.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
 /// Longest that a scrape waits for the shards.
 const COLLECT_MAX: Duration = Duration::from_secs(3);
@@ -65,7 +64,7 @@ impl Metrics {
         Self { handle, recorder, cluster, node }
     }
 
-    /// What a shard's thread counts with.
+    /// The recorder for a shard's thread.
     pub fn of_shard(&self, shard: ShardId) -> ShardRecorder {
         let label = Label::new(SHARD_LABEL, shard.0.to_string());
         ShardRecorder { recorder: self.recorder.clone(), label }
@@ -110,7 +109,7 @@ async fn collect(shard: &Shard) {
     let label = || shard.id().0.to_string();
     gauge!("ballast_shard_up", SHARD_LABEL => label()).set(if up { 1.0 } else { 0.0 });
     if matches!(shard.condition(), Condition::Ended(_)) {
-        // Its node can't say so any more.
+        // An ended shard can't report its own failure.
         gauge!("ballast_pool_failed", SHARD_LABEL => label()).set(1.0);
     }
 }

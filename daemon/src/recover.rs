@@ -1,6 +1,6 @@
-//! `ballastd recover`: takes the cluster up again from the disks that are left.
+//! `ballastd recover`: recovers the cluster from the surviving disks.
 //!
-//! Owns what is said of it: the plan first, with what may be missing, and then, only when told so, the act.
+//! Owns the dialogue: prints the plan and the possible data loss first, and acts only if confirmed.
 
 use std::fmt::Write as _;
 
@@ -13,10 +13,10 @@ use crate::error::DaemonError;
 use crate::logging::{self, say};
 use crate::settings::Settings;
 
-/// Prints what would be done on this node; does it if that was asked for.
+/// Prints the recovery plan for this node, and carries it out if confirmed.
 ///
 /// # Errors
-/// [`DaemonError`]; nothing was written, or the same command goes on where it was.
+/// [`DaemonError`]; either nothing was written, or repeating the command resumes the recovery.
 pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let settings = Settings::load(&arguments.config, &arguments.overrides)?;
     logging::start(&settings.log);
@@ -54,7 +54,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     Ok(())
 }
 
-/// The plan, for people.
+/// The plan in human-readable form.
 fn tell(plan: &Plan) -> String {
     let width = plan.groups.iter().map(|group| group.name.len()).max().unwrap_or(0).max(8);
     let mut text = format!("{:width$}  {:24}  WHAT HAPPENS\n", "GROUP", "LAST ENTRY HERE");

@@ -18,14 +18,14 @@ use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
 use crate::{check, http, log_limit, logging, process};
 
-/// Longest that a node may take to stop in order. Its log has everything: ending it hard loses
-/// nothing, the next start reads more.
+/// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
+/// next start just replays more.
 const STOP_MAX: Duration = Duration::from_secs(15);
 
-/// Longest that shard 0 waits for further ones before it stops: a disk that hangs must not keep it.
+/// How long shard 0 waits for the other shards to stop: a hung disk must not block it.
 const FURTHER_STOP_MAX: Duration = Duration::from_secs(7);
 
-/// Between attempts to tell the cluster of a shard that has ended.
+/// Pause between attempts to report an ended shard to the cluster.
 const REPORT_PAUSE: Duration = Duration::from_secs(1);
 
 /// Runs a node until a signal ends it.
@@ -41,17 +41,17 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
     serve(settings)
 }
 
-/// Runs a node until a signal ends it; logging is started.
+/// Runs a node until a signal ends it. The caller has already started logging.
 ///
 /// # Errors
 /// [`DaemonError`].
 pub fn serve(settings: Settings) -> Result<(), DaemonError> {
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
-    // Before there is another thread.
+    // Must run before any other thread starts.
     process::stay_out_of_reclaim(settings.lock_memory);
     let first = settings.first().clone();
-    // Beside the start, which a name server must not hold up.
+    // Check in the background, so that slow DNS can't delay startup.
     std::thread::spawn(move || check::listens_unseen(&first).map(|it| tracing::warn!("{it}")));
     // Before the first handle of a counter is made.
     let metrics = Metrics::install(&settings);
@@ -80,7 +80,7 @@ impl EndSignals {
         Ok(Self { terminate, interrupt })
     }
 
-    /// The next of them.
+    /// Waits for either signal and returns its name.
     pub async fn next(&mut self) -> &'static str {
         tokio::select! {
             biased;
@@ -90,7 +90,7 @@ impl EndSignals {
     }
 }
 
-/// A closed terminal, or the wish to reload, must not take a node's replicas away.
+/// Ignores SIGHUP: a closed terminal or a reload attempt must not take the node's replicas offline.
 fn outlive_hangups() -> Result<(), DaemonError> {
     let mut hangups = signal(SignalKind::hangup()).map_err(DaemonError::system("catch signals"))?;
     tokio::spawn(async move {
@@ -145,7 +145,7 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
     Ok(())
 }
 
-/// One thread for each pool. They start side by side; further ones wait for shard 0 by themselves.
+/// Starts one thread per pool, concurrently. The other shards wait for shard 0 on their own.
 fn start_shards(settings: Settings, metrics: &Metrics) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
     let wirings = wirings::<LinuxEnv>(cluster, settings.shards.len());
@@ -156,7 +156,7 @@ fn start_shards(settings: Settings, metrics: &Metrics) -> Result<Vec<Shard>, Dae
     settings.shards.into_iter().zip(wirings).map(start).collect()
 }
 
-/// Says in the log what becomes of a shard.
+/// Logs when a shard starts serving. Logs and reports the failure of any shard other than 0.
 async fn tell(node: NodeId, shard: Shard, first: Shard) {
     let is_first = shard.id() == ShardId(0);
     let id = shard.id();
@@ -175,7 +175,7 @@ async fn tell(node: NodeId, shard: Shard, first: Shard) {
     }
 }
 
-/// Has shard 0 tell the cluster, as soon as that can be told.
+/// Reports an ended shard to the cluster through shard 0, retrying until that succeeds.
 async fn report_ended(first: &Shard, ended: ShardId) {
     loop {
         match first.ask(move |node| async move { node.admin().report_ended(ended).await }).await {

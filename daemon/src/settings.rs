@@ -1,4 +1,4 @@
-//! Settings of a node: the file with the flags over it, checked.
+//! A node's validated settings: the configuration file, overridden by flags.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,13 +18,13 @@ use crate::size::Size;
 
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
 const HEARTBEAT_MIN: Duration = Duration::from_millis(10);
-/// Longest election timeout: hosts give a volume up that stalls for longer than a minute or so.
+/// Longest election timeout: hosts abandon a volume that stalls for more than about a minute.
 const ELECTION_MAX: Duration = Duration::from_secs(60);
 
-/// More in percent than anybody means.
+/// A sanity limit, above any plausible setting.
 const OVERCOMMIT_PERCENT_MAX: u64 = 1_000_000;
 
-/// The key of what clients' requests may hold.
+/// The key that limits memory for client requests.
 const REQUESTS: &str = "memory.requests";
 
 /// Everything a process needs to know to run a node.
@@ -38,9 +38,9 @@ pub struct Settings {
     pub metrics: Option<Address>,
     /// Logging.
     pub log: Log,
-    /// Whether the process's memory stays in memory.
+    /// Whether to lock the process's memory against paging.
     pub lock_memory: bool,
-    /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
+    /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
 }
 
@@ -126,12 +126,12 @@ impl Settings {
         setting(REQUESTS, format!("is {requests}, and this machine has {memory}MiB: use less"))
     }
 
-    /// From now on this process calls nodes by their names.
+    /// Makes this process display node ids as names.
     pub fn name_nodes(&self) {
         NodeId::show_as(self.first().founders.iter().map(|it| (it.node, it.name.clone())));
     }
 
-    /// What shard 0 needs: what is not about pools is the whole node's.
+    /// Shard 0's configuration. Everything but the pool applies to the whole node.
     pub fn first(&self) -> &NodeConfig {
         self.shards.first().expect("a checked node has a pool")
     }
@@ -243,7 +243,7 @@ fn pools(one: Option<PathBuf>, several: Option<Vec<PathBuf>>) -> Result<Vec<Path
     Ok(pools)
 }
 
-/// Without links and detours, as far as it exists.
+/// The canonical form of a path, as far as the path exists.
 fn real_path(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     path.canonicalize().unwrap_or_else(|_| {
@@ -270,7 +270,7 @@ fn no_space_patience(seconds: u64) -> Result<Duration, ConfigError> {
     setting("volumes.no_space_seconds", problem)
 }
 
-/// 0 turns it off.
+/// The scrub period; 0 days turns scrubbing off.
 fn scrub_period(days: u64) -> Result<Option<Duration>, ConfigError> {
     match days {
         0 => Ok(None),

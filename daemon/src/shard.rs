@@ -1,8 +1,7 @@
-//! The shards' threads, and how other threads ask their nodes something.
+//! The shards' threads, and how other threads call their nodes.
 //!
-//! A shard's node lives on one thread and never leaves it: what others want of it travels there as
-//! a closure, and the answer comes back over a channel. Shard 0's end is the end of the process;
-//! a further one ends alone.
+//! A shard's node never leaves its thread: other threads send it closures and get the results over
+//! a channel. If shard 0 ends, the process ends; any other shard ends alone.
 
 use std::future::Future;
 use std::sync::Arc;
@@ -19,7 +18,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 use crate::error::DaemonError;
 use crate::prometheus::ShardRecorder;
 
-/// Questions that wait for a shard, at most: more callers wait in line.
+/// The capacity of a shard's job queue. Further callers wait for a slot.
 const JOBS_MAX: usize = 64;
 
 /// A shard's node.
@@ -27,14 +26,14 @@ pub type LinuxNode = Node<LinuxEnv>;
 
 type Job = Box<dyn FnOnce(LinuxNode) -> LocalBoxFuture<'static, ()> + Send>;
 
-/// How a shard is.
+/// A shard's state.
 #[derive(Clone, Debug)]
 pub enum Condition {
     /// Opening its pool, or waiting for shard 0.
     Starting,
     /// It answers.
     Serving,
-    /// It was asked to stop and does.
+    /// It is stopping on request.
     Stopping,
     /// It ended as it was asked to.
     Stopped,
@@ -45,10 +44,10 @@ pub enum Condition {
 /// The shard does not serve.
 #[derive(Clone, Debug, Error)]
 pub enum ShardEnded {
-    /// Not yet.
+    /// It has not started yet.
     #[error("{0} is starting")]
     Starting(ShardId),
-    /// Not any more.
+    /// It is stopping or has stopped.
     #[error("{0} is stopping")]
     Stopping(ShardId),
     /// It could not start, or its pool failed.
@@ -66,12 +65,12 @@ pub struct Shard {
 }
 
 impl Shard {
-    /// Which one it is.
+    /// The shard's number.
     pub fn id(&self) -> ShardId {
         self.id
     }
 
-    /// How it is now.
+    /// The shard's current state.
     pub fn condition(&self) -> Condition {
         self.condition.borrow().clone()
     }
@@ -81,14 +80,14 @@ impl Shard {
         matches!(*self.condition.borrow(), Condition::Serving)
     }
 
-    /// Waits until it is as wanted; `None` when it went without a word.
+    /// Waits for a state that satisfies `wanted`; `None` if the thread exits without reporting one.
     pub async fn wait_for(&self, wanted: impl Fn(&Condition) -> bool) -> Option<Condition> {
         let mut condition = self.condition.clone();
         let found = condition.wait_for(|now| wanted(now)).await;
         found.ok().map(|condition| condition.clone())
     }
 
-    /// Waits until it has ended, one way or the other; answers why, if not because it was asked to.
+    /// Waits until the shard has ended. Returns the error, unless it stopped on request.
     pub async fn end(&self) -> Option<Arc<DaemonError>> {
         let ended = |now: &Condition| matches!(now, Condition::Ended(_) | Condition::Stopped);
         match self.wait_for(ended).await {
@@ -101,15 +100,15 @@ impl Shard {
         }
     }
 
-    /// Asks it to stop in order; [`Shard::end`] waits for that.
+    /// Requests a graceful stop; [`Shard::end`] waits for it.
     pub fn stop(&self) {
         self.stop.send_replace(true);
     }
 
-    /// Runs `question` on the shard's thread and brings back its answer.
+    /// Runs `question` on the shard's thread and returns its result.
     ///
     /// # Errors
-    /// [`ShardEnded`]; while it starts, without waiting for it.
+    /// [`ShardEnded`]. Fails at once if the shard is still starting.
     pub async fn ask<T, F, Fut>(&self, question: F) -> Result<T, ShardEnded>
     where
         T: Send + 'static,
@@ -125,7 +124,7 @@ impl Shard {
         let (reply, answer) = oneshot::channel();
         let job: Job = Box::new(move |node| {
             Box::pin(async move {
-                // The asker may have gone away.
+                // The caller may have gone away.
                 let _ = reply.send(question(node).await);
             })
         });
@@ -133,7 +132,7 @@ impl Shard {
             self.jobs.send(job).await.ok()?;
             answer.await.ok()
         };
-        // A shard whose disk hangs may keep what it was asked for ever.
+        // Also wait for the shard's end: with a hung disk it may never finish the job.
         let ended = tokio::select! {
             biased;
             answer = answered => match answer {
@@ -152,7 +151,7 @@ impl Shard {
 /// Starts a shard's thread, which starts its node.
 ///
 /// # Errors
-/// When the system gives no thread.
+/// When the thread can't be spawned.
 pub fn start(
     config: NodeConfig,
     wiring: ShardWiring<LinuxEnv>,
@@ -219,11 +218,11 @@ impl Life {
                         Err(_) => "the pool was closed".to_owned(),
                     };
                     node.admin().report_failure().await;
-                    // Told before the thread ends: that may take as long as a failed disk does.
+                    // Publish the state now: the failed disk may delay the thread's exit.
                     let error = Arc::new(DaemonError::NodeEnded(reason));
                     self.tell.send_replace(Condition::Ended(error));
-                    // What its clients have in flight must end with errors of their connections,
-                    // not with answers of a node that has lost its disk.
+                    // Skip the graceful stop: requests in flight must end in connection errors, not
+                    // in replies from a node that has lost its disk.
                     return Ok(());
                 }
                 job = self.queue.recv() => match job {

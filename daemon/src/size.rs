@@ -9,7 +9,7 @@ use thiserror::Error;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Size(pub u64);
 
-/// A text that is no size.
+/// The text is not a valid size.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
     "size {0:?} is not valid: write a whole number of bytes, or one with a unit: KiB, MiB, GiB or \

@@ -1,4 +1,4 @@
-//! `ballastd wipe`: takes away what makes a disk a pool, as an explicit act on a pool that is named.
+//! `ballastd wipe`: erases what marks a disk as a pool. The user must name the pool by its id.
 
 use std::io;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::cli::WipeArguments;
 use crate::error::DaemonError;
 use crate::logging::say;
 
-/// What stands for the id of a pool whose id can't be read.
+/// The stand-in for a pool id that can't be read.
 const DAMAGED: &str = "damaged";
 
 /// Wipes the pool if it is the one of that id.
@@ -66,7 +66,7 @@ fn what_else(holds: &Holds) -> &'static str {
     }
 }
 
-/// What it holds, for people.
+/// A human-readable description of a disk's contents.
 pub fn describe(holds: &Holds) -> String {
     match holds {
         Holds::Nothing => "nothing".to_owned(),
@@ -81,7 +81,7 @@ pub fn describe(holds: &Holds) -> String {
     }
 }
 
-/// What `blkid` makes of a disk that holds no pool, where it is installed and knows.
+/// `blkid`'s description of a disk that holds no pool; `None` if it is missing or finds nothing.
 pub fn foreign(path: &Path) -> Option<String> {
     let probe = |program| {
         let tags = ["-p", "-s", "TYPE", "-s", "LABEL", "-s", "PTTYPE", "-o", "export", "--"];

@@ -98,7 +98,7 @@ fn only_an_empty_disk_is_formatted() {
     let id = String::from_utf8(made.stdout).unwrap();
     assert_eq!(id.trim().len(), 36, "the pool's id is printed: {id:?}");
 
-    // What was a pool is never formatted again, not even when half of it is gone.
+    // A former pool is never formatted again, even with one superblock copy gone.
     let before = checksum(&pool);
     assert_refused(&format(&["--overwrite-foreign"]), 1, "never formatted again");
     assert_eq!(checksum(&pool), before);
@@ -133,7 +133,7 @@ fn several_pools_are_made_all_or_none() {
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     let ids = String::from_utf8(made.stdout).unwrap();
     assert_eq!((ids.lines().count(), exists()), (3, [true; 3]), "{ids:?}");
-    // Files that are there already: the last one is no empty one.
+    // With existing files, one that is not empty keeps the blank one from being formatted too.
     fs::write(scratch.0.join("a"), vec![0; 128 * MIB]).unwrap();
     let before = checksum(&scratch.0.join("a"));
     assert_refused(&format(&[]), 1, "never formatted again");
@@ -166,7 +166,7 @@ fn only_the_pool_that_is_named_is_wiped() {
     assert_refused(&ballastd(&["wipe", "--pool", &file, "--id", &id]), 1, "is blank");
     assert!(ballastd(&["format", "--config", &config]).status.success(), "it can be used again");
 
-    // Of a pool whose superblocks are damaged only that can be said.
+    // A pool with damaged superblocks has no readable id and is named `damaged`.
     for copy in superblocks(&pool) {
         patch(&pool, copy + 100, &[0xff; 8]);
     }
@@ -179,7 +179,7 @@ fn only_the_pool_that_is_named_is_wiped() {
 }
 
 #[test]
-fn what_keeps_a_node_from_starting_is_said_before() {
+fn check_reports_problems_that_would_keep_a_node_from_starting() {
     let scratch = Scratch::new("bad-check");
     let config = scratch.config("config.toml", 1, 1);
     let check = |more: &[&str]| {
@@ -241,7 +241,7 @@ fn disks_that_are_not_this_nodes_pool_are_refused_and_not_touched() {
     }
     refused(&config, "superblocks are damaged");
 
-    // A newer program's: the version, and the checksum over it, as it would write them.
+    // Superblocks as a newer version would write them: a higher version and a valid checksum.
     for &copy in &copies {
         let mut block = fs::read(&pool).unwrap()[copy as usize..][..BLOCK].to_vec();
         block[8..12].copy_from_slice(&99_u32.to_le_bytes());

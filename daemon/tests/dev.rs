@@ -128,12 +128,12 @@ fn a_cluster_lives_dies_and_comes_back_with_its_data() {
     assert_eq!(run("nbdinfo", &["--size", &uri]).trim(), "67108864");
     qemu_io("write -P 0x5a 1M 1M", &uri);
 
-    // A second one on the same folder is refused; so is a node that runs.
+    // A second supervisor on the same folder is refused, as is starting a running node.
     assert_refused(&ballastd(&["dev", "--data", &cluster.data]), 1, "in use");
     let one = ["dev-node", "--data", &cluster.data, "--id", "2"];
     assert_refused(&ballastd(&one), 1, "in use");
 
-    // More volumes, by any node; asked twice, it is the same one.
+    // Any node can create a volume, and repeating the request returns the same volume.
     let create = || {
         ask(cluster.node(2, "grpc"), async |mut admin| {
             let name = "more".to_owned();
@@ -147,11 +147,11 @@ fn a_cluster_lives_dies_and_comes_back_with_its_data() {
         })
     };
     assert_eq!(create().id, create().id);
-    // Another node hears of it a moment later.
+    // The volume appears on another node a moment later.
     let listed = || run("nbdinfo", &["--list", &cluster.node(3, "nbd")]);
     until("the volume at node 3", || listed().contains("more").then_some(()));
 
-    // A node that is killed stays away until it is started by hand; its pid is then true again.
+    // A killed node stays down until started by hand, which updates its recorded pid.
     let before = cluster.pid(2);
     kill(Pid::from_raw(before), Signal::SIGKILL).unwrap();
     cluster.supervisor.wait_printed("node 2 ended");

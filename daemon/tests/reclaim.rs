@@ -1,5 +1,5 @@
-//! A running node is kept out of the kernel's search for free memory as far as that is permitted,
-//! serves also where it is not, and says so.
+//! A running node protects itself from memory reclaim as far as its privileges allow. Without them
+//! it still serves, and logs a warning.
 
 mod support;
 
@@ -73,7 +73,7 @@ fn a_node_is_locked_in_memory_and_an_io_flusher_as_far_as_permitted() {
     let (printed, has) = (node.printed(), capabilities(node.pid()));
     let threads = thread_flags(node.pid());
     assert!(threads.len() > 1, "a shard has a thread of its own: {threads:?}");
-    // Not every place that runs tests hands these out: then the log must say what is missing.
+    // Some test environments lack these capabilities; the log must then name the missing one.
     if has & SYS_RESOURCE != 0 {
         let marked = |(_, flags): &(String, u64)| flags & FLUSHER == FLUSHER;
         assert!(threads.iter().all(marked), "not all threads: {threads:x?}");
@@ -92,7 +92,7 @@ fn a_node_is_locked_in_memory_and_an_io_flusher_as_far_as_permitted() {
 }
 
 #[test]
-fn a_node_without_the_right_serves_and_says_what_is_missing() {
+fn an_unprivileged_node_serves_and_logs_the_missing_capabilities() {
     let scratch = Scratch::new("reclaim-refused");
     let by = ["prlimit", "--memlock=65536:65536", "setpriv", "--bounding-set"];
     let node = node(&scratch, &[&by[..], &["-sys_resource,-ipc_lock", "--"]].concat(), "");
@@ -107,7 +107,7 @@ fn a_node_without_the_right_serves_and_says_what_is_missing() {
 }
 
 #[test]
-fn a_node_that_is_told_not_to_locks_nothing() {
+fn a_node_with_locking_disabled_locks_no_memory() {
     let scratch = Scratch::new("reclaim-off");
     let node = node(&scratch, &[], "[memory]\nlock = false");
     assert_eq!(locked_kib(node.pid()), 0);

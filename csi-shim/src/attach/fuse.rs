@@ -17,16 +17,16 @@ use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::link::{self, fuse};
 use crate::steps::{self, Step};
 
-/// How long a new link may look for a server; longer than it does by itself.
+/// How long to wait for a new link to find a server; longer than the link's own timeout.
 const START_TIME: Duration = Duration::from_secs(30);
 
 /// How long a link may take to end, or to learn a new size.
 const LINK_TIME: Duration = Duration::from_secs(15);
 
-/// After so long a link that has not grown is told once more: longer than it takes to find a server.
+/// How often to signal a link again until it has grown; longer than finding a server takes.
 const TELL_AGAIN: Duration = Duration::from_secs(3);
 
-/// Links and loop devices.
+/// Attaches volumes through link processes and loop devices.
 #[derive(Debug)]
 pub struct FuseAttacher {
     folder: PathBuf,
@@ -47,10 +47,10 @@ impl FuseAttacher {
         self.folder_of(attachment).join("volume")
     }
 
-    /// Takes the loop device away and leaves the link, so that no write is lost.
+    /// Removes the loop device but leaves the link running, so that no write is lost.
     ///
     /// # Errors
-    /// [`HostError::Slow`] when it is open: it works on, and goes when it is closed.
+    /// [`HostError::Slow`] when the device is open: it keeps working until it is closed.
     pub fn remove_device(&self, attachment: &Attachment) -> Result<(), HostError> {
         disks::remove_loops(&self.file_of(attachment))
     }
@@ -64,8 +64,9 @@ impl FuseAttacher {
         let mut command = Command::new(&self.program);
         command.arg(link::SUBCOMMAND).arg("--file").arg(&file);
         command.args(["--export", &attachment.export]);
-        // A link can't ask whether its volume is deleted. The driver's learn it from the refusal of their lease by
-        // a new volume of that name, and their pods get errors at once.
+        // A link can't ask the cluster whether its volume is deleted. The driver's links get no id:
+        // they find out when a new volume of the same name refuses their lease, and their pods get
+        // errors at once.
         if attachment.owner != super::DRIVER {
             command.args(["--volume-id", &attachment.volume_id]);
         }
@@ -79,7 +80,7 @@ impl FuseAttacher {
             program: self.program.display().to_string(),
             error,
         };
-        // A process group of its own: what is told to this one's is not told to the link.
+        // Give the link its own process group, so that signals to ours do not reach it.
         command.process_group(0).stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
         let start = Instant::now();
         let mut child = command.spawn().map_err(missing)?;
@@ -91,7 +92,7 @@ impl FuseAttacher {
             (mounted || ended.is_some()).then_some(mounted)
         });
         if ready == Some(true) {
-            // It is this process's child until then, and init's after; somebody must see its end.
+            // Reap the link when it exits. If this process exits first, init does so.
             std::thread::spawn(move || child.wait());
             steps::reached(Step::LinkMounted);
             tracing::debug!(program = "link", ms = start.elapsed().as_millis(), "serves");
@@ -101,7 +102,7 @@ impl FuseAttacher {
         let _ = child.kill();
         let _ = child.wait();
         let mut said = String::new();
-        // Without a log there is less to say.
+        // An unreadable log only makes the error less detailed.
         let _ = File::open(&log_path).and_then(|mut log| log.read_to_string(&mut said));
         let output = said.trim().lines().last().unwrap_or("no answer in time").to_owned();
         if ended.and_then(|status| status.code()) == Some(i32::from(link::LEASE_OVER_EXIT)) {
@@ -111,7 +112,7 @@ impl FuseAttacher {
         Err(HostError::Program { program: "the link".to_owned(), status, output })
     }
 
-    /// The processes that serve the file; the word with its name is on their command line.
+    /// The link processes that serve the file, found by its path on their command line.
     fn links(&self, attachment: &Attachment) -> Vec<(Pid, Vec<String>)> {
         processes::running(link::SUBCOMMAND, &self.file_of(attachment))
     }
@@ -121,8 +122,8 @@ fn is_mounted(file: &Path) -> Result<bool, HostError> {
     Ok(mounts::at(file)?.is_some_and(|mount| mount.fs_type == fuse::FS_TYPE))
 }
 
-/// Whether a loop device can be used. The kernel names the file of one that is being made, by a losetup
-/// whose driver was killed, before it has a size.
+/// Whether a loop device is usable. If the driver was killed, its losetup may still be running, and
+/// the kernel lists the backing file before the device has a size.
 fn has_size(device: &Path) -> bool {
     let size = || disks::size(device).ok().filter(|size| *size > 0);
     poll(LINK_TIME, size).is_some()
@@ -179,10 +180,10 @@ impl Attacher for FuseAttacher {
         }
         let mut told: Option<Instant> = None;
         let grown = poll(LINK_TIME, || {
-            // Again, since a server may not have heard of the growth when it was asked.
+            // Repeat the signal: the link may have asked a server that still had the old size.
             if told.is_none_or(|told| told.elapsed() > TELL_AGAIN) {
                 for (pid, _) in self.links(attachment) {
-                    // One that has ended is noticed by whoever uses the device.
+                    // If the link has exited, the device's users will notice.
                     let _ = kill(pid, Signal::SIGHUP);
                 }
                 told = Some(Instant::now());
@@ -203,7 +204,7 @@ impl Attacher for FuseAttacher {
 
     fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
         let file = self.file_of(attachment);
-        // The loop's own cache would answer for the server: ask the file, whose reads are not kept.
+        // Read the file, which is uncached: the loop device could answer from its cache.
         within("reading the volume", time, move || disks::read_past_caches(&file, 0))
             .unwrap_or(false)
     }
@@ -211,7 +212,7 @@ impl Attacher for FuseAttacher {
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
         for (pid, _) in self.links(attachment) {
             tracing::warn!(pid = pid.as_raw(), export = attachment.export, "ending the link");
-            // It may end by itself.
+            // The link may have exited meanwhile.
             let _ = kill(pid, Signal::SIGKILL);
         }
         let gone = || self.links(attachment).is_empty().then_some(());
@@ -224,14 +225,14 @@ impl Attacher for FuseAttacher {
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
         let (folder, file) = (self.folder_of(attachment), self.file_of(attachment));
         if let Err(error) = disks::remove_loops(&file) {
-            // A server that is gone keeps the device busy; with an error for each request it ends.
+            // Requests to a dead server keep the device busy. Failing them releases it.
             tracing::warn!(%error, "the loop device does not go: its requests will fail");
             self.abort(attachment)?;
             disks::remove_loops(&file)?;
         }
         steps::reached(Step::LoopRemoved);
         if !is_mounted(&file)? {
-            // A link that did not get so far has nothing to lose, and may mount at any moment.
+            // A link that has not mounted yet holds no data, and may mount at any moment.
             self.abort(attachment)?;
         }
         if mounts::unmount(&file, LINK_TIME).is_err() {

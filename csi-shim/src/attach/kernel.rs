@@ -1,8 +1,9 @@
 //! The kernel's NBD client, configured over netlink.
 //!
-//! The handshake is ours, the socket then the kernel's: it needs this process no more until the
-//! connection is lost. Then requests wait (`DEAD_CONNECTION_SECONDS`), and the watcher here gives the kernel a
-//! connection to another server (`watch`). What is attached is told by each device's `backend` in /sys.
+//! This process does the handshake and passes the socket to the kernel, which does not need it
+//! again until the connection is lost. Requests then wait (`DEAD_CONNECTION_SECONDS`) while the
+//! watcher (`watch`) connects the device to another server. Each device's `backend` attribute in
+//! /sys identifies what is attached.
 
 mod crew;
 mod given_up;
@@ -34,46 +35,47 @@ use kept::{Ends, Keeper, Kept};
 use sockets::{NotOpen, Opened};
 use sysfs::{backend, devices, path_of};
 
-const FAMILY: &str = "nbd";
-const NOTICES: &str = "nbd_mc_group";
-const CONNECT: u8 = 1;
-const DISCONNECT: u8 = 2;
-const RECONFIGURE: u8 = 3;
-const LINK_DEAD: u8 = 4;
-const INDEX: u16 = 1;
-const SIZE_BYTES: u16 = 2;
-const BLOCK_SIZE_BYTES: u16 = 3;
-const TIMEOUT: u16 = 4;
-const SERVER_FLAGS: u16 = 5;
-const SOCKETS: u16 = 7;
-const DEAD_CONNECTION_TIMEOUT: u16 = 8;
-const BACKEND: u16 = 10;
-const SOCKET_ITEM: u16 = 1;
-const SOCKET_FD: u16 = 1;
+// From <linux/nbd-netlink.h>.
+const FAMILY: &str = "nbd"; // NBD_GENL_FAMILY_NAME
+const NOTICES: &str = "nbd_mc_group"; // NBD_GENL_MCAST_GROUP_NAME
+const CONNECT: u8 = 1; // NBD_CMD_CONNECT
+const DISCONNECT: u8 = 2; // NBD_CMD_DISCONNECT
+const RECONFIGURE: u8 = 3; // NBD_CMD_RECONFIGURE
+const LINK_DEAD: u8 = 4; // NBD_CMD_LINK_DEAD
+const INDEX: u16 = 1; // NBD_ATTR_INDEX
+const SIZE_BYTES: u16 = 2; // NBD_ATTR_SIZE_BYTES
+const BLOCK_SIZE_BYTES: u16 = 3; // NBD_ATTR_BLOCK_SIZE_BYTES
+const TIMEOUT: u16 = 4; // NBD_ATTR_TIMEOUT
+const SERVER_FLAGS: u16 = 5; // NBD_ATTR_SERVER_FLAGS
+const SOCKETS: u16 = 7; // NBD_ATTR_SOCKETS
+const DEAD_CONNECTION_TIMEOUT: u16 = 8; // NBD_ATTR_DEAD_CONN_TIMEOUT
+const BACKEND: u16 = 10; // NBD_ATTR_BACKEND_IDENTIFIER
+const SOCKET_ITEM: u16 = 1; // NBD_SOCK_ITEM
+const SOCKET_FD: u16 = 1; // NBD_SOCK_FD
 
 const BLOCK: u64 = 4096;
 
-/// Devices of the kernel.
+/// Attaches volumes as devices of the kernel's NBD client.
 pub struct KernelAttacher {
     shared: Arc<Shared>,
 }
 
 struct Shared {
-    /// Whose devices are watched.
+    /// The owner whose devices are watched.
     owner: String,
-    /// What a later life has to know.
+    /// State that must survive a restart of this process.
     keeper: Keeper,
-    /// The devices that this life of the process has touched.
+    /// The devices that this process has touched since it started.
     held: Mutex<BTreeMap<u32, Arc<Mutex<Streams>>>>,
     given_up: GivenUp,
-    /// Connections that a device is to have.
+    /// How many connections each device should have.
     connections: u16,
     is_deleted: IsDeleted,
 }
 
-/// The sockets that this life of the process gave to the kernel for a device, to hang up with: none,
-/// when an earlier life did. Held through every change of the device: two changes at a time would tear
-/// each other's connections.
+/// The sockets that this process gave the kernel for a device, kept for hanging up. Empty if the
+/// device was connected before a restart. Their lock is held through every change to the device:
+/// concurrent changes would break each other's connections.
 type Streams = Vec<TcpStream>;
 
 /// Whether this kernel has the client.
@@ -82,8 +84,8 @@ pub fn is_there() -> bool {
 }
 
 impl KernelAttacher {
-    /// Keeps its files below `folder`, gives each device so many connections, or as many as suit this
-    /// kernel, and watches over those of this owner until the process ends.
+    /// Keeps its files below `folder` and watches the devices of `owner` until the process exits.
+    /// `connections` is per device; `None` picks a number that suits this kernel.
     ///
     /// # Errors
     /// When the kernel has no NBD client.
@@ -113,7 +115,8 @@ impl KernelAttacher {
         Ok(KernelAttacher { shared })
     }
 
-    /// One that repairs nothing: to find, and to take away, what another process watches over.
+    /// An attacher without a watcher, for finding and detaching devices that another process
+    /// watches.
     pub fn unwatching(owner: &str, folder: &Path) -> KernelAttacher {
         let shared = Shared {
             owner: owner.to_owned(),
@@ -127,7 +130,7 @@ impl KernelAttacher {
     }
 }
 
-/// Has the kernel give a device up: what waits for a server fails, now and from now on.
+/// Disconnects a device: pending and future requests fail.
 fn disconnect(index: u32) -> Result<(), HostError> {
     let mut family = Family::open(FAMILY).map_err(refused("be asked"))?;
     match family.ask(DISCONNECT, &attribute(INDEX, &index.to_le_bytes())) {
@@ -182,15 +185,14 @@ impl Shared {
         Arc::clone(locked(&self.held).entry(index).or_default())
     }
 
-    /// Ends a device's connections from this side: the kernel then asks on the next ones what had no
-    /// answer.
+    /// Shuts down a device's connections. The kernel resends unanswered requests on the next ones.
     fn hang_up(&self, streams: &mut Streams, index: u32, volume_id: &str) {
         if !streams.is_empty() {
             sockets::hang_up(&std::mem::take(streams));
             return;
         }
         for Ends { near, far } in self.keeper.read(volume_id).ends {
-            // Other connections of this host may have the same near end.
+            // Other connections of this host may have the same local address and port.
             let far = far.iter().flat_map(|far| ["and", "dst", far]);
             let which: Vec<&str> = ["src", near.as_str()].into_iter().chain(far).collect();
             let ended =
@@ -201,20 +203,19 @@ impl Shared {
         }
     }
 
-    /// Hangs up, also while a repair is under way.
+    /// Hangs up, even while a repair holds the device's lock.
     fn cut(&self, index: u32, volume_id: &str) {
         let held = self.device(index);
         match held.try_lock() {
             Ok(mut streams) => self.hang_up(&mut streams, index, volume_id),
-            // What the repair gives the kernel is known by its ends.
+            // The repair holds the sockets, so find them by their recorded endpoints.
             Err(_) => self.hang_up(&mut Streams::new(), index, volume_id),
         }
     }
 
-    /// Gives the kernel new connections in the place of those that it had, and with them the size
-    /// that the volume has now. Where there will never be one, because the lease has ended or the
-    /// volume is deleted, the device is given up: its users hear of it at once, and not when the
-    /// kernel's patience ends.
+    /// Replaces a device's connections and updates its size to the volume's. If reconnecting can
+    /// never succeed, because the lease has ended or the volume is deleted, abandons the device so
+    /// that its users get errors at once, not after the kernel's timeout.
     fn reconnect(
         &self,
         streams: &mut Streams,
@@ -223,14 +224,14 @@ impl Shared {
         connections: u16,
         time: Duration,
     ) -> Result<(), HostError> {
-        // What was under way waits for a server from now on, and fails when there is none for too long.
+        // From here on, requests in flight wait for a server and fail if none is found in time.
         time_out(index, &backend(attachment), true);
         self.hang_up(streams, index, &attachment.volume_id);
         let mut may_be_deleted = true;
-        // First the sockets: a new size waits for requests under way, and they for a connection. The
-        // kernel takes a socket only in the place of one that it knows to be lost, says yes either
-        // way, and may end the new one when it notices the loss a second time: what counts is that
-        // the device answers, and a socket that did not do is not offered again.
+        // Sockets before size: resizing waits for requests in flight, which wait for a connection.
+        // The kernel uses a new socket only to replace one it knows is dead, reports success either
+        // way, and may close the new one if it notices the loss again. So the test is whether the
+        // device answers, and a socket that failed is not offered again.
         let connected = poll(time, || {
             if self.keeper.has_ended(&attachment.volume_id) {
                 return Some(Err(HostError::Unexpected("it is being taken away".to_owned())));
@@ -265,7 +266,7 @@ impl Shared {
                 return Err(HostError::Slow { what, after: time });
             }
         };
-        // A size that it has already would only hold up requests.
+        // Setting an unchanged size would only stall requests.
         if disks::size(&path_of(index))? != opened.size()
             && !tell_size(index, attachment, opened.size()).map_err(refused("take a new size"))?
         {
@@ -277,8 +278,8 @@ impl Shared {
         Ok(())
     }
 
-    /// Offers the kernel connections, and answers whether the device works with them. Their ends are
-    /// kept before it has them.
+    /// Offers connections to the kernel and returns whether the device works with them. Records
+    /// their endpoints first.
     fn hand_over(
         &self,
         index: u32,
@@ -289,12 +290,12 @@ impl Shared {
         let mut kept = before.clone();
         kept.ends.extend(of_opened(opened)?.ends);
         self.keeper.write(&attachment.volume_id, &kept)?;
-        // What is read waits for its turn, behind all that waited for a server.
+        // The test read queues behind all the requests that waited for a server.
         let answers = || {
             can_be_read(&path_of(index), 0, ANSWER_TIME)
                 || poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some()
         };
-        // First the time-out: a socket that the kernel takes with one keeps it for what is sent.
+        // Clear the timeout first: a socket added while one is set keeps it as its send timeout.
         let none = if waits(index) { number(TIMEOUT, 0) } else { Vec::new() };
         let taken = reconfigure(index, attachment, [none, opened.attributes()].concat());
         sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
@@ -307,7 +308,7 @@ impl Shared {
     }
 }
 
-/// What is kept of these connections.
+/// The record to store for these connections.
 fn of_opened(opened: &Opened) -> Result<Kept, HostError> {
     let (ends, server) = (opened.ends().map_err(unknown)?, opened.server().cloned());
     Ok(Kept { ends, server, ..Kept::default() })
@@ -321,8 +322,8 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Whether requests of a device with one connection have a time-out: without a server they need one, or what
-/// was under way when it was lost would neither be sent again nor fail.
+/// Turns the request timeout of a single-connection device on or off. It must be on while there is
+/// no server, or the requests that were in flight would neither be resent nor fail.
 fn time_out(index: u32, backend: &str, has_one: bool) {
     if !waits(index) {
         return;
@@ -334,24 +335,24 @@ fn time_out(index: u32, backend: &str, has_one: bool) {
     sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
 }
 
-/// Whether a device waits for a server that is slow.
+/// Whether a device waits for a slow server instead of timing out.
 fn waits(index: u32) -> bool {
     sysfs::queues(index) == 1 && sysfs::waits_on_one_connection()
 }
 
-/// Gives a device a new size at a moment when no request is under way, and answers whether there was one. The
-/// kernel waits for those that are, and takes no word about any NBD device of this host meanwhile: behind a
-/// write that a full pool holds, none would get a new server.
+/// Resizes a device while no request is in flight; returns false if it was never idle. The kernel
+/// waits for requests in flight and meanwhile accepts no command for any NBD device on this host,
+/// so one write stalled by a full pool would keep every device from reconnecting.
 fn tell_size(index: u32, attachment: &Attachment, size: u64) -> Result<bool, Errno> {
     tell(index, attachment, number(SIZE_BYTES, size))
 }
 
-/// The same for anything that changes a device's limits.
+/// Like `tell_size`, for any attribute that changes a device's limits.
 fn tell(index: u32, attachment: &Attachment, what: Vec<u8>) -> Result<bool, Errno> {
     if poll(QUIET_TIME, || sysfs::quiet_at(index)).is_none() {
         return Ok(false);
     }
-    // One may begin just then, at a server that dies: it must end.
+    // A request may start just now and its server may die, so it needs a timeout.
     let of_device = backend(attachment);
     time_out(index, &of_device, true);
     let told = reconfigure(index, attachment, what);
@@ -399,7 +400,7 @@ impl Attacher for KernelAttacher {
     fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError> {
         match self.state(attachment)? {
             State::Attached(device) if can_be_read(&device, 0, DEVICE_TIME) => {
-                // The life that connected it may have ended before it did this.
+                // The process that connected the device may have died before this step.
                 sysfs::look_after_requests(&device, ASK_AGAIN_TIME);
                 return Ok(device);
             }
@@ -449,13 +450,15 @@ impl Attacher for KernelAttacher {
         let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
         let found: Vec<(u32, String)> = found.collect();
         for (index, backend) in &found {
-            // The kernel says good-bye to its server, behind what it is sending: for ever, if that hangs.
+            // The kernel queues its disconnect request behind the current send, which may hang
+            // forever.
             if sysfs::quiet_at(*index).is_none() {
                 self.shared.cut(*index, &attachment.volume_id);
             }
             disconnect_of(backend, *index)?;
         }
-        // A repair may be under way that has not seen this, and connect it again: wait for its end.
+        // A repair in progress may miss the abort and reconnect: wait for it, then disconnect
+        // again.
         for (index, backend) in &found {
             let held = self.shared.device(*index);
             let mut streams = locked(&held);

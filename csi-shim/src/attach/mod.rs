@@ -1,7 +1,7 @@
 //! Attachers: how a volume becomes a block device of this host.
 //!
-//! What is attached is found in the kernel, never remembered; so a call can be repeated after a
-//! death at any point. An attachment lives on when this process ends.
+//! Attachers look attachments up in the kernel instead of remembering them, so a call can be
+//! repeated after a crash at any point. An attachment outlives this process.
 
 pub mod fuse;
 pub mod kernel;
@@ -19,8 +19,8 @@ pub const DRIVER: &str = "ballast";
 /// What to attach.
 #[derive(Clone, Debug)]
 pub struct Attachment {
-    /// Who looks after it: [`DRIVER`], or a mapping. The kernel's devices are the whole host's, and nobody touches
-    /// those of another owner.
+    /// The attachment's owner: [`DRIVER`], or a mapping. Kernel devices are host-wide, and each
+    /// owner touches only its own.
     pub owner: String,
     /// The volume's id.
     pub volume_id: String,
@@ -32,12 +32,12 @@ pub struct Attachment {
     pub read_only: bool,
 }
 
-/// How an attachment is.
+/// The state of an attachment.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum State {
     /// There is none.
     None,
-    /// There is something that can't be used: of another lease, or half of one.
+    /// It is unusable: incomplete, or made under another lease.
     Broken,
     /// It can be used.
     Attached(PathBuf),
@@ -48,28 +48,28 @@ pub trait Attacher: Send + Sync {
     /// Its name, for logs and records.
     fn name(&self) -> &'static str;
 
-    /// What there is of this attachment.
+    /// Looks up the attachment's state.
     ///
     /// # Errors
-    /// When the host can't tell.
+    /// When the host can't be queried.
     fn state(&self, attachment: &Attachment) -> Result<State, HostError>;
 
-    /// The devices that are there of the volume: of any lease, in order or not.
+    /// All of the volume's devices, under any lease, working or broken.
     ///
     /// # Errors
-    /// When the host can't tell.
+    /// When the host can't be queried.
     fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError>;
 
-    /// Finds or makes the device. What is broken is removed first.
+    /// Finds or creates the device. Removes a broken attachment first.
     ///
     /// # Errors
     /// When no server opens the export, or the host refuses.
     fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError>;
 
-    /// Has the device grow to what the volume is now, and returns its size in bytes.
+    /// Grows the device to the volume's current size and returns that size in bytes.
     ///
     /// # Errors
-    /// When it is not of at least this size in time.
+    /// When the device does not reach `at_least` in time.
     fn grow(&self, attachment: &Attachment, at_least: u64) -> Result<u64, HostError>;
 
     /// Whether the servers still serve the device: a block can be read within this time.
@@ -81,34 +81,34 @@ pub trait Attacher: Send + Sync {
     /// When the host refuses.
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError>;
 
-    /// Removes the device, with all that belongs to it. Nothing there is no error.
+    /// Removes the device and everything that belongs to it. Succeeds if there is none.
     ///
     /// # Errors
     /// When it is in use.
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError>;
 }
 
-/// The sectors that a device is to have: blocks as volumes have them, so that a file system made here fits
-/// any other attachment; smaller ones for a file system that was made for them elsewhere. `device`: where the volume
-/// can be read.
+/// The sector size for the volume readable at `device`. Normally the volume block size, so that a
+/// file system made here works on any other attachment; smaller if the volume holds a file system
+/// made elsewhere for smaller sectors.
 fn sector(device: &Path) -> Result<u32, HostError> {
     let block = ballast_block::BLOCK_SIZE as u32;
     let found = superblock::of(device)?;
     Ok(found.map_or(block, |found| if found.sector < block { SECTOR } else { block }))
 }
 
-/// The smallest piece that servers take.
+/// The smallest request size that servers accept.
 const SECTOR: u32 = 512;
 
-/// Whether the cluster says that the volume of this id is deleted; `false` when it can't tell. A server
-/// that does not know a volume is no proof: it may have started a moment ago.
+/// Asks the cluster whether the volume with this id is deleted; `false` if unknown. A server that
+/// does not know a volume is no proof: it may have just started.
 pub type IsDeleted = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
-/// The attacher that the command line asks for; how many connections the kernel has per device, if that
-/// is said.
+/// Creates the attacher that the command line selects. `connections` overrides the number of
+/// connections per kernel device.
 ///
 /// # Errors
-/// When the host does not have it.
+/// When the host does not support that attacher.
 pub fn choose(
     nbd: Nbd,
     connections: Option<u16>,

@@ -1,8 +1,8 @@
 //! GetCapacity: how much more fits.
 //!
-//! Volumes are thin: a larger one can be created. What is told is what could be written, so that a
-//! scheduler that trusts it never promises more than there is. But "no room" is all that people get to read of a
-//! small answer, so it is only given where room is what lacks: CreateVolume says the rest in words.
+//! Volumes are thin, so a larger one can be created. The reply counts what could be written, so
+//! that a scheduler never overcommits. Users see a small capacity only as "out of space", so it is
+//! reported only when space is the problem; CreateVolume explains other problems in its error.
 
 use std::collections::BTreeMap;
 
@@ -19,7 +19,8 @@ use crate::size::to_wire;
 use crate::v1::{GetCapacityRequest, GetCapacityResponse};
 
 impl ControllerService {
-    /// For volumes with these parameters. The topology does not matter: every host reaches them all.
+    /// The capacity for volumes with these parameters. Ignores topology: every host reaches every
+    /// volume.
     pub(super) async fn capacity(
         &self,
         asking: &Asking,
@@ -41,7 +42,7 @@ impl ControllerService {
         }
         let mut free = free_by_shard(&pools, &nodes, false);
         if free.values().all(|pools| pools.len() < replicas) {
-            // A volume can be created all the same: it waits for the nodes that are away.
+            // A volume can still be created: it waits for the nodes that are down.
             free = free_by_shard(&pools, &nodes, true);
         }
         let available = free.values().map(|pools| available(pools, replicas)).sum();
@@ -59,8 +60,8 @@ fn answer(available: u64, largest: u64, least: u64) -> GetCapacityResponse {
     }
 }
 
-/// Free bytes of the pools that new replicas may go to, by shard: all replicas of a volume lie in
-/// one shard, on as many nodes. `with_absent`: also of nodes that are down, as they said last.
+/// Free bytes of the pools that accept new replicas, by shard: a volume's replicas are all in one
+/// shard, on distinct nodes. `with_absent` includes nodes that are down, as they last reported.
 fn free_by_shard(
     pools: &[api::Pool],
     nodes: &[api::Node],
@@ -85,7 +86,7 @@ fn free_by_shard(
     free
 }
 
-/// The largest volume that can be filled: its worst pool is the one that counts.
+/// The largest volume that can be filled, as limited by its pool with the least free space.
 fn largest(free: &[u64], replicas: usize) -> u64 {
     let mut free = free.to_vec();
     free.sort_unstable_by(|a, b| b.cmp(a));
@@ -127,7 +128,7 @@ mod tests {
     }
 
     #[test]
-    fn pools_that_take_nothing_do_not_count() {
+    fn failed_full_and_absent_pools_add_no_capacity() {
         let pool = |node: u32, state: api::PoolState, used_bytes: u64| api::Pool {
             node,
             state: state as i32,

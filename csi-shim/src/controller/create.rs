@@ -35,7 +35,7 @@ impl ControllerService {
         if let Some((volume, replicas)) = &found
             && is_stranded(volume, replicas)
         {
-            // What one daemon says may be old.
+            // This daemon's view may be stale.
             let id = volume.id.clone();
             let now = match asking.volume_now(&id).await {
                 Err(Refusal::VolumeUnknown(_)) => None,
@@ -84,8 +84,8 @@ impl ControllerService {
     }
 }
 
-/// Whether a disk was given up that a volume which was never ready is to have a replica on. Nobody has used it, and
-/// mostly it would never be ready.
+/// Whether a volume lost a replica's disk before it became ready. Such a volume was never used, and
+/// usually would never become ready.
 fn is_stranded(volume: &api::Volume, replicas: &[api::Replica]) -> bool {
     let is_lost = |replica: &api::Replica| replica.state() == api::ReplicaState::Lost;
     volume.phase() == api::VolumePhase::Creating && replicas.iter().any(is_lost)
@@ -114,9 +114,9 @@ fn same(
     }
 }
 
-/// The storage node that bears the name of the preferred host: the first one. The provisioner names all others
-/// of the cluster behind it, in the order of the alphabet; to follow that would fill the same nodes with every
-/// volume. A host without storage is no preference: `placement` asks for nearness, and never makes a volume fail.
+/// The storage node named like the first preferred host. The provisioner lists all other hosts
+/// after it alphabetically; following that list would put every volume on the same nodes. A host
+/// without storage yields no preference: `placement` is a locality hint and never fails a volume.
 async fn preferred_node(
     asking: &Asking,
     requirement: Option<&TopologyRequirement>,

@@ -11,9 +11,9 @@ use crate::steps::{self, Step};
 use crate::v1::{ControllerExpandVolumeRequest, ControllerExpandVolumeResponse};
 
 impl ControllerService {
-    /// Grows a volume, and answers when its replicas take writes up to there; one that is large
-    /// enough stays as it is. The host must be told in any case:
-    /// an attachment keeps the size that it began with until its node refreshes it.
+    /// Grows a volume, unless it is large enough, and returns once its replicas accept writes up to
+    /// the new size. Node expansion is always required: an attachment keeps its initial size until
+    /// its node refreshes it.
     pub(super) async fn expand(
         &self,
         asking: &Asking,
@@ -36,8 +36,8 @@ impl ControllerService {
         }
         let enough = wanted.required.is_none_or(|required| required <= volume.size_bytes);
         let size_bytes = if enough { volume.size_bytes } else { wanted.size()? };
-        // Asked also for what it has: an earlier call may have ended when that was decided and not in
-        // force yet, and a host that grows to it then would write where writes are refused.
+        // Resize even to the current size: an earlier call may have ended with that size committed
+        // but not yet in force, and the replicas would refuse a host's writes to the new range.
         let request = api::ResizeVolumeRequest { volume: id.to_owned(), size_bytes };
         let resize = |client: Client| {
             let request = request.clone();

@@ -1,7 +1,7 @@
 //! The Controller service: volumes and leases of the cluster.
 //!
-//! Keeps nothing: every answer comes from the cluster. Calls for one volume run one at a time, and
-//! those that change something to their end, also when their caller has gone.
+//! Stateless: every answer comes from the cluster. Calls for one volume run one at a time, and
+//! mutating calls run to completion even if their caller has gone.
 
 mod capacity;
 mod create;
@@ -22,7 +22,7 @@ use crate::v1::controller_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
 use crate::{modes, parameters};
 
-/// What the service can do: each bit has a working call, and a test that makes it.
+/// The advertised capabilities. Each has a working call and a test for it.
 pub const CAPABILITIES: [rpc::Type; 9] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
@@ -40,7 +40,7 @@ pub const CAPABILITIES: [rpc::Type; 9] = [
 pub enum Hosts {
     /// Those with the name of a storage node, and these.
     Known(BTreeSet<String>),
-    /// Any: whether a host exists is not known then.
+    /// Any host, without checking that it exists.
     Any,
 }
 
@@ -59,8 +59,8 @@ impl ControllerService {
         ControllerService { cluster, hosts, nbd_port, locks: Locks::default() }
     }
 
-    /// Does a call's work to its end: a lease that were still being taken for a caller that has gone
-    /// would come after the release that the next caller asks for, and stay.
+    /// Runs a call to completion even if its caller has gone. Otherwise a lease request still in
+    /// flight could land after the next caller's release, and the lease would remain.
     async fn work<Q, A, F>(
         &self,
         call: &'static str,
@@ -135,7 +135,7 @@ impl ControllerService {
     }
 }
 
-/// A result as the wire has it; refusals are told in the log too.
+/// Logs a call's result and converts it to a gRPC response.
 pub(crate) fn answer<T>(
     call: &'static str,
     about: &str,

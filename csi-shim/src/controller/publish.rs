@@ -1,11 +1,11 @@
 //! ControllerPublishVolume and ControllerUnpublishVolume: leases.
 //!
-//! A lease is granted when the volume's replicas fence by it: from then on a holder that lost it can
-//! write nothing more. What the node needs to attach goes into the publish context.
+//! A lease is granted once the volume's replicas enforce it: from then on the previous holder can't
+//! write. The publish context carries what the node needs to attach.
 //!
-//! A daemon goes on with a request for seconds after its caller has gone, and the caller asks another
-//! one. So each request names what it goes by (the revision of the volume's leases, the epoch that is
-//! given back), and what is overtaken does nothing however late it comes.
+//! A daemon keeps working on a request for seconds after its caller has moved to another daemon. So
+//! each request carries preconditions (the volume's lease revision, the epoch to release), and a
+//! superseded request has no effect however late it arrives.
 
 use ballast_api::{Client, v1 as api};
 use ballast_block::limits::HOST_NAME_BYTES_MAX;
@@ -89,8 +89,8 @@ impl ControllerService {
     }
 }
 
-/// Takes a lease, and answers with the volume's replicas, too. If the leases change meanwhile, another
-/// controller may be in charge by now: then the caller decides whether this is still wanted.
+/// Acquires a lease and also returns the volume's replicas. If the leases change meanwhile, another
+/// controller may have taken over, so the caller decides whether to retry.
 pub(crate) async fn take_lease(
     asking: &Asking,
     mut acquire: api::AcquireLeaseRequest,
@@ -107,7 +107,7 @@ pub(crate) async fn take_lease(
 /// Ends a host's lease of a volume, or all of the volume's when no host is named.
 pub(crate) async fn end_leases(asking: &Asking, id: &str, host: &str) -> Result<(), Refusal> {
     let volume = match asking.volume_now(id).await {
-        // What is gone is published nowhere.
+        // A deleted volume has no leases.
         Err(Refusal::VolumeUnknown(_)) => None,
         found => Some(found?.0),
     };
@@ -117,16 +117,16 @@ pub(crate) async fn end_leases(asking: &Asking, id: &str, host: &str) -> Result<
     Ok(())
 }
 
-/// What is to end, as it was when the call came: the host's lease, or all that there are if no host is
-/// named. With a host it is asked without a lease, too, of whichever it has (epoch 0): a request for one
-/// may be on its way, and is refused after this.
+/// The leases to release, as of the call's arrival: the host's, or all if no host is named. A host
+/// without a lease still gets a release (epoch 0, meaning any), so that an acquire still in flight
+/// is refused afterwards.
 fn to_end<'a>(volume: &'a api::Volume, host: &'a str) -> Vec<(&'a str, u64)> {
     let leases = volume.leases.iter().filter(|lease| host.is_empty() || lease.host == host);
     let found: Vec<_> = leases.map(|lease| (lease.host.as_str(), lease.epoch)).collect();
     if found.is_empty() && !host.is_empty() { vec![(host, 0)] } else { found }
 }
 
-/// Gives this lease back, and none that the host was granted after the call came.
+/// Releases this lease, but never one granted to the host after the call arrived.
 async fn give_back(asking: &Asking, id: &str, host: &str, epoch: u64) -> Result<(), Refusal> {
     loop {
         let volume = match asking.volume_now(id).await {

@@ -10,10 +10,10 @@ use super::{HostError, poll, tools, within};
 /// How long a small tool may take.
 const TOOL_TIME: Duration = Duration::from_secs(20);
 
-/// How long a device may take to be let go by the kernel.
+/// How long the kernel may take to release a device.
 const RELEASE_TIME: Duration = Duration::from_secs(10);
 
-/// Loop devices that stand on a file.
+/// The loop devices backed by a file.
 ///
 /// # Errors
 /// When /sys is not there.
@@ -31,8 +31,8 @@ pub fn loops_on(file: &Path) -> Result<Vec<PathBuf>, HostError> {
     Ok(found)
 }
 
-/// The loop device on a file, made if there is none. Reads and writes go past the page cache of the
-/// file, so that what one host wrote is what another one reads.
+/// Finds or creates the loop device for a file. I/O bypasses the file's page cache, so that one
+/// host reads what another wrote.
 ///
 /// # Errors
 /// When losetup fails.
@@ -51,7 +51,7 @@ pub fn make_loop(file: &Path, read_only: bool, sector: u32) -> Result<PathBuf, H
     Ok(PathBuf::from(printed.trim()))
 }
 
-/// Takes a file's loop devices away and waits until the kernel has let them go.
+/// Detaches a file's loop devices and waits until the kernel has released them.
 ///
 /// # Errors
 /// When one is in use.
@@ -66,8 +66,8 @@ pub fn remove_loops(file: &Path) -> Result<(), HostError> {
     })
 }
 
-/// Has a loop device go with its last user, if its file has lost its name: the kernel calls a file "/" that was
-/// mounted in a namespace which has ended.
+/// Detaches a loop device on its last close if its backing file has lost its path. The kernel shows
+/// "/" for a file that was mounted in a namespace that no longer exists.
 ///
 /// # Errors
 /// When losetup fails.
@@ -98,12 +98,12 @@ pub fn size(path: &Path) -> Result<u64, HostError> {
     within(&what, TOOL_TIME, seek)?.map_err(HostError::file(path, "opened"))
 }
 
-/// Whether a block of a device or file can be read from where it really is.
+/// Whether a block of a device or file can be read with `O_DIRECT`.
 pub fn read_past_caches(path: &Path, offset: u64) -> bool {
     read_directly(path, offset).is_ok()
 }
 
-/// A block of a device or file, from where it really is.
+/// Reads a block of a device or file with `O_DIRECT`.
 ///
 /// # Errors
 /// When it can't be read in time.
@@ -118,7 +118,7 @@ fn read_directly(path: &Path, offset: u64) -> std::io::Result<[u8; 4096]> {
     use std::os::unix::fs::{FileExt, OpenOptionsExt};
     let direct = nix::fcntl::OFlag::O_DIRECT.bits();
     let file = File::options().read(true).custom_flags(direct).open(path)?;
-    // Direct reads of devices want memory that begins at a block.
+    // Direct reads need a block-aligned buffer.
     let mut block = AlignedBlock([0; 4096]);
     file.read_exact_at(&mut block.0, offset)?;
     Ok(block.0)
@@ -127,10 +127,10 @@ fn read_directly(path: &Path, offset: u64) -> std::io::Result<[u8; 4096]> {
 #[repr(align(4096))]
 struct AlignedBlock([u8; 4096]);
 
-/// The file system that a probe sees, if any: never a reason to format.
+/// The file system type that blkid finds. `None` never justifies formatting.
 ///
 /// # Errors
-/// When the device can't be read, or the probe sees several.
+/// When the device can't be read, or blkid finds several.
 pub fn probe(device: &Path) -> Result<Option<String>, HostError> {
     let name = device.display().to_string();
     let arguments = ["--probe", "--output", "value", "--match-tag", "TYPE", &name];

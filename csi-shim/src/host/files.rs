@@ -22,8 +22,8 @@ pub fn write_atomically(path: &Path, bytes: &[u8]) -> Result<(), HostError> {
     sync_folder(folder)
 }
 
-/// Removes a file, durably, and what [`write_atomically`] left of it when it was killed; what is not
-/// there is no error.
+/// Durably removes a file and any leftover of an interrupted [`write_atomically`]. A missing file
+/// is not an error.
 ///
 /// # Errors
 /// When the file system refuses.

@@ -18,7 +18,7 @@ use std::time::Duration;
 use nix::errno::Errno;
 use thiserror::Error;
 
-/// Why the host did not do it.
+/// Why an operation on the host failed.
 #[derive(Debug, Error)]
 pub enum HostError {
     /// A program failed.
@@ -28,7 +28,7 @@ pub enum HostError {
         program: String,
         /// How it ended.
         status: String,
-        /// What it said.
+        /// Its output.
         output: String,
     },
     /// A program can't be started.
@@ -48,25 +48,25 @@ pub enum HostError {
         /// How long.
         after: Duration,
     },
-    /// A file.
+    /// A file operation failed.
     #[error("{path:?} can't be {done} ({error})")]
     File {
-        /// Which.
+        /// The file.
         path: PathBuf,
-        /// What was to be done to it.
+        /// The operation, as a past participle.
         done: &'static str,
-        /// Why not.
+        /// The cause.
         #[source]
         error: std::io::Error,
     },
-    /// A mount.
+    /// A mount operation failed.
     #[error("{path:?} can't be {done} ({error})")]
     Mount {
-        /// Where.
+        /// The mount point.
         path: PathBuf,
-        /// What was to be done to it.
+        /// The operation, as a past participle.
         done: &'static str,
-        /// Why not.
+        /// The cause.
         #[source]
         error: Errno,
     },
@@ -76,27 +76,27 @@ pub enum HostError {
     /// No server opens the export, now or later: there is no such volume any more.
     #[error("{0}; the cluster says that the volume is deleted: unpublish it")]
     VolumeDeleted(String),
-    /// What the kernel says can't be understood.
+    /// Any other failure, such as an unexpected reply from the kernel.
     #[error("{0}")]
     Unexpected(String),
 }
 
 impl HostError {
-    /// A file's.
+    /// Wraps a file operation's error, for `map_err`.
     pub fn file(path: &Path, done: &'static str) -> impl FnOnce(std::io::Error) -> HostError {
         let path = path.to_owned();
         move |error| HostError::File { path, done, error }
     }
 
-    /// A mount's.
+    /// Wraps a mount operation's error, for `map_err`.
     pub fn mount(path: &Path, done: &'static str) -> impl FnOnce(Errno) -> HostError {
         let path = path.to_owned();
         move |error| HostError::Mount { path, done, error }
     }
 }
 
-/// Runs what may never return on a thread of its own, and waits for it so long. A thread that never
-/// returns stays until the kernel lets go.
+/// Runs `work`, which may hang, on its own thread and waits up to `time`. A hung thread remains
+/// until the kernel unblocks it.
 ///
 /// # Errors
 /// [`HostError::Slow`].
@@ -107,15 +107,15 @@ pub fn within<T: Send + 'static>(
 ) -> Result<T, HostError> {
     let (done, wait) = std::sync::mpsc::channel();
     std::thread::spawn(move || {
-        // Nobody may be waiting any more.
+        // The caller may have timed out.
         let _ = done.send(work());
     });
     let slow = |_| HostError::Slow { what: what.to_owned(), after: time };
     wait.recv_timeout(time).map_err(slow)
 }
 
-/// Looks until there is an answer, or time is over. Most answers take some milliseconds, so looks are
-/// that frequent at first; what takes long is looked at fifty times a second (`LONGEST_PAUSE`).
+/// Calls `look` until it returns `Some` or `time` has passed. Most waits last a few milliseconds,
+/// so polling starts at that rate and backs off to fifty times a second (`LONGEST_PAUSE`).
 pub fn poll<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
     let start = std::time::Instant::now();
     let mut pause = Duration::from_millis(1);

@@ -10,7 +10,7 @@ use nix::mount::{MntFlags, MsFlags, mount, umount2};
 
 use super::{HostError, poll, tools, within};
 
-/// How long mount(8) may take: a journal is replayed within.
+/// How long mount(8) may take, including journal replay.
 const MOUNT_TIME: Duration = Duration::from_secs(120);
 
 /// One line of the table.
@@ -18,9 +18,9 @@ const MOUNT_TIME: Duration = Duration::from_secs(120);
 pub struct Mount {
     /// Major and minor number of the file system's device.
     pub device: (u64, u64),
-    /// What of the file system is mounted.
+    /// The path within the file system that is mounted.
     pub root: PathBuf,
-    /// Where.
+    /// The mount point.
     pub target: PathBuf,
     /// Options of the mount itself.
     pub options: String,
@@ -28,7 +28,7 @@ pub struct Mount {
     pub fs_type: String,
     /// What was given as the source.
     pub source: String,
-    /// Options of the file system, however often it is mounted.
+    /// Superblock options, shared by all mounts of the file system.
     pub super_options: String,
 }
 
@@ -49,13 +49,13 @@ pub fn all() -> Result<Vec<Mount>, HostError> {
     Ok(text.lines().filter_map(parse).collect())
 }
 
-/// A path as the table has it: without links, whatever of it is there. Its last part is not asked,
-/// since what is mounted there may wait for a server.
+/// Resolves symlinks in the existing part of a path, to match the mount table. Does not stat the
+/// last component, since a file system mounted there may block on its server.
 pub fn resolve(path: &Path) -> PathBuf {
     resolve_links(path, LINKS_MAX)
 }
 
-/// As many as the kernel follows.
+/// The kernel's limit on symlinks in a path.
 const LINKS_MAX: u32 = 40;
 
 fn resolve_links(path: &Path, links: u32) -> PathBuf {
@@ -69,7 +69,7 @@ fn resolve_links(path: &Path, links: u32) -> PathBuf {
     }
 }
 
-/// What is mounted at a path ([`resolve`]), on top.
+/// The topmost mount at a resolved path ([`resolve`]).
 ///
 /// # Errors
 /// As [`all`].
@@ -145,7 +145,7 @@ pub fn mount_device(
     tools::must("mount", &arguments, MOUNT_TIME).map(drop)
 }
 
-/// Mounts what is at one path at another, too.
+/// Bind-mounts `source` at `target`.
 ///
 /// # Errors
 /// When the kernel refuses.
@@ -176,18 +176,18 @@ pub fn remount_read_only(target: &Path) -> Result<(), HostError> {
         .map_err(HostError::mount(target, "made read-only"))
 }
 
-/// Unmounts everything at a path; nothing there is no error. Waits so long for what must be written.
+/// Unmounts everything at a path, if anything, waiting up to `time` for write-back.
 ///
 /// # Errors
-/// When it is in use, or not done in time: then the kernel goes on, with nothing in the table any
-/// more (see `release`).
+/// When the mount is in use, or on timeout. After a timeout the kernel keeps writing although the
+/// mount has left the table (see `release`).
 pub fn unmount(target: &Path, time: Duration) -> Result<(), HostError> {
     let path = target.to_owned();
     let what = format!("the unmount of {}", target.display());
     within(&what, time, move || unmount_to_the_end(&path))?
 }
 
-/// Unmounts everything at a path, and returns when all is written, or never.
+/// Unmounts everything at a path and waits for write-back, possibly forever.
 ///
 /// # Errors
 /// When it is in use.
@@ -195,7 +195,7 @@ pub fn unmount_to_the_end(target: &Path) -> Result<(), HostError> {
     while let Some(before) = at(target)? {
         match umount2(target, MntFlags::UMOUNT_NOFOLLOW) {
             Ok(()) => {}
-            // Somebody else did it.
+            // Something else unmounted it meanwhile.
             Err(Errno::EINVAL | Errno::ENOENT) if at(target)?.as_ref() != Some(&before) => {}
             Err(error) => return Err(HostError::mount(target, "unmounted")(error)),
         }
@@ -203,11 +203,11 @@ pub fn unmount_to_the_end(target: &Path) -> Result<(), HostError> {
     Ok(())
 }
 
-/// As [`unmount_to_the_end`], when a program may have the mount in use for a moment still: a tool that
-/// a driver started and did not live to see the end of.
+/// Like [`unmount_to_the_end`], but retries while the mount is busy: a tool started by a driver
+/// that has since died may still be using it.
 ///
 /// # Errors
-/// When it stays in use for so long.
+/// When it is still in use after `time`.
 pub fn unmount_when_unused(target: &Path, time: Duration) -> Result<(), HostError> {
     let is_busy = |ended: &Result<(), HostError>| {
         matches!(ended, Err(HostError::Mount { error: Errno::EBUSY, .. }))
@@ -255,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn paths_lose_their_links_as_far_as_they_are_there() {
+    fn symlinks_are_resolved_in_the_existing_part_of_a_path() {
         use std::os::unix::fs::symlink;
         let folder = std::env::temp_dir().join(format!("ballast-links-{}", std::process::id()));
         fs::create_dir_all(folder.join("real/place")).unwrap();
@@ -270,7 +270,7 @@ mod tests {
         }
         let missing = folder.join("real/a/b");
         assert_eq!(resolve(&folder.join("link/a/b")), missing);
-        // The kernel gives up, too.
+        // A symlink loop, which the kernel can't resolve either.
         assert_eq!(resolve(&folder.join("around")), folder.join("around"));
         assert_eq!(resolve(Path::new("/")), Path::new("/"));
         fs::remove_dir_all(folder).unwrap();

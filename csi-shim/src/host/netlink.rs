@@ -1,5 +1,5 @@
-//! Generic netlink, as far as the kernel's NBD client needs it: requests with attributes, their
-//! answers, and one group of notices.
+//! The part of generic netlink that the kernel's NBD client needs: requests with attributes, their
+//! replies, and notifications from one multicast group.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::time::Duration;
@@ -12,17 +12,18 @@ use nix::sys::socket::{
 };
 use nix::sys::time::TimeVal;
 
-const CONTROL: u16 = 0x10;
-const GET_FAMILY: u8 = 3;
-const FAMILY_ID: u16 = 1;
-const FAMILY_NAME: u16 = 2;
-const GROUPS: u16 = 7;
-const GROUP_NAME: u16 = 1;
-const GROUP_ID: u16 = 2;
-const ERROR: u16 = 2;
-const REQUEST_AND_ACK: u16 = 5;
-const NESTED: u16 = 0x8000;
-/// The kernel answers at once; a notice may never come.
+// From <linux/genetlink.h> and <linux/netlink.h>.
+const CONTROL: u16 = 0x10; // GENL_ID_CTRL
+const GET_FAMILY: u8 = 3; // CTRL_CMD_GETFAMILY
+const FAMILY_ID: u16 = 1; // CTRL_ATTR_FAMILY_ID
+const FAMILY_NAME: u16 = 2; // CTRL_ATTR_FAMILY_NAME
+const GROUPS: u16 = 7; // CTRL_ATTR_MCAST_GROUPS
+const GROUP_NAME: u16 = 1; // CTRL_ATTR_MCAST_GRP_NAME
+const GROUP_ID: u16 = 2; // CTRL_ATTR_MCAST_GRP_ID
+const ERROR: u16 = 2; // NLMSG_ERROR
+const REQUEST_AND_ACK: u16 = 5; // NLM_F_REQUEST | NLM_F_ACK
+const NESTED: u16 = 0x8000; // NLA_F_NESTED
+/// Receive timeout. The kernel replies at once, but a notification may never come.
 const ANSWER_TIME: Duration = Duration::from_secs(20);
 const MESSAGE_BYTES: usize = 64 << 10;
 
@@ -67,10 +68,10 @@ impl Family {
         Ok(family)
     }
 
-    /// Sends a command and returns the attributes of its answer, none if there is only a yes.
+    /// Sends a command and returns the reply's attributes; empty for a bare acknowledgement.
     ///
     /// # Errors
-    /// The kernel's refusal.
+    /// The kernel's error code.
     pub fn ask(&mut self, command: u8, attributes: &[u8]) -> Result<Vec<u8>, Errno> {
         self.sequence += 1;
         let mut message = Vec::new();
@@ -98,7 +99,7 @@ impl Family {
         }
     }
 
-    /// Listens to a group from now on. This connection is for nothing else then.
+    /// Turns this connection into a subscription to a multicast group.
     ///
     /// # Errors
     /// `ENOENT` when the family has no such group.
@@ -127,8 +128,8 @@ impl Family {
     }
 }
 
-/// A socket that is a member of a group. The mask in a socket's address ends at group 32, and a host with many
-/// modules gives out higher numbers.
+/// A socket that is a member of a group. The mask in a socket's address ends at group 32, and a
+/// host with many modules gives out higher numbers.
 fn join(protocol: isize, group: u32) -> std::io::Result<OwnedFd> {
     let mut socket = netlink_sys::Socket::new(protocol)?;
     socket.bind_auto()?;
@@ -136,14 +137,14 @@ fn join(protocol: isize, group: u32) -> std::io::Result<OwnedFd> {
     socket.as_fd().try_clone_to_owned()
 }
 
-/// Notices of a group.
+/// Notifications from a multicast group.
 #[derive(Debug)]
 pub struct Notices {
     family: Family,
 }
 
 impl Notices {
-    /// Waits for the next ones, so long: commands and their attributes.
+    /// Waits up to `time` for notifications, each a command and its attributes.
     ///
     /// # Errors
     /// `EAGAIN` when there were none, `ENOBUFS` when some were lost.
@@ -212,7 +213,7 @@ mod tests {
         assert_eq!(Family::open("no-such").unwrap_err(), Errno::ENOENT);
     }
 
-    /// Generic netlink has so many groups only with many modules; routing always has.
+    /// Uses routing netlink, which always has over 32 groups; generic netlink needs many modules.
     #[test]
     fn a_group_above_32_is_joined() {
         use netlink_sys::protocols::NETLINK_ROUTE;

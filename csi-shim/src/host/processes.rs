@@ -1,4 +1,4 @@
-//! The host's processes, as /proc shows them. Found anew each time: a number that was kept may be another's.
+//! The host's processes, read from /proc on every call because pids can be reused.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, MetadataExt};
@@ -12,7 +12,7 @@ fn all() -> impl Iterator<Item = Pid> {
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).map(Pid::from_raw)
 }
 
-/// Those that run this subcommand for this path, with the words of their command lines.
+/// The processes that run this subcommand for this path, with their arguments.
 pub fn running(subcommand: &str, path: &Path) -> Vec<(Pid, Vec<String>)> {
     let path = path.display().to_string();
     let with_words = |pid| {
@@ -31,13 +31,14 @@ pub fn is_stopped(pid: Pid) -> bool {
     stat.rsplit_once(") ").is_some_and(|(_, state)| state.starts_with(['T', 't']))
 }
 
-/// Those that have a block device open or in their memory, or a partition of it, with their names.
+/// The processes that have a block device or one of its partitions open or mapped, with their
+/// names.
 pub fn having_open(device: &Path) -> Vec<(Pid, String)> {
     let is_among = |pid: &Pid, list: &str| {
         let mut open = fs::read_dir(format!("/proc/{pid}/{list}")).into_iter().flatten().flatten();
         open.any(|descriptor| is_part_of(&descriptor.path(), device) == Some(true))
     };
-    // One read spares most processes a look at each of their libraries.
+    // For most processes, this one read avoids inspecting every mapped library.
     let maps_a_device = |pid: &Pid| {
         let maps = fs::read(format!("/proc/{pid}/maps")).unwrap_or_default();
         String::from_utf8_lossy(&maps).contains(" /dev/")
@@ -49,7 +50,7 @@ pub fn having_open(device: &Path) -> Vec<(Pid, String)> {
 }
 
 fn is_part_of(descriptor: &Path, device: &Path) -> Option<bool> {
-    // Other files are not asked what they are: their file system may wait for a server.
+    // Do not stat files outside /dev: their file system may block on a server.
     descriptor.read_link().ok().filter(|file| file.starts_with("/dev"))?;
     let number = descriptor.metadata().ok().filter(|it| it.file_type().is_block_device())?.rdev();
     let place =

@@ -1,8 +1,8 @@
-//! Waiting until the kernel has let go of devices.
+//! Waits until the kernel has released devices.
 //!
-//! An unmount takes a file system out of the mount table first and writes what is in memory then, and
-//! goes on when who asked for it was killed. So the table does not tell when a device may be taken
-//! away. The kernel's claim on the device does: it ends after the last write.
+//! An unmount removes the file system from the mount table before writing back, and continues even
+//! if its caller is killed. So the table does not show when a device is safe to detach. The
+//! kernel's exclusive claim on the device does: it ends after the last write.
 
 use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt;
@@ -15,7 +15,7 @@ use nix::fcntl::OFlag;
 
 use super::{HostError, within};
 
-/// Between two looks.
+/// Polling interval.
 const PAUSE: Duration = Duration::from_millis(20);
 
 /// How long an open may take. Where the kernel reads partitions first, it waits for a server.
@@ -26,26 +26,26 @@ const OPEN_TIME: Duration = Duration::from_secs(20);
 pub enum Release {
     /// Nothing holds the devices.
     Free,
-    /// They are held still, and no request of theirs was completed for the time named.
+    /// The devices are still held, and completed no request for `Patience::silence`.
     Stalled,
-    /// They are held still, and requests are being completed.
+    /// The devices are still held, but requests are completing.
     Slow,
 }
 
 /// How long to wait.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// Without any request completed.
+    /// Limit on the time without a completed request.
     pub silence: Duration,
-    /// In all.
+    /// Limit on the total time.
     pub time: Duration,
 }
 
-/// Does work that ends when the kernel has written everything, and waits until nothing holds the
-/// devices. What does not end in time goes on: a repeated call finds the devices held.
+/// Runs `work`, which blocks until write-back is complete, and waits until nothing holds the
+/// devices. After a timeout the work continues, and a repeated call finds the devices held.
 ///
 /// # Errors
-/// Those of the work, and when the devices can't be looked at.
+/// When `work` fails, or the devices can't be inspected.
 pub fn wait(
     devices: impl Fn() -> Result<Vec<PathBuf>, HostError>,
     work: impl FnOnce() -> Result<(), HostError> + Send + 'static,
@@ -53,7 +53,7 @@ pub fn wait(
 ) -> Result<Release, HostError> {
     let (done, ended) = mpsc::channel();
     std::thread::spawn(move || {
-        // Nobody may be waiting any more.
+        // The caller may have timed out.
         let _ = done.send(work());
     });
     let start = Instant::now();
@@ -95,7 +95,7 @@ fn any_held(devices: &[PathBuf]) -> Result<bool, HostError> {
     for device in devices {
         match is_held(device) {
             Ok(false) => {}
-            // Nothing is known, so it counts as held.
+            // If the check times out, assume that the device is held.
             Ok(true) | Err(HostError::Slow { .. }) => return Ok(true),
             Err(error) => return Err(error),
         }
@@ -103,14 +103,14 @@ fn any_held(devices: &[PathBuf]) -> Result<bool, HostError> {
     Ok(false)
 }
 
-/// Whether something has a device for itself: a file system that is mounted anywhere or still being
-/// unmounted, or a program that makes or checks one.
+/// Whether a device is held exclusively: by a file system that is mounted anywhere or still being
+/// unmounted, or by mkfs or fsck.
 ///
 /// # Errors
 /// When it can't be opened, or not in time.
 pub fn is_held(device: &Path) -> Result<bool, HostError> {
     let owned = device.to_owned();
-    // Closed on that thread, too: the last one to close a device writes what is in memory of it.
+    // Close on the other thread too: the last close of a device blocks on write-back.
     let open =
         move || File::options().read(true).custom_flags(OFlag::O_EXCL.bits()).open(owned).map(drop);
     let opened = within(&format!("opening {}", device.display()), OPEN_TIME, open)?;
@@ -132,7 +132,7 @@ pub fn completed(devices: &[PathBuf]) -> Vec<u64> {
         let words: Vec<u64> = text.split_whitespace().filter_map(|it| it.parse().ok()).collect();
         Some(COUNTS.iter().filter_map(|at| words.get(*at)).sum())
     };
-    // One that is gone has completed everything.
+    // A device that is gone counts as having completed everything.
     devices.iter().map(|device| count(device).unwrap_or(u64::MAX)).collect()
 }
 
@@ -144,7 +144,7 @@ mod tests {
         Patience { silence: Duration::from_millis(50), time: Duration::from_secs(10) };
 
     #[test]
-    fn work_that_does_not_end_is_silent_and_its_errors_are_told() {
+    fn hung_work_counts_as_stalled_and_errors_are_returned() {
         let none = || Ok(Vec::new());
         assert_eq!(wait(none, || Ok(()), SHORT).unwrap(), Release::Free);
         let (end, ended) = mpsc::channel::<()>();

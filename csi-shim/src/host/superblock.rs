@@ -1,26 +1,26 @@
-//! What the superblock of a file system says of its size and of the device that it was made for.
+//! Reads a file system's size and sector size from its superblock.
 //!
-//! Only read, from the first block of a device: [the kernel's description of
-//! ext4](https://docs.kernel.org/filesystems/ext4/super.html), and `xfs_dsb` of XFS.
+//! Only reads, and only the device's first block. For the layouts see `xfs_dsb` in XFS and
+//! [the kernel's description of ext4](https://docs.kernel.org/filesystems/ext4/super.html).
 
 use std::path::Path;
 use std::time::Duration;
 
 use super::{HostError, disks};
 
-/// How long the first block may take: a server may have to be elected first.
+/// How long reading the first block may take: a leader may have to be elected first.
 const READ_TIME: Duration = Duration::from_secs(20);
 
-/// A file system, as far as it is needed here.
+/// The superblock fields that the driver needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superblock {
     /// Bytes that it takes up.
     pub bytes: u64,
-    /// The smallest piece that it reads and writes. A device with larger sectors can't be mounted.
+    /// Its smallest unit of I/O. It can't be mounted from a device with larger sectors.
     pub sector: u32,
 }
 
-/// That of a device or file, if there is one that is known.
+/// Reads the superblock of a device or file; `None` if it is not a known file system.
 ///
 /// # Errors
 /// When it can't be read.
@@ -35,7 +35,7 @@ fn parse(block: &[u8; 4096]) -> Option<Superblock> {
         let sector = u16::from_be_bytes(block[102..104].try_into().ok()?);
         return found(blocks, size, sector.into());
     }
-    // It lies 1024 bytes behind the beginning.
+    // The ext4 superblock starts at byte 1024.
     let number =
         |at: usize| block[1024 + at..].first_chunk::<4>().map(|it| u32::from_le_bytes(*it));
     if block[1024 + 0x38..1024 + 0x3a] != [0x53, 0xef] {

@@ -1,7 +1,7 @@
-//! Other people's programs: mkfs, fsck, losetup.
+//! Runs external programs: mkfs, fsck, losetup.
 //!
-//! A program dies with the thread that waits for it, so that none of a killed process's goes on
-//! beside the one that a repeated call starts.
+//! A program dies with the thread that waits for it, so a killed driver leaves none running
+//! alongside the one that a repeated call starts.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
@@ -13,10 +13,10 @@ use crate::steps;
 /// How long a killed program may take to end.
 const KILL_TIME: Duration = Duration::from_secs(2);
 
-/// The most that is kept of what a program says; the rest is read and forgotten.
+/// Bytes of a program's output to keep; the rest is read and discarded.
 const OUTPUT_MAX: u64 = 64 * 1024;
 
-/// What a program said and how it ended.
+/// A program's output and exit status.
 #[derive(Debug)]
 pub struct Ended {
     /// Its exit code; 128 and more for a signal.
@@ -27,10 +27,10 @@ pub struct Ended {
     pub errors: String,
 }
 
-/// Runs a program to its end, however that is.
+/// Runs a program to completion, whatever its exit status.
 ///
 /// # Errors
-/// When it can't be started or takes too long; it is killed then.
+/// When it can't be started, or times out and is killed.
 pub fn run(program: &str, arguments: &[&str], time: Duration) -> Result<Ended, HostError> {
     use std::os::unix::process::ExitStatusExt;
     let missing = |error| HostError::ProgramMissing { program: program.to_owned(), error };
@@ -59,14 +59,14 @@ pub fn run(program: &str, arguments: &[&str], time: Duration) -> Result<Ended, H
     Ok(Ended { code, output, errors })
 }
 
-/// Kills a program, and waits for its end no longer than most take. One that waits for a server in
-/// the kernel dies when that lets go; until then it holds its device, which a repeated call sees.
+/// Kills a program and waits briefly for it to exit. A program blocked in the kernel on a server
+/// dies only once unblocked; until then it holds its device, which a repeated call detects.
 fn end(program: &str, mut child: Child) {
     // It may have ended by itself.
     let _ = child.kill();
     if poll(KILL_TIME, || child.try_wait().ok().flatten()).is_none() {
         tracing::warn!(program, pid = child.id(), "killed, and held by the kernel still");
-        // Somebody must see its end.
+        // Reap it in the background.
         std::thread::spawn(move || child.wait());
     }
 }
@@ -80,12 +80,12 @@ pub fn must(program: &str, arguments: &[&str], time: Duration) -> Result<String,
     if ended.code == 0 { Ok(ended.output) } else { Err(failed(program, &ended)) }
 }
 
-/// The error of a program that did not do its work.
+/// The error for a program that failed.
 pub fn failed(program: &str, ended: &Ended) -> HostError {
     let said = format!("{} {}", ended.errors.trim(), ended.output.trim());
     let words: Vec<&str> = said.split_whitespace().collect();
     let mut output = words.join(" ");
-    // Enough for people; a status has to fit into the headers of a reply.
+    // Truncate, because a gRPC status must fit in the reply's headers.
     if let Some((end, _)) = output.char_indices().nth(800) {
         output.truncate(end);
     }
@@ -96,7 +96,7 @@ pub fn failed(program: &str, ended: &Ended) -> HostError {
 fn read_all(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<String> {
     std::thread::spawn(move || {
         let mut bytes = Vec::new();
-        // What was read until an error is what there is.
+        // On a read error, keep the output so far.
         let _ = pipe.by_ref().take(OUTPUT_MAX).read_to_end(&mut bytes);
         let _ = std::io::copy(&mut pipe, &mut std::io::sink());
         String::from_utf8_lossy(&bytes).into_owned()
@@ -119,11 +119,11 @@ mod tests {
         assert_eq!(much.len() as u64, OUTPUT_MAX);
     }
 
-    /// As a program does whose last request waits for a server in the kernel.
+    /// Models a program whose last request is blocked in the kernel, waiting for a server.
     #[test]
-    fn what_holds_on_after_the_kill_is_not_waited_for() {
+    fn a_process_that_survives_the_kill_is_not_waited_for() {
         let start = Instant::now();
-        // The child of the killed one keeps its pipes, and ends of its own.
+        // The killed shell's child keeps the pipes open until it exits by itself.
         let holds = ["-c", "sleep 20 & wait"];
         let slow = run("sh", &holds, Duration::from_millis(500)).unwrap_err();
         assert!(matches!(slow, HostError::Slow { .. }));

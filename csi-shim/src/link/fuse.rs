@@ -1,5 +1,5 @@
-//! A mounted file system that is a single file: the kernel's FUSE protocol (version 7.31), as far as a
-//! loop device uses it.
+//! A mounted file system that is a single file: the kernel's FUSE protocol (version 7.31), as far
+//! as a loop device uses it.
 //!
 //! Layouts are those of the kernel's `include/uapi/linux/fuse.h`, little endian here as everywhere
 //! that this project runs. The root itself is the file, so nothing is ever looked up by name.
@@ -16,10 +16,10 @@ use nix::mount::{MsFlags, mount};
 /// The type under which the file system is mounted.
 pub const FS_TYPE: &str = "fuse.ballast";
 
-/// The largest read or write that the kernel sends us: what a volume takes as one write.
+/// The largest read or write that the kernel sends us: the most a volume accepts in one write.
 pub const TRANSFER_BYTES: usize = ballast_block::limits::TRANSFER_BYTES_MAX;
 
-/// What one read of the device must have room for: a header, a write's own, the data.
+/// Buffer size for reading /dev/fuse: the request header, the write header and the data.
 pub const REQUEST_BYTES: usize = TRANSFER_BYTES + 4096;
 
 const HEADER_BYTES: usize = 40;
@@ -32,20 +32,20 @@ const MAX_PAGES: u32 = 1 << 22;
 const BACKGROUND: u16 = 64;
 const BLOCK: u32 = 4096;
 
-/// Fallocate that leaves no data and the size as it is; loop devices discard and zero so.
+/// Fallocate modes that clear a range. Loop devices use them to discard and to write zeroes.
 const PUNCH_HOLE: u32 = 0x02;
 const ZERO_RANGE: u32 = 0x10;
 
-/// What the kernel asks.
+/// A request from the kernel.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Request<'a> {
     /// Its number, for the reply.
     pub unique: u64,
-    /// What.
+    /// The operation requested.
     pub operation: Operation<'a>,
 }
 
-/// The operations that a loop device leads to.
+/// The operations that a loop device generates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Operation<'a> {
     /// The greeting, with the kernel's version and flags.
@@ -57,40 +57,40 @@ pub enum Operation<'a> {
     },
     /// Size and kind of the file.
     GetAttributes,
-    /// A handle.
+    /// Opens a file handle.
     Open,
-    /// Bytes.
+    /// Reads a range.
     Read {
-        /// From here.
+        /// Start, in bytes.
         offset: u64,
-        /// So many.
+        /// Length in bytes.
         length: u32,
     },
-    /// Bytes.
+    /// Writes a range.
     Write {
-        /// From here.
+        /// Start, in bytes.
         offset: u64,
-        /// These.
+        /// The data to write.
         data: &'a [u8],
     },
-    /// Zeroes.
+    /// Zeroes a range.
     Zero {
-        /// From here.
+        /// Start, in bytes.
         offset: u64,
-        /// So many.
+        /// Length in bytes.
         length: u64,
     },
     /// Make durable what was written.
     Sync,
-    /// How full it is: of no meaning here.
+    /// File system usage, which is meaningless here.
     StatFs,
-    /// The end of a handle, and its flush before.
+    /// The release of a handle, or the flush that precedes it.
     Close,
     /// No reply is wanted.
     Forget,
-    /// The unmount's farewell.
+    /// Sent on unmount.
     Destroy,
-    /// What is not supported.
+    /// An unsupported opcode.
     Other(u32),
 }
 
@@ -116,7 +116,7 @@ pub fn mount_over(path: &Path, read_only: bool) -> io::Result<File> {
     Ok(device)
 }
 
-/// Reads one request; `None` for bytes that are none.
+/// Parses one request; `None` if it is truncated.
 pub fn parse(bytes: &[u8]) -> Option<Request<'_>> {
     let u32_at = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
     let u64_at = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
@@ -145,10 +145,10 @@ pub fn parse(bytes: &[u8]) -> Option<Request<'_>> {
     Some(Request { unique, operation })
 }
 
-/// Sends a reply: an error number, or what was asked for. One system call, never blocking.
+/// Sends a reply: an error number or the requested data. One system call, never blocking.
 ///
 /// # Errors
-/// `NotFound` when the kernel has given the request up; others when the mount is gone.
+/// `NotFound` when the kernel has cancelled the request; others when the mount is gone.
 pub fn reply(device: &File, unique: u64, result: Result<&[u8], i32>) -> io::Result<()> {
     let (error, body) = match result {
         Ok(body) => (0, body),
@@ -173,14 +173,14 @@ pub fn init_body(flags: u32) -> Vec<u8> {
     body.extend(BACKGROUND.to_le_bytes());
     body.extend((BACKGROUND / 4 * 3).to_le_bytes());
     body.extend((TRANSFER_BYTES as u32).to_le_bytes());
-    // Times in nanoseconds.
+    // Timestamp granularity: one nanosecond.
     body.extend(1u32.to_le_bytes());
     body.extend(((TRANSFER_BYTES / BLOCK as usize) as u16).to_le_bytes());
     body.resize(64, 0);
     body
 }
 
-/// A file of this size. Never cached: it may grow.
+/// The attributes of a file of this size. Never cached, because the file may grow.
 pub fn attributes_body(size: u64, read_only: bool) -> Vec<u8> {
     let mode: u32 = 0o100_000 | if read_only { 0o400 } else { 0o600 };
     let mut body = vec![0; 16];
@@ -193,7 +193,7 @@ pub fn attributes_body(size: u64, read_only: bool) -> Vec<u8> {
     body
 }
 
-/// A handle: the file needs none.
+/// The reply to an open: all zeroes, since the file needs no handle.
 pub fn open_body() -> Vec<u8> {
     vec![0; 16]
 }
@@ -232,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn requests_are_read_and_short_ones_are_none() {
+    fn requests_are_parsed_and_truncated_ones_are_rejected() {
         let mut write = vec![0; 8];
         write.extend(4096u64.to_le_bytes());
         write.extend(3u32.to_le_bytes());

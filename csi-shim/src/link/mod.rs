@@ -1,12 +1,12 @@
-//! The link process: a volume as a file, for a loop device. For development.
+//! The link process: serves a volume as a file, for a loop device. For development.
 //!
-//! Started by the node service for each volume where the kernel has no NBD client, and independent
-//! of it from then on. Turns each request of the kernel into one of NBD and back. When its server is
-//! lost, it goes on at another one and asks again what had no answer: users see a pause. On SIGHUP it
-//! opens the export anew, to learn the volume's new size.
+//! Where the kernel has no NBD client, the node service starts one link per volume, which then runs
+//! independently. It translates FUSE requests to NBD and the replies back. If it loses its server,
+//! it connects to another and resends unanswered requests, so users see only a pause. On SIGHUP it
+//! reopens the export to learn the volume's new size.
 //!
-//! A process that serves its own host's file system can wait for itself when memory is short. That
-//! is why this is not for production.
+//! A process that serves its own host's file system can deadlock when memory is short, so this is
+//! not for production.
 
 pub mod fuse;
 pub mod nbd;
@@ -33,13 +33,13 @@ use fuse::Operation;
 use nbd::{Command, ConnectError, Meaning};
 use upstream::{Event, Upstream};
 
-/// The word on the command line that makes a link of this program.
+/// The subcommand that runs this program as a link.
 pub const SUBCOMMAND: &str = "fuse-link";
 
-/// The exit code of a link that was told that its lease is over.
+/// The exit code of a link that a server refused because its lease has ended.
 pub const LEASE_OVER_EXIT: u8 = 3;
 
-/// Requests without an answer, at most: above, nothing more is read from the kernel.
+/// The most requests in flight. At this limit the link stops reading from the kernel.
 const WAITING_MAX: usize = 128;
 
 /// The link's command line.
@@ -66,7 +66,7 @@ pub struct LinkCli {
     pub patience: u64,
 }
 
-/// The process, given the words behind [`SUBCOMMAND`].
+/// The link's entry point, given the arguments after [`SUBCOMMAND`].
 pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
     let name = std::ffi::OsString::from(SUBCOMMAND);
     let cli = LinkCli::parse_from(std::iter::once(name).chain(words));
@@ -88,10 +88,11 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
         let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), &cli.addresses);
-        // The mount says that the link is ready: no sooner than a server is there.
+        // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;
-        // An unmount is told as an error. What the deprecation warns of, a descriptor that changes its owner, a `File` can't do.
+        // An unmount shows up as error readiness. The deprecation is about descriptors that change
+        // owner, which can't happen with a `File`.
         #[allow(deprecated)]
         let device = AsyncFd::with_interest(device, Interest::READABLE | Interest::ERROR)?;
         tracing::info!(file = %cli.file.display(), size, "serving");
@@ -113,7 +114,7 @@ pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     })
 }
 
-/// Why a link ends badly.
+/// Why a link failed.
 #[derive(Debug, Error)]
 pub enum LinkError {
     /// No server opened the export.
@@ -125,7 +126,7 @@ pub enum LinkError {
 }
 
 impl LinkError {
-    /// For the exit of the process.
+    /// The process's exit code for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             LinkError::Connect(ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
@@ -138,7 +139,7 @@ impl LinkError {
 
 struct Waiting {
     unique: u64,
-    /// For the reply.
+    /// The length of a write, which its reply reports.
     written: Option<u32>,
     /// The whole request, to be sent again.
     bytes: Bytes,
@@ -186,7 +187,7 @@ impl Link {
         match error.raw_os_error().map(Errno::from_raw) {
             // Unmounted.
             Some(Errno::ENODEV) => self.ended = true,
-            // A request was taken back while it was read.
+            // The kernel cancelled a request while it was being read.
             Some(Errno::ENOENT | Errno::EINTR | Errno::EAGAIN) => {}
             _ => return Err(io::Error::other(format!("/dev/fuse: {error}"))),
         }
@@ -227,7 +228,7 @@ impl Link {
         }
     }
 
-    /// The page cache reads ahead of the end: what lies behind it is nothing.
+    /// Clamps the read to the volume's size, because readahead goes past the end.
     fn read(&mut self, unique: u64, offset: u64, length: u32) {
         let there = self.size.saturating_sub(offset).min(u64::from(length)) as u32;
         match there {
@@ -286,7 +287,7 @@ impl Link {
     fn reply(&self, unique: u64, answer: Result<Vec<u8>, Errno>) {
         let answer = answer.as_deref().map_err(|errno| *errno as i32);
         if let Err(error) = fuse::reply(self.device.get_ref(), unique, answer) {
-            // The kernel takes requests back that were interrupted, and all of them at the end.
+            // The kernel cancels interrupted requests, and all requests on unmount.
             tracing::debug!(unique, %error, "a reply was not wanted");
         }
     }

@@ -1,7 +1,7 @@
 //! The client's side of NBD: the handshake, and the layout of requests and replies.
 //!
-//! Fixed newstyle with `INFO` and `GO`, simple replies: all that a block device needs, and what the kernel's
-//! client understands. See `docs/nbd.md` for the servers' side.
+//! Fixed newstyle with `INFO` and `GO`, simple replies: all that a block device needs, and what the
+//! kernel's client understands. See `docs/nbd.md` for the servers' side.
 
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -31,22 +31,22 @@ const REPLY_ERROR: u32 = 1 << 31;
 const ERROR_POLICY: u32 = REPLY_ERROR + 2;
 const ERROR_INVALID: u32 = REPLY_ERROR + 3;
 const ERROR_UNKNOWN: u32 = REPLY_ERROR + 6;
-/// In the words of a server that is asked for an export under a lease that has ended.
+/// Part of a server's error message when an export's lease has ended.
 const LEASE_OVER: &str = "is not in force";
 const INFO_EXPORT: u16 = 0;
 const INFO_DESCRIPTION: u16 = 2;
 
-/// An option's answer is words for people, at most.
+/// Limit on an option reply. The longest hold a human-readable message.
 const OPTION_REPLY_BYTES_MAX: u32 = 64 << 10;
 
 /// How long one server may take to accept a connection and finish the handshake: longer than a
-/// volume's leader is elected in, short enough to go on to the next server.
+/// leader election, but short enough to move on to the next server.
 const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
 /// Bytes of a simple reply's header.
 pub const REPLY_BYTES: usize = 16;
 
-/// The export can be written.
+/// The export is read-only.
 pub const FLAG_READ_ONLY: u16 = 1 << 1;
 /// Several connections may share the export.
 pub const FLAG_MULTI_CONN: u16 = 1 << 8;
@@ -63,32 +63,32 @@ pub enum ConnectError {
         secs = HANDSHAKE_TIME.as_secs()
     )]
     Silent(Address),
-    /// Not what NBD says.
+    /// The server violated the NBD protocol.
     #[error("{0} is no NBD server of the kind that is needed: {1}")]
     Protocol(Address, &'static str),
-    /// The name is that of another volume there.
+    /// The server has a different volume of this name.
     #[error(
         "{address} is not used: it serves another volume of this name ({found}, not {wanted}), so \
          it is of another cluster or the volume was made anew"
     )]
     OtherVolume {
-        /// Who serves it.
+        /// The server.
         address: Address,
         /// The id of its volume.
         found: String,
-        /// The id of ours.
+        /// The expected id.
         wanted: String,
     },
     /// The server does not open the export.
     #[error("{address} refuses the export {export:?}: {message}")]
     Refused {
-        /// Who refuses.
+        /// The server.
         address: Address,
-        /// What was asked for.
+        /// The requested export.
         export: String,
-        /// Why, in the server's words.
+        /// The server's error message.
         message: String,
-        /// What that means.
+        /// The kind of refusal.
         meaning: Meaning,
     },
 }
@@ -96,32 +96,32 @@ pub enum ConnectError {
 /// What a refusal means.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Meaning {
-    /// The lease is over: the same question will have the same answer for ever.
+    /// The lease has ended, so a retry can never succeed.
     LeaseOver,
-    /// The server knows no volume of this name. It may be one that has just started.
+    /// The server knows no volume of this name, perhaps because it has just started.
     NoVolume,
-    /// It does not understand the name.
+    /// The server can't parse the export name.
     Unclear,
-    /// Not now, or not here.
+    /// A retry or another server may succeed.
     NotNow,
 }
 
 /// An open export.
 #[derive(Debug)]
 pub struct Export {
-    /// Past the handshake.
+    /// The connection, past its handshake.
     pub stream: TcpStream,
-    /// Where it leads.
+    /// The server.
     pub address: Address,
     /// Bytes of the volume.
     pub size: u64,
     /// Transmission flags.
     pub flags: u16,
-    /// Bytes that the handshake took of this side.
+    /// Bytes that the client sent during the handshake.
     pub sent: u64,
 }
 
-/// Opens an export at one server, unless that says that it is not the volume of this id.
+/// Opens an export at one server, unless the server reports an id other than `volume_id`.
 ///
 /// # Errors
 /// [`ConnectError`].
@@ -136,8 +136,9 @@ pub async fn connect(
         .map_err(|_| silent())?
 }
 
-/// As [`connect`], for a client that asks again what a lost session left without an answer. It is spared the
-/// errors that time mends, such as that of a full pool: a file system would take them for a broken disk.
+/// Like [`connect`], for a client that resends unanswered requests after losing a session. The
+/// server then withholds transient errors, such as a full pool, which a file system would mistake
+/// for a broken disk.
 ///
 /// # Errors
 /// [`ConnectError`].
@@ -148,7 +149,7 @@ pub async fn connect_holding(
 ) -> Result<Export, ConnectError> {
     let joint = if export.contains('@') { ',' } else { '@' };
     match connect(address, &format!("{export}{joint}hold"), volume_id).await {
-        // A storage node of an earlier version does not know the word.
+        // Older storage nodes do not support `hold`.
         Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
             connect(address, export, volume_id).await
         }
@@ -169,7 +170,7 @@ pub async fn identify(
         let (mut stream, flags) = greeting(address).await?;
         let hello = [&flags.to_be_bytes()[..], &question(OPTION_INFO, export)].concat();
         ask(&mut stream, &hello, address, export, Some(volume_id)).await?;
-        // It has answered, whatever it makes of this.
+        // The server has answered, so a failed abort does not matter.
         let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
         Ok(())
     };
@@ -177,12 +178,12 @@ pub async fn identify(
     asked.map_err(|_| ConnectError::Silent(address.clone()))?
 }
 
-/// Whether a server greets in time, or has too many clients to.
+/// Whether a server is alive: it greets in time, or hangs up because it has too many clients.
 pub async fn lives(address: &Address) -> bool {
     greet(address, ANSWER_TIME).await.map_or_else(|error| error.is_closed_door(), |()| true)
 }
 
-/// Has a server greet, within so much time, and says good-bye.
+/// Waits up to `time` for a server's greeting, then aborts the handshake.
 ///
 /// # Errors
 /// [`ConnectError`].
@@ -190,7 +191,7 @@ pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError
     let greeted = async {
         let (mut stream, flags) = greeting(address).await?;
         let hello = [&flags.to_be_bytes()[..], &option(OPTION_ABORT, &[])].concat();
-        // It lives, whatever it makes of this.
+        // The server is alive, so a failed abort does not matter.
         let _ = stream.write_all(&hello).await;
         Ok(())
     };
@@ -199,7 +200,7 @@ pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError
 }
 
 impl ConnectError {
-    /// Whether a server may live all the same: one that has too many clients closes the door.
+    /// Whether the server closed the connection, as a live one does when it has too many clients.
     pub fn is_closed_door(&self) -> bool {
         matches!(self, ConnectError::Io(_, error) if error.kind() == ErrorKind::UnexpectedEof)
     }
@@ -244,7 +245,7 @@ async fn handshake(
 ) -> Result<Export, ConnectError> {
     let (mut stream, flags) = greeting(address).await?;
     let (mut hello, mut sent) = (flags.to_be_bytes().to_vec(), 0);
-    // GO would fence the rightful user of another volume before it says which that is.
+    // Check the id with INFO first: on the wrong volume, GO would fence its rightful user.
     if volume_id.is_some() {
         hello.extend(question(OPTION_INFO, export));
         ask(&mut stream, &hello, address, export, volume_id).await?;
@@ -255,7 +256,7 @@ async fn handshake(
     Ok(Export { stream, address: address.clone(), size, flags, sent: hello.len() as u64 })
 }
 
-/// Sends a question, and returns the export's size and flags.
+/// Sends `INFO` or `GO`, and returns the export's size and flags.
 async fn ask(
     stream: &mut TcpStream,
     question: &[u8],
@@ -307,13 +308,13 @@ fn meaning(kind: u32, message: &str) -> Meaning {
     match kind {
         ERROR_UNKNOWN => Meaning::NoVolume,
         ERROR_INVALID => Meaning::Unclear,
-        // NBD has one number for all reasons of policy; epochs only grow, so this one stays.
+        // NBD has one code for all policy errors. This one is permanent, since epochs only grow.
         ERROR_POLICY if message.contains(LEASE_OVER) => Meaning::LeaseOver,
         _ => Meaning::NotNow,
     }
 }
 
-/// A storage node of an earlier version tells none.
+/// The volume id in a description reply. Older storage nodes send none.
 fn parse_volume_id(data: &[u8]) -> Option<&str> {
     let text = data.strip_prefix(&INFO_DESCRIPTION.to_be_bytes())?;
     std::str::from_utf8(text).ok().filter(|text| is_volume_id(text))
@@ -331,15 +332,15 @@ fn parse_export(data: &[u8]) -> Option<(u64, u16)> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum Command {
-    /// Bytes.
+    /// Reads a range.
     Read = 0,
-    /// Bytes follow.
+    /// Writes the data that follows the header.
     Write = 1,
-    /// Goodbye: no answer.
+    /// Ends the connection; has no reply.
     Disconnect = 2,
-    /// What was written is to be durable.
+    /// Makes earlier writes durable.
     Flush = 3,
-    /// Zeroes, which need no room.
+    /// Zeroes a range, which takes no space.
     WriteZeroes = 6,
 }
 
@@ -354,7 +355,7 @@ pub fn request(command: Command, cookie: u64, offset: u64, length: u32) -> [u8; 
     bytes
 }
 
-/// Error number and cookie of a simple reply; `None` when it is none.
+/// Error number and cookie of a simple reply; `None` if the magic is wrong.
 pub fn parse_reply(header: &[u8; REPLY_BYTES]) -> Option<(u32, u64)> {
     let (magic, rest) = header.split_first_chunk::<4>()?;
     let (error, rest) = rest.split_first_chunk::<4>()?;

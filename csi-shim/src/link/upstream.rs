@@ -1,4 +1,4 @@
-//! The connection to a server that is there, found again whenever it is lost.
+//! The link's connection to an NBD server, re-established whenever it is lost.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -22,16 +22,16 @@ const FIRST_TIME: Duration = Duration::from_secs(20);
 
 /// What happened.
 pub enum Event {
-    /// The export is open; what had no answer must be sent again.
+    /// The export is open; unanswered requests must be resent.
     Opened {
         /// Bytes of the volume, as of now.
         size: u64,
     },
     /// An answer.
     Reply {
-        /// Of this request.
+        /// Identifies the request.
         cookie: u64,
-        /// NBD's number; 0 = done.
+        /// The NBD error number; 0 on success.
         error: u32,
         /// What was read.
         data: Vec<u8>,
@@ -62,7 +62,7 @@ pub struct Upstream {
 }
 
 impl Upstream {
-    /// Connects nowhere yet.
+    /// Does not connect yet.
     pub fn new(export: &str, volume_id: Option<&str>, addresses: &[Address]) -> Upstream {
         Upstream {
             export: export.to_owned(),
@@ -79,7 +79,7 @@ impl Upstream {
     /// Connects for the first time and returns the size.
     ///
     /// # Errors
-    /// What the last server said when none opens the export in time, or one refuses for good.
+    /// The last server's error, when none opens the export in time or one refuses permanently.
     pub async fn first(&mut self) -> Result<u64, ConnectError> {
         let start = Instant::now();
         loop {
@@ -102,20 +102,20 @@ impl Upstream {
         }
     }
 
-    /// Since when there is no connection.
+    /// When the connection was lost; `None` while connected.
     pub fn lost_at(&self) -> Option<Instant> {
         self.lost_at
     }
 
-    /// Whether there will never be one again.
+    /// Whether the lease has ended, so that reconnecting is impossible.
     pub fn refused_for_good(&self) -> bool {
         self.refused
     }
 
-    /// Sends a request, if there is a connection: else it is sent again when there is one.
+    /// Sends a request if connected. Otherwise the caller resends it after reconnecting.
     pub fn send(&self, request: Bytes) {
         if let Some(requests) = &self.requests {
-            // A writer that is gone is noticed by the reader.
+            // If the writer task has failed, the reader task reports the lost connection.
             let _ = requests.send(request);
         }
     }
@@ -128,7 +128,7 @@ impl Upstream {
         }
     }
 
-    /// What happens next. Nothing is lost when the future is dropped.
+    /// Waits for the next event. Cancel-safe.
     pub async fn next(&mut self) -> Event {
         loop {
             let Some(event) = self.events.recv().await else {
@@ -138,15 +138,15 @@ impl Upstream {
                 FromTask::Reply { cookie, error, data } => {
                     return Event::Reply { cookie, error, data };
                 }
-                // Also what a server does that stops, or whose attachment has been replaced or has lost
-                // its lease: which of them the next handshake says.
+                // A server also closes the connection when it stops, or when its attachment is
+                // replaced or loses its lease. The next handshake shows which.
                 FromTask::Lost(reason) => {
                     tracing::warn!(reason, "connection lost: looking for a server");
                     self.search();
                 }
                 FromTask::Silent => {
                     tracing::warn!("the server does not greet: looking for another");
-                    // It comes last: it would take its time.
+                    // Try this server last, since it would be slow to fail.
                     self.addresses.rotate_left(1);
                     self.search();
                 }
@@ -218,7 +218,7 @@ async fn find(
                     continue;
                 }
             };
-            // Without a receiver nobody looks any more.
+            // If the receiver is gone, the search has been cancelled.
             let _ = events.send(event);
             return;
         }
@@ -226,7 +226,7 @@ async fn find(
     }
 }
 
-/// A server that hangs, or has lost its power, closes no connection.
+/// Probes the server periodically: one that hangs or loses power does not close its connections.
 async fn watch(server: Address, events: mpsc::UnboundedSender<FromTask>) {
     loop {
         tokio::time::sleep(GREETING_TIME).await;

@@ -1,4 +1,4 @@
-//! A mapping's device as a command sees it: which it is, who uses it, and how it is taken away. Asks no cluster.
+//! Finds a mapping's device and its users, and removes the device. Never contacts the cluster.
 
 use std::fs::File;
 use std::io::ErrorKind;
@@ -18,7 +18,7 @@ use crate::cli::Nbd;
 use crate::host::{HostError, disks, mounts, poll, processes, release, tools, within};
 use crate::limits::{DEVICE_TIME, GLANCE_TIME};
 
-/// Whether a new device is to be one of the kernel's NBD client. Loads its module if need be.
+/// Whether a new device should use the kernel's NBD client. Loads the module if necessary.
 pub(super) fn is_by_kernel(nbd: Nbd) -> Result<bool, MapError> {
     let load = || match kernel::is_there() {
         true => Ok(()),
@@ -39,12 +39,12 @@ fn attacher(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostErr
     })
 }
 
-/// The device, in order or not.
+/// The device, working or broken.
 pub(super) fn any(folder: &Path, record: &Record) -> Result<Option<PathBuf>, HostError> {
     Ok(attacher(folder, record)?.devices(&record.attachment())?.pop())
 }
 
-/// The device, if all of it is there.
+/// The device, if it is completely set up.
 pub(super) fn working(folder: &Path, record: &Record) -> Result<Option<PathBuf>, HostError> {
     Ok(match attacher(folder, record)?.state(&record.attachment())? {
         State::Attached(device) if record.whole => Some(device),
@@ -60,14 +60,15 @@ pub(super) fn size(device: &Path) -> Option<u64> {
     (sectors > 0).then_some(sectors * 512)
 }
 
-/// Takes the device and its keeper away, if nobody uses it and what was written gets to a node within this time.
+/// Removes the device and its keeper, provided that the device is unused and its dirty data reaches
+/// a node within `time`.
 pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(), MapError> {
     let Some(device) = any(folder, record)? else { return remove_by_force(folder, record) };
     refuse_used(record, &device, || user_or_claim(folder, &device))?;
     let claimed = claim(&device)?;
     settle(folder, record, &device, time)?;
     note_whole(folder, record, false);
-    // The host's disk may have taken its time over that.
+    // Writing the record may have been slow, so check again.
     settle(folder, record, &device, time).inspect_err(|_| note_whole(folder, record, true))?;
     keeper::stop(folder)?;
     if record.kernel {
@@ -75,7 +76,7 @@ pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(
         drop(claimed);
     } else {
         drop(claimed);
-        // The kernel knows users that /proc does not show. The link serves them until the device is gone.
+        // /proc may not show every user, so the link keeps serving until the device is gone.
         match FuseAttacher::new(folder, &keeper::program()?).remove_device(&record.attachment()) {
             Err(HostError::Slow { .. }) => {
                 let user =
@@ -88,14 +89,15 @@ pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(
     detach(folder, record)
 }
 
-/// Returns when a claimed device had no user and then nothing to write. A claim keeps only mounts out: others may
-/// open the device and write while a flush waits.
+/// Waits until a claimed device has no user and a following flush writes nothing. A claim only
+/// prevents mounts: other processes may open the device and write during a flush.
 fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Result<(), MapError> {
     let (start, devices) = (Instant::now(), [device.to_owned()]);
     loop {
         let (is_last, before) = (start.elapsed() > time, release::completed(&devices));
         refuse_used(record, device, || user(folder, device))?;
-        // By another process: one that waits for a server can't end. An error means that no write will ever land.
+        // Flush in a child process, because a process blocked on a server can't exit. A failed
+        // flush means that no write will ever land.
         match tools::run("blockdev", &["--flushbufs", &device.display().to_string()], time) {
             Err(HostError::Slow { .. }) => break,
             ended => drop(ended?),
@@ -110,7 +112,7 @@ fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Resu
     Err(MapError::Unwritten(record.volume.clone()))
 }
 
-/// Makes all requests fail, which frees whoever waits for one, and takes the device away once nobody uses it.
+/// Fails all requests, which unblocks their callers, and removes the device once it is unused.
 pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapError> {
     note_whole(folder, record, false);
     // First the keeper, which would connect the device again.
@@ -118,7 +120,7 @@ pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapE
     let before = any(folder, record)?;
     attacher(folder, record)?.abort(&record.attachment())?;
     if let Some(device) = before.filter(|_| !record.kernel) {
-        // A link in a mount namespace of its own takes that along, a moment after its end.
+        // A link's private mount namespace disappears a moment after the link exits.
         poll(GLANCE_TIME, || {
             (has_mount(folder) || matches!(any(folder, record), Ok(None))).then_some(())
         });
@@ -135,8 +137,8 @@ fn has_mount(folder: &Path) -> bool {
     mounts::all().is_ok_and(|all| all.iter().any(|mount| mount.target.starts_with(folder)))
 }
 
-/// Notes whether a device that was whole still is. A disk of this host that takes no writes must not keep the volume
-/// from all others.
+/// Records whether a complete device is still complete. A failure is only a warning: an unwritable
+/// local disk must not lock other hosts out of the volume.
 fn note_whole(folder: &Path, record: &Record, whole: bool) {
     if record.whole
         && let Err(error) = (Record { whole, ..record.clone() }).write(folder)
@@ -184,7 +186,8 @@ fn refuse_used(
     Err(MapError::InUse { volume: record.volume.clone(), device: device.to_owned(), user })
 }
 
-/// Who uses a device, in words. The kernel's claim is not enough to go by: QEMU and `dd` make none.
+/// Describes a user of the device, if any. Checking for an exclusive claim is not enough: QEMU and
+/// `dd` make none.
 fn user(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
     let numbers = mounts::device_numbers(device).ok();
     if let Some(mount) = mounts::all()?.iter().find(|mount| Some(mount.device) == numbers) {
@@ -199,7 +202,7 @@ fn user(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
     Ok(disks::loops_on(device)?.first().map(|above| format!("under {}", above.display())))
 }
 
-/// The same for a device that this process has not claimed.
+/// Like `user`, but also detects exclusive claims. This process must not hold one itself.
 fn user_or_claim(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
     if let Some(user) = user(folder, device)? {
         return Ok(Some(user));

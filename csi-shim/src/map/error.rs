@@ -1,4 +1,4 @@
-//! Why a volume is not mapped, or not unmapped, in words for the person who asked.
+//! Why mapping or unmapping failed, with messages for the user.
 
 use std::path::PathBuf;
 
@@ -8,7 +8,7 @@ use thiserror::Error;
 use crate::error::Refusal;
 use crate::host::HostError;
 
-/// Why not.
+/// Why a mapping command failed.
 #[derive(Debug, Error)]
 #[allow(missing_docs, reason = "the messages say it")]
 pub enum MapError {

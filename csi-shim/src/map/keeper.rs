@@ -1,6 +1,8 @@
-//! The keeper: the process that makes a mapping's device and stays with it, as the CSI driver does with its own.
+//! The keeper: the process that creates a mapping's device and watches it, as the CSI driver does
+//! for its own devices.
 //!
-//! Never on the path of a write. Without it the device goes on, but the kernel's client gets no other server.
+//! It is never on the write path. Without it the device keeps working, but the kernel's client
+//! can't fail over to another server.
 
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader, Write};
@@ -21,10 +23,10 @@ use crate::host::{HostError, files, poll, processes};
 use crate::limits::{DEVICE_TIME, KEEPER_LOG_BYTES_MAX, LOOK_TIME};
 use crate::serve;
 
-/// The word on the command line that makes a keeper of this program. The mapping's folder follows.
+/// The subcommand that runs this program as a keeper. Its argument is the mapping's folder.
 pub(super) const SUBCOMMAND: &str = "keep-mapped";
 
-/// The line that a keeper prints when it has the device. Any other says why it has not.
+/// The line that a keeper prints once the device exists. Any other line is an error message.
 const READY: &str = "ready";
 
 const LOG: &str = "keeper.log";
@@ -34,17 +36,17 @@ pub(super) fn program() -> Result<PathBuf, HostError> {
     std::env::current_exe().map_err(HostError::file(Path::new("/proc/self/exe"), "read"))
 }
 
-/// The keeper of this folder, and those of its children that do not run their own program yet.
+/// The keeper of this folder, and any of its children that have not called exec yet.
 pub(super) fn find(folder: &Path) -> Vec<Pid> {
     processes::running(SUBCOMMAND, folder).into_iter().map(|(pid, _)| pid).collect()
 }
 
-/// Whether there is one that can do its work.
+/// Whether a keeper exists and is not stopped.
 pub(super) fn runs(folder: &Path) -> bool {
     find(folder).into_iter().any(|pid| !processes::is_stopped(pid))
 }
 
-/// Starts one and waits for its word. All that it does before has a bound.
+/// Starts a keeper and waits for its status line. Every step before that line has a timeout.
 pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     let (program, path) = (program()?, folder.join(LOG));
     let log = File::options().create(true).append(true).open(&path);
@@ -52,7 +54,7 @@ pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     let log = log.map_err(HostError::file(&path, "made")).inspect_err(warn);
     let log = log.map_or_else(|_| Stdio::null(), Stdio::from);
     let mut command = Command::new(&program);
-    // In its caller's folder it would keep that file system from being unmounted.
+    // Run it in /, or it would keep the caller's file system from being unmounted.
     command.arg(SUBCOMMAND).arg(folder).current_dir("/");
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
     let mut child = command.spawn().map_err(HostError::file(&program, "run"))?;
@@ -65,7 +67,7 @@ pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     Err(MapError::NotAttached { volume: volume.to_owned(), why })
 }
 
-/// Ends the keeper, if there is one. It has nothing to put in order.
+/// Kills the keeper, if there is one. It has nothing to clean up.
 pub(super) fn end(folder: &Path) -> Result<(), HostError> {
     let gone = poll(DEVICE_TIME, || {
         let keepers = find(folder);
@@ -79,14 +81,14 @@ pub(super) fn end(folder: &Path) -> Result<(), HostError> {
     gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })
 }
 
-/// Ends the keeper for good, with its log.
+/// Kills the keeper and removes its log.
 pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
     end(folder)?;
     files::remove_target(&folder.join(LOG)).unwrap_or_else(|error| warn(&error));
     Ok(())
 }
 
-/// The process. Returns only when it can't begin.
+/// The keeper's entry point. Returns only if startup fails.
 pub(super) fn main(folder: &Path) -> ExitCode {
     leave_caller();
     serve::start_logging("info");
@@ -97,20 +99,21 @@ pub(super) fn main(folder: &Path) -> ExitCode {
     ExitCode::FAILURE
 }
 
-/// A keeper outlives its caller's terminal, and must not hold a pipe or lock of the script that called.
+/// A keeper outlives its caller's terminal, and must not hold a pipe or lock of the script that
+/// called.
 fn leave_caller() {
-    // Refused only to the leader of a group, which is on its own already.
+    // Fails only for a process group leader, which is already independent of its caller.
     let _ = nix::unistd::setsid();
     let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
     let open: Vec<RawFd> = open.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
     for inherited in open.into_iter().filter(|descriptor| *descriptor > 2) {
-        // One of them was the list itself.
+        // One descriptor belonged to the directory listing and is already closed.
         let _ = nix::unistd::close(inherited);
     }
 }
 
 fn say(line: &str) {
-    // Who started this process may have been interrupted.
+    // The parent may have been interrupted.
     let _ = writeln!(std::io::stdout(), "{line}");
 }
 
@@ -132,7 +135,7 @@ fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), Map
         false => Box::new(FuseAttacher::new(folder, &program()?)),
     };
     let attachment = record.attachment();
-    // To attach is to replace a device that does not answer, and one that was handed out may be mounted.
+    // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.
     let device = match device::working(folder, record)? {
         Some(device) => device,
         None if record.whole => {

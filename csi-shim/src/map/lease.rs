@@ -1,4 +1,5 @@
-//! What a mapping asks of the cluster: its lease, and where the volume is served. Touches no device.
+//! What a mapping asks of the cluster: its lease, and where the volume is served. Touches no
+//! device.
 
 use std::collections::BTreeSet;
 use std::io::Read;
@@ -24,8 +25,9 @@ fn host_name() -> String {
     name.chars().filter(|c| c.is_ascii_alphanumeric() || "-._".contains(*c)).collect()
 }
 
-/// A name for the host of one mapping's lease. The cluster gives the same lease to all who ask under one name: under
-/// the bare host name that would be the CSI driver's, or that of another machine which is called the same.
+/// A unique holder name for one mapping's lease. The cluster gives the same lease to all callers
+/// with the same name, so the bare host name could share a lease with the CSI driver or with
+/// another machine of that name.
 pub(super) fn new_holder() -> Result<String, HostError> {
     let (path, mut drawn) = (Path::new("/dev/urandom"), [0; 4]);
     let read = std::fs::File::open(path).and_then(|mut file| file.read_exact(&mut drawn));
@@ -38,7 +40,7 @@ pub(super) fn is_in_force(record: &Record, volume: &api::Volume) -> bool {
     volume.leases.iter().any(|lease| lease.host == record.holder && lease.epoch == record.epoch)
 }
 
-/// Refuses what the cluster would, with a remedy that fits a mapping.
+/// Rejects a lease conflict as the cluster would, but with advice that suits a mapping.
 pub(super) fn refuse_leased(volume: &api::Volume, read_only: bool) -> Result<(), MapError> {
     let in_the_way = |lease: &&api::Lease| !read_only || lease.mode() != api::LeaseMode::Readers;
     let Some(lease) = volume.leases.iter().find(in_the_way) else { return Ok(()) };
@@ -76,7 +78,7 @@ pub(super) async fn is_foreign(asking: &Asking, record: &Record) -> Result<bool,
     Ok(cluster_id(asking).await? != *own)
 }
 
-/// Whether the word of this node on a mapping's lease counts.
+/// Whether this node belongs to the mapping's cluster, so that its reply about the lease counts.
 async fn has_a_say(asking: &Asking, endpoint: &String, record: &Record) -> Result<bool, Refusal> {
     match asking.volume_now(&record.volume_id).await {
         Err(Refusal::VolumeUnknown(_)) if record.cluster_id.is_none() => {
@@ -87,8 +89,9 @@ async fn has_a_say(asking: &Asking, endpoint: &String, record: &Record) -> Resul
     }
 }
 
-/// Gives a mapping's lease back, also one that is still being granted, at the nodes that it was taken from or at these
-/// others. Each is asked by itself: one of another cluster would say that there is nothing to give back.
+/// Releases a mapping's lease, even one still being granted, through the recorded endpoints or
+/// `others`. Checks each endpoint separately: a node of another cluster would report that there is
+/// nothing to release.
 pub(super) async fn give_back(
     folder: &Path,
     record: &Record,
@@ -143,7 +146,7 @@ pub(super) async fn reached(record: &Record) -> usize {
         let (name, id) = (record.volume.clone(), record.volume_id.clone());
         async move {
             match nbd::identify(&address, &name, &id).await {
-                // One that refuses may not have heard of a new volume yet.
+                // A server that refuses may not know a new volume yet.
                 Ok(()) | Err(ConnectError::Refused { .. }) => true,
                 Err(error @ ConnectError::OtherVolume { .. }) => {
                     super::warn(&error);

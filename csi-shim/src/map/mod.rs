@@ -1,8 +1,10 @@
-//! Mappings: volumes as block devices of a host without an orchestrator, for `ballastctl volume map`.
+//! Mappings: volumes as block devices of a host without an orchestrator, for
+//! `ballastctl volume map`.
 //!
-//! A mapping is a record, a lease, and a device with its keeper: made in this order, taken away in the reverse
-//! one. Never formats or mounts, and never touches a lease or device of anybody else. Calls block their thread: they
-//! are for a command that does nothing else. `docs/guide/plain-host.md` is the page for users.
+//! A mapping is a record, a lease, and a device with its keeper, created in this order and removed
+//! in reverse. This module never formats or mounts, and never touches another owner's lease or
+//! device. Calls block their thread, which suits a command that does nothing else.
+//! `docs/guide/plain-host.md` is the page for users.
 
 mod device;
 mod error;
@@ -27,7 +29,8 @@ use crate::{link, names};
 pub use error::MapError;
 use record::{Locked, Record};
 
-/// Runs this process as a keeper or a link, if it was started as one. A program that maps calls this before all else.
+/// Runs this process as a keeper or a link, if it was started as one. A program that maps calls
+/// this before all else.
 pub fn run_as_helper() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     match words.next()?.to_str()? {
@@ -37,9 +40,9 @@ pub fn run_as_helper() -> Option<ExitCode> {
     }
 }
 
-/// Tells the person who runs the command of a fault that does not stop it.
+/// Warns the user of a fault that does not stop the command.
 fn warn(fault: &impl std::fmt::Display) {
-    // Nor does it stop because nobody listens.
+    // A closed stderr must not stop the command either.
     let _ = writeln!(std::io::stderr(), "warning: {fault}");
 }
 
@@ -52,16 +55,16 @@ pub struct Wanted<'a> {
     pub read_only: bool,
     /// How it becomes a device.
     pub nbd: Nbd,
-    /// Where it is served; none: where the cluster says.
+    /// NBD addresses; if empty, the cluster supplies them.
     pub addresses: &'a [Address],
 }
 
-/// How a mapping is.
+/// The state of a mapping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Condition {
-    /// All of it is there.
+    /// The mapping is complete.
     Mapped,
-    /// The device is there, its keeper is not, or is stopped.
+    /// The device exists, but its keeper is missing or stopped.
     NoKeeper,
     /// The device is there and fenced.
     LeaseEnded,
@@ -76,7 +79,7 @@ pub struct Mapping {
     pub volume: String,
     /// Its id.
     pub volume_id: String,
-    /// Its device, in order or not.
+    /// Its device, working or broken.
     pub device: Option<PathBuf>,
     /// Bytes of the device.
     pub size_bytes: Option<u64>,
@@ -88,18 +91,18 @@ pub struct Mapping {
     pub holder: String,
     /// The epoch of its lease.
     pub epoch: u64,
-    /// The servers that it can go on at.
+    /// The servers that it can fail over to.
     pub addresses: Vec<String>,
-    /// How it is.
+    /// Its state.
     pub condition: Condition,
 }
 
-/// What came of [`Mappings::map`].
+/// The result of [`Mappings::map`].
 #[derive(Debug)]
 pub struct Made {
     /// The mapping.
     pub mapping: Mapping,
-    /// The volume could do without a node, but this host reaches no second one.
+    /// The volume could survive a node failure, but this host reaches no second node.
     pub lacks_spare: bool,
 }
 
@@ -107,12 +110,12 @@ pub struct Made {
 #[derive(Debug)]
 pub struct Mappings {
     state: PathBuf,
-    /// For each wait by itself: what has failed for want of time must still be undone.
+    /// The timeout for each wait separately, so that a step that timed out can still be undone.
     time: Duration,
 }
 
 impl Mappings {
-    /// Those that are kept in this folder.
+    /// The mappings recorded in the `state` folder.
     ///
     /// # Errors
     /// [`MapError::NotRoot`].
@@ -120,7 +123,7 @@ impl Mappings {
         if !nix::unistd::geteuid().is_root() {
             return Err(MapError::NotRoot);
         }
-        // Paths are compared with the kernel's, which has no links in them.
+        // Resolve symlinks, so that paths match those the kernel reports.
         let state = std::path::absolute(state).map_err(HostError::file(state, "found"))?;
         Ok(Mappings { state: mounts::resolve(&state), time })
     }
@@ -147,7 +150,7 @@ impl Mappings {
         Ok(Made { mapping: describe(folder, record)?, lacks_spare })
     }
 
-    /// Goes on with the mapping that is there, or takes away what is left of one.
+    /// Resumes an existing mapping, or removes the remains of a broken one.
     async fn resume(
         &self,
         folder: &Path,
@@ -177,7 +180,7 @@ impl Mappings {
             _ => {}
         }
         if !keeper::runs(folder) {
-            // One that is stopped may wake up, and two would tear each other's connections.
+            // A stopped keeper may resume, and two would break each other's connections.
             keeper::end(folder)?;
             keeper::start(folder, &record.volume)?;
         }
@@ -191,7 +194,7 @@ impl Mappings {
         Ok(Some(record))
     }
 
-    /// Makes a mapping, or leaves nothing.
+    /// Creates a mapping, rolling back on failure.
     async fn make(
         &self,
         folder: &Path,
@@ -232,11 +235,12 @@ impl Mappings {
         })
     }
 
-    /// Ends the mapping of a volume (its name or id) or device, and answers whether there was one. With `force`, what
-    /// has not reached a node is given up. `endpoints` are asked beside those that it was mapped with.
+    /// Removes the mapping of a volume (by name or id) or device, and returns whether there was
+    /// one. `force` discards writes that have not reached a node. `endpoints` are tried in addition
+    /// to the recorded ones.
     ///
     /// # Errors
-    /// [`MapError`]. Asked again it goes on.
+    /// [`MapError`]. A repeated call continues where this one stopped.
     pub async fn unmap(
         &self,
         endpoints: &[String],
@@ -284,12 +288,12 @@ impl Mappings {
         endpoints: &[String],
     ) -> Result<(), MapError> {
         lease::give_back(folder, record, endpoints, self.time).await?;
-        // The volume is free. A record that stays is listed as down, and goes with the next command.
+        // The lease is released. A leftover record is listed as down; the next command removes it.
         Record::remove(folder).unwrap_or_else(|error| warn(&error));
         Ok(())
     }
 
-    /// All of them, by name. Where the cluster does not answer soon, as this host sees them.
+    /// All mappings, sorted by name. Uses local state alone if the cluster does not answer soon.
     ///
     /// # Errors
     /// When the folder can't be read.

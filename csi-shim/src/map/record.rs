@@ -1,7 +1,7 @@
-//! What is kept of a mapping on the host's disk: a folder with the volume's name, and a record in it.
+//! A mapping's state on the host's disk: a record in a folder named after the volume.
 //!
-//! The record is written before the lease is asked for and removed after it was given back, so no lease is
-//! forgotten wherever a command is killed. Which device there is only the kernel says.
+//! The record is written before the lease is requested and removed after it is released, so a
+//! killed command never leaks a lease. The device is always looked up in the kernel.
 
 use std::fs::{self, DirBuilder, File};
 use std::io::ErrorKind;
@@ -18,12 +18,12 @@ use crate::host::{HostError, files, poll};
 
 const RECORD: &str = "mapping.json";
 
-/// Other versions of the program read it: fields are added, never changed.
+/// A mapping's record. Other versions read it: fields may be added, never changed.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct Record {
     pub volume: String,
     pub volume_id: String,
-    /// Missing in what an earlier version wrote.
+    /// `None` in records from older versions.
     pub cluster_id: Option<String>,
     /// The lease's host.
     pub holder: String,
@@ -32,11 +32,11 @@ pub(super) struct Record {
     pub read_only: bool,
     /// By the kernel's NBD client, not by a link.
     pub kernel: bool,
-    /// What the keeper has the device grow to.
+    /// The size that the keeper grows the device to.
     pub size_bytes: u64,
     pub endpoints: Vec<String>,
     pub addresses: Vec<String>,
-    /// The device was made, and nobody has begun to take it away.
+    /// The device has been created, and its removal has not begun.
     pub whole: bool,
 }
 
@@ -70,7 +70,7 @@ impl Record {
     }
 }
 
-/// All mappings with their folders, by name. One that can't be read is no reason to fail the others.
+/// All mappings with their folders, sorted by name. Skips unreadable records with a warning.
 pub(super) fn all(state: &Path) -> Result<Vec<(PathBuf, Record)>, HostError> {
     let read = |folder: PathBuf| {
         let record = Record::read(&folder).inspect_err(warn).ok()??;
@@ -89,14 +89,14 @@ fn folders(state: &Path) -> Result<Vec<PathBuf>, HostError> {
     Ok(all)
 }
 
-/// A volume's folder, for one command at a time. It goes with the command if that leaves it empty.
+/// A volume's folder, locked for one command. Removed on drop if it is empty.
 pub(super) struct Locked {
     pub folder: PathBuf,
     _lock: File,
 }
 
 impl Locked {
-    /// Makes the folder, and waits so long for its turn.
+    /// Creates the folder and waits up to `time` for its lock.
     pub(super) fn new(state: &Path, volume: &str, time: Duration) -> Result<Locked, MapError> {
         let folder = state.join(volume);
         let lock = poll(time, || try_lock(&folder).transpose());
@@ -107,7 +107,7 @@ impl Locked {
 
 fn try_lock(folder: &Path) -> std::io::Result<Option<File>> {
     DirBuilder::new().recursive(true).mode(0o700).create(folder)?;
-    // Who has the lock may remove the folder at any of these steps.
+    // The current lock holder may remove the folder during any of these steps.
     let lock = match File::open(folder) {
         Err(error) if error.kind() == ErrorKind::NotFound => return Ok(None),
         opened => opened?,
@@ -123,7 +123,7 @@ fn try_lock(folder: &Path) -> std::io::Result<Option<File>> {
 impl Drop for Locked {
     fn drop(&mut self) {
         if !self.folder.join(RECORD).exists() {
-            // What is not empty holds something that is not ours, and stays.
+            // A folder that is not empty holds foreign files, and stays.
             let _ = fs::remove_dir(self.folder.join("attach"));
             let _ = fs::remove_dir(&self.folder);
         }

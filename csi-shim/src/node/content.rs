@@ -1,9 +1,9 @@
-//! never-format-data: what a volume holds is decided by its own record in the cluster.
+//! never-format-data: the volume's content record in the cluster decides whether to format it.
 //!
-//! A file system is made only after the volume's replicas agreed that nothing was ever written to it.
-//! Where they do not agree, what is there is mounted, and a probe that finds nothing is an error and
-//! never a reason to format. What is said is said under the host's lease: a host that was overtaken
-//! can't speak of what the next one is making.
+//! The driver creates a file system only after the volume's replicas agree that it holds no data.
+//! Otherwise it mounts what is there, and a probe that finds nothing is an error, never a reason to
+//! format. Content is set under the host's lease, so a fenced host can't change the record while
+//! its successor is formatting.
 
 use std::path::Path;
 use std::time::Duration;
@@ -24,10 +24,10 @@ const MAKE_TIME: Duration = Duration::from_secs(120);
 /// How long a check may take: it replays a journal, and walks everything only after errors.
 const CHECK_TIME: Duration = Duration::from_secs(900);
 
-/// Sees to it that the device holds the file system of the record.
+/// Ensures that the device holds the record's type of file system.
 ///
 /// # Errors
-/// When it holds something else, or nothing that can be seen and was written to before.
+/// When it holds another type, or was written to but holds nothing recognisable.
 pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<(), Refusal> {
     if !record.read_only {
         let answer = ask(asking, record, api::VolumeContent::Formatting)?;
@@ -62,7 +62,7 @@ pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<(), Ref
 
 /// Why no file system is found.
 fn why_nothing(asking: &Asking, record: &Record) -> Result<&'static str, Refusal> {
-    // Only asked, and as anybody may: a lease that only reads says nothing of the content.
+    // Query without an epoch, as any caller may: a read-only lease can't set content.
     let asked = set(asking, record, api::VolumeContent::Unspecified, 0)?;
     Ok(match asked.ever_written {
         false => {
@@ -77,7 +77,7 @@ fn why_nothing(asking: &Asking, record: &Record) -> Result<&'static str, Refusal
     })
 }
 
-/// Mounted with its journal unread, a file system must show all the same what was confirmed.
+/// Refuses a read-only mount that would hide acknowledged writes by skipping journal replay.
 fn refuse_unread(record: &Record, device: &Path) -> Result<(), Refusal> {
     match journal::must_be_replayed(&record.fs_type, device)? {
         false => Ok(()),
@@ -97,7 +97,7 @@ pub fn ensure_raw(asking: &Asking, record: &Record) -> Result<(), Refusal> {
     if record.read_only {
         return Ok(());
     }
-    // Refused where a file system is known to be: then it is never formatted either.
+    // The cluster refuses this if the volume has a file system, which also prevents formatting.
     ask(asking, record, api::VolumeContent::Raw).map(drop)
 }
 
@@ -128,8 +128,8 @@ fn set(
     Handle::current().block_on(asking.ask(set))
 }
 
-/// A blank volume reads as zeroes everywhere, so nothing needs to be zeroed; one on which an earlier
-/// attempt ended half way does not.
+/// Runs mkfs. A blank volume reads as zeroes and needs no zeroing; one that an interrupted attempt
+/// wrote to does.
 fn make(device: &Path, fs_type: &str, ever_written: bool) -> Result<(), HostError> {
     let device = device.display().to_string();
     let (program, options): (&str, &[&str]) = match (fs_type, ever_written) {
@@ -148,7 +148,7 @@ fn check_ext4(record: &Record, device: &Path) -> Result<(), Refusal> {
     let ended = tools::run("e2fsck", &["-p", &name], CHECK_TIME)?;
     match ended.code {
         0 => Ok(()),
-        // Errors that could be corrected without a question were.
+        // e2fsck corrected errors automatically.
         1 | 2 => {
             tracing::warn!(volume = record.volume_id, said = ended.output.trim(), "corrected");
             Ok(())

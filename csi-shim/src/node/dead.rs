@@ -1,7 +1,7 @@
-//! File systems that have shut themselves down after an error: mounted, and of no use to anybody.
+//! File systems that have shut down after an error: still mounted, but unusable.
 //!
-//! The orchestrator keeps a volume staged from one pod to the next, so without a look the next one gets the
-//! same mount. It is made anew when no pod has it any more.
+//! The orchestrator keeps a volume staged between pods, so without this check the next pod would
+//! get the same dead mount. The driver mounts it afresh once no pod uses it.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -16,15 +16,16 @@ use crate::error::Refusal;
 use crate::host::mounts::Mount;
 use crate::host::{HostError, mounts, within};
 
-/// A directory whose server is silent says nothing of its file system.
+/// Timeout for reading the root directory. A silent server does not prove the file system dead.
 const LOOK_TIME: Duration = Duration::from_secs(5);
 
-/// What the kernel says of a file system that takes no writes any more; the last two are newer than the first.
+/// Superblock options of a file system that has stopped accepting writes. Newer kernels use the
+/// last two.
 const SHUT: [&str; 3] = ["ro", "emergency_ro", "shutdown"];
 
 impl Worker {
-    /// Mounts the staged file system anew if it is dead and no pod has it. `target`: where a pod is about to
-    /// get it; one that has it already keeps it.
+    /// Remounts the staged file system if it is dead and no pod uses it. `target` is the path about
+    /// to be published; if it is mounted already, nothing changes.
     pub(super) fn revive(
         &self,
         asking: &Asking,
@@ -41,14 +42,15 @@ impl Worker {
         }
         match (self.is_published(record)?, target) {
             (None, _) => {}
-            // Nothing changes for who has it.
+            // Leave the mount to the pod that uses it.
             (Some(_), None) => return Ok(()),
             (Some(other), Some(_)) => {
                 let volume = record.volume_id.clone();
                 return Err(Refusal::FileSystemDead { volume, target: other });
             }
         }
-        // Not there: an earlier call came no further. The orchestrator takes it for staged.
+        // The mount is missing if an earlier call stopped halfway. The orchestrator still considers
+        // the volume staged.
         if staged.is_some() {
             if !self.attacher.answers(&record.attachment(), SILENCE) {
                 let what = format!("an answer from the servers of volume {}", record.volume_id);

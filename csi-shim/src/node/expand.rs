@@ -17,7 +17,7 @@ use crate::v1::{NodeExpandVolumeRequest, NodeExpandVolumeResponse};
 pub const GROW_TIME: Duration = Duration::from_secs(300);
 
 impl Worker {
-    /// Grows what is on this host to what the volume is in the cluster.
+    /// Grows the device and its file system to the volume's size in the cluster.
     pub(super) fn expand(
         &self,
         asking: &Asking,

@@ -1,8 +1,9 @@
-//! Has a file system take up a device that has grown since it was last mounted.
+//! Grows a file system to fill a device that has grown since the last mount.
 //!
-//! The orchestrator asks for growth while a volume is mounted, and a pod does not start as long as that
-//! fails. Done when it is staged, the later call finds nothing left to do. Where a host may not grow a mounted
-//! ext4 (CAP_SYS_RESOURCE), it is taken down once more for it. What can't grow stays as large as it was.
+//! The orchestrator requests expansion after mounting, and the pod does not start while that fails.
+//! Growing during staging leaves that call nothing to do. If the host may not grow a mounted ext4
+//! (CAP_SYS_RESOURCE), the driver unmounts it and grows it offline. A file system that can't grow
+//! keeps its size.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,14 +15,14 @@ use crate::error::Refusal;
 use crate::host::{HostError, disks, mounts, superblock, tools};
 use crate::limits::UNFILLED_BYTES;
 
-/// How long the whole check may take that a growth without a mount needs: a pod waits. A larger file system stays
-/// as it is.
+/// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
+/// system that takes longer keeps its size.
 const WHOLE_CHECK_TIME: Duration = Duration::from_secs(60);
 
-/// `mount` brings back what is mounted now.
+/// Grows the staged file system if necessary. `mount` remounts it after an offline resize.
 ///
 /// # Errors
-/// When the file system is not whole any more, or not mounted.
+/// When the file system is damaged, or is left unmounted.
 pub fn fill(
     record: &Record,
     device: &Path,
@@ -49,7 +50,7 @@ fn is_smaller(device: &Path) -> Result<bool, HostError> {
     Ok(disks::size(device)?.saturating_sub(found.bytes) >= UNFILLED_BYTES)
 }
 
-/// What the file system of a mounted volume takes to be as large as its device.
+/// Grows a mounted file system to the size of its device.
 ///
 /// # Errors
 /// When its tool fails.
@@ -63,7 +64,7 @@ pub fn grow_mounted(record: &Record, device: &Path) -> Result<(), HostError> {
 
 fn grow_unmounted(record: &Record, device: &Path) -> Result<(), Refusal> {
     let volume = &record.volume_id;
-    // resize2fs wants one since the last mount.
+    // resize2fs requires a full check since the last mount.
     if !is_whole(record, device)? {
         return Ok(());
     }
@@ -80,7 +81,7 @@ fn grow_unmounted(record: &Record, device: &Path) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Checks everything; answers whether there was time for it.
+/// Runs a full check. Returns false if it timed out.
 fn is_whole(record: &Record, device: &Path) -> Result<bool, Refusal> {
     let name = device.display().to_string();
     match tools::run("e2fsck", &["-f", "-p", &name], WHOLE_CHECK_TIME) {

@@ -1,20 +1,20 @@
-//! Whether a file system shows everything when it is mounted with its journal unread.
+//! Whether a file system can be mounted without replaying its journal.
 //!
-//! What was confirmed may be in the journal only, if the last host ended without an unmount. A device
-//! that can't be written can't have its journal replayed, so such a file system would lack it.
+//! If the last host stopped without unmounting, acknowledged writes may exist only in the journal.
+//! A read-only device can't replay the journal, so the mount would lack those writes.
 
 use std::path::Path;
 use std::time::Duration;
 
 use crate::host::{HostError, disks, tools};
 
-/// How long a look may take: a log's transactions are listed meanwhile.
+/// Timeout for inspecting the journal, which includes listing its transactions.
 const LOOK_TIME: Duration = Duration::from_secs(60);
 
-/// Whether the journal of an unmounted file system holds what is not in its place yet.
+/// Whether the journal of an unmounted file system holds unapplied changes.
 ///
 /// # Errors
-/// When the device can't be read, or is no file system of this type.
+/// When the device can't be read, or holds no file system of this type.
 pub fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError> {
     let unknown = |said: &str| {
         HostError::Unexpected(format!(
@@ -30,8 +30,7 @@ pub fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError>
     ext4_needs_recovery(&block).ok_or_else(|| unknown("it has no superblock of ext4"))
 }
 
-/// The superblock lies 1024 bytes behind the device's beginning
-/// (the kernel's Documentation/filesystems/ext4/super.rst).
+/// The superblock starts at byte 1024 (the kernel's Documentation/filesystems/ext4/super.rst).
 fn ext4_needs_recovery(block: &[u8; 4096]) -> Option<bool> {
     const SUPERBLOCK: usize = 1024;
     const MAGIC: usize = SUPERBLOCK + 0x38;
@@ -56,7 +55,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_not_understood_is_not_taken_for_clean() {
+    fn an_unknown_journal_state_is_not_taken_for_clean() {
         let mut block = [0; 4096];
         assert_eq!(ext4_needs_recovery(&block), None);
         (block[0x438], block[0x439]) = (0x53, 0xef);

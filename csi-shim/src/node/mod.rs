@@ -1,8 +1,8 @@
 //! The Node service: a volume on this host.
 //!
-//! Each call works on a thread of its own to its end, also when its caller has gone: the repeated
-//! call then finds the work done, or gets ABORTED while it still runs. Nothing here holds state but
-//! the locks; see `record` for what survives.
+//! Each call runs to completion on its own thread, even if its caller has gone: a repeated call
+//! finds the work done, or gets ABORTED while it still runs. The locks are the only state in
+//! memory; see `record` for persistent state.
 
 mod content;
 mod dead;
@@ -36,7 +36,7 @@ use crate::v1::node_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
 use record::Records;
 
-/// What the service can do: each bit has a working call, and a test that makes it.
+/// The advertised capabilities. Each has a working call and a test for it.
 pub const CAPABILITIES: [rpc::Type; 4] = [
     rpc::Type::StageUnstageVolume,
     rpc::Type::GetVolumeStats,
@@ -117,7 +117,7 @@ impl Worker {
     }
 }
 
-/// A volume id that can name a file; others name no volume of this driver.
+/// Checks that an id is a UUID, and so a safe file name. Any other id is an unknown volume.
 fn known_id(volume_id: &str) -> Result<&str, Refusal> {
     match names::is_volume_id(volume_id) {
         true => Ok(volume_id),
@@ -136,7 +136,7 @@ fn path(field: &'static str, text: &str) -> Result<PathBuf, Refusal> {
     }
 }
 
-/// Where a staged volume is looked for: any text, since what is not there is NOT_FOUND.
+/// The path at which to look for a staged volume. Accepts any text: a bad path is just NOT_FOUND.
 fn place(field: &'static str, text: &str) -> Result<PathBuf, Refusal> {
     match text.trim_end_matches('/') {
         "" => Err(Refusal::FieldMissing(field)),

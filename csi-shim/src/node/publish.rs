@@ -51,7 +51,7 @@ impl Worker {
         steps::reached(Step::TargetNoted);
         match mounts::at(&target)? {
             Some(there) if shows(&there, &source, record.block)? => {
-                // A death between the bind and the remount leaves it writable.
+                // A crash between the bind and the remount leaves the target writable.
                 if read_only && !there.read_only() {
                     mounts::remount_read_only(&target)?;
                 }
@@ -111,7 +111,7 @@ impl Worker {
             || wanted.lease == ballast_api::v1::LeaseMode::SingleNodePublisher;
         let mut others = Vec::new();
         for other in &record.published {
-            // What was noted and never mounted counts no more.
+            // Drop recorded targets that are not mounted.
             if other.target != target && mounts::at(&other.target)?.is_some() {
                 others.push(other.clone());
             }
@@ -127,7 +127,7 @@ impl Worker {
         Ok(self.records.write(record)?)
     }
 
-    /// Undoes NodePublishVolume. What is not there is no error.
+    /// Undoes NodePublishVolume. Succeeds if there is nothing to undo.
     pub(super) fn unpublish(
         &self,
         request: &NodeUnpublishVolumeRequest,
@@ -136,7 +136,7 @@ impl Worker {
         let target = path("target_path", &request.target_path)?;
         let _held = self.hold(id)?;
         match mounts::unmount(&target, UNMOUNT_TIME) {
-            // The pod is gone, whatever still looks: the file system stays until it is unstaged.
+            // The pod is gone, so detach even a busy mount. The file system stays until unstaged.
             Err(HostError::Mount { .. } | HostError::Slow { .. }) => {
                 mounts::unmount_lazily(&target)?;
             }
@@ -151,7 +151,8 @@ impl Worker {
             let before = record.published.len();
             record.published.retain(|published| published.target != target);
             if record.published.len() != before {
-                // On a full disk, too, pods must be able to go. What is noted and not mounted counts for nothing.
+                // Pods must be removable on a full disk too. A recorded target that is not mounted
+                // is ignored.
                 if let Err(error) = self.records.write(&record) {
                     tracing::warn!(volume = id, %error, "a target stays in the volume's record");
                 }
@@ -162,7 +163,7 @@ impl Worker {
     }
 }
 
-/// Whether a mount is of this source. A device's file is told by its name below /dev.
+/// Whether `mount` is a mount of `source`. Device nodes are compared by their names in /dev.
 fn shows(mount: &Mount, source: &Path, block: bool) -> Result<bool, HostError> {
     if block {
         let name = |path: &Path| path.file_name().map(|name| name.to_owned());

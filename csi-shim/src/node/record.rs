@@ -1,7 +1,7 @@
-//! Records of staged volumes: what a repeated call needs that the kernel can't tell.
+//! Records of staged volumes: what a repeated call needs and can't get from the kernel.
 //!
-//! One small JSON file per volume, written whole before the step that it is about; what is mounted
-//! and attached is always looked up, never believed.
+//! One small JSON file per volume, written atomically before the step it describes. Mounts and
+//! attachments are always looked up, never inferred from the record.
 
 use std::fs;
 use std::io;
@@ -26,21 +26,21 @@ pub struct Record {
     pub volume_id: String,
     /// Its NBD export, which names the lease.
     pub export: String,
-    /// The lease's fencing number.
+    /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
     /// Where it is served, separated by commas.
     addresses: String,
-    /// Whether the lease lets this host write.
+    /// Whether the lease forbids writes.
     pub read_only: bool,
     /// Whether a second publish is refused.
     pub single_publisher: bool,
-    /// A device or a file system.
+    /// Whether it is used as a raw device rather than a file system.
     pub block: bool,
     /// The file system; empty for a device.
     pub fs_type: String,
     /// Options of its mount.
     pub flags: Vec<String>,
-    /// Where the orchestrator wants it.
+    /// The staging path.
     pub staging: PathBuf,
     /// Where it is published, or may be: written before the mount is made.
     pub published: Vec<Published>,
@@ -52,7 +52,7 @@ pub struct Record {
 pub struct Published {
     /// The path that the pod sees.
     pub target: PathBuf,
-    /// Whether it may not write.
+    /// Whether the pod's access is read-only.
     pub read_only: bool,
 }
 
@@ -61,20 +61,20 @@ pub struct Published {
 pub struct Staging<'a> {
     /// The volume's id.
     pub volume_id: &'a str,
-    /// What the controller said.
+    /// The controller's publish context.
     pub context: &'a context::PublishContext,
     /// Servers, those of this host's command line first.
     pub addresses: Vec<Address>,
     /// How it is used.
     pub access: &'a Access,
-    /// The file system, decided.
+    /// The chosen file system type.
     pub fs_type: String,
-    /// Where.
+    /// The staging path.
     pub staging: &'a Path,
 }
 
 impl Record {
-    /// Of a volume that is to be staged.
+    /// The record for a volume that is about to be staged.
     pub fn new(staging: Staging<'_>) -> Record {
         let flags = match staging.access {
             Access::Block => Vec::new(),
@@ -109,24 +109,24 @@ impl Record {
         }
     }
 
-    /// Whether it is about the same use of the volume, whatever the lease.
+    /// Whether both records stage the volume in the same way, under any lease.
     pub fn same_use(&self, other: &Record) -> bool {
         (&self.staging, self.block, &self.fs_type, &self.flags, self.read_only)
             == (&other.staging, other.block, &other.fs_type, &other.flags, other.read_only)
     }
 }
 
-/// Where records lie.
+/// The folder of records.
 #[derive(Clone, Debug)]
 pub struct Records {
     folder: PathBuf,
 }
 
 impl Records {
-    /// Below this folder, which is made.
+    /// Opens the records below `folder`, creating their folder if necessary.
     ///
     /// # Errors
-    /// When it can't be made.
+    /// When it can't be created.
     pub fn open(folder: &Path) -> Result<Records, HostError> {
         let folder = folder.join("volumes");
         files::make_folder(&folder)?;
@@ -223,7 +223,7 @@ mod tests {
         assert_eq!(records.read(ID).unwrap().as_ref(), Some(&record));
         fs::write(records.path(ID), "{").unwrap();
         assert!(records.read(ID).is_err(), "a damaged record is not taken for none");
-        // A life that was killed while it wrote.
+        // The leftover of a process killed while writing.
         fs::write(records.path(ID).with_extension("new"), "{").unwrap();
         records.remove(ID).unwrap();
         records.remove(ID).unwrap();

@@ -1,5 +1,5 @@
-//! Names the full pool when a tool failed on a volume that finds no room: the tool itself saw I/O errors,
-//! or no answer. Adds words, and never changes a refusal's code.
+//! Names the full pool when a tool fails on a volume that is out of space, since the tool itself
+//! sees only I/O errors or a hang. Extends the message and never changes the refusal's code.
 
 use std::time::Duration;
 
@@ -10,14 +10,14 @@ use crate::cluster::Asking;
 use crate::error::Refusal;
 use crate::host::HostError;
 
-/// How long the cluster is asked: a tool that waited for room has used up the call's own time.
+/// A separate timeout for the query: a tool that waited for space has used up the call's deadline.
 const ASK_TIME: Duration = Duration::from_secs(3);
 
-/// The refusal with what the cluster says of the volume's room; as it is where that is well, or not known.
+/// Adds the cluster's explanation to `refusal` if the volume is known to be out of space.
 pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {
     let is_of_a_tool = match &refusal {
         Refusal::Host(it) => matches!(**it, HostError::Program { .. } | HostError::Slow { .. }),
-        // A killed tool holds the device while its writes wait: that is what repeated calls meet.
+        // Repeated calls get `DeviceHeld`: a killed tool holds the device while its writes wait.
         Refusal::CheckFailed { .. } | Refusal::DeviceHeld { .. } => true,
         _ => false,
     };
@@ -38,10 +38,10 @@ async fn ask(asking: &Asking, id: &str) -> Option<String> {
     lack(&volume.name, &replicas, &asking.ask(status).await.ok()?.reasons)
 }
 
-/// Those of a status's reasons that say that this volume finds no room, and where.
+/// Joins the status reasons that show that this volume is out of space, and in which pools.
 fn lack(name: &str, replicas: &[api::Replica], reasons: &[api::HealthReason]) -> Option<String> {
     let is_wait = |it: &api::HealthReason| it.code == "writes-wait" && it.object == name;
-    // The volume that fills a pool is held before that is full.
+    // Writes to the volume that is filling a pool are held before the pool is full.
     let waits = reasons.iter().any(is_wait);
     let is_pool = |it: &api::HealthReason| {
         (it.code == "pool-full" || waits && it.code == "pool-nearly-full")

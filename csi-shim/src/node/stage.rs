@@ -1,7 +1,7 @@
 //! NodeStageVolume: attach, format once, mount.
 //!
-//! Each step looks first whether it is done, so that the call can be repeated after a death between
-//! any two of them.
+//! Each step first checks whether it is already done, so the call can be repeated after a crash
+//! between any two.
 
 use std::path::Path;
 
@@ -63,7 +63,8 @@ impl Worker {
 
     /// Attaches and mounts.
     pub(super) fn bring(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
-        // Servers refuse what they do not know, and might yet hear of it: that takes long to be sure of.
+        // Fail fast on a missing volume. Attaching would keep retrying, in case the servers only
+        // lag.
         Handle::current().block_on(asking.volume(&record.volume_id))?;
         let with_space = |refusal| space::explain(asking, &record.volume_id, refusal);
         self.refuse_held(record).map_err(with_space)?;
@@ -76,11 +77,11 @@ impl Worker {
         done.map_err(|refusal| with_space(explain(asking, record, refusal)))
     }
 
-    /// Leaves nothing of a volume whose staging has failed for good: nobody would have it undone, and what is
-    /// staged in another way next time would be refused. What a pod has is left alone.
+    /// Rolls back a staging that failed with a final error: the orchestrator won't unstage it, and
+    /// leftovers would block staging it differently. Leaves a published volume alone.
     ///
     /// # Errors
-    /// When something is left all the same: then the call is to be repeated.
+    /// When the rollback is incomplete; the call must then be repeated.
     fn undo(&self, record: &Record, refusal: &Refusal) -> Result<(), Refusal> {
         if !refusal.is_final() || self.is_published(record)?.is_some() {
             return Ok(());
@@ -89,9 +90,9 @@ impl Worker {
         Ok(self.records.remove(&record.volume_id)?)
     }
 
-    /// Whether the volume is attached under this lease and shows somewhere. Then nothing is left to
-    /// do, and nothing may be undone: a server that is silent now may be back before anybody's
-    /// patience ends, and an attachment that is made anew would be an I/O error to who uses it.
+    /// Whether the volume is attached under this lease and mounted somewhere. If so, staging is
+    /// done and must not be undone: a silent server may return before any timeout, while
+    /// reattaching would give the volume's users I/O errors.
     fn is_used(&self, record: &Record) -> Result<bool, Refusal> {
         let State::Attached(device) = self.attacher.state(&record.attachment())? else {
             return Ok(false);
@@ -103,13 +104,13 @@ impl Worker {
         Ok(mounted.is_some() && mounted.map(|it| it.device) == mounts::device_numbers(&device).ok())
     }
 
-    /// Whether what a record is about is mounted anywhere. A device alone is of no use to anybody.
+    /// Whether the record's volume is mounted anywhere. A device without a mount has no users.
     fn is_mounted(&self, record: &Record) -> Result<bool, Refusal> {
         let staged = !record.block && mounts::at(&record.staging)?.is_some();
         Ok(staged || self.is_published(record)?.is_some())
     }
 
-    /// Writes the record of what is about to be done; what an earlier life recorded must agree.
+    /// Records the staging that is about to begin, after reconciling it with any existing record.
     fn begin(&self, mut record: Record) -> Result<Record, Refusal> {
         if let Some(before) = self.records.read(&record.volume_id)? {
             let differs = !before.same_use(&record);
@@ -127,7 +128,7 @@ impl Worker {
                 );
                 self.take_down(&before)?;
             } else if before.epoch < record.epoch {
-                // The lease was given back and taken again: what was attached under it is fenced.
+                // The lease was released and reacquired, so the old attachment is fenced.
                 self.refuse_in_use(&before)?;
                 self.take_down(&before)?;
             } else {
@@ -143,7 +144,7 @@ impl Worker {
             if mounted.device == mounts::device_numbers(device)? {
                 return Ok(());
             }
-            // A mount of a device that is gone: of this volume's former attachment, as the path says.
+            // A mount of a vanished device. Given the path, that was this volume's previous one.
             tracing::warn!(path = %record.staging.display(), "a dead mount is taken away");
             mounts::unmount_lazily(&record.staging)?;
         }
@@ -155,12 +156,12 @@ impl Worker {
         files::make_folder(&record.staging)?;
         let mut options = record.flags.clone();
         if record.fs_type == "xfs" && !options.iter().any(|option| option == "nouuid") {
-            // A copy of a volume bears its id, and both may be on this host.
+            // A copy of a volume has the same file system UUID, and both may be on this host.
             options.push("nouuid".to_owned());
         }
         if record.read_only {
             options.push("ro".to_owned());
-            // Nobody else writes either, and a device that can't be written has its journal unread.
+            // A read-only device can't replay its journal. No other host is writing either.
             let unread = if record.fs_type == "xfs" { "norecovery" } else { "noload" };
             options.push(unread.to_owned());
         }
@@ -179,8 +180,8 @@ impl Worker {
     }
 }
 
-/// Why a tool failed on the device, where the reason is that the host lost its lease meanwhile: the
-/// tool itself saw no more than I/O errors.
+/// Reports a lost lease or deleted volume as the cause of a tool's failure, since the tool itself
+/// sees only I/O errors.
 fn explain(asking: &Asking, record: &Record, refusal: Refusal) -> Refusal {
     if !matches!(refusal, Refusal::Host(_) | Refusal::CheckFailed { .. }) {
         return refusal;
@@ -195,7 +196,7 @@ fn explain(asking: &Asking, record: &Record, refusal: Refusal) -> Refusal {
     }
 }
 
-/// The file system: as the capability says, or the StorageClass, or the first.
+/// The file system type: from the capability, else from the StorageClass, else the default.
 fn file_system(access: &Access, request: &NodeStageVolumeRequest) -> Result<String, Refusal> {
     let Access::Mount { fs_type, .. } = access else { return Ok(String::new()) };
     let of_class = request.volume_context.get(parameters::FS_TYPE).map(String::as_str);

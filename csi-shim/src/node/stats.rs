@@ -50,7 +50,7 @@ impl Worker {
 }
 
 impl Worker {
-    /// Whether a path is the volume's device. The kubelet asks with one that it has made itself.
+    /// Whether a path is the volume's device. The kubelet passes a path that it created itself.
     fn is_device_of(&self, record: &Record, path: &Path) -> bool {
         let numbers = |path: &Path| mounts::device_numbers(path).ok().filter(|it| *it != (0, 0));
         let device = self.device(record).ok();

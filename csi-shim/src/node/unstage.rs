@@ -12,20 +12,20 @@ use crate::names;
 use crate::steps::{self, Step};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
 
-/// How long one call waits for what was written to get to servers that answer: less than the two
-/// minutes that kubelet waits for a call. The next call goes on with it.
+/// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
+/// call timeout. The next call continues waiting.
 const WRITE_BACK_TIME: Duration = Duration::from_secs(60);
 
-/// How long no request may be completed before the servers are asked whether they are there, and they
-/// may be silent then: longer than an election or a restart.
+/// How long I/O may stall before the servers are probed, and how long the probe waits: longer than
+/// an election or a restart.
 pub(super) const SILENCE: Duration = Duration::from_secs(20);
 
-/// How long a program may have the file system in use that no pod sees any more: what the growth of a
-/// file system takes that went on when its driver was killed, with some to spare.
+/// How long a program may keep an unpublished file system busy: ample time for a resize that
+/// outlived its killed driver.
 const UNUSED_TIME: Duration = Duration::from_secs(10);
 
 impl Worker {
-    /// Undoes NodeStageVolume. What is not there is no error.
+    /// Undoes NodeStageVolume. Succeeds if there is nothing to undo.
     pub(super) fn unstage(
         &self,
         request: &NodeUnstageVolumeRequest,
@@ -43,12 +43,12 @@ impl Worker {
                 self.records.remove(id)?;
                 steps::reached(Step::RecordRemoved);
             }
-            // Staged elsewhere: not here.
+            // Staged at another path: nothing to undo at this one.
             Some(_) => {}
-            // Without a record there was no attachment; a mount may be left of other hands.
+            // Without a record there was no attachment, but something else may have left a mount.
             None => {
                 mounts::unmount(&staging, WRITE_BACK_TIME)?;
-                // Of a record that was not whole yet.
+                // Clean up a half-written record.
                 self.records.remove(id)?;
             }
         }
@@ -86,9 +86,9 @@ impl Worker {
         Ok(())
     }
 
-    /// An unmount writes what is in memory only. It gets the time that this takes, call after call, as
-    /// long as requests are completed or a server answers. When neither is so, waiting helps nobody:
-    /// requests are made to fail, and what never got to a server is lost, as with a host that dies.
+    /// Unmounts and waits for write-back, over as many calls as needed, while requests complete or
+    /// a server answers. Otherwise waiting is pointless, so it fails the requests: data that never
+    /// reached a server is lost, as in a host crash.
     pub(super) fn let_go(&self, record: &Record) -> Result<(), Refusal> {
         let attachment = record.attachment();
         let devices = || self.attacher.devices(&attachment);
@@ -124,8 +124,8 @@ impl Worker {
         Err(self.held(record))
     }
 
-    /// Nothing but the mount at the staging path may have the device: a check or another mount beside
-    /// one that lives, or is still being written back, would destroy what it holds.
+    /// Refuses a held device. Only the staging mount may hold it: running fsck or mounting again
+    /// while another mount is live or still writing back would corrupt the file system.
     pub(super) fn refuse_held(&self, record: &Record) -> Result<(), Refusal> {
         let attachment = record.attachment();
         let devices = || self.attacher.devices(&attachment);

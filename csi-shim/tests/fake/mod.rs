@@ -22,18 +22,18 @@ struct State {
     numbers: u64,
     /// Requests still to be answered with UNAVAILABLE.
     no_quorum: u32,
-    /// Sizes are decided, and not in force.
+    /// New sizes are committed but do not take effect.
     no_growth: bool,
     asked: u64,
     created: Vec<api::CreateVolumeRequest>,
-    /// All that was asked about leases, also what was not carried out.
+    /// Every lease request received, including those not carried out.
     acquired: Vec<api::AcquireLeaseRequest>,
     released: Vec<api::ReleaseLeaseRequest>,
     /// Requests about leases get no answer in time, and are not carried out yet.
     stuck: bool,
-    /// Looks at a volume after which somebody else changes its leases.
+    /// How many more volume lookups are followed by a concurrent lease change.
     overtaken: u32,
-    /// The host whose lease another controller ends, and takes anew, after the next look.
+    /// The host whose lease another controller releases and reacquires after the next lookup.
     moved: Option<String>,
 }
 
@@ -53,12 +53,12 @@ impl Fake {
         format!("http://{address}")
     }
 
-    /// The next so many requests find no quorum.
+    /// Fails the next `requests` requests for lack of a quorum.
     pub fn lose_quorum(&self, requests: u32) {
         self.state().no_quorum = requests;
     }
 
-    /// Volumes take no new size over until they are let.
+    /// Keeps new sizes from taking effect while `hold` is set.
     pub fn hold_growth(&self, hold: bool) {
         self.state().no_growth = hold;
     }
@@ -78,18 +78,18 @@ impl Fake {
         self.state().stuck = stuck;
     }
 
-    /// After the next so many looks at a volume somebody else changes its leases.
+    /// Simulates a concurrent lease change after each of the next `looks` volume lookups.
     pub fn overtake(&self, looks: u32) {
         self.state().overtaken = looks;
     }
 
-    /// After the next look at a volume another controller ends this host's lease, if it has one, and
-    /// takes it anew.
+    /// After the next volume lookup, simulates another controller that releases this host's lease,
+    /// if any, and acquires a new one.
     pub fn move_lease(&self, host: &str) {
         self.state().moved = Some(host.to_owned());
     }
 
-    /// All that was ever asked about leases comes again, late: nobody hears the answers.
+    /// Replays every lease request as a late duplicate, discarding the replies.
     pub async fn repeat(&self) {
         let (acquired, released) = {
             let state = self.state();
@@ -198,7 +198,7 @@ impl Admin for Fake {
         Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), existed: false }))
     }
 
-    /// Whoever looks at a volume finds it ready the next time.
+    /// A new volume becomes ready after its first lookup.
     async fn get_volume(
         &self,
         request: Request<api::GetVolumeRequest>,

@@ -17,7 +17,7 @@ pub struct Access {
     pub node: NodeId,
     /// All nodes of its configuration.
     pub configured: Arc<[Founder]>,
-    /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
+    /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.
     pub stopping: watch::Receiver<bool>,
@@ -29,16 +29,16 @@ impl Access {
         self.first().is_serving() && !*self.stopping.borrow()
     }
 
-    /// Shard 0, which has a part in the cluster group.
+    /// Shard 0, which is a member of the cluster group.
     pub fn first(&self) -> &Shard {
         self.shards.first().expect("a node has a shard")
     }
 
-    /// Whether the node takes part in the cluster, which is what its shard 0 does; or why not.
-    /// Further shards come and go without it.
+    /// Checks that the node takes part in the cluster. Only shard 0 matters: the other shards start
+    /// and stop independently.
     ///
     /// # Errors
-    /// Why not.
+    /// The reason why the node is not ready.
     pub async fn ready(&self, needs_majority: bool) -> Result<(), String> {
         if !self.is_serving() {
             return Err("the node is starting or stopping".into());

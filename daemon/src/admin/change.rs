@@ -1,4 +1,4 @@
-//! The log's word on each change that somebody asks for: what, from where, with which program, and what came of it.
+//! Logs each requested change: the action, the client's address and program, and the outcome.
 
 use ballast_api::client::REASON_KEY;
 use ballast_node::cluster::Volume;
@@ -19,7 +19,7 @@ pub struct Change {
 }
 
 impl Change {
-    /// Notes who asks, before anything is done.
+    /// Records the caller's identity before the change begins.
     pub fn asked<T>(request: &Request<T>, what: &'static str, of: &str) -> Self {
         let from = request.remote_addr().map_or_else(String::new, |address| address.to_string());
         let by = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
@@ -29,14 +29,14 @@ impl Change {
         Self { what, of, from, by, reason, is_told: false }
     }
 
-    /// With the reason that the request itself holds, if it holds one.
+    /// Adds the reason given in the request's body, if any.
     pub fn because(mut self, reason: &str) -> Self {
         let both = [reason, &self.reason].into_iter().filter(|it| !it.is_empty());
         self.reason = both.collect::<Vec<_>>().join("; ");
         self
     }
 
-    /// With the volume's name, where it was asked for by its id.
+    /// Replaces the volume's id with its name in the log line.
     pub fn name(&mut self, volume: &Volume) {
         self.of = self.of.replace(&volume.id.to_string(), &volume.name);
     }
@@ -56,13 +56,15 @@ impl Change {
         self.came_to(answer)
     }
 
-    /// Says what came of it, and passes the answer on. What people wrote is quoted: it may hold line breaks.
+    /// Logs the outcome and returns `answer`. User-supplied text is quoted: it may hold line
+    /// breaks.
     pub fn came_to<T>(mut self, answer: Result<T, Status>) -> Result<T, Status> {
         self.is_told = true;
         let Self { what, of, from, by, reason, .. } = &self;
         match &answer {
             Ok(_) => tracing::info!(of, from, by, reason, "administration: {what}"),
-            // It may have been decided all the same. A statement of its own has its own allowance in the log.
+            // The change may still have committed. A separate log statement gets its own rate
+            // limit.
             Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
                 let refused = status.message();
                 tracing::warn!(
@@ -83,7 +85,7 @@ impl Change {
     }
 }
 
-/// Who asked has gone, or had no more time: what was begun may still be done.
+/// Logs that the caller disconnected or timed out. The change may still complete.
 impl Drop for Change {
     fn drop(&mut self) {
         if !self.is_told {

@@ -1,4 +1,4 @@
-//! Leases and what volumes hold, in the words of the administration interface.
+//! Translates lease and volume content requests of the administration interface.
 
 use ballast_api::v1 as api;
 use ballast_block::Epoch;
@@ -66,7 +66,7 @@ pub async fn list(
     Ok(api::ListLeasesResponse { leases: leases.collect() })
 }
 
-/// Asks what a volume holds, or makes it say so, on the volume's shard.
+/// Queries or sets a volume's content, on the volume's shard.
 ///
 /// # Errors
 /// As `admin.proto` says.

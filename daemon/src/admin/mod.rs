@@ -30,16 +30,16 @@ use service::Service;
 
 /// Requests of one connection that are worked on at a time.
 const REQUESTS_MAX: usize = 32;
-/// Longest that a request may take: above all waits that the node itself bounds.
+/// The request timeout: longer than any of the node's own timeouts.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
-/// How exact "since when" is. Each look asks all nodes about all their replicas.
+/// The resolution of "since when" times. Each poll asks all nodes about all their replicas.
 const STATUS_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Takes the status while nobody asks, so that it can say since when something is wrong.
+/// Polls the status in the background, to record when each problem began.
 async fn watch_status(service: Arc<Service>) {
     loop {
         tokio::time::sleep(STATUS_INTERVAL).await;
-        // A node that starts or stops has none.
+        // Fails while the node is starting or stopping.
         let _ = service.status().await;
     }
 }
@@ -49,8 +49,7 @@ pub async fn serve(listener: TcpListener, access: Access) {
     let service = Arc::new(Service { access, onsets: status::Onsets::default() });
     tokio::spawn(watch_status(service.clone()));
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
-    // An answer is several small pieces, each of which would wait for the one before to be acknowledged:
-    // 40 ms a call.
+    // A reply is several small writes, which Nagle's algorithm would delay by 40 ms per call.
     let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
     let served = tonic::transport::Server::builder()
         .concurrency_limit_per_connection(REQUESTS_MAX)

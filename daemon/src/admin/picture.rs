@@ -1,4 +1,5 @@
-//! The cluster as this node sees it at one moment, in the words of the administration interface.
+//! This node's view of the cluster at one moment, converted to the administration interface's
+//! types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,33 +18,33 @@ use super::access::Access;
 use super::errors::node_unknown;
 use crate::shard::{Condition, LinuxNode, ShardEnded};
 
-/// Longest wait for what a further shard has heard: one that hangs must not hide the others.
+/// Timeout for the reports of each shard other than 0, so that a hung shard can't hide the rest.
 const FURTHER_MAX: Duration = Duration::from_secs(3);
 
-/// What the nodes that answered report of one of their shards.
+/// One shard's reports, from each node that answered.
 type Reports = BTreeMap<NodeId, NodeReportV1>;
 
 /// The cluster's state and what every node that answered reports of itself.
 pub struct Picture {
-    /// The node that looks.
+    /// This node.
     pub own: NodeId,
-    /// All nodes of the configuration of the node that looks.
+    /// All nodes in this node's configuration.
     pub configured: Vec<Founder>,
-    /// The most that volumes may be promised, in percent of what the pools can hold; none: any.
+    /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// The state as applied here.
     pub state: ClusterState,
-    /// Why the cluster does not take pools of the node that looks, for ever, by their shards.
+    /// Why the cluster permanently refuses pools of this node, by shard.
     pub refused: BTreeMap<ShardId, String>,
-    /// Why shards of the node that looks have ended.
+    /// Why shards of this node have ended.
     pub ended: BTreeMap<ShardId, String>,
-    /// What the nodes that answered report, by shards. A shard hears of those with its number, so
-    /// the shards that the node that looks does not serve are not there.
+    /// The reports of the nodes that answered, by shard. A shard talks only to peers with the same
+    /// shard number, so shards that this node does not serve are missing.
     pub reports: BTreeMap<ShardId, Reports>,
 }
 
 impl Picture {
-    /// As it is now.
+    /// Collects the current state and reports.
     ///
     /// # Errors
     /// [`ShardEnded`]: shard 0 does not serve.
@@ -73,7 +74,7 @@ impl Picture {
         };
         let heard = [(first.id(), (refused, reports))].into_iter();
         for (shard, (refused, reports)) in heard.chain(others.into_iter().flatten()) {
-            // A refused shard has no links: that it hears of nobody says nothing.
+            // A refused shard has no peer links, so its lack of reports means nothing.
             if refused.is_none() || shard == first.id() {
                 picture.reports.insert(shard, reports);
             }
@@ -90,7 +91,7 @@ impl Picture {
         Ok(picture)
     }
 
-    /// What a node reports of its shard 0: it answers if the node does.
+    /// The report of a node's shard 0, which answers whenever the node is up.
     pub fn node_report(&self, node: NodeId) -> Option<&NodeReportV1> {
         self.reports.get(&ShardId(0))?.get(&node)
     }
@@ -102,7 +103,7 @@ impl Picture {
         name.map_or("a node that is not known", |name| name)
     }
 
-    /// When it was taken, by the wall clock of the node that looks.
+    /// When the picture was taken, by this node's wall clock.
     pub fn wall_ms(&self) -> u64 {
         self.node_report(self.own).map_or(0, |report| report.wall_ms)
     }
@@ -112,15 +113,15 @@ impl Picture {
         self.reports.values().filter_map(move |reports| reports.get(&node))
     }
 
-    /// What a replica's own node says of it.
+    /// A replica's report from its own node.
     pub fn report(&self, replica: &Replica) -> Option<&ReplicaReportV1> {
         let mut here =
             self.reports_of(replica.node).filter_map(|it| of_group(it, replica.group_id));
         here.find(|live| live.replica == replica.id.0)
     }
 
-    /// The node that leads a family and what it says of its replica: of two that think so, the
-    /// one in the newer term. Without a majority that follows it there is none.
+    /// A group's leader and its replica report. If two nodes claim to lead, the newer term wins. A
+    /// leader that no majority follows does not count.
     pub fn leader(&self, group_id: GroupId) -> Option<(NodeId, &ReplicaReportV1)> {
         let reports = self.reports.values().flatten();
         let all = reports.filter_map(|(node, report)| Some((*node, of_group(report, group_id)?)));
@@ -133,13 +134,13 @@ impl Picture {
         self.report(replica).is_some_and(|live| self.says_in_sync(live))
     }
 
-    /// Replicas of a volume that are in sync on other pools than that.
+    /// Counts a volume's in-sync replicas outside `pool`.
     pub fn in_sync_without(&self, volume: &Volume, pool: PoolId) -> usize {
         let others = self.state.replicas_of(volume.group_id).filter(|it| it.pool != pool);
         others.filter(|it| it.state == ReplicaState::Ready && self.in_sync(it)).count()
     }
 
-    /// Members of the cluster group that are in sync on other nodes than that.
+    /// Counts the in-sync members of the cluster group on nodes other than `without`.
     pub fn members_in_sync_without(&self, without: NodeId) -> usize {
         let all = self.reports.get(&ShardId(0)).into_iter().flatten();
         let others = all.filter(|(node, _)| **node != without);
@@ -195,7 +196,7 @@ impl Picture {
         }
     }
 
-    /// What a volume holds, by its leader; without one, by the replica that has applied most.
+    /// A volume's used bytes, from its leader or else from the replica that has applied the most.
     fn used_by(&self, volume: &Volume) -> Option<u64> {
         self.leader(volume.group_id).and_then(|(_, leader)| leader.used_bytes).or_else(|| {
             let reports = self.state.replicas_of(volume.group_id).filter_map(|it| self.report(it));
@@ -204,7 +205,7 @@ impl Picture {
         })
     }
 
-    /// How far a replica has come, while it copies blocks from its leader.
+    /// A replica's progress, while it copies blocks from its leader.
     pub fn rebuild(&self, replica: &Replica) -> Option<api::Rebuild> {
         let (_, leader) = self.leader(replica.group_id)?;
         let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0)?;
@@ -213,7 +214,7 @@ impl Picture {
         Some(api::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left })
     }
 
-    /// Who may write to a volume, as its leader says.
+    /// A volume's writers, as reported by its leader.
     pub fn writers_of(&self, volume: &Volume) -> Vec<api::Writer> {
         let leader = self.leader(volume.group_id).into_iter();
         let writers = leader.flat_map(|(_, report)| &report.writers);
@@ -254,8 +255,8 @@ impl Picture {
         }
     }
 
-    /// What the leader keeps of its log, in the part that the replica is not known to have: a good
-    /// estimate while entries are alike. Of a replica that is rebuilt, what it has yet to copy.
+    /// A replica's lag: the share of the leader's retained log that it is not known to have, a good
+    /// estimate if entries are similar in size. During a rebuild, the bytes left to copy.
     fn lag_bytes(&self, replica: &Replica) -> u64 {
         if let Some(rebuild) = self.rebuild(replica) {
             return rebuild.left_bytes;
@@ -331,7 +332,7 @@ impl Picture {
         }
     }
 
-    /// Whether a pool works: as its node says, or else as it said last.
+    /// A pool's state, from its node's live report or else as last recorded.
     pub fn pool_state(&self, pool: &Pool) -> api::PoolState {
         let failed = self.live_pool(pool).is_some_and(|report| !report.pool_failure.is_empty());
         let failed = failed || self.is_silent(pool);
@@ -343,7 +344,7 @@ impl Picture {
         }
     }
 
-    /// Bytes used: as its node says now, or else as it said last.
+    /// Bytes used, from the node's live report or else as last recorded.
     pub fn used_bytes(&self, pool: &Pool) -> u64 {
         self.live_pool(pool).map_or(pool.space.used_bytes, |report| report.pool_used)
     }
@@ -363,7 +364,7 @@ impl Picture {
         is_silent && self.node_report(pool.node).is_some()
     }
 
-    /// A node's shard has one pool that serves; its report is about that one.
+    /// The live report for a pool. A shard's report describes its one serving pool.
     fn live_pool(&self, pool: &Pool) -> Option<&NodeReportV1> {
         let serves = |other: &&Pool| other.state != PoolState::Lost;
         let of_shard = self.state.pools_of(pool.node, pool.shard);
@@ -373,7 +374,7 @@ impl Picture {
     }
 }
 
-/// A shard runs one replica of a family at most, and [`Picture::take`] has sorted them.
+/// Finds a group's replica. A shard runs at most one, and [`Picture::take`] has sorted them.
 fn of_group(report: &NodeReportV1, group_id: GroupId) -> Option<&ReplicaReportV1> {
     let at = report.replicas.binary_search_by_key(&group_id.0, |replica| replica.group_id).ok()?;
     report.replicas.get(at)
@@ -389,7 +390,7 @@ fn role(replica: &ReplicaReportV1) -> api::ReplicaRole {
     }
 }
 
-/// A number of things as the interface has it.
+/// Converts a count to the interface's `u32`, saturating.
 pub fn count(number: usize) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }

@@ -1,9 +1,9 @@
-//! Pools: which there are, and the word that gives one up.
+//! Lists and replaces pools.
 //!
-//! Owns what is looked at before a pool is given up: that it does not serve, and that a majority of
-//! each volume's replicas, and of the cluster group, is in sync without it. The cluster's own records
-//! know only which replicas there are; they are checked as the command is applied
-//! (`cluster/src/giving_up.rs`), so that of two commands at once only one passes.
+//! Owns the live checks before a replacement: the pool must not be serving, and without it a
+//! majority of each volume's replicas, and of the cluster group, must be in sync. The cluster's
+//! records show only which replicas exist. They are checked when the command is applied
+//! (`cluster/src/giving_up.rs`), so only one of two concurrent commands passes.
 
 use std::collections::BTreeSet;
 
@@ -33,7 +33,7 @@ pub fn list(
     Ok(api::ListPoolsResponse { pools })
 }
 
-/// A pool that may be given up, as far as the nodes that answer tell.
+/// A pool that may be replaced, judging by the nodes that answered.
 pub struct Asked {
     node: NodeId,
     /// The pool's id.
@@ -42,7 +42,7 @@ pub struct Asked {
     force: bool,
 }
 
-/// Which pool is meant, and whether it can be missed.
+/// Finds the pool that the request names and checks that the cluster can do without it.
 pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Result<Asked, Status> {
     let api::ReplacePoolRequest { node, pool_id, force, reason } = request;
     let node = find_node(picture, node)?;
@@ -69,7 +69,7 @@ pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Resul
     Ok(Asked { node, pool: id, shard: pool.shard, force: *force })
 }
 
-/// Gives it up, unless the cluster's records speak against it.
+/// Replaces the pool, unless the cluster's records forbid it.
 pub async fn replace(node: LinuxNode, asked: Asked) -> Result<api::ReplacePoolResponse, Status> {
     let Asked { node: of, pool, shard, force } = asked;
     let (replacement, without_number) = match node.admin().replace_pool(of, pool, force).await {
@@ -82,12 +82,12 @@ pub async fn replace(node: LinuxNode, asked: Asked) -> Result<api::ReplacePoolRe
     Ok(api::ReplacePoolResponse { pool_id, node, replacement, without_number, shard })
 }
 
-/// What serves on a shard only nodes with a pool there see.
+/// Only nodes with a pool on a shard can see which of that shard's pools are serving.
 fn unseen_here(pool: &Pool) -> Status {
     Status::unavailable(format!("this node has no pool on {}: ask a node that has", pool.shard))
 }
 
-/// A wrong node's number is typed soon, and there is no way back.
+/// Refuses a serving pool: a node number is easy to mistype, and replacement is irreversible.
 fn check_does_not_serve(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     let reports = match picture.reports.get(&pool.shard) {
         Some(reports) => reports,
@@ -105,7 +105,8 @@ fn check_does_not_serve(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     )))
 }
 
-/// Also by force: a pool that serves the only good replica of a volume is meant by nobody. It would be lost for good.
+/// Refuses, even with force, a pool that serves a volume's only good replica. That must be a
+/// mistake, and would lose the volume for good.
 fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     let reports = picture.reports.get(&pool.shard);
     if reports.is_none() && pool.state == PoolState::Ok && picture.node_report(pool.node).is_some()
@@ -158,7 +159,7 @@ fn check_can_be_missed(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     Ok(())
 }
 
-/// The pool of a node that was named, or its only one.
+/// The named pool of a node, or its only pool if none is named.
 fn pool_to_replace(state: &ClusterState, of: NodeId, named: &str) -> Result<PoolId, Status> {
     if !named.is_empty() {
         let pool = state.pools_on(of).find(|pool| pool.id.to_string() == named);
@@ -172,7 +173,7 @@ fn pool_to_replace(state: &ClusterState, of: NodeId, named: &str) -> Result<Pool
         let before = candidates.len();
         candidates.extend(state.pools_of(of, shard).filter(serves).map(|pool| pool.id));
         if candidates.len() == before {
-            // Only lost ones: any of them stands for the shard.
+            // All the shard's pools are lost: any of them can represent it.
             candidates.extend(state.pools_of(of, shard).take(1).map(|pool| pool.id));
         }
     }

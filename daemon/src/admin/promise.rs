@@ -1,20 +1,20 @@
-//! What volumes may come to hold, against what the pools can: volumes are thin, so more can be promised than there is.
+//! Provisioned volume size against pool capacity. Volumes are thin, so pools can be overcommitted.
 
 use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, PoolState, VolumePhase};
 use tonic::Status;
 
-/// What was promised, and what is there.
+/// Provisioned bytes and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Promise {
     /// The sizes of all volumes, once for each replica.
     pub promised: u64,
-    /// What all pools can hold that are not lost.
+    /// The total capacity of the pools that are not lost.
     pub capacity: u64,
 }
 
 impl Promise {
-    /// As it is.
+    /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
         let promised = volumes.map(|it| times(it.size_bytes, it.replica_count));
@@ -25,7 +25,7 @@ impl Promise {
         }
     }
 
-    /// Whether it is more than so much of what is there.
+    /// Whether the provisioned bytes exceed `percent` of the capacity.
     pub fn is_beyond(self, percent: u64) -> bool {
         u128::from(self.promised) * 100 > u128::from(self.capacity) * u128::from(percent)
     }
@@ -35,7 +35,7 @@ fn times(bytes: u64, replicas: u32) -> u64 {
     bytes.saturating_mul(u64::from(replicas))
 }
 
-/// Whether a volume may be made. One of that name that is there is not made again.
+/// Checks that a new volume fits the limit. An existing name passes, since nothing is created.
 ///
 /// # Errors
 /// `RESOURCE_EXHAUSTED` beyond the limit.

@@ -1,4 +1,4 @@
-//! The generated service trait, answered.
+//! Implements the generated `Admin` service trait.
 
 use std::future::Future;
 
@@ -20,7 +20,7 @@ use crate::shard::{LinuxNode, Shard, ShardEnded};
 pub struct Service {
     /// How to reach the node.
     pub access: Access,
-    /// Since when each reason of the status has been there.
+    /// When each status reason first appeared.
     pub onsets: Onsets,
 }
 
@@ -50,7 +50,7 @@ impl Service {
         Ok((volume, shard))
     }
 
-    /// How the cluster is now, and since when.
+    /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
         let picture = self.picture().await?;
         let mut status = status(&picture);

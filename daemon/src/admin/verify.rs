@@ -1,4 +1,4 @@
-//! What verifying a piece of a volume came to, as gRPC has it.
+//! Verifies a piece of a volume and converts the result for gRPC.
 
 use ballast_api::v1 as api;
 use ballast_block::geometry::BLOCK_SIZE_U64;

@@ -1,4 +1,4 @@
-//! Changes of volumes, with the status of what is refused.
+//! Volume operations, with refusals mapped to gRPC statuses.
 
 use std::time::Duration;
 
@@ -15,15 +15,15 @@ use crate::shard::LinuxNode;
 
 /// Replicas of a volume when the request names no number.
 const REPLICAS_DEFAULT: u32 = 3;
-/// Volumes in one page of a list, at most, and leases of them: a message stays well under its limit
-/// of 4 MiB, which is that of most clients.
+/// The most volumes, and the most leases, in one page of a list. Keeps a reply well under 4 MiB,
+/// the message limit of most clients.
 const PAGE_MAX: usize = 1000;
 const PAGE_LEASES_MAX: usize = 4000;
-/// Time in which a node that has just started is linked.
+/// How long a node that has just started may take to establish its peer link.
 const LINK_MAX: Duration = Duration::from_secs(2);
 
-/// Creates a volume, on shard 0. It is waited for until it can be used, but so that the caller, if it
-/// has said how long it waits, hears of one that can't be yet.
+/// Creates a volume, on shard 0, and waits until it is ready. Waits at most half the caller's
+/// timeout, so that the caller still gets a reply if the volume is not ready.
 ///
 /// # Errors
 /// As `admin.proto` says.
@@ -41,14 +41,14 @@ pub async fn create(
     surely(&node, may).await?;
     match node.admin().create_volume_near(name, size_bytes, replicas, preferred, ready_max).await {
         Ok(volume) => Ok(volume),
-        // It is placed; that it can't be used yet is what its phase says.
+        // The volume is placed; its phase shows that it is not ready yet.
         Err(AdminError::NotReady(name)) => node.admin().find_volume(&name).map_err(status),
         Err(error) => Err(status(error)),
     }
 }
 
-/// An answer from the cluster's state. The cluster group is asked before anything is refused: what this node
-/// knows may be older.
+/// Runs `look` on the cluster state. If it fails, catches up with the cluster group and tries
+/// again, since the local state may be stale.
 async fn surely<T>(
     node: &LinuxNode,
     look: impl Fn(&ClusterState) -> Result<T, Status>,
@@ -61,8 +61,8 @@ async fn surely<T>(
     look(&node.admin().cluster_state())
 }
 
-/// The nodes of those names or numbers, each once. One that has no room is passed by later; one that
-/// is not there is a mistake of who asks.
+/// Resolves node names or numbers, dropping duplicates. An unknown node is the caller's error; a
+/// node without space is skipped later, during placement.
 fn preferred(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId>, Status> {
     let mut nodes = Vec::new();
     for name in names {
@@ -129,7 +129,7 @@ pub async fn move_leader(
 /// One page of the list of volumes.
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` for a token that is none.
+/// `INVALID_ARGUMENT` for a malformed page token.
 pub fn list(
     picture: &Picture,
     request: &api::ListVolumesRequest,
@@ -175,7 +175,7 @@ pub(super) mod tests {
 
     use super::*;
 
-    /// A volume of every number below, each with as many leases.
+    /// A cluster state with `volumes` volumes, each with `leases` leases.
     pub fn leased(volumes: u32, leases: u32) -> ClusterState {
         let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
         let node = NodeId(1);

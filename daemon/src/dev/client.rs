@@ -9,9 +9,9 @@ use tonic::transport::{Channel, Endpoint};
 use super::WantedVolume;
 use crate::error::DaemonError;
 
-/// Longest that one question may take.
+/// The timeout for one request.
 const QUESTION_MAX: Duration = Duration::from_secs(40);
-/// Longest that a connection on the same machine may take.
+/// The timeout for connecting, on the same machine.
 const CONNECT_MAX: Duration = Duration::from_secs(1);
 
 /// Connects to a node.

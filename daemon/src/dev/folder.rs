@@ -1,8 +1,8 @@
 //! The folder of a development cluster.
 //!
-//! `dev.json` describes it to programs and is what makes a folder one of ours; it is only ever
-//! replaced whole, by who holds `dev.lock`. Each node has a folder with its configuration, its
-//! pool, its log, and a lock that its process holds.
+//! `dev.json` describes the cluster to programs and marks the folder as ours. It is only replaced
+//! atomically, under `dev.lock`. Each node has a folder with its configuration, its pool, its log,
+//! and a lock that its process holds.
 
 use std::fs::{self, File};
 use std::io::Write;
@@ -22,7 +22,7 @@ use crate::format::Making;
 use crate::settings::Settings;
 use crate::size::Size;
 
-/// Longest path of a Unix socket, in bytes (`sun_path` of unix(7), with its end).
+/// The longest Unix socket path, in bytes: `sun_path` of unix(7), less the terminating NUL.
 const SOCKET_PATH_MAX: usize = 107;
 
 /// `dev.json`.
@@ -49,7 +49,7 @@ pub struct NodeDescription {
     /// Its process: the last one that was started, whether or not it still runs; none after the
     /// cluster was stopped.
     pub pid: Option<u32>,
-    /// To be followed by `/` and the name of a volume.
+    /// Its NBD URL, to which `/` and a volume name are appended.
     pub nbd: String,
     /// Its Unix socket for NBD, as a URL that needs `VOLUME` replaced.
     #[serde(skip_serializing_if = "Option::is_none", default)]
@@ -60,10 +60,10 @@ pub struct NodeDescription {
     pub metrics: String,
     /// Where the other nodes connect.
     pub peer: SocketAddr,
-    /// Its first pool, once it was made: it is never made a second time.
+    /// The id of its first pool, once created. A recorded pool is never created again.
     #[serde(skip_serializing_if = "Option::is_none", default)]
     pub pool: Option<String>,
-    /// Its further pools, as far as they were made.
+    /// The ids of its other pools created so far.
     #[serde(skip_serializing_if = "Vec::is_empty", default)]
     pub further_pools: Vec<String>,
 }
@@ -226,7 +226,7 @@ impl Folder {
         })?;
         let path = config.pool.clone();
         if path.exists() {
-            // Made, but the note of it was not: it was never used.
+            // The pool was created but not recorded, so it was never used.
             return Ok("made before".to_owned());
         }
         // Made under another name, so that half a pool is never mistaken for one.
@@ -262,7 +262,7 @@ impl Folder {
         self.path.join(format!("node-{id}"))
     }
 
-    /// A node's log, when the cluster was started as one.
+    /// A node's log file, used when `ballastd dev` starts the node.
     pub fn log_path(&self, id: u32) -> PathBuf {
         self.node_path(id).join("log")
     }
@@ -311,10 +311,10 @@ impl Folder {
             .map_err(|(_, errno)| DaemonError::file("lock", &path)(errno.into()))
     }
 
-    /// Held by the process that runs the whole cluster.
+    /// Takes the lock of the process that runs the whole cluster.
     ///
     /// # Errors
-    /// When another one does.
+    /// When another process holds it.
     pub fn lock_cluster(&self) -> Result<Held, DaemonError> {
         let held = try_lock(&self.path.join("cluster.lock"))?;
         held.ok_or_else(|| {
@@ -325,10 +325,10 @@ impl Folder {
         })
     }
 
-    /// Held by a node's process; `None` when there is one.
+    /// Takes the lock of a node's process; `None` if the node is already running.
     ///
     /// # Errors
-    /// When the lock can't be asked for.
+    /// When opening or locking the file fails.
     pub fn lock_node(&self, id: u32) -> Result<Option<Held>, DaemonError> {
         try_lock(&self.node_path(id).join("lock"))
     }

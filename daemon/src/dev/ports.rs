@@ -10,7 +10,7 @@ use crate::error::DaemonError;
 
 /// Lowest port that is tried: below live well-known services.
 const LOWEST: u16 = 20_000;
-/// Where the kernel's range for clients starts unless it says otherwise.
+/// The default start of the kernel's ephemeral port range.
 const CLIENTS_START: u16 = 32_768;
 
 /// `count` free ports on 127.0.0.1, all different.
@@ -37,8 +37,8 @@ pub fn pick(count: usize) -> Result<Vec<SocketAddr>, DaemonError> {
     Err(DaemonError::Dev(format!("there are no {count} free ports on 127.0.0.1")))
 }
 
-/// Takes a port that nobody has or had a moment ago: servers may share one with connections that are
-/// coming to their end (`SO_REUSEADDR`), so those of a node that is away for a moment are free to them.
+/// Binds a port that is neither in use nor recently used. Omits `SO_REUSEADDR`, which ignores
+/// closing connections and would make the ports of a briefly stopped node look free.
 fn take(address: SocketAddrV4) -> nix::Result<OwnedFd> {
     let kind = SockType::Stream;
     let socket = socket(AddressFamily::Inet, kind, SockFlag::SOCK_CLOEXEC, None)?;
@@ -68,7 +68,7 @@ mod tests {
         }
     }
 
-    /// A node that was killed is away, and comes back to its ports.
+    /// A killed node needs its ports again when it restarts.
     #[test]
     fn a_port_whose_server_has_just_gone_is_not_free() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();

@@ -23,7 +23,7 @@ use crate::size::Size;
 const READY_MAX: Duration = Duration::from_secs(60);
 /// Longest that the nodes may take to stop: a little more than a node gives itself.
 const STOP_MAX: Duration = Duration::from_secs(20);
-/// Between two looks at whether nodes are ready.
+/// Polling interval while waiting for nodes.
 const POLL: Duration = Duration::from_millis(100);
 /// Before a node that died is started again.
 const RESPAWN_PAUSE: Duration = Duration::from_secs(1);
@@ -128,7 +128,7 @@ impl Plan {
                 ready += usize::from(client::is_ready(&node.grpc).await);
             }
             let dead = self.dead(children)?;
-            // A cluster that was whole once goes on with most of its nodes, as it would anyway.
+            // An existing cluster may start with only a majority of its nodes.
             if ready == all || (!dead.is_empty() && ready + dead.len() == all && ready > all / 2) {
                 break;
             }
@@ -143,7 +143,7 @@ impl Plan {
         self.make_volumes(description).await
     }
 
-    /// Nodes that ended. Of a new cluster none may.
+    /// The nodes that have exited. In a new cluster, any exit is an error.
     fn dead(&self, children: &mut BTreeMap<u32, Child>) -> Result<Vec<u32>, DaemonError> {
         let mut dead = Vec::new();
         for (id, child) in children.iter_mut() {

@@ -1,4 +1,4 @@
-//! What the tests of the program share: a folder, the program run to its end, the program running.
+//! Shared test support: scratch folders, and running `ballastd` to completion or in the background.
 
 #![allow(dead_code, reason = "each test uses its part")]
 
@@ -17,7 +17,8 @@ const LONG: Duration = Duration::from_secs(90);
 /// The program under test.
 pub const PROGRAM: &str = env!("CARGO_BIN_EXE_ballastd");
 
-/// A folder that is gone after the test, with every process that names it.
+/// A scratch folder. Dropping it kills every process that names it and, if the test passed, removes
+/// it.
 pub struct Scratch(pub PathBuf);
 
 impl Scratch {
@@ -78,7 +79,7 @@ pub fn ballastd(arguments: &[&str]) -> Output {
     command.stdin(Stdio::null()).output().unwrap()
 }
 
-/// Ended with this code, without a panic, and the message says this.
+/// Asserts that the program exited with `code`, printed `says` and did not panic.
 #[track_caller]
 pub fn assert_refused(output: &Output, code: i32, says: &str) {
     let text = String::from_utf8_lossy(&output.stderr);
@@ -86,7 +87,7 @@ pub fn assert_refused(output: &Output, code: i32, says: &str) {
     assert!(text.contains(says) && !text.contains("panicked"), "not {says:?}:\n{text}");
 }
 
-/// Looks again and again until there is an answer.
+/// Polls until `look` returns a value.
 #[track_caller]
 pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let start = Instant::now();
@@ -111,7 +112,7 @@ impl Running {
         Self::start_by(log, &[], arguments)
     }
 
-    /// Starts it by a command that becomes it.
+    /// Starts it through the wrapper command `by`, which must exec it.
     pub fn start_by(log: &Path, by: &[&str], arguments: &[&str]) -> Self {
         let file = fs::File::create(log).unwrap();
         let words = [by, &[PROGRAM], arguments].concat();

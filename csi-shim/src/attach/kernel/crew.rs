@@ -1,4 +1,4 @@
-//! Work on several devices or servers at the same time. Knows nothing of what the work is.
+//! Runs arbitrary jobs for several devices or servers concurrently.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -8,17 +8,17 @@ use std::time::{Duration, Instant};
 use super::locked;
 use crate::host::poll;
 
-/// A thread for each device that is being worked on. Nobody waits for the end of one.
+/// One thread per device that has a job. The caller never blocks on a job.
 pub(super) struct Crew<R> {
     jobs: BTreeMap<u32, JoinHandle<R>>,
-    /// Since when the jobs have run that count against `most`.
+    /// Start times of the jobs that count against `most`.
     turns: Arc<Mutex<BTreeMap<u32, Instant>>>,
     most: usize,
     turn: Duration,
 }
 
 impl<R: Send + 'static> Crew<R> {
-    /// So many jobs run at a time, not counting those that have taken longer than a turn.
+    /// Runs up to `most` jobs at a time, not counting those that have run longer than `turn`.
     pub(super) fn new(most: usize, turn: Duration) -> Crew<R> {
         Crew { jobs: BTreeMap::new(), turns: Arc::default(), most, turn }
     }
@@ -45,7 +45,7 @@ impl<R: Send + 'static> Crew<R> {
         self.jobs.insert(index, std::thread::spawn(job));
     }
 
-    /// What came of the jobs that have ended: nothing of one that panicked.
+    /// Takes the results of finished jobs; `None` for a job that panicked.
     pub(super) fn ended(&mut self) -> Vec<(u32, Option<R>)> {
         let all = std::mem::take(&mut self.jobs).into_iter();
         let (ended, running) = all.partition(|(_, job)| job.is_finished());
@@ -54,7 +54,7 @@ impl<R: Send + 'static> Crew<R> {
     }
 }
 
-/// Does the work for each, for so many at a time, and returns what came of it when all is done.
+/// Runs `work` on every item, up to `most` at a time, and returns all the results.
 pub(super) fn at_once<T: Send, R: Send>(
     most: usize,
     all: impl IntoIterator<Item = T>,
@@ -85,11 +85,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn so_many_at_a_time_and_no_more() {
+    fn concurrency_reaches_its_limit_and_no_more() {
         let (together, at_work, most) = (Barrier::new(3), AtomicUsize::new(0), AtomicUsize::new(0));
         let mut done = at_once(3, 0..9, |it| {
             most.fetch_max(at_work.fetch_add(1, Ordering::SeqCst) + 1, Ordering::SeqCst);
-            // Passed only by three that are at work together.
+            // The barrier opens only if three jobs run concurrently.
             together.wait();
             at_work.fetch_sub(1, Ordering::SeqCst);
             it * 2
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_job_that_panics_is_told_of() {
+    fn a_job_that_panics_is_reported() {
         let mut crew = Crew::<()>::new(1, Duration::ZERO);
         crew.start(4, || panic!("a bug"));
         assert_eq!(poll(Duration::from_secs(30), || crew.ended().pop()), Some((4, None)));

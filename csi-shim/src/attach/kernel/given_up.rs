@@ -1,11 +1,11 @@
-//! Devices that were given up: disconnected for good, because the lease has ended or the volume is
-//! deleted, while somebody may still have their names.
+//! Abandoned devices: disconnected for good because the lease has ended or the volume is deleted,
+//! while their paths may still be in use.
 //!
-//! The kernel gives the number of a device that is disconnected and not open to the next one that is
-//! connected. Whoever goes on using the name, a program that makes a file system or a pod with a raw
-//! device, would then use another volume. So each is open here until its volume is detached; what is kept
-//! in the folder says so to a later life of the process. A device that works is not held open: what its
-//! users wrote is written back when the last of them closes it.
+//! The kernel reuses the number of a device that is disconnected and closed. A mkfs, or a pod with
+//! a raw device, that still used the path would then access another volume. So this module holds
+//! each abandoned device open until its volume is detached, and records that on disk in case of a
+//! restart. A working device is not held open, because its dirty pages are written back on the last
+//! close.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -18,12 +18,12 @@ use super::{disconnect, locked};
 use crate::host::{HostError, within};
 use crate::limits::ANSWER_TIME;
 
-/// Them, by volume; without a pin where there is no name that anybody could use.
+/// Abandoned devices by volume id. The pin is `None` if there is no device node to open.
 #[derive(Default)]
 pub(super) struct GivenUp(Mutex<BTreeMap<String, Option<Pin>>>);
 
 impl GivenUp {
-    /// Those that an earlier life gave up since the host was started, as far as nobody else has them.
+    /// Pins the devices that earlier processes abandoned since boot, unless they have been reused.
     pub(super) fn in_earlier_lives(owner: &str, keeper: &Keeper) -> GivenUp {
         let given_up = GivenUp::default();
         for volume_id in keeper.volumes() {
@@ -44,7 +44,7 @@ impl GivenUp {
                     tracing::error!(index, volume_id, backend, "was given up, and is another's");
                     continue;
                 }
-                // It may not have come to that.
+                // The earlier process may have died before disconnecting it.
                 Some(backend) => {
                     if let Err(error) = disconnect_of(&backend, index) {
                         tracing::error!(index, volume_id, %error, "not given up");
@@ -59,16 +59,16 @@ impl GivenUp {
         given_up
     }
 
-    /// Whether this volume's device is one.
+    /// Whether this volume's device is abandoned.
     pub(super) fn has(&self, volume_id: &str) -> bool {
         locked(&self.0).contains_key(volume_id)
     }
 
-    /// Gives a device up: what waits for a server fails, now and from now on. One that has become
-    /// another's, or is being taken away, is left alone.
+    /// Abandons a device: pending and future requests fail. Leaves the device alone if it has been
+    /// reused or is being detached.
     ///
     /// # Errors
-    /// When the kernel refuses, or the device is being taken away.
+    /// When the kernel refuses, or the device is being detached.
     pub(super) fn add(
         &self,
         keeper: &Keeper,
@@ -91,13 +91,13 @@ impl GivenUp {
         Ok(())
     }
 
-    /// Lets a volume's device go, which nobody uses any more.
+    /// Unpins a volume's device, which must no longer be in use.
     pub(super) fn let_go(&self, volume_id: &str) {
         drop(locked(&self.0).remove(volume_id));
     }
 }
 
-/// Disconnects a device, unless it is another's by now.
+/// Disconnects a device, unless it has a different backend by now.
 ///
 /// # Errors
 /// When the kernel refuses.
@@ -108,15 +108,15 @@ pub(super) fn disconnect_of(backend: &str, index: u32) -> Result<(), HostError> 
     }
 }
 
-/// What tells this run of the host from every other: numbers of devices begin anew with each.
+/// The host's boot id. Device numbers are valid only within one boot.
 fn this_boot() -> String {
     let id = std::fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap_or_default();
     id.trim().to_owned()
 }
 
-/// A device that is open, or is being opened: the kernel counts one whose partitions it still reads.
+/// Holds a device open. The kernel also counts an open that is still blocked on a partition scan.
 struct Pin {
-    /// Where the thread that opens leaves the file, which may be after this has gone.
+    /// Set by the opening thread, which may outlive the pin.
     file: Arc<Mutex<Option<File>>>,
 }
 
@@ -145,7 +145,7 @@ impl Pin {
 impl Drop for Pin {
     fn drop(&mut self) {
         let file = locked(&self.file).take();
-        // The last to close a device waits until all is written to it.
+        // The last close of a device blocks until write-back is complete.
         std::thread::spawn(move || drop(file));
     }
 }

@@ -1,8 +1,8 @@
-//! Growth of a device in use.
+//! Grows a device that is in use.
 //!
-//! The kernel takes a new size without a new connection, and the server's sessions take requests up to
-//! the volume's new end (docs/nbd.md, "Size"). So nothing is hung up, and a writer waits only while the
-//! kernel lets the requests under way come back. Where that does not do, new connections do it.
+//! The kernel accepts a new size without a new connection, and the server's sessions accept
+//! requests up to the volume's new end (`docs/nbd.md`, "Size"). So connections stay up, and a
+//! writer waits only while the kernel drains requests in flight. The fallback is to reconnect.
 
 use super::super::Attachment;
 use super::sockets::{is_lost, size_at};
@@ -12,21 +12,22 @@ use crate::host::{HostError, disks, poll};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME};
 use crate::steps::{self, Step};
 
-/// What came of a growth without new connections.
+/// The outcome of growing a device without reconnecting.
 enum Grown {
     /// The device has the volume's size.
     Done,
-    /// The volume itself is still smaller than it is to be, or the device is in use all the time.
+    /// The volume is still smaller than required, or the device was never idle.
     NotYet,
-    /// It takes new connections, for this reason.
+    /// The device must reconnect, for this reason.
     Not(String),
 }
 
 impl Shared {
-    /// Has a device grow to what its volume is now, `at_least` so many bytes, and returns its size.
+    /// Grows a device to its volume's current size, which must reach `at_least` bytes, and returns
+    /// that size.
     ///
     /// # Errors
-    /// [`HostError::Slow`] when it is smaller for too long; what makes new connections fail.
+    /// [`HostError::Slow`] when it stays smaller for too long; any error from reconnecting.
     pub(super) fn grow(
         &self,
         index: u32,
@@ -62,8 +63,7 @@ impl Shared {
         attachment: &Attachment,
         at_least: u64,
     ) -> Grown {
-        // The server of the device's own connections, no other: what it has told one client, all of
-        // its sessions take.
+        // Ask the device's own server: once a server reports a size, all its sessions accept it.
         let Some(server) = self.keeper.read(&attachment.volume_id).server else {
             return Grown::Not("its server is not known".to_owned());
         };
@@ -79,8 +79,8 @@ impl Shared {
             Ok(_) => return Grown::NotYet,
             Err(error) => return Grown::Not(error.to_string()),
         };
-        // A new size waits for requests under way. Were they to wait for a connection, the kernel would
-        // take none meanwhile.
+        // Resizing waits for requests in flight. If they were waiting for a connection, the kernel
+        // could not accept one meanwhile.
         let device = path_of(index);
         if streams.iter().any(is_lost) || !can_be_read(&device, 0, ANSWER_TIME) {
             return Grown::Not("its connection is lost".to_owned());

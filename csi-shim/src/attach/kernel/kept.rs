@@ -1,4 +1,4 @@
-//! What is kept of a device's connections for a later life of the process: a file per volume.
+//! Records of each device's connections that survive a process restart: one file per volume.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -9,22 +9,23 @@ use crate::context::{Address, parse_addresses};
 use crate::host::{HostError, files};
 use crate::names::is_volume_id;
 
-/// Four lines of text; what an earlier version of the driver wrote has two or three.
+/// A device's record: four lines of text (two or three if an older driver wrote it).
 ///
-/// Written before the kernel is told, so that whatever it has was kept, as long as the disk takes writes.
+/// Written before the kernel is configured, so it covers every connection the kernel has, provided
+/// that the disk accepts writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Kept {
     /// Where the volume is served.
     pub(super) addresses: Vec<Address>,
-    /// The ends of its connections, and of those that it may have.
+    /// Endpoints of the connections that the device has or may have.
     pub(super) ends: Vec<Ends>,
-    /// The server that they lead to, if that is known.
+    /// The server of those connections, if known.
     pub(super) server: Option<Address>,
-    /// The device, if it was given up (`given_up`), and since which boot of the host it has this number.
+    /// The device's number and the host's boot id, if the device was abandoned (`given_up`).
     pub(super) given_up: Option<(u32, String)>,
 }
 
-/// The near end of a connection and, but for what an earlier version of the driver wrote, its far end.
+/// A connection's local and remote endpoints. Older drivers did not record the remote one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Ends {
     pub(super) near: String,
@@ -45,29 +46,29 @@ impl Ends {
     }
 }
 
-/// Where it is kept.
+/// Stores the records.
 pub(super) struct Keeper {
     folder: PathBuf,
-    /// Volumes whose devices are being taken away: what is still done for them keeps nothing more.
+    /// Volumes being detached. Jobs still running for them may no longer write records.
     ended: Mutex<BTreeSet<String>>,
-    /// What the disk has not taken, by volume. Changed only while `ended` is locked.
+    /// Records that could not be written to disk, by volume. Changed only while `ended` is locked.
     unwritten: Mutex<BTreeMap<String, Kept>>,
 }
 
 impl Keeper {
-    /// Below this folder, which is there.
+    /// Stores records in `folder`, which must exist.
     pub(super) fn new(folder: PathBuf) -> Keeper {
         Keeper { folder, ended: Mutex::default(), unwritten: Mutex::default() }
     }
 
-    /// The ids of the volumes of which something is kept.
+    /// The ids of the volumes that have a record on disk.
     pub(super) fn volumes(&self) -> Vec<String> {
         let entries = std::fs::read_dir(&self.folder).into_iter().flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok());
         names.filter(|name| is_volume_id(name)).collect()
     }
 
-    /// Nothing, where nothing is kept.
+    /// A volume's record; empty if it has none.
     pub(super) fn read(&self, volume_id: &str) -> Kept {
         if let Some(kept) = locked(&self.unwritten).get(volume_id) {
             return kept.clone();
@@ -76,7 +77,7 @@ impl Keeper {
         Kept::parse(&std::fs::read_to_string(path).unwrap_or_default())
     }
 
-    /// Of a device that is about to be made.
+    /// Writes the record of a device that is about to be created.
     ///
     /// # Errors
     /// When the file can't be written.
@@ -86,11 +87,11 @@ impl Keeper {
         self.store(volume_id, kept)
     }
 
-    /// Of a device that is there. It needs a server also when the host's disk is full or read-only, so what can't
-    /// be written stays in memory.
+    /// Updates the record of an existing device. The device must be able to reconnect even if the
+    /// host's disk is full or read-only, so a record that can't be written stays in memory.
     ///
     /// # Errors
-    /// When it is being taken away.
+    /// When the device is being detached.
     pub(super) fn write(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
         let ended = locked(&self.ended);
         if ended.contains(volume_id) {
@@ -111,7 +112,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Writes what the disk did not take before.
+    /// Retries the records that could not be written.
     pub(super) fn catch_up(&self) {
         let ended = locked(&self.ended);
         let unwritten = locked(&self.unwritten).clone();
@@ -121,12 +122,12 @@ impl Keeper {
         }
     }
 
-    /// From now on nothing is kept of this volume's device.
+    /// Marks the volume as being detached, which blocks updates to its record.
     pub(super) fn end(&self, volume_id: &str) {
         locked(&self.ended).insert(volume_id.to_owned());
     }
 
-    /// Whether that is so.
+    /// Whether the volume is being detached.
     pub(super) fn has_ended(&self, volume_id: &str) -> bool {
         locked(&self.ended).contains(volume_id)
     }
@@ -171,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_kept_is_read_back_also_from_an_earlier_version() {
+    fn records_round_trip_and_older_formats_are_read() {
         let addresses = parse_addresses("10.0.0.1:10809,10.0.0.2:10809").unwrap();
         let ends = vec![Ends::parse("10.0.0.9:4000>10.0.0.2:10809"), Ends::parse("[fd00::9]:4001")];
         assert_eq!(ends[0].far.as_deref(), Some("10.0.0.2:10809"));

@@ -1,11 +1,11 @@
-//! Tells a server that is slow from one that is dead.
+//! Distinguishes a slow server from a dead one.
 //!
-//! The kernel can't: its time-out ends the connection of any request that takes long, and a pool that is
-//! throttled, or shared by many, would never complete what is sent to it again and again. So a device with
-//! one connection has no time-out while it has a server. That one is asked for a greeting now and then, and,
-//! when no request is answered for a while, to open the export once more, for reading only: one that does is
-//! slow, and is waited for. The greeting is for what Linux does not count among the requests under way:
-//! flushes.
+//! The kernel can't: its timeout drops the connection of any slow request, so a throttled or
+//! heavily shared pool would get the same requests again and again and never complete them. A
+//! single-connection device therefore has no timeout while it has a server. Instead, this module
+//! checks periodically that the server sends an NBD greeting and, when no request completes for a
+//! while, reopens the export read-only. If that works, the server is only slow and the device keeps
+//! waiting. The greeting check covers flushes, which Linux does not count as in flight.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -20,9 +20,9 @@ use crate::limits::{
     ANSWER_TIME, DEVICE_TIME, GREETING_TIME, REPAIRS_AT_ONCE, RESENT_MAX, SILENCE_TIME,
 };
 
-/// Who has been silent, and for how long.
+/// Tracks which devices have had no replies, and for how long.
 pub(super) struct Silences {
-    /// Devices with requests under way: how many each had completed, and since when it has been that many.
+    /// For each device with requests in flight: its completion count, and when that last changed.
     waiting: BTreeMap<u32, (u64, Instant)>,
     /// When servers were asked for a greeting.
     greeted: Instant,
@@ -33,7 +33,7 @@ impl Silences {
         Silences { waiting: BTreeMap::new(), greeted: Instant::now() }
     }
 
-    /// Of all devices, those that may have a dead server.
+    /// Returns those of `devices` whose server may be dead.
     pub(super) fn among(&mut self, shared: &Shared, devices: &BTreeMap<u32, String>) -> Vec<u32> {
         let completed = |index: &u32| (*index, sysfs::completed_beside_others(*index));
         let mut silent = self.waiting(devices.keys().map(completed), Instant::now());
@@ -46,8 +46,8 @@ impl Silences {
         silent
     }
 
-    /// Of all devices, with what each has completed if requests are under way, those that have had no answer
-    /// for too long. Each is told again only after as long a time.
+    /// Takes each device's completion count (`None` if idle) and returns the devices that have had
+    /// no reply for `SILENCE_TIME`. Reports a device at most once per such period.
     fn waiting(
         &mut self,
         devices: impl Iterator<Item = (u32, Option<u64>)>,
@@ -70,7 +70,7 @@ impl Silences {
 }
 
 impl Shared {
-    /// The devices of each server, of these.
+    /// Groups `devices` by server.
     fn by_server<'a>(&self, devices: impl Iterator<Item = &'a u32>) -> BTreeMap<Address, Vec<u32>> {
         let mut servers = BTreeMap::<_, Vec<u32>>::new();
         for index in devices {
@@ -81,7 +81,8 @@ impl Shared {
         servers
     }
 
-    /// Whether a device's server is dead, or can't reach the volume: it does not open the export any more.
+    /// Whether a device's server is dead, or can't reach the volume: it does not open the export
+    /// any more.
     pub(super) fn has_no_server(&self, volume_id: &str, export: &str) -> bool {
         let Some(server) = self.keeper.read(volume_id).server else { return false };
         if !sockets::greets(&server) {
@@ -98,7 +99,7 @@ impl Shared {
         if streams.iter().any(sockets::is_lost) {
             return true;
         }
-        // What is read waits for its turn behind writes: a device that is slow has its connections still.
+        // The test read queues behind writes, so also check whether the connections still exist.
         let has_all = || {
             let ends = self.keeper.read(volume_id).ends;
             let there = ends.iter().filter(|ends| matches!(listed(ends), Ok(Some(_)))).count();
@@ -107,12 +108,12 @@ impl Shared {
         !can_be_read(&path_of(index), 0, ANSWER_TIME) && !has_all()
     }
 
-    /// Whether nothing gets through to a device's server, which may live.
+    /// Whether the network path to a device's server is broken. The server itself may be alive.
     pub(super) fn is_cut_off(&self, volume_id: &str, streams: &Streams) -> bool {
         let is_gone = |ends: &Ends| match listed(ends) {
             Ok(Some(Listed { resent, .. })) => resent >= RESENT_MAX,
             Ok(None) => true,
-            // Nobody knows.
+            // `ss` failed, so the state is unknown.
             Err(_) => false,
         };
         let ends = self.keeper.read(volume_id).ends;
@@ -120,16 +121,16 @@ impl Shared {
     }
 }
 
-/// What this host says of a connection that stands.
+/// What `ss` reports about an established connection.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Listed {
     /// Bytes sent on it.
     sent: u64,
-    /// How often the same was sent again, in vain so far.
+    /// Retransmissions of the data that is still unacknowledged.
     resent: u32,
 }
 
-/// What this host has sent on a connection; `None` when there is none with these ends.
+/// Bytes this host has sent on a connection; `None` if no connection has these endpoints.
 pub(super) fn bytes_sent(ends: &Ends) -> Option<u64> {
     Some(listed(ends).ok()??.sent)
 }

@@ -1,7 +1,8 @@
 //! The connections of one device: opened together at one server, handed to the kernel together.
 //!
-//! Several that write are lanes of one session (docs/nbd.md): what the kernel asks again on another of
-//! them the server recognises, and ends the session. Those that read need none.
+//! Multiple writable connections form one session (`docs/nbd.md`), so the server can recognise a
+//! request that the kernel resends on another of them, and end the session. Read-only connections
+//! need no session.
 
 use std::io::Read;
 use std::net::{Shutdown, TcpStream};
@@ -28,11 +29,11 @@ pub(super) struct Opened(Vec<Export>);
 
 /// Why no server opens an export.
 pub(super) enum NotOpen {
-    /// None ever will again: its lease has ended.
+    /// Permanent: the lease has ended.
     LeaseOver(ConnectError),
-    /// None does now, and one of them knows no such volume.
+    /// All servers failed, and at least one does not know the volume.
     NoVolume(ConnectError),
-    /// None does now.
+    /// All servers failed, but a retry may succeed.
     Yet(HostError),
 }
 
@@ -46,8 +47,8 @@ impl From<NotOpen> for HostError {
     }
 }
 
-/// Opens the export at the first server that does, so many times, within so much time, or in one
-/// round over all servers.
+/// Opens `connections` connections at the first server that accepts the export. Retries for `time`,
+/// but always tries each server once.
 pub(super) fn open(
     attachment: &Attachment,
     connections: u16,
@@ -69,7 +70,7 @@ pub(super) fn open(
                     ConnectError::Refused { meaning: Meaning::NoVolume, .. } => {
                         last = NotOpen::NoVolume(error);
                     }
-                    // Ours may have been deleted, and its name used again.
+                    // Our volume may have been deleted and its name reused.
                     ConnectError::OtherVolume { .. } => {
                         tracing::warn!(%error, "trying the next server");
                         last = NotOpen::NoVolume(error);
@@ -94,8 +95,8 @@ fn runtime() -> std::io::Result<tokio::runtime::Runtime> {
     tokio::runtime::Builder::new_current_thread().enable_all().build()
 }
 
-/// Bytes that the volume has by now, asked of this server on a connection of its own, which reads
-/// only and so leaves those of the device in peace.
+/// Asks a server for the volume's current size in bytes. Uses a separate read-only connection,
+/// which does not disturb the device's connections.
 pub(super) fn size_at(
     address: &Address,
     export: &str,
@@ -104,14 +105,14 @@ pub(super) fn size_at(
     let good_bye = nbd::request(Command::Disconnect, 0, 0, 0);
     let size = async {
         let mut opened = nbd::connect(address, &reading(export), Some(volume_id)).await?;
-        // The server has said what was asked; what it makes of this does not matter.
+        // We have the size, so a failed disconnect does not matter.
         let _ = opened.stream.write_all(&good_bye).await;
         Ok(opened.size)
     };
     runtime().map_err(|error| ConnectError::Io(address.clone(), error))?.block_on(size)
 }
 
-/// Whether a server greets in time. The disks that are behind it have no part in that.
+/// Whether a server sends its NBD greeting in time. This does not depend on its disks.
 pub(super) fn greets(address: &Address) -> bool {
     let Ok(runtime) = runtime() else { return true };
     runtime.block_on(nbd::lives(address))
@@ -140,8 +141,8 @@ async fn open_at(
     Ok(Opened(exports))
 }
 
-/// What the kernel goes by as well. A server that has lost its power and is back knows nothing of the
-/// connection; probes have it say so.
+/// Sets socket options, which also apply to the kernel's client. A server that restarts after a
+/// power loss has forgotten the connection; keepalive probes make it send a reset.
 fn limit(Export { stream, .. }: &Export) -> nix::Result<()> {
     setsockopt(stream, sockopt::SendTimeout, &TimeVal::seconds(SEND_SECONDS))?;
     setsockopt(stream, sockopt::KeepAlive, &true)?;
@@ -149,7 +150,7 @@ fn limit(Export { stream, .. }: &Export) -> nix::Result<()> {
     setsockopt(stream, sockopt::TcpKeepInterval, &PROBE_SECONDS)
 }
 
-/// What the connections ask for, each time in a session that never was.
+/// The export name for each connection. A session gets a fresh id on every call.
 fn names(attachment: &Attachment, connections: u16) -> std::io::Result<Vec<String>> {
     let export = &attachment.export;
     if connections <= 1 || attachment.read_only {
@@ -174,7 +175,7 @@ impl Opened {
         self.0.first().map(|export| &export.address)
     }
 
-    /// The ends of all.
+    /// The endpoints of each connection.
     pub(super) fn ends(&self) -> std::io::Result<Vec<Ends>> {
         let ends = |export: &Export| {
             let near = export.stream.local_addr()?.to_string();
@@ -183,7 +184,8 @@ impl Opened {
         self.0.iter().map(ends).collect()
     }
 
-    /// Whether anything was sent on them since their handshakes: by the kernel, then, which has them.
+    /// Whether anything was sent since the handshakes, which proves that the kernel uses the
+    /// sockets.
     pub(super) fn are_used(&self) -> bool {
         let ends = self.ends().unwrap_or_default();
         let all = ends.iter().zip(&self.0);
@@ -209,13 +211,13 @@ impl Opened {
         self.0.into_iter().map(|export| export.stream.into_std()).collect()
     }
 
-    /// Ends the connections, wherever the sockets are by now.
+    /// Shuts down the connections, even if the kernel already has the sockets.
     pub(super) fn hang_up(self) {
         hang_up(&self.into_streams().unwrap_or_default());
     }
 }
 
-/// Ends connections, also for the kernel that has them.
+/// Shuts down connections, for the kernel's client too.
 pub(super) fn hang_up(streams: &[TcpStream]) {
     for stream in streams {
         // It may be lost already.
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn writers_have_a_session_that_never_was_and_readers_none() {
+    fn writers_get_a_fresh_session_and_readers_none() {
         let names =
             |export, read_only, count| names(&attachment(export, read_only), count).unwrap();
         assert_eq!(names("db@lease=7", false, 1), ["db@lease=7"]);

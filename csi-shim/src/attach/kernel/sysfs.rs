@@ -1,4 +1,4 @@
-//! What the kernel says of its NBD devices in /sys.
+//! The attributes of the kernel's NBD devices in /sys.
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -6,17 +6,17 @@ use std::time::Duration;
 use super::super::Attachment;
 use crate::host::release;
 
-/// What `backend` says of a device of ours.
+/// The `backend` attribute that identifies this attachment's device.
 pub(super) fn backend(attachment: &Attachment) -> String {
     of_volume(&attachment.owner, &attachment.volume_id) + &attachment.export
 }
 
-/// How the `backend` of an owner's device of this volume begins, under any lease.
+/// The `backend` prefix for this owner and volume, under any lease.
 pub(super) fn of_volume(owner: &str, volume_id: &str) -> String {
     format!("{owner}/{volume_id}/")
 }
 
-/// The devices that the kernel has, with what their `backend` says.
+/// The connected devices, each with its `backend`.
 pub(super) fn devices() -> Vec<(u32, String)> {
     let entries = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     let device = |entry: std::fs::DirEntry| {
@@ -30,7 +30,7 @@ pub(super) fn devices() -> Vec<(u32, String)> {
     found
 }
 
-/// What the `backend` of a device says, if it is connected or open.
+/// A device's `backend`, if it is connected or open.
 pub(super) fn backend_of(index: u32) -> Option<String> {
     devices().into_iter().find(|(it, _)| *it == index).map(|(_, backend)| backend)
 }
@@ -53,7 +53,7 @@ pub(super) fn queues(index: u32) -> u16 {
     queues.map_or(1, |queues| u16::try_from(queues.count()).unwrap_or(1).max(1))
 }
 
-/// Numbers that change with each request of a device; none while requests are under way.
+/// A device's I/O counters, which change with every request; `None` while requests are in flight.
 pub(super) fn quiet_at(index: u32) -> Option<String> {
     let text = std::fs::read_to_string(format!("/sys/block/nbd{index}/stat")).ok()?;
     quiet(&text).then_some(text)
@@ -64,15 +64,15 @@ fn quiet(stat: &str) -> bool {
     stat.split_ascii_whitespace().nth(8) == Some("0")
 }
 
-/// Requests that a device has completed, with or without an error, if others are under way.
+/// How many requests a device has completed, including failures; `None` if none is in flight.
 pub(super) fn completed_beside_others(index: u32) -> Option<u64> {
     let text = std::fs::read_to_string(format!("/sys/block/nbd{index}/stat")).ok()?;
     (!quiet(&text)).then(|| release::completed(&[path_of(index)])[0])
 }
 
-/// Has the kernel look so often after requests that have no answer, on a device without a time-out.
+/// Sets how often the kernel checks unanswered requests on a device that has no timeout.
 pub(super) fn look_after_requests(device: &Path, every: Duration) {
-    /// What Linux takes for devices that have none; any other number is a time-out.
+    /// The default for devices without a timeout; any other value is a real timeout.
     const WITHOUT: &str = "30000";
     let name = device.file_name().unwrap_or_default();
     let path = Path::new("/sys/block").join(name).join("queue/io_timeout");
@@ -85,26 +85,26 @@ pub(super) fn look_after_requests(device: &Path, every: Duration) {
     }
 }
 
-/// Whether the kernel can wait for a slow server on a device with one connection, and asks again on a new
-/// one what was under way on a lost one. Before it does, a connection that is lost may be an I/O error.
+/// Whether the kernel can wait for a slow server on a single-connection device, and resends
+/// requests in flight after a reconnect. On older kernels a lost connection may cause I/O errors.
 pub(super) fn waits_on_one_connection() -> bool {
     let release = std::fs::read_to_string("/proc/sys/kernel/osrelease");
     release.is_ok_and(|release| version(&release) >= Some((5, 10)))
 }
 
-/// Of a release as `6.1.0-18-amd64`.
+/// Major and minor version of a release such as `6.1.0-18-amd64`.
 fn version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|it: char| !it.is_ascii_digit()).map(|it| it.parse().ok());
     Some((numbers.next()??, numbers.next()??))
 }
 
-/// Processors that this machine may have: the kernel makes no more queues for a device.
+/// The number of possible CPUs, which limits how many queues the kernel gives a device.
 pub(super) fn processors() -> u16 {
     let text = std::fs::read_to_string("/sys/devices/system/cpu/possible");
     text.ok().and_then(|text| count(&text)).unwrap_or(1)
 }
 
-/// Of a list as `0-3` or `0`.
+/// Counts the CPUs up to the last in a list such as `0-3` or `0`.
 fn count(list: &str) -> Option<u16> {
     let last: u16 = list.trim().rsplit([',', '-']).next()?.parse().ok()?;
     last.checked_add(1)
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_the_kernel_says_is_understood() {
+    fn cpu_lists_io_counters_and_kernel_releases_are_parsed() {
         assert_eq!(count("0-3\n"), Some(4));
         assert_eq!(count("0\n"), Some(1));
         assert_eq!(count("0,2-11\n"), Some(12));

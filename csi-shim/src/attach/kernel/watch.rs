@@ -1,5 +1,5 @@
-//! Looks after the kernel's devices: a server for those that have lost theirs, and several
-//! connections again for those that went on with one.
+//! Watches the kernel's devices: reconnects those that lost their server, and restores multiple
+//! connections to those that fell back to one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::mpsc::{self, Receiver};
@@ -18,30 +18,31 @@ use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
 use crate::limits::{CHANGE_TIME, LOOK_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
 
-/// What is to be done about a device, the most pressing last.
+/// What to do about a device, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum ToDo {
-    /// It is to have several connections again.
+    /// Restore its multiple connections.
     Widen,
-    /// It, or its server, has been silent for a while.
+    /// Probe its server: the device or the server has been silent for a while.
     Ask,
-    /// It may have lost its connections.
+    /// Check whether it has lost its connections.
     Look,
-    /// It has.
+    /// Reconnect it: its connections are lost.
     Repair,
 }
 
-/// What the watcher knows of a device that goes on with one connection.
+/// The watcher's state for a device that fell back to one connection.
 struct Narrow {
     /// When its connections may be changed again.
     not_before: Instant,
-    /// Its counts when it was looked at last and nothing was under way.
+    /// Its I/O counters at the last check that found it idle.
     seen: Option<String>,
 }
 
-/// Watches for ever. Waits for nothing but notices: all that can hang has a thread of its own.
+/// The watcher's endless loop. Blocks only on netlink notifications: anything that can hang runs on
+/// its own thread.
 pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
-    // By number and backend: a number may be another volume's before its turn comes.
+    // Keyed by number and backend, because another volume may reuse a number before the job runs.
     let mut to_do = BTreeMap::<(u32, String), ToDo>::new();
     let mut crew = Crew::<Option<(String, ToDo)>>::new(REPAIRS_AT_ONCE, TURN_TIME);
     let silent = listen_for_silence(Arc::clone(shared));
@@ -56,7 +57,7 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
         let unattended = silent.try_iter().filter(|(index, _)| !crew.has(*index));
         unattended.for_each(|device| note(device, ToDo::Ask));
         for (index, left) in crew.ended() {
-            // A job that panicked may have hung up, and the kernel tells of a loss only once.
+            // A job that panicked may have hung up, and the kernel reports a loss only once.
             let left =
                 left.unwrap_or_else(|| Some((shared.own_devices().remove(&index)?, ToDo::Repair)));
             left.into_iter().for_each(|(backend, what)| note((index, backend), what));
@@ -83,7 +84,7 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
     }
 }
 
-/// Brings the files up to date for a later life, once the host's disk takes writes again.
+/// Starts a thread that writes pending records once the host's disk accepts writes again.
 fn catch_up(shared: Arc<Shared>) {
     std::thread::spawn(move || {
         loop {
@@ -93,7 +94,7 @@ fn catch_up(shared: Arc<Shared>) {
     });
 }
 
-/// Tells of devices that may have a dead server. It takes seconds to find that one does not greet.
+/// Starts a thread that reports devices whose server may be dead. A failed probe takes seconds.
 fn listen_for_silence(shared: Arc<Shared>) -> Receiver<(u32, String)> {
     let (tell, told) = mpsc::channel();
     std::thread::spawn(move || {
@@ -128,19 +129,19 @@ impl Shared {
                 let dead: BTreeSet<u32> = dead.collect();
                 self.own_devices().into_iter().filter(|(index, _)| dead.contains(index)).collect()
             }
-            // Some were lost: look at all.
+            // Notifications were dropped: check every device.
             Err(Errno::ENOBUFS) => self.own_devices(),
             Err(_) => BTreeMap::new(),
         }
     }
 
-    /// Does what is to be done about a device, and returns what is left of that.
+    /// Runs one job for a device and returns the follow-up job, if any.
     fn attend(&self, index: u32, what: ToDo, backend: &str) -> Option<ToDo> {
         let held = self.device(index);
         let mut streams = match held.try_lock() {
             Ok(streams) => streams,
             Err(TryLockError::Poisoned(poisoned)) => poisoned.into_inner(),
-            // It is being changed: afterwards is early enough to look.
+            // Another thread is changing the device: check it afterwards.
             Err(TryLockError::WouldBlock) => return Some(what),
         };
         let (volume_id, export) = ours(&self.owner, index)?;
@@ -157,22 +158,22 @@ impl Shared {
             ToDo::Repair => false,
         };
         if is_well {
-            // The life that connected it may have ended before.
+            // The process that connected the device may have died before clearing the timeout.
             time_out(index, backend, false);
             return None;
         }
         let kept = self.keeper.read(&volume_id);
         let mut addresses = kept.addresses;
-        // The server that it had comes last: one that hangs would take its time.
+        // Try the previous server last: if it hangs, the attempt is slow to fail.
         addresses.sort_by_key(|address| Some(address) == kept.server.as_ref());
         (!self.repair(&mut streams, index, 1, addresses)).then_some(ToDo::Repair)
     }
 
-    /// Finds a server for a device, the first of these that will do, and makes so many connections to it if
-    /// it is written to: all that it has are replaced. Whether there is no more to do.
+    /// Replaces all of a device's connections with new ones to the first working address; a
+    /// writable device gets `connections` of them. Returns false if the repair must be retried.
     ///
-    /// With several the kernel would wake what waits for a server when it has the first, and send it
-    /// there; the server would have to end the session. So a device that was lost goes on with one.
+    /// A device that lost its server continues with one connection. Given several, the kernel would
+    /// send all waiting requests on the first it gets, forcing the server to end the session.
     fn repair(
         &self,
         streams: &mut Streams,
@@ -192,7 +193,7 @@ impl Shared {
                 tracing::info!(index, export, "connected again");
                 true
             }
-            // It was given up: the kernel takes no connection for it any more.
+            // The device was abandoned: the kernel accepts no more connections for it.
             Err(HostError::LeaseOver(_) | HostError::VolumeDeleted(_)) => true,
             Err(error) => {
                 tracing::error!(index, export, %error, "not connected");
@@ -201,14 +202,15 @@ impl Shared {
         }
     }
 
-    /// Gives a device as many connections as it has queues, unless it is in use by now. Returns what is left to do.
+    /// Gives a device as many connections as it has queues, unless it is in use by now. Returns
+    /// what is left to do.
     fn widen(&self, streams: &mut Streams, index: u32, volume_id: &str) -> Option<ToDo> {
         quiet_at(index)?;
         let addresses = self.keeper.read(volume_id).addresses;
         (!self.repair(streams, index, queues(index), addresses)).then_some(ToDo::Repair)
     }
 
-    /// Whether a device went on with one connection of several, and nobody has used it for a while.
+    /// Whether a device fell back to one connection and has been idle for a while.
     fn is_to_widen(&self, index: u32, narrow: &mut BTreeMap<u32, Narrow>) -> bool {
         let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
         if self.given_up.has(&volume_id) || self.keeper.has_ended(&volume_id) {
@@ -221,7 +223,7 @@ impl Shared {
             known => known,
         };
         let wants = queues(index).min(self.connections);
-        // An earlier life may have been killed while it changed them, and have kept more than there are.
+        // A process killed while changing connections may have recorded more than exist.
         let is_narrow = has != 0 && has != usize::from(wants);
         if !is_narrow || wants <= 1 || wants != queues(index) || export.contains("@ro") {
             narrow.remove(&index);

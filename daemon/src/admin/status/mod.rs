@@ -1,4 +1,4 @@
-//! Whether the cluster is well, and if not, why. Each code has its remedy in docs/guide/trouble.md.
+//! The cluster's health and the reasons for it. `docs/guide/trouble.md` has a remedy for each code.
 
 mod nodes;
 mod notes;
@@ -19,9 +19,9 @@ pub use onsets::Onsets;
 pub fn status(picture: &Picture) -> api::GetStatusResponse {
     let mut reasons = Vec::new();
     nodes::own_shards(picture, &mut reasons);
-    // A node that is refused hears of nobody: what it thinks of the others is worth nothing.
+    // A refused node gets no reports, so it can't judge the other nodes.
     if !picture.refused.contains_key(&ShardId(0)) {
-        // Causes before what follows from them.
+        // List causes before their effects.
         quorum(picture, &mut reasons);
         nodes::configured(picture, &mut reasons);
         nodes::absent(picture, &mut reasons);
@@ -62,7 +62,7 @@ fn reason(
 pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
     let answering = picture.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
     let leader = picture.leader(GroupId::CLUSTER);
-    // Fewer than all nodes have a member after a recovery.
+    // After a recovery, some nodes have no member in the cluster group.
     let voters = leader.map_or(0, |(_, report)| report.voters.len());
     let members = if voters == 0 { picture.configured.len() } else { voters };
     (answering, members / 2 + 1)
@@ -122,7 +122,7 @@ mod tests {
     use crate::admin::volumes::tests::{leased, picture};
 
     #[test]
-    fn what_was_found_is_no_good_health() {
+    fn scrub_findings_and_stalled_writes_are_reported() {
         let mut picture = picture(leased(1, 0));
         let replica = *picture.state.replicas().next().expect("the volume has one");
         let mut said = |differing, unrepaired, waits_ms| {
@@ -148,7 +148,7 @@ mod tests {
     }
 
     #[test]
-    fn more_promised_than_may_be_is_told() {
+    fn overcommitment_beyond_the_limit_is_reported() {
         let mut state = leased(3, 0);
         let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
         let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
@@ -165,7 +165,7 @@ mod tests {
         assert!(!told(None) && !told(Some(300)) && told(Some(299)));
     }
 
-    /// The message of that code where nodes 1 and 2 report so.
+    /// The status message with this code, given these reports from nodes 1 and 2.
     fn said(code: &str, reports: [NodeReportV1; 2]) -> Option<String> {
         let mut picture = picture(leased(0, 0));
         picture.state.apply(Command::RegisterNode(RegisterNode {
@@ -197,7 +197,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_that_is_missing_between_nodes_that_answer_is_told() {
+    fn a_missing_link_between_live_nodes_is_reported() {
         let linked = |links| NodeReportV1 { links, ..Default::default() };
         assert_eq!(said("link-down", [vec![2], vec![1]].map(linked)), None);
         let message = said("link-down", [vec![2], vec![]].map(linked)).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_that_never_joined_is_missed() {
+    fn a_node_that_never_joined_is_reported_missing() {
         let mut picture = picture(leased(1, 0));
         let known = picture.state.nodes().next().expect("a node").clone();
         let founder = |node, name: &str| Founder {

@@ -9,7 +9,7 @@ use ballast_node::cluster::Volume;
 use super::{answering_and_needed, reason};
 use crate::admin::picture::Picture;
 
-/// Shards of the node that answers which take no part.
+/// Reports the shards that this node does not serve: refused, ended or absent.
 pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     let object = picture.own.to_string();
     for (shard, why) in &picture.refused {
@@ -50,9 +50,9 @@ pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-/// Nodes of the configuration that the cluster does not know as they are there.
+/// Reports configured nodes that have not joined, or joined under another name.
 pub fn configured(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    // Before it has joined, a node has heard of nobody.
+    // Until it has joined, this node knows nothing about the others.
     let has_joined = picture.state.node(picture.own).is_some();
     let known = picture.configured.iter().filter(|it| has_joined || it.node == picture.own);
     for founder in known {
@@ -82,7 +82,7 @@ pub fn configured(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-/// Nodes that answer, and don't reach each other: the next one that fails may take a majority along.
+/// Reports live nodes that can't reach each other: one more failure may then cost the majority.
 pub fn links(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     let Some(reports) = picture.reports.get(&ShardId(0)) else { return };
     for (&from, report) in reports {
@@ -100,12 +100,12 @@ pub fn links(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-/// Why the node that looks has no link to one that answers its calls.
+/// Why this node has no link to a node that accepts its connections.
 fn refusal(picture: &Picture, node: NodeId) -> Option<&str> {
     picture.node_report(picture.own)?.refusals.get(&node.0).map(String::as_str)
 }
 
-/// Nodes that have joined, and take no part now.
+/// Reports nodes that have joined but are now down or refused.
 pub fn absent(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     let (answering, needed) = answering_and_needed(picture);
     for node in picture.state.nodes() {

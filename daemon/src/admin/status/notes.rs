@@ -1,4 +1,4 @@
-//! What an administrator should know although nothing is wrong: it leaves the cluster's health as it is.
+//! Notes for administrators that do not affect the cluster's health.
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
@@ -7,7 +7,7 @@ use super::reason;
 use crate::admin::picture::Picture;
 use crate::admin::promise::Promise;
 
-/// Difference of two wall clocks that is told: far more than a report takes on its way.
+/// Clock skew above this gets a note. It is far more than a report's transit time.
 const CLOCKS_APART_MS: u64 = 10_000;
 
 /// The notes of a status.

@@ -1,16 +1,16 @@
-//! Since when each reason of the status has been there, as far as this process has seen.
+//! When this process first saw each current status reason.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
 use ballast_api::v1 as api;
 
-/// Wall-clock milliseconds by code and object, of the reasons that the last status had.
+/// When each reason in the last status began, in wall-clock milliseconds, by code and object.
 #[derive(Default)]
 pub struct Onsets(Mutex<BTreeMap<(String, String), u64>>);
 
 impl Onsets {
-    /// Fills in `since_ms`, and forgets what is over.
+    /// Fills in `since_ms`, and forgets reasons that have cleared.
     pub fn date(&self, status: &mut api::GetStatusResponse, now_ms: u64) {
         let mut onsets = self.0.lock().expect("a panic ends the process");
         let before = std::mem::take(&mut *onsets);

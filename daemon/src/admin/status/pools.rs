@@ -9,10 +9,10 @@ use super::reason;
 use crate::admin::picture::Picture;
 use crate::admin::promise::Promise;
 
-/// Free space of a pool, in percent, under which it is nearly full: as for the alert.
+/// A pool with less free space than this percentage is nearly full. Matches the alert rule.
 const NEARLY_FULL_PERCENT: u64 = 15;
 
-/// What becomes of volumes of which a replaced pool had a replica, and too few others were left for a new one.
+/// The remedy for volumes whose lost replica on a replaced pool has not been rebuilt.
 fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
     let mut gone = Vec::new();
     let mut left = Vec::new();
@@ -49,7 +49,7 @@ fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
     }
 }
 
-/// What is to be done for a lost pool that has no successor yet.
+/// The remedy for a lost pool that has no successor yet.
 fn next_pool(picture: &Picture, pool: &Pool) -> String {
     let node = picture.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
     match node.filter(|node| node.replacing) {
@@ -63,7 +63,7 @@ fn next_pool(picture: &Picture, pool: &Pool) -> String {
     }
 }
 
-/// Whether a pool serves, and has room.
+/// Reports a pool that is lost, failed, full or nearly full.
 pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
     let id = pool.id.to_string();
     let (on, shard) = (picture.name_of(pool.node), pool.shard);
@@ -75,7 +75,7 @@ pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;
             let remedy = match picture.state.pools_of(pool.node, pool.shard).any(serves) {
-                // It was replaced. What stays in it had no majority of replicas left.
+                // The pool was replaced. Any replicas left in it are of volumes without a majority.
                 true if !picture.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
                 true => lost_volumes(picture, pool),
                 false => next_pool(picture, pool),
@@ -116,7 +116,7 @@ pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>
     }
 }
 
-/// Pools that were lost, or a limit that was lowered, leave more promised than may be.
+/// Reports overcommitment beyond the limit, which follows from losing pools or lowering the limit.
 pub fn promised(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     let now = Promise::of(&picture.state);
     let Some(percent) = picture.overcommit_percent.filter(|&percent| now.is_beyond(percent)) else {

@@ -8,10 +8,10 @@ use ballast_node::cluster::{Replica, ReplicaState, Volume};
 use super::reason;
 use crate::admin::picture::{Picture, count};
 
-/// How long a write waits for room before people are told: shorter waits are part of a busy pool's life.
+/// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
 
-/// The reasons of each volume.
+/// Adds the status reasons for every volume.
 pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     for volume in picture.state.volumes() {
         let name = &volume.name;
@@ -35,7 +35,7 @@ pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     }
 }
 
-/// Which replicas a volume lacks, and how far they are.
+/// Describes a volume's missing or lagging replicas and their progress.
 fn degraded(picture: &Picture, volume: &Volume) -> String {
     let is_well = |it: &Replica| it.state == ReplicaState::Ready && picture.in_sync(it);
     let describe = |replica: &Replica| {
@@ -101,7 +101,7 @@ fn unavailable(picture: &Picture, volume: &Volume) -> String {
     }
 }
 
-/// Whether its hosts' writes stand still for want of room.
+/// Reports a volume whose writes are stalled for lack of space.
 fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let replicas = picture.state.replicas_of(volume.group_id);
     let waits =
@@ -118,7 +118,7 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
     reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
 }
 
-/// What reading all of a volume's replicas has found.
+/// Reports differing or unrepaired blocks found by scrubbing a volume.
 fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &volume.name;
     let replicas = picture.state.replicas_of(volume.group_id);
