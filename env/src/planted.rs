@@ -12,22 +12,23 @@ use crate::knobs::Knob;
 pub enum PlantedBug {
     /// Entries count as durable when they are queued, before they are on the disk.
     EarlyAck,
-    /// A restarted leader keeps leading in its old term (hazard F1).
+    /// A restarted leader keeps leading in its old term (hazard **restarted-leader**).
     LeaderRestore,
-    /// A replica that believes it is the leader serves reads without checking (hazard F4).
+    /// A replica that believes it is the leader serves reads without checking (hazard
+    /// **stale-lease-read**).
     SkippedReadGate,
-    /// The cleaner frees a block that the map still points to (hazard F3).
+    /// The cleaner frees a block that the map still points to (hazard **segment-reuse**).
     LiveBlockFreed,
-    /// A checkpoint does not wait for what it covers to be durable (hazard F7).
+    /// A checkpoint does not wait for what it covers to be durable (hazard **apply-before-flush**).
     EarlyCheckpoint,
     /// A volume's formatting state is not tied to a holder, so formatting may restart even though
     /// another host has written in the meantime.
     LooseFormatting,
     /// Lease epochs restart with each volume, even when it reuses the name of a deleted volume.
     EpochsAnew,
-    /// A suspect, which may have lost entries, never grants a vote (hazard F6).
+    /// A suspect, which may have lost entries, never grants a vote (hazard **lost-log-tail**).
     IdleSuspects,
-    /// A replica is freed as soon as its successor is made (hazard 27).
+    /// A replica is freed as soon as its successor is made (hazard **early-free**).
     EarlyFree,
     /// A suspect is cleared by a commit of an older term.
     EarlyClear,

@@ -36,7 +36,8 @@ pub struct Command {
     pub body: Body,
 }
 
-/// A command's proposer and its authority, by which apply accepts or rejects it (hazard F10).
+/// A command's proposer and its authority, by which apply accepts or rejects it (hazard
+/// **late-write**).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Origin {
     /// The attachment; 0 for commands of Ballast itself.
@@ -143,7 +144,7 @@ pub enum DecodeEntryError {
     /// A kind that this version does not know.
     #[error("entry has unknown kind {0}")]
     UnknownKind(u8),
-    /// Written by a newer version in a way that this one must not skip (hazard 31).
+    /// Written by a newer version in a way that this one must not skip (hazard **unknown-entry**).
     #[error(
         "entry needs a program that reads version {needed}; this one reads {ENTRY_VERSION}: upgrade this node"
     )]

@@ -1,5 +1,5 @@
 //! The store on a real file: what was durable is there, and every power loss of a recorded run
-//! leaves a pool that opens with all that had been acknowledged (hazard 35).
+//! leaves a pool that opens with all that had been acknowledged (hazard **unseen-missing-flush**).
 #![allow(
     clippy::disallowed_methods,
     clippy::disallowed_types,

@@ -1,6 +1,7 @@
 //! Records replicas under load on a real file, with votes, entries, maps, checkpoints and the
 //! cleaner writing concurrently. After a power loss at any point, with writes in flight lost,
-//! whole, cut or torn, the pool must open with everything that was acknowledged (hazard 35).
+//! whole, cut or torn, the pool must open with everything that was acknowledged (hazard
+//! **unseen-missing-flush**).
 #![allow(clippy::disallowed_methods, clippy::disallowed_types, reason = "a real file")]
 #![allow(clippy::await_holding_refcell_ref, reason = "what is awaited under it never waits")]
 

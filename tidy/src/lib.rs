@@ -1,5 +1,5 @@
-//! The project's own files as the tidy tests see them: what belongs to the repository, Rust source with
-//! comments and literals blanked out, and the functions in it.
+//! The project's own files as the tidy tests see them: what belongs to the repository, Rust source
+//! with comments and literals blanked out, and the functions in it.
 //!
 //! Owns no rule (those are in `tests/`) and never changes a file.
 

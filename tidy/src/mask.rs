@@ -4,7 +4,8 @@
 
 /// The source with every comment, string and character literal replaced by blanks.
 ///
-/// The result has the same number of lines, and of characters in each line; all that is left is code.
+/// The result has the same number of lines, and of characters in each line; all that is left is
+/// code.
 pub fn mask(source: &str) -> String {
     let text: Vec<char> = source.chars().collect();
     let mut out = String::with_capacity(source.len());

@@ -95,7 +95,7 @@ impl RaftSettings {
             ..Config::default()
         };
         let config = config.validate().expect("settings are consistent");
-        assert_eq!(config.enable_leader_restore, Some(restore), "hazard F1");
+        assert_eq!(config.enable_leader_restore, Some(restore), "hazard **restarted-leader**");
         Arc::new(config)
     }
 }

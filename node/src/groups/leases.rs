@@ -1,8 +1,8 @@
 //! Copies leases and sizes from the cluster group into each volume's own log.
 //!
-//! The cluster group decides who holds a lease, but a volume fences writes (hazard F10) and checks
-//! their range by its own log. The volume's leader proposes the cluster's leases and size on
-//! request, when a client attaches under a lease that the log lacks, and in each round of
+//! The cluster group decides who holds a lease, but a volume fences writes (hazard **late-write**)
+//! and checks their range by its own log. The volume's leader proposes the cluster's leases and
+//! size on request, when a client attaches under a lease that the log lacks, and in each round of
 //! `reconcile`. Never decides about a lease. This happens before step 3 of a write
 //! (`volume/src/write.rs`).
 

@@ -1,10 +1,10 @@
 //! Keeps the membership of each group led here in line with the cluster state.
 //!
-//! A replica whose pool was lost is replaced by one with a new id (hazard F5). The replacement
-//! joins as a learner, catches up like any follower that is far behind, and becomes a voter in the
-//! same change that removes the old replica. If a group led elsewhere has the wrong members, this
-//! node probes its leader, which hands over if it is cut off from the cluster group. Never creates
-//! or drops a replica: `reconcile` does.
+//! A replica whose pool was lost is replaced by one with a new id (hazard **amnesia**). The
+//! replacement joins as a learner, catches up like any follower that is far behind, and becomes a
+//! voter in the same change that removes the old replica. If a group led elsewhere has the wrong
+//! members, this node probes its leader, which hands over if it is cut off from the cluster group.
+//! Never creates or drops a replica: `reconcile` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;

@@ -2,7 +2,7 @@
 //!
 //! Step 5 of a write, on a follower: entries come from `node/src/server.rs` and go through openraft
 //! to `raft-store/src/log/append.rs`. A message never creates a missing replica, and a suspect
-//! neither leads nor acknowledges to its old leader (hazards F5, F6).
+//! neither leads nor acknowledges to its old leader (hazards **amnesia**, **lost-log-tail**).
 
 use std::rc::Rc;
 
@@ -47,7 +47,7 @@ impl<E: Env> Groups<E> {
                 let request = codec::decode_transfer(body).map_err(refused)?;
                 let is_next = request.to_node_id() == &group.replica().id().0;
                 // openraft would campaign even with elections disabled, although this replica may
-                // have lost entries or a vote (hazard F6).
+                // have lost entries or a vote (hazard **lost-log-tail**).
                 if is_next && !group.replica().condition().may_take_lead() {
                     return Err(refused("this replica has lost something: it does not lead"));
                 }
@@ -102,7 +102,7 @@ pub(crate) async fn follow<E: Env>(
     while let Some(answer) = answers.next().await {
         reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
         // Wake only after the entry has shown that the leader is alive. Otherwise the member would
-        // campaign on its first tick (hazard 14).
+        // campaign on its first tick (hazard **election-on-wake**).
         group.wake();
     }
     match stop.borrow_mut().take() {

@@ -2,7 +2,7 @@
 //!
 //! Each step is idempotent and starts from the actual state, so the next round recovers from a
 //! crash between any two steps. A replica is created only while the cluster lists it as "creating",
-//! so a pool that lost one never recreates it under the same id (hazard F5).
+//! so a pool that lost one never recreates it under the same id (hazard **amnesia**).
 
 use std::rc::Rc;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Renews the marks of this node's pool while it runs (hazard F5).
+//! Renews the marks of this node's pool while it runs (hazard **amnesia**).
 //!
 //! Marks reveal a pool that was rolled back (`ballast_cluster::lineage`). If they changed only at a
 //! start, a copy taken since then would pass for the pool itself. So the pool periodically offers a

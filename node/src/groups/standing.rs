@@ -58,7 +58,7 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
         return;
     }
     // An older state may list replicas of the pool that this one replaced. Created here, they would
-    // be voters that have forgotten everything (hazard F5).
+    // be voters that have forgotten everything (hazard **amnesia**).
     if !knows_this_start(groups) {
         tracing::debug!("accepted, but not known here yet");
         return groups.env.sleep(RETRY_PAUSE).await;

@@ -2,7 +2,8 @@
 //!
 //! Owns the order of the steps. The node requests a successor only once the leader confirms that a
 //! majority is in sync without the old replica. It frees the old data only once a membership
-//! without that replica is committed. Until then the group may still need that copy (hazard 27).
+//! without that replica is committed. Until then the group may still need that copy (hazard
+//! **early-free**).
 
 use std::collections::BTreeSet;
 use std::time::Duration;

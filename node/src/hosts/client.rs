@@ -259,7 +259,7 @@ impl<E: Env> VolumeClient<E> {
                     return Ok(reply);
                 }
                 // ENOSPC promises that nothing was written, but an earlier attempt may still be
-                // applied (hazard F10).
+                // applied (hazard **late-write**).
                 Err(ExecuteError::Failed(IoError::NoSpace)) if perhaps_proposed => {}
                 Err(ExecuteError::Failed(error)) => return Err(error),
                 // A full pool can hold a write for minutes. Stop waiting once its host has gone.
@@ -279,7 +279,7 @@ impl<E: Env> VolumeClient<E> {
 
     /// Asks the replica on `via`, which named `leader`, to take over if this node can't reach the
     /// leader. A leader that is cut off only from this node keeps its majority, so the host here
-    /// would wait for ever (hazard F12).
+    /// would wait for ever (hazard **unreachable-leader**).
     async fn move_unreachable_leader(&self, via: NodeId, leader: NodeId) {
         let own = self.hosts.config.node;
         if leader == own || via == own {

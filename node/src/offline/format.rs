@@ -13,7 +13,7 @@ use crate::error::StartNodeError;
 /// Formats a founding node's first pool. An administrator does this once; a starting node never
 /// does. `replacement` is the cluster group member that the cluster assigned when the node's
 /// previous pool was abandoned. The old member's promises are lost, so its id must not be reused
-/// (hazard F5).
+/// (hazard **amnesia**).
 ///
 /// # Errors
 /// [`StartNodeError`]; nothing is written unless the whole configuration is valid.

@@ -1,4 +1,4 @@
-//! Decides which peers, and so which pools, may take part in the cluster (hazard F5).
+//! Decides which peers, and so which pools, may take part in the cluster (hazard **amnesia**).
 //!
 //! Two processes on copies of one pool, or on one disk attached twice, would vote under the same
 //! ids, so only one is admitted. The later start is refused while the earlier one still responds,
@@ -29,7 +29,7 @@ pub(crate) struct Admission<E: Env> {
     env: E,
     shard: ShardId,
     links: Rc<Links<E>>,
-    /// The newest start of each peer's pool that this process has seen (hazard F5).
+    /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
     boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
     /// For each peer, the last process that a later start of the same pool superseded.
     outrun: RefCell<BTreeMap<NodeId, u64>>,

@@ -1,9 +1,9 @@
 //! The links to all peers, with their state and each peer's identity. Connections are made in
 //! `super::dial` and `super::inbound`.
 //!
-//! A link first exchanges cluster, node, pool and boot counter (hazard F5), and a process
-//! incarnation, so that peers notice a restart at once (hazard 13). A link that is silent for
-//! [`SILENCE_MAX`] is closed: a stopped process keeps its sockets open for ever.
+//! A link first exchanges cluster, node, pool and boot counter (hazard **amnesia**), and a process
+//! incarnation, so that peers notice a restart at once (hazard **unnoticed-restart**). A link that
+//! is silent for [`SILENCE_MAX`] is closed: a stopped process keeps its sockets open for ever.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -1,7 +1,7 @@
 //! The other nodes: connections, calls, Raft's network.
 //!
 //! Two connections to each peer in each direction, one for data and one for control, so that no
-//! heartbeat or vote waits behind a megabyte of payload (hazard 26).
+//! heartbeat or vote waits behind a megabyte of payload (hazard **head-of-line-blocking**).
 
 pub(crate) mod admission;
 mod append_sender;

@@ -77,7 +77,7 @@ pub struct Frame {
     /// The sender's replica.
     pub from: ReplicaId,
     /// The receiver's replica. The receiver answers "not here" for an unknown one, and never
-    /// creates it (hazard F5).
+    /// creates it (hazard **amnesia**).
     pub to: ReplicaId,
     /// The message.
     pub body: Bytes,

@@ -1,11 +1,11 @@
 //! Repairs, from peers, the damage that recovery or a read found on this node's pool.
 //!
-//! The damaged payload of a retained log entry is fetched by log id (hazard 20). If no peer has it,
-//! a leader purges its log up to that entry, and members that lack it get a resync; if the entry is
-//! not applied yet, the leader resigns instead. A suspect replica asks its leader to hand over,
-//! because it may catch up only under a newer term (hazard F6). Damaged blocks that keep the
-//! cleaner from freeing a segment are fetched from a peer. Failed repairs are retried in the next
-//! round.
+//! The damaged payload of a retained log entry is fetched by log id (hazard **damaged-log-entry**).
+//! If no peer has it, a leader purges its log up to that entry, and members that lack it get a
+//! resync; if the entry is not applied yet, the leader resigns instead. A suspect replica asks its
+//! leader to hand over, because it may catch up only under a newer term (hazard **lost-log-tail**).
+//! Damaged blocks that keep the cleaner from freeing a segment are fetched from a peer. Failed
+//! repairs are retried in the next round.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;

@@ -1,5 +1,5 @@
-//! Reserves space in the pools of this node and its peers (hazard F11). A write comes here from
-//! `node/src/space/mod.rs`, and continues in `volume/src/write.rs`.
+//! Reserves space in the pools of this node and its peers (hazard **full-follower**). A write comes
+//! here from `node/src/space/mod.rs`, and continues in `volume/src/write.rs`.
 //!
 //! Every node reports its credit to its peers a few times a second. Before a leader proposes a
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted

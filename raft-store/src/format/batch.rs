@@ -111,7 +111,7 @@ pub enum DecodeBatchError {
 
 impl DecodeBatchError {
     /// Whether the block is an intact header that only a newer version understands. Skipping it
-    /// would lose its records (hazard 31).
+    /// would lose its records (hazard **unknown-entry**).
     pub fn needs_newer_program(self) -> bool {
         matches!(self, DecodeBatchError::NewerVersion(_) | DecodeBatchError::UnknownKind(_))
     }

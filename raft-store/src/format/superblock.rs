@@ -36,7 +36,7 @@ pub const RO_COMPAT_KNOWN: u64 = 0;
 /// Segments that the body of a checkpoint may span.
 pub const CHECKPOINT_SEGMENTS_MAX: usize = (BLOCK_SIZE - SEGMENTS_AT) / 4;
 
-/// Feature bits of a pool (hazard 31).
+/// Feature bits of a pool (hazard **unknown-entry**).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Features {
     /// An older version may ignore these.
@@ -75,9 +75,9 @@ pub struct CheckpointBody {
     pub crc: u32,
 }
 
-/// Identifies the history of the pool that the cluster has accepted (hazard F5). A rolled-back pool
-/// carries old marks. The cluster has accepted a newer mark since, and no number of restarts makes
-/// the two match again.
+/// Identifies the history of the pool that the cluster has accepted (hazard **amnesia**). A
+/// rolled-back pool carries old marks. The cluster has accepted a newer mark since, and no number
+/// of restarts makes the two match again.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
     /// Random; the last mark that this pool knows the cluster has accepted. 0 = none yet.

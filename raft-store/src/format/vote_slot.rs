@@ -1,5 +1,5 @@
-//! A vote slot: the second copy of a replica's vote (hazard F5). It is rewritten in place; all its
-//! fields lie in the block's first 512 bytes, which no disk tears.
+//! A vote slot: the second copy of a replica's vote (hazard **amnesia**). It is rewritten in place;
+//! all its fields lie in the block's first 512 bytes, which no disk tears.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, VOTE_SLOT_BODY_BYTES_MAX};

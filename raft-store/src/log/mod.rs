@@ -5,7 +5,7 @@
 //!
 //! Owns the index of retained entries, vote, truncation, purge. `append` queues and returns;
 //! `IOFlushed` comes from the stream's durable watermark. Never waits for a disk on the append path
-//! and never returns "no space": space is reserved before the proposal (hazard F11).
+//! and never returns "no space": space is reserved before the proposal (hazard **full-follower**).
 
 pub(crate) mod append;
 pub(crate) mod cache;
@@ -27,7 +27,8 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// `entries_stream` and `try_get_log_entries` return writes as `WriteData::Stored` and touch no
 /// payload. `limited_get_log_entries`, used for replication, loads up to
 /// [`ballast_block::limits::APPEND_BYTES_MAX`] of payload (at least one entry) from memory or disk.
-/// If the next entry is damaged it returns no entries, never an error (hazard 20).
+/// If the next entry is damaged it returns no entries, never an error (hazard
+/// **damaged-log-entry**).
 pub struct Log<E: Env> {
     replica: Replica<E>,
 }

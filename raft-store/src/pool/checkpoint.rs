@@ -2,8 +2,8 @@
 //!
 //! Owns the order of a checkpoint: freeze (memory, no await); wait until all that was appended
 //! before is durable, so that no checkpoint covers an index above the durable watermark (hazard
-//! F7); write what the maps changed; write the body and the superblocks; only then are segments
-//! freed (hazard F3). Not on the path of a write.
+//! **apply-before-flush**); write what the maps changed; write the body and the superblocks; only
+//! then are segments freed (hazard **segment-reuse**). Not on the path of a write.
 
 use std::rc::Rc;
 

@@ -126,12 +126,12 @@ impl<E: Env> Pool<E> {
         self.shared().streams.openings()
     }
 
-    /// The boot counter of this open; peers compare it (hazard F5).
+    /// The boot counter of this open; peers compare it (hazard **amnesia**).
     pub fn boot_counter(&self) -> u64 {
         self.shared().streams.info().boot_counter
     }
 
-    /// The marks that identify this pool's history (hazard F5).
+    /// The marks that identify this pool's history (hazard **amnesia**).
     pub fn lineage(&self) -> Lineage {
         self.shared().streams.lineage()
     }
@@ -176,7 +176,7 @@ impl<E: Env> Pool<E> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
     }
 
-    /// Ids of replicas that were here once and were dropped (hazard 28).
+    /// Ids of replicas that were here once and were dropped (hazard **resurrection**).
     pub fn dropped(&self) -> Vec<ReplicaId> {
         self.shared().dropped.borrow().iter().copied().collect()
     }

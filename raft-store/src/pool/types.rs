@@ -18,7 +18,7 @@ pub struct RecoveryReport {
     /// The last write was torn. Its unreadable records, never acknowledged, were dropped. Entries
     /// that lack only their payload are in doubt: see `Replica::doubtful_entry`.
     pub torn_tail: bool,
-    /// Replicas that may have lost something that they acknowledged (hazard F6): see
+    /// Replicas that may have lost something that they acknowledged (hazard **lost-log-tail**): see
     /// `Replica::health`.
     pub suspects: Vec<ReplicaId>,
     /// Log entries that are known but whose payload is damaged on this disk, all replicas.
@@ -67,7 +67,7 @@ impl Space {
     }
 }
 
-/// The space that leaders may count on (hazard F11).
+/// The space that leaders may count on (hazard **full-follower**).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SpaceReport {
     /// Bytes that can be appended at once: in free segments beyond all reserves. 0 = wait for the
@@ -105,7 +105,7 @@ pub enum OpenPoolError {
 /// Creating a replica was refused or failed.
 #[derive(Debug, Error)]
 pub enum CreateReplicaError {
-    /// The id exists, or existed once: ids are never used twice (hazard F5).
+    /// The id exists, or existed once: ids are never used twice (hazard **amnesia**).
     #[error("{0} exists or existed on this pool: allocate a new replica id")]
     SeenBefore(ReplicaId),
     /// Every slot of the vote table is taken, or there are as many as fit a checkpoint's body.

@@ -330,7 +330,8 @@ impl<E: Env> Replica<E> {
     /// The log id to purge up to so that at most `bytes` of applied entries stay retained; `None`
     /// if a durable checkpoint covers nothing to purge. The layer above passes it to openraft's
     /// purge trigger, for idle groups too. Fewer bytes stay if the pool retains too much or is
-    /// short of space, and entries too far from the end of the stream never stay (hazard F3).
+    /// short of space, and entries too far from the end of the stream never stay (hazard
+    /// **segment-reuse**).
     pub fn purge_target(&self, bytes: u64) -> Option<LogId> {
         let (bytes, horizon) = self.inner.shared.retention(bytes);
         let covered = self.inner.checkpointed.get().min(self.applied());
@@ -344,7 +345,8 @@ impl<E: Env> Replica<E> {
         Some((id, self.inner.checkpointed_membership.borrow().clone()))
     }
 
-    /// Ids of retained entries whose payload is damaged here: fetch them from a peer (hazard 20).
+    /// Ids of retained entries whose payload is damaged here: fetch them from a peer (hazard
+    /// **damaged-log-entry**).
     pub fn damaged_entries(&self) -> Vec<LogId> {
         let log = self.inner.log.borrow();
         log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id).collect()

@@ -5,7 +5,7 @@
 //!
 //! Never returns a byte whose checksum fails (guarantee **checked**): it reports the blocks, and
 //! the layer above fetches them from a peer. Payload above the durable watermark comes from memory
-//! (hazard F7). Every disk read pins its segment against reuse.
+//! (hazard **apply-before-flush**). Every disk read pins its segment against reuse.
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;

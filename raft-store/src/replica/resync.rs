@@ -1,5 +1,5 @@
 //! Resync brings a replica to a peer's state. The changes are collected in a separate map, which
-//! checkpoints include, and one record switches them in (hazard F9).
+//! checkpoints include, and one record switches them in (hazard **incomplete-resync**).
 //!
 //! An install first makes the changes durable with a checkpoint, then appends the Install record
 //! (the switch), then moves the changes into the replica's map, where the higher sequence always
@@ -52,8 +52,9 @@ pub(crate) struct ResyncState<E: Env> {
     pub moved: Cell<u64>,
 }
 
-/// An incoming resync: staged in a separate map, switched in by one record (hazard F9). Dropping it
-/// without [`Resync::install`] leaves the replica unchanged or, if in place, partly resynced.
+/// An incoming resync: staged in a separate map, switched in by one record (hazard
+/// **incomplete-resync**). Dropping it without [`Resync::install`] leaves the replica unchanged or,
+/// if in place, partly resynced.
 pub struct Resync<E: Env> {
     replica: Replica<E>,
     state: Rc<ResyncState<E>>,

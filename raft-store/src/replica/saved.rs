@@ -17,7 +17,7 @@ use crate::types::{Entry, EntryPayload, LogId};
 pub(crate) struct PoolV1 {
     #[prost(message, repeated, tag = "1")]
     pub replicas: Vec<ReplicaV1>,
-    /// Ids of dropped replicas (hazard 28).
+    /// Ids of dropped replicas (hazard **resurrection**).
     #[prost(uint64, repeated, tag = "2")]
     pub dropped: Vec<u64>,
 }

@@ -1,5 +1,5 @@
-//! Suspects: replicas that may have lost entries they acknowledged (hazard F6). Defines what a
-//! suspect may still do and how it is cleared.
+//! Suspects: replicas that may have lost entries they acknowledged (hazard **lost-log-tail**).
+//! Defines what a suspect may still do and how it is cleared.
 //!
 //! Tracks where a suspect's log ended before the loss. Recovery finds most suspects (`pool::open`);
 //! this file marks those whose leader reports the loss.

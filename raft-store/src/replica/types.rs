@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::types::{LogId, StoredMembership};
 
-/// Whether a replica's memory of what it acknowledged can be trusted (hazard F6).
+/// Whether a replica's memory of what it acknowledged can be trusted (hazard **lost-log-tail**).
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Health {
     /// It holds everything that it ever acknowledged.

@@ -1,5 +1,5 @@
 //! The segments of a pool: which are free, which blocks are live in the others, and when a segment
-//! may be reused (hazard F3).
+//! may be reused (hazard **segment-reuse**).
 
 mod at_rest;
 mod image;

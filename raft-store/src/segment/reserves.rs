@@ -1,5 +1,5 @@
 //! Free segments that are kept back, so that a full pool can always vote, checkpoint, clean and
-//! trim (hazard F11).
+//! trim (hazard **full-follower**).
 
 use ballast_block::limits::{
     RESERVE_CHECKPOINT_ONE_IN, RESERVE_CHECKPOINT_SEGMENTS_MIN, RESERVE_CLEANER_SEGMENTS,

@@ -1,8 +1,8 @@
 //! Checkpoints, as far as the store knows them: a body of opaque bytes beside the table of
 //! segments, made valid by the superblocks.
 //!
-//! Owns the order (hazards F3, F7): durable streams, body, both superblocks, and only then are
-//! segments freed.
+//! Owns the order (hazards **segment-reuse**, **apply-before-flush**): durable streams, body, both
+//! superblocks, and only then are segments freed.
 
 use ballast_block::limits::RECOVERY_READ_BYTES;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
@@ -78,7 +78,7 @@ impl<E: Env> StreamSet<E> {
     }
 
     /// Waits until everything appended before a freeze is durable: nothing that a checkpoint
-    /// covers may be less durable than it (hazard F7).
+    /// covers may be less durable than it (hazard **apply-before-flush**).
     ///
     /// # Errors
     /// [`PoolFailed`].
@@ -203,7 +203,7 @@ impl<E: Env> StreamSet<E> {
         shared.check_failed()
     }
 
-    /// The marks that identify this pool's history (hazard F5).
+    /// The marks that identify this pool's history (hazard **amnesia**).
     pub fn lineage(&self) -> Lineage {
         self.shared().superblock.borrow().lineage
     }

@@ -1,7 +1,7 @@
 //! Opening a pool: superblock, checkpoint body, replay of the hot stream, boot counter.
 //!
 //! Owns the order: nothing is written before everything was understood, and no stream starts
-//! before the boot counter is raised in both superblocks (hazard F5).
+//! before the boot counter is raised in both superblocks (hazard **amnesia**).
 
 use std::path::Path;
 
@@ -38,7 +38,7 @@ pub struct PoolInfo {
     /// The node that it belongs to.
     pub node: NodeId,
     /// Raised at every open and with every new mark. If it is not above the value that peers know,
-    /// the disk was rolled back (hazard F5).
+    /// the disk was rolled back (hazard **amnesia**).
     pub boot_counter: u64,
     /// The pool's geometry.
     pub geometry: PoolGeometry,
@@ -72,7 +72,7 @@ pub enum OpenStoreError {
     )]
     NotAPool,
     /// Both superblocks are damaged. The pool is never recreated: its replicas must be replaced
-    /// (hazard F5).
+    /// (hazard **amnesia**).
     #[error(
         "both superblocks are damaged ({first}; {second}): give this pool up with `ballastctl pool replace`; its replicas are brought back from the other nodes"
     )]

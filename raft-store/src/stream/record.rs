@@ -41,7 +41,7 @@ pub enum AppendError {
 }
 
 /// The pool failed: some write of it returned an error or did not return in time. It is never
-/// retried (hazard 22); the pool must be opened again, or replaced.
+/// retried (hazard **retried-disk-write**); the pool must be opened again, or replaced.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error(
     "pool failed at {operation}: {problem}; nothing unconfirmed was acknowledged; check the disk, then restart the node"

@@ -5,7 +5,8 @@
 //! continue in `env/src/linux/disk.rs`.
 //!
 //! Owns the writers (one write in flight per stream), the durable watermark, reads of blocks, and
-//! the pool's failure. Never decides what a record means; never retries a write (hazard 22).
+//! the pool's failure. Never decides what a record means; never retries a write (hazard
+//! **retried-disk-write**).
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -211,7 +212,8 @@ impl<E: Env> StreamSet<E> {
         self.shared.stream(stream).queue.borrow().left_in_segment()
     }
 
-    /// Whether the block lies at or below its stream's durable watermark (hazard F7).
+    /// Whether the block lies at or below its stream's durable watermark (hazard
+    /// **apply-before-flush**).
     pub fn is_durable(&self, place: Place) -> bool {
         let table = &self.shared.table;
         !self.shared.streams.iter().any(|stream| stream.queue.borrow().is_pending(table, place))

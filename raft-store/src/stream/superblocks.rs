@@ -16,7 +16,7 @@ use crate::format::superblock::{
     Superblock,
 };
 
-/// What the opener expects to find: anything else is refused (hazard F5).
+/// What the opener expects to find: anything else is refused (hazard **amnesia**).
 #[derive(Clone, Debug)]
 pub struct PoolExpectation {
     /// The cluster.

@@ -1,4 +1,4 @@
-//! What recovery found wrong, and which replicas it makes suspect (hazard F6).
+//! What recovery found wrong, and which replicas it makes suspect (hazard **lost-log-tail**).
 
 use std::collections::BTreeMap;
 
