@@ -85,7 +85,7 @@ install_csi_sanity() {
 
 [[ ${1:-} != --bench ]] || packages+=("${bench_packages[@]}")
 cd / # away from the project's toolchain file
+find_go # first: it is the one thing that this script does not install
 install_packages "${packages[@]}"
 install_cargo_deny
-find_go
 install_csi_sanity

@@ -2,7 +2,7 @@
 # All tests of the short tier, from a fresh clone: installs the tools, then runs the stages below
 # one after another and stops at the first that fails. Ends with `N passed, N failed`.
 #
-#   test.sh [STAGE...]     only these stages (names as printed)
+#   test.sh [STAGE...]     only these stages (names as printed); what they run is built first
 #
 # Environment: BALLAST_TEST_LIMIT  seconds for everything together (5200)
 #              BALLAST_SIM_SEEDS   how many fixed seeds to simulate (50)
@@ -15,7 +15,7 @@ logs=target/test-logs
 # Seeds of the simulator that are always the same: 0 and up.
 fixed_seeds=${BALLAST_SIM_SEEDS:-50}
 only=("$@")
-passed=0 failed=0 current=
+passed=0 failed=0 current='' is_built=0 ran=()
 mkdir -p "$logs"
 export CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTRACE=1
 # Property tests draw the same cases each time; without it, as `cargo test` runs them, new ones.
@@ -44,6 +44,7 @@ stage() {
     shift
     wanted "$name" || return 0
     current=$name
+    ran+=("$name")
     echo "== $name: $*"
     ((left > 0)) || { echo "no time left of $limit s"; return 1; }
     timeout -k 10 "$left" "$@" </dev/null >"$logs/$name.log" 2>&1 || rc=$?
@@ -80,10 +81,19 @@ test_stage() {
     ((good > 0)) || { echo "$1 executed no test"; return 1; }
 }
 
+# Every stage that runs programs calls this, so none of them can run those of an older build.
+build_once() {
+    ((is_built)) && return
+    ((${#only[@]} == 0)) || only+=(built)
+    stage built bash -c build_all
+    is_built=1
+}
+
 # Whole simulated clusters: one line a seed; a failed one prints the command that replays it.
 seeds_stage() {
     local name=$1 rc=0 good
     wanted "$name" || return 0
+    build_once
     shift
     stage "$name" target/debug/simulate "$@" || rc=$?
     good=$(grep -cE '^seed [0-9]+ (ok|passed)' "$logs/$name.log" || true)
@@ -145,6 +155,8 @@ export -f run_test run_tests
 # run_stage NAME AT-ONCE PATTERN [ARGUMENTS OF THE TESTS...]
 run_stage() {
     local name=$1
+    wanted "$name" || return 0
+    build_once
     shift
     # shellcheck disable=SC2016
     test_stage "$name" bash -c 'run_tests "$@"' run_tests "$@"
@@ -163,7 +175,7 @@ stage dependencies cargo deny check --hide-inclusion-graph bans licenses sources
 stage clippy cargo clippy --workspace --all-targets --locked -- -D warnings
 stage docs env RUSTDOCFLAGS='-D warnings' \
     cargo doc --workspace --no-deps --document-private-items --locked
-stage built bash -c build_all
+if wanted built; then build_once; fi
 run_stage unit 1 '@(block|env|raft-store|volume|cluster|nbd|nvme-tcp|node|api|daemon|tools|csi-shim|benches)/*'
 echo "simulator seed of this commit: BALLAST_SIM_SEED=$BALLAST_SIM_SEED"
 run_stage simulator 1 'sim/*'
@@ -184,4 +196,7 @@ run_stage measured 1 "e2e/@($measuring)" --test-threads=1
 run_stage processes 2 "e2e/!(vm|kubernetes|$measuring)" --test-threads=1
 # With what it prints: the stalls that it measured.
 run_stage kernel 1 e2e/vm --test-threads=1 --show-output
+for current in "${only[@]}"; do
+    [[ " ${ran[*]} " == *" $current "* ]] || { echo "there is no stage $current"; exit 2; }
+done
 current=
