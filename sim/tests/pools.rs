@@ -380,3 +380,22 @@ fn slow_pools_make_progress_and_write_nothing_twice() {
         play(0, sizes, None, |scene| all_pools_are_slow(scene, rate));
     }
 }
+
+/// Hazard **head-of-line-blocking**: one write occupies a connection for longer than followers wait
+/// for a heartbeat.
+#[test]
+fn heartbeats_do_not_wait_behind_payload() {
+    play(0, Sizes::default(), None, async |scene: Scene| {
+        let writer = writer(&scene, N2).await;
+        let term = || scene.member(N2).group().leading_term();
+        let before = (term().expect("node 2 leads"), scene.world.now_ms());
+        for follower in [N1, N3] {
+            let slow = Link { bytes_per_ms: 580, ..Link::default() };
+            scene.world.net().set_link(&scene.world, N2, follower, slow);
+        }
+        writer.must_write(BlockRange::new(0, LARGE)).await;
+        assert!(scene.world.now_ms() - before.1 > 1_700, "the write outlasts an election time-out");
+        assert_eq!(term(), Some(before.0));
+        scene.end().await;
+    });
+}

@@ -65,6 +65,14 @@ pub fn rust_files() -> Vec<SourceFile> {
     files().into_iter().filter(|file| file.has_extension("rs")).collect()
 }
 
+/// The cells of the first Markdown table after `heading`, without its head.
+pub fn table<'a>(page: &'a str, heading: &str) -> Vec<Vec<&'a str>> {
+    let lines = page.lines().skip_while(|line| *line != heading);
+    let rows =
+        lines.skip_while(|line| !line.starts_with('|')).map_while(|line| line.strip_prefix('|'));
+    rows.skip(2).map(|row| row.split_terminator('|').map(str::trim).collect()).collect()
+}
+
 /// A function's name and extent in lines.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Function {

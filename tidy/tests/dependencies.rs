@@ -1,34 +1,23 @@
 //! The workspace's dependency table: arrows point down only.
 //!
-//! Compares `cargo metadata` with the table below, dev-dependencies included. A crate that is
+//! Compares `cargo metadata` with the table in ARCHITECTURE.md, dev-dependencies included. A crate that is
 //! missing from the table fails: say first what it may use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;
 
-use ballast_tidy::{mask, root, rust_files, words};
+use ballast_tidy::{mask, root, rust_files, table, words};
 use serde_json::Value;
 
-/// Crate folder, and the folders that it may use directly. `*` stands for all.
-const MAY_USE: [(&str, &[&str]); 17] = [
-    ("block", &[]),
-    ("env", &["block"]),
-    ("raft-store", &["block", "env"]),
-    ("volume", &["block", "env", "raft-store"]),
-    ("cluster", &["block"]),
-    ("nbd", &["block"]),
-    ("nvme-tcp", &["block"]),
-    ("node", &["block", "env", "raft-store", "volume", "cluster", "nbd", "nvme-tcp"]),
-    ("daemon", &["block", "env", "node", "api"]),
-    ("api", &["block"]),
-    ("csi-shim", &["block", "api"]),
-    ("sim", &["block", "env", "raft-store", "volume", "cluster", "nbd", "nvme-tcp", "node"]),
-    ("tools", &["block", "env", "raft-store", "volume", "cluster", "api", "csi-shim"]),
-    ("tidy", &[]),
-    ("e2e", &["*"]),
-    ("benches", &["*"]),
-    ("fuzz", &["*"]),
-];
+/// Each crate's folder and the folders that it may use directly, from the bottom up.
+fn may_use() -> Vec<(String, Vec<String>)> {
+    let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("it is there");
+    let row = |cells: Vec<&str>| {
+        let uses = cells[2].split_terminator(", ").map(str::to_owned).collect();
+        (cells[0].trim_matches('`').to_owned(), uses)
+    };
+    table(&page, "## Crates").into_iter().map(row).collect()
+}
 
 /// Used by the code that `tonic-prost-build` generates, which is not in the repository.
 const USED_BY_GENERATED_CODE: [&str; 3] = ["prost", "prost-types", "tonic-prost"];
@@ -66,15 +55,15 @@ fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
 
 #[test]
 fn crates_use_only_what_the_table_allows() {
-    let table = BTreeMap::from(MAY_USE);
+    let table = BTreeMap::from_iter(may_use());
     let mut findings = Vec::new();
     for (name, (folder, uses)) in workspace() {
         let Some(allowed) = table.get(folder.as_str()) else {
             findings.push(format!("{name} is not in the table"));
             continue;
         };
-        let free = allowed.contains(&"*");
-        let not_allowed = uses.iter().filter(|u| !free && !allowed.contains(&u.as_str()));
+        let free = *allowed == ["any"];
+        let not_allowed = uses.iter().filter(|u| !free && !allowed.contains(u));
         findings.extend(not_allowed.map(|used| format!("{name} must not use {used}")));
     }
     assert!(findings.is_empty(), "the dependency table is broken:\n  {}", findings.join("\n  "));
@@ -82,13 +71,10 @@ fn crates_use_only_what_the_table_allows() {
 
 #[test]
 fn the_table_points_down_only() {
-    let order: Vec<&str> = MAY_USE.iter().map(|(folder, _)| *folder).collect();
-    let rank = |folder: &str| order.iter().position(|f| *f == folder);
-    for (folder, uses) in MAY_USE {
-        for used in uses.iter().filter(|used| **used != "*") {
-            let down = rank(used) < rank(folder) || *used == "api";
-            assert!(down, "{folder} uses {used}, which stands below it");
-        }
+    let mut below = BTreeSet::from(["any".to_owned()]);
+    for (folder, uses) in may_use() {
+        assert!(uses.iter().all(|used| below.contains(used)), "{folder} may use {uses:?}");
+        below.insert(folder);
     }
 }
 

@@ -126,3 +126,29 @@ fn paths_are_told_from_other_words() {
     assert!(defines("pub trait Disk { fn read(&self); }", "Disk::read"));
     assert!(!defines("// fn read() {}", "read"));
 }
+
+/// Tables, code and a single long name or link can't be wrapped.
+#[test]
+fn prose_is_wrapped_at_100_columns() {
+    let mut long = Vec::new();
+    for file in files().iter().filter(|file| file.has_extension("md") || file.has_extension("rs")) {
+        let mut fenced = false;
+        for (number, line) in (1..).zip(file.text.lines()) {
+            let comment =
+                line.trim_start().strip_prefix("//").and_then(|rest| rest.split_once(' '));
+            let prose = if file.has_extension("md") { line } else { comment.unwrap_or_default().1 };
+            fenced ^= prose.trim_start().starts_with("```");
+            let is_fixed =
+                fenced || prose.starts_with("    ") || prose.trim_start().starts_with('|');
+            let can_break = prose.trim().split('`').step_by(2).any(|text| text.contains(' '));
+            if line.chars().count() > 100
+                && can_break
+                && !is_fixed
+                && !file.path.starts_with("benches/results/")
+            {
+                long.push(format!("{}:{number}", file.path));
+            }
+        }
+    }
+    assert!(long.is_empty(), "longer than 100 columns:\n  {}", long.join("\n  "));
+}
