@@ -185,7 +185,7 @@ for seed in 50 77 93 238 340 450 10526 21681 22024 23818 43087 200321 201948 203
     seeds_stage "seed-$seed" --seed "$seed"
 done
 seeds_stage rot-seed --seed 5 --faults rot,kill-soon,cut-one-way,power-loss-of-all --every 300
-# A full pool has no room for what a map has lost beside what only that knew of.
+# A full pool has no space for what a map has lost beside what only that knew of.
 seeds_stage full-map-seed --seed 500053 --every 700 \
     --faults rot-on-several,kill-soon,power-loss-of-all,forget-writes
 seeds_stage commit-seed --seed "$BALLAST_SIM_SEED"

@@ -121,7 +121,7 @@ impl ClusterState {
     /// has a majority without it. Returns whether it did.
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
         let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
-        let volume = self.volumes.get_mut(volume).expect("families and volumes agree");
+        let volume = self.volumes.get_mut(volume).expect("groups and volumes agree");
         let replicas = &self.replicas;
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
         let kept = volume.replicas.iter().filter(kept).count();

@@ -70,7 +70,7 @@ impl ClusterState {
     /// happened to the replicas since.
     pub(crate) fn group_formed(&mut self, group_id: GroupId) -> Result<Outcome, Refusal> {
         let id = *self.volume_groups.get(&group_id).ok_or(Refusal::UnknownGroup { group_id })?;
-        let volume = self.volumes.get_mut(&id).expect("families and volumes agree");
+        let volume = self.volumes.get_mut(&id).expect("groups and volumes agree");
         let changed = volume.phase == VolumePhase::Creating;
         if changed {
             volume.phase = VolumePhase::Ready;

@@ -169,7 +169,7 @@ async fn tell(node: NodeId, shard: Shard, first: Shard) {
         && !is_first
     {
         tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other \
-            shards go on: mend what the reason says and restart the node; if its disk is gone for \
+            shards go on: fix what the reason says and restart the node; if its disk is gone for \
             good, give its pool up with `ballastctl pool replace`");
         report_ended(&first, id).await;
     }

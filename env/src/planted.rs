@@ -6,8 +6,7 @@
 
 use crate::knobs::Knob;
 
-/// A bug that one line of production code could contain. docs/simulator.md lists how soon the
-/// simulator finds each.
+/// A bug that one line of production code could contain. docs/simulator.md lists them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PlantedBug {
     /// Entries count as durable when they are queued, before they are on the disk.

@@ -486,7 +486,7 @@ impl<S: System> Cluster<S> {
                 self.world.note(format!("replicas are not level yet: {views:?}"));
                 self.system.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
             }
-            let is_level = |volume: usize| {
+            let is_caught_up = |volume: usize| {
                 let of_volume = || views.iter().map(|(_, one)| one).filter(|r| r.volume == volume);
                 let newest = of_volume().map(|replica| replica.applied).max();
                 let missing = usize::from(rotten.is_some() && late);
@@ -494,7 +494,7 @@ impl<S: System> Cluster<S> {
                 (all - missing..=all).contains(&of_volume().count())
                     && !of_volume().any(|replica| Some(replica.applied) != newest)
             };
-            if replicas.keys().copied().all(is_level) {
+            if replicas.keys().copied().all(is_caught_up) {
                 return views;
             }
             self.world.sleep_ms(100).await;

@@ -409,7 +409,7 @@ impl Scene {
                 let all = self.ballast.replicas(&self.world, id).await;
                 views.extend(all.into_iter().filter(|view| view.digest.is_some()));
             }
-            let is_level = |(volume, wanted): (usize, &VolumeView)| {
+            let is_caught_up = |(volume, wanted): (usize, &VolumeView)| {
                 let views: Vec<_> = views.iter().filter(|view| view.volume == volume).collect();
                 let applied: BTreeSet<u64> = views.iter().map(|view| view.applied).collect();
                 let digests: BTreeSet<Option<u64>> = views.iter().map(|view| view.digest).collect();
@@ -417,7 +417,7 @@ impl Scene {
                 assert!(!level || digests.len() == 1, "at one log position differ: {views:?}");
                 level
             };
-            if self.ballast.volumes().iter().enumerate().all(is_level) {
+            if self.ballast.volumes().iter().enumerate().all(is_caught_up) {
                 return;
             }
             assert!(self.world.now_ms() < end, "replicas do not come to one position: {views:?}");

@@ -55,7 +55,7 @@ async fn node_1_forgets(scene: &Scene, writer: &ScriptHost) {
 async fn until_in_sync(scene: &Scene, node: NodeId) {
     let is_in_sync = || {
         let leader = scene.leader().map(|leader| scene.member(leader));
-        leader.is_some_and(|leader| leader.group().level().contains(&scene.replica(node)))
+        leader.is_some_and(|leader| leader.group().caught_up().contains(&scene.replica(node)))
     };
     scene.until("it is in sync", is_in_sync).await;
 }

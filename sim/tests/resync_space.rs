@@ -100,7 +100,7 @@ impl Scene {
         self.world.machine(node).expect("a node").crash(Crash::PowerLoss);
     }
 
-    async fn is_level(&self) -> bool {
+    async fn is_caught_up(&self) -> bool {
         let first = self.ballast.replicas(&self.world, NodeId(1)).await;
         let behind = self.ballast.replicas(&self.world, BEHIND).await;
         !first.is_empty() && first == behind
@@ -141,14 +141,14 @@ fn catches_up(seed: u64, crashes: u32) {
         scene
             .until(60_000, "the replica behind catches up", async || {
                 mixed.set(mixed.get() | scene.is_partly_resynced());
-                !scene.is_partly_resynced() && scene.is_level().await
+                !scene.is_partly_resynced() && scene.is_caught_up().await
             })
             .await;
         assert!(mixed.get() || crashes > 0, "seed {seed}: there was room beside");
         // The majority now depends on the replica, which may have to lead.
         scene.crash(NodeId(2));
         scene.requests(vec![write(SLOTS - 1, 4)], 60_000).await;
-        let level = async || scene.is_level().await;
+        let level = async || scene.is_caught_up().await;
         scene.until(20_000, "both have it", level).await;
     });
 }

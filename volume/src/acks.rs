@@ -119,7 +119,7 @@ impl Acks {
     /// Whether `member` is caught up: it answered a request that the leader of `term` sent at
     /// `since` or later, reports no lost data, and has acknowledged in that term everything that
     /// was committed [`LEVEL_WITHIN`] ago.
-    pub fn is_level(&self, member: ReplicaId, term: u64, since: Instant, now: Instant) -> bool {
+    pub fn is_caught_up(&self, member: ReplicaId, term: u64, since: Instant, now: Instant) -> bool {
         let commits = self.commits.borrow();
         let then = commits.iter().rev().find(|(at, _)| now.since(*at) >= LEVEL_WITHIN);
         let wanted = then.or(commits.front()).map_or(0, |&(_, index)| index);
@@ -244,30 +244,33 @@ mod tests {
     fn a_member_with_everything_committed_a_second_ago_is_caught_up() {
         const SECOND: u64 = 1_000_000_000;
         let acks = Acks::default();
-        let is_level = |now: u64| {
+        let is_caught_up = |now: u64| {
             let since = Instant(now.saturating_sub(SECOND));
-            acks.is_level(ReplicaId(2), 7, since, Instant(now))
+            acks.is_caught_up(ReplicaId(2), 7, since, Instant(now))
         };
         let answers = |term: u64, sent: u64, matched: (u64, u64), whole: bool| {
             let matched = Some(log_id(matched.0, matched.1));
             acks.note(ReplicaId(2), Answer { term, sent: Instant(sent), matched, whole });
         };
         acks.note_commit(Instant(SECOND), 10);
-        assert!(!is_level(SECOND), "nothing is known of it");
+        assert!(!is_caught_up(SECOND), "nothing is known of it");
         answers(7, SECOND, (6, 10), true);
-        assert!(!is_level(SECOND), "it may lack what was committed before this term");
+        assert!(!is_caught_up(SECOND), "it may lack what was committed before this term");
         answers(7, SECOND + 1, (7, 11), true);
-        assert!(is_level(SECOND + 1));
+        assert!(is_caught_up(SECOND + 1));
         acks.note_commit(Instant(2 * SECOND), 500);
-        assert!(is_level(2 * SECOND), "on its way");
-        assert!(!is_level(2 * SECOND + 2), "it is silent");
+        assert!(is_caught_up(2 * SECOND), "on its way");
+        assert!(!is_caught_up(2 * SECOND + 2), "it is silent");
         answers(7, 3 * SECOND, (7, 12), true);
-        assert!(!is_level(3 * SECOND), "behind");
+        assert!(!is_caught_up(3 * SECOND), "behind");
         answers(7, 3 * SECOND, (7, 500), false);
-        assert!(!is_level(3 * SECOND), "it may have lost something");
+        assert!(!is_caught_up(3 * SECOND), "it may have lost something");
         answers(7, 3 * SECOND, (7, 500), true);
-        assert!(is_level(3 * SECOND));
-        assert!(!acks.is_level(ReplicaId(2), 8, Instant(0), Instant(3 * SECOND)), "another term");
+        assert!(is_caught_up(3 * SECOND));
+        assert!(
+            !acks.is_caught_up(ReplicaId(2), 8, Instant(0), Instant(3 * SECOND)),
+            "another term"
+        );
     }
 
     #[test]

@@ -61,7 +61,7 @@ impl<E: Env> Group<E> {
 
     /// The caught-up members, if this replica leads. A sleeping leader gets no acknowledgements, so
     /// it returns the members that were caught up when it went to sleep.
-    pub fn level(&self) -> BTreeSet<ReplicaId> {
+    pub fn caught_up(&self) -> BTreeSet<ReplicaId> {
         self.level_since(if self.is_asleep() { Instant(0) } else { self.lately() })
     }
 
@@ -82,12 +82,12 @@ impl<E: Env> Group<E> {
             let matched = replication.and_then(|all| all.get(&member.0).copied().flatten());
             matched.is_some_and(|id| id.index + NEAR_ENTRIES >= last)
         };
-        let is_level = |member: &ReplicaId| match *member == own {
+        let is_caught_up = |member: &ReplicaId| match *member == own {
             true => self.is_whole(),
-            false => self.acks().is_level(*member, term, since, now) && is_near(member),
+            false => self.acks().is_caught_up(*member, term, since, now) && is_near(member),
         };
         let members = metrics.membership_config.membership().nodes();
-        members.map(|(&id, _)| ReplicaId(id)).filter(is_level).collect()
+        members.map(|(&id, _)| ReplicaId(id)).filter(is_caught_up).collect()
     }
 
     /// Whether a majority of the voters is in sync without `replica`, in both halves of a joint
@@ -109,7 +109,7 @@ impl<E: Env> Group<E> {
 
     /// Whether this replica leads and `member` is caught up. Waits briefly, because a new leader
     /// may not have all answers yet. Wakes a sleeping group.
-    pub async fn has_level(&self, member: ReplicaId) -> bool {
+    pub async fn has_caught_up(&self, member: ReplicaId) -> bool {
         let since = if self.is_asleep() { self.env().now() } else { self.lately() };
         self.hears(since, |level| level.contains(&member)).await
     }

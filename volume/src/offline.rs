@@ -44,7 +44,7 @@ pub struct OfflineVolume {
 ///
 /// # Errors
 /// [`DecodeStateError`]: this version can't read the state.
-pub async fn bring_up<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
+pub async fn replay_log<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
     let founding = FoundingV1::decode(replica.descriptor().bytes)
         .map_err(|error| DecodeStateError(error.to_string()))?;
     let state = Rc::new(RefCell::new(VolumeState::new(&founding)));

@@ -241,7 +241,7 @@ impl Machine for VolumeState {
         let end_block = match &command.body {
             Body::Control(bytes) => {
                 let Some(reply) = self.control(bytes) else {
-                    return Decision::Halt("unknown family command: upgrade this node".into());
+                    return Decision::Halt("unknown volume command: upgrade this node".into());
                 };
                 self.assert_sound();
                 return Decision::Nothing(ApplyReply::Control(reply.encode_to_vec().into()));
@@ -284,7 +284,7 @@ impl Machine for VolumeState {
         if !(2..=STATE_VERSION).contains(&state.version) {
             let found = state.version;
             return Err(DecodeStateError(format!(
-                "family state has version {found}, this program reads 2 to {STATE_VERSION}: \
+                "volume state has version {found}, this program reads 2 to {STATE_VERSION}: \
                  upgrade it"
             )));
         }

@@ -103,11 +103,11 @@ pub enum ExecuteError {
         hint: Option<NodeId>,
     },
     /// The volume's group has stopped on this node: ask another.
-    #[error("the family has stopped on this node")]
+    #[error("the volume's group has stopped on this node")]
     Stopped,
     /// The write was not proposed: it waits for space in a pool, or for earlier writes to be
     /// answered. Retry with the same request number.
-    #[error("no room yet: the write was not proposed")]
+    #[error("not admitted yet: the write was not proposed")]
     NotAdmittedYet,
     /// The operation failed for good.
     #[error(transparent)]

@@ -179,7 +179,7 @@ mod tests {
         let mut writers = Writers::default();
         for number in [1, 2] {
             let (attachment, epoch) = (AttachmentId(number), Epoch::new(number));
-            let (generation, node) = (Generation(1), NodeId(1));
+            let (generation, node) = (Generation(number), NodeId(1));
             writers.admit(Writer { attachment, generation, node, epoch }, true);
         }
         let mut next = 2;

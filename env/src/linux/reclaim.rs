@@ -3,7 +3,7 @@
 //! Owns the two process-wide settings for that. When memory is short, the kernel makes an
 //! allocating thread write back dirty file system pages. If those pages belong to a volume of this
 //! node, the writeback waits for this process. So the process must neither do the writeback itself
-//! nor wait for its own pages to be read back from disk. docs/guide/memory.md describes the
+//! nor wait for its own pages to be read back from disk. docs/internals/memory.md describes the
 //! remaining risk.
 
 use std::io;

@@ -29,7 +29,7 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_volume_errors_total", "Commands that were answered with an error."),
     ("ballast_resync_received_bytes_total", "Pulled by replicas here that were far behind."),
     ("ballast_resync_sent_bytes_total", "Pulled from here by peers that were far behind."),
-    ("ballast_resyncs_total", "Differences that were installed here."),
+    ("ballast_resyncs_total", "Resyncs that were installed here."),
     ("ballast_log_written_bytes_total", "Written for log entries, payload and headers."),
     ("ballast_log_writes_total", "Disk writes that carried log entries."),
     ("ballast_cleaner_moved_bytes_total", "Moved by the cleaner."),
@@ -76,7 +76,7 @@ const GAUGES: [(&str, &str); 52] = [
     ("ballast_pool_full", "Whether what lives fills the pool: writes that add blocks are held."),
     (
         "ballast_writes_held",
-        "On the leader: writes that wait because a pool has no room for their volume.",
+        "On the leader: writes that wait because a pool has no space for their volume.",
     ),
     ("ballast_pool_meta_segments", "Segments of map pages."),
     ("ballast_retention_limit_bytes", "What the log kept for followers may be at most."),
@@ -90,7 +90,7 @@ const GAUGES: [(&str, &str); 52] = [
     ("ballast_recovery_replayed_records", "Records replayed by the last start."),
     ("ballast_recovery_replayed_bytes", "Log read by the last start."),
     ("ballast_recovery_damaged_entries", "Log entries with a damaged payload, at the last start."),
-    ("ballast_damaged_entries", "Log entries known to be damaged here and not mended yet."),
+    ("ballast_damaged_entries", "Log entries known to be damaged here and not repaired yet."),
     ("ballast_recovery_torn_tail", "Whether the last write was not whole at the last start."),
     ("ballast_scrub_period_seconds", "In which time everything on the pool is read; 0 = never."),
     ("ballast_scrub_unread_seconds", "Since the pool was read whole, or since the start."),
@@ -108,9 +108,9 @@ const GAUGES: [(&str, &str); 52] = [
     ("ballast_raft_suspect", "Whether this replica may have forgotten what it acknowledged."),
     (
         "ballast_raft_cramped",
-        "Whether this replica can't catch up because its pool has no room for what it lacks.",
+        "Whether this replica can't catch up because its pool has no space for what it lacks.",
     ),
-    ("ballast_raft_mixed", "Whether a difference replaces this replica's blocks in place."),
+    ("ballast_raft_mixed", "Whether a resync replaces this replica's blocks in place."),
     ("ballast_raft_retained_bytes", "Log of this replica kept on disk."),
     (
         "ballast_raft_follower_lag_entries",

@@ -52,12 +52,12 @@ pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>)
             }
             Verdict::Open => {
                 tracing::warn!(replica = %own, %id,
-                    "last write is damaged: waits for the word of the other members");
+                    "last write is damaged: waiting for the other members' replies");
                 return false;
             }
         };
         if let Err(error) = settled {
-            tracing::error!(replica = %own, %id, error, "last write is not mended yet");
+            tracing::error!(replica = %own, %id, error, "last write is not repaired yet");
             return false;
         }
     }
@@ -78,7 +78,7 @@ async fn verdict_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId)
             Ok(Told::Payload(payload)) => return Verdict::Payload(payload),
             Ok(Told::Committed) => committed = true,
             Ok(Told::Nothing) => heard += usize::from(votes),
-            Err(error) => tracing::debug!(replica = %own, %node, %error, "no word on {id}"),
+            Err(error) => tracing::debug!(replica = %own, %node, %error, "no reply about {id}"),
         }
     }
     let waited = groups.env.now().since(groups.begun) >= Duration::from_secs(DOUBT_SECONDS_MAX);

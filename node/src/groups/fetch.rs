@@ -8,7 +8,6 @@ use ballast_raft_store::entry::{Body, WriteData};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
 use bytes::Bytes;
-use futures_util::StreamExt;
 use openraft::storage::RaftLogReader;
 use prost::Message;
 

@@ -43,7 +43,7 @@ async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, 
     if flag {
         tracing::error!(replica = %group.replica().id(), term = message.term, %entry,
             "this replica lacks what it acknowledged to its leader, so its disk has lost it: suspect \
-            until a newer leader has brought it up");
+            until it has caught up under a newer leader");
     }
     Ok(FlagV1 { flag })
 }

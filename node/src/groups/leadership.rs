@@ -166,7 +166,7 @@ impl<E: Env> Groups<E> {
 
 pub(super) async fn hand_over<E: Env>(group: &Group<E>, node: NodeId) -> Result<(), String> {
     let target = voter_on(group, node)?;
-    if !group.has_level(target).await {
+    if !group.has_caught_up(target).await {
         return Err(format!("the replica on {node} is behind; wait until it is in sync"));
     }
     group.transfer(target).await.map_err(|error| error.to_string())

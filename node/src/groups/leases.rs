@@ -122,7 +122,7 @@ impl<E: Env> Groups<E> {
             return Err(Redirect::NotLeader(member.group().leader_node()));
         }
         catch_up_or_hand_over(self, &member, ask).await?;
-        bring_up(self, &member).await?;
+        commit_leases_and_size(self, &member).await?;
         let lease = Epoch::new(ask.epoch);
         if lease.is_some() {
             // A deposed leader may not know that the lease has ended.
@@ -155,13 +155,13 @@ async fn catch_up_or_hand_over<E: Env>(
     }
     // This node is cut off from the cluster group, not just behind. Another member may reach it.
     let heir = groups.pass_lead_on(member.group()).await;
-    tracing::warn!(family = %group_id, ?heir, "leads, and does not hear what was decided: hands over");
+    tracing::warn!(family = %group_id, ?heir, "leader is cut off from the cluster group: handing over");
     Err(Redirect::NotLeader(heir))
 }
 
 /// On the leader: proposes the size and leases from the cluster state, if the volume's log has
 /// older ones.
-pub(crate) async fn bring_up<E: Env>(
+pub(crate) async fn commit_leases_and_size<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
 ) -> Result<(), ExecuteError> {
@@ -220,7 +220,7 @@ pub(crate) async fn is_in_force<E: Env>(
         state.volume_of_group(id).is_some_and(|known| known.last_epoch >= Some(epoch))
     })
     .await;
-    bring_up(groups, member).await?;
+    commit_leases_and_size(groups, member).await?;
     Ok(member.state().leases().grant(epoch).is_some())
 }
 

@@ -154,20 +154,20 @@ struct Members {
     voters: BTreeSet<u64>,
     known: BTreeMap<u64, Member>,
     /// The members that are caught up, except for entries in flight (`ballast_volume::in_sync`).
-    level: BTreeSet<ReplicaId>,
+    caught_up: BTreeSet<ReplicaId>,
     /// A membership change is in progress.
     is_joint: bool,
 }
 
 fn members_of<E: Env>(group: &Group<E>) -> Members {
-    let level = group.level();
+    let caught_up = group.caught_up();
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();
     Members {
         voters: membership.voter_ids().collect(),
         known: membership.nodes().map(|(&id, &member)| (id, member)).collect(),
-        level,
+        caught_up,
         is_joint: membership.get_joint_config().len() > 1,
     }
 }
@@ -198,7 +198,7 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     if group.leading_term().is_none() {
         return;
     }
-    let Members { voters, known, level, is_joint } = members_of(group);
+    let Members { voters, known, caught_up, is_joint } = members_of(group);
     let lost_learners = lost_learners(&voters, &known);
     if !is_joint && voters.iter().eq(wanted.keys()) && lost_learners.is_empty() {
         return;
@@ -239,9 +239,11 @@ async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
     let before = |node| known.iter().find(|(id, old)| voters.contains(id) && old.node == node);
     let target: BTreeSet<u64> = wanted
         .iter()
-        .filter_map(|(id, member)| match voters.contains(id) || level.contains(&ReplicaId(*id)) {
-            true => Some(*id),
-            false => before(member.node).map(|(&id, _)| id),
+        .filter_map(|(id, member)| {
+            match voters.contains(id) || caught_up.contains(&ReplicaId(*id)) {
+                true => Some(*id),
+                false => before(member.node).map(|(&id, _)| id),
+            }
         })
         .collect();
     // Remove a lost replica without a successor on its node only once another can take its place.

@@ -185,7 +185,7 @@ async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume
     if volume.phase == VolumePhase::Creating {
         forming::form(groups, replica).await;
     }
-    bring_up(groups, volume).await;
+    commit_leases_and_size(groups, volume).await;
 }
 
 /// Stops the volume's running member if `replica` has replaced it.
@@ -199,13 +199,13 @@ async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 
 /// On the leader: copies the volume's size and leases into its own log, by which writes are
 /// checked.
-async fn bring_up<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
+async fn commit_leases_and_size<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
     let member = groups.volume_group(volume.group_id);
     let leads = |member: &VolumeGroup<E>| member.group().leading_term().is_some();
     let Some(member) = member.filter(leads) else { return };
     // A group that commits nothing must not keep the other volumes waiting.
     if let Some(Err(error)) =
-        timeout(&groups.env, ROUND_MAX, leases::bring_up(groups, &member)).await
+        timeout(&groups.env, ROUND_MAX, leases::commit_leases_and_size(groups, &member)).await
     {
         tracing::debug!(volume = volume.name, %error, "can't take size and leases over yet");
     }

@@ -41,8 +41,8 @@ impl ReplicaReportV1 {
         if self.asleep && replica.last_index < self.last_index {
             return false;
         }
-        if self.says_level {
-            return self.level.contains(&replica.replica);
+        if self.reports_caught_up {
+            return self.caught_up.contains(&replica.replica);
         }
         let matched = self.matched.get(&replica.replica).copied().unwrap_or(0);
         let near = |index: u64| index > 0 && index + NEAR_ENTRIES >= self.last_index;
@@ -118,7 +118,7 @@ impl<E: Env> Groups<E> {
 }
 
 fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
-    let level = group.level().into_iter().map(|member| member.0).collect();
+    let caught_up = group.caught_up().into_iter().map(|member| member.0).collect();
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let role = match metrics.state {
@@ -151,8 +151,8 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
         size: 0,
         writers: Vec::new(),
         voters: voters_in_force(&metrics.membership_config, applied_index),
-        level,
-        says_level: true,
+        caught_up,
+        reports_caught_up: true,
         differing: 0,
         unrepaired: 0,
         waits_ms: 0,
@@ -191,8 +191,8 @@ mod tests {
             last_index: 9_000,
             matched: [(2, 8_999), (3, 8_999), (4, 8_999)].into(),
             voters: vec![1, 2, 3],
-            level: vec![1, 2, 4],
-            says_level: true,
+            caught_up: vec![1, 2, 4],
+            reports_caught_up: true,
             ..ReplicaReportV1::default()
         };
         let of = |replica| ReplicaReportV1 {
@@ -209,7 +209,7 @@ mod tests {
         let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
         assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
         assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
-        let older = ReplicaReportV1 { level: Vec::new(), says_level: false, ..leader };
+        let older = ReplicaReportV1 { caught_up: Vec::new(), reports_caught_up: false, ..leader };
         assert!(older.says_in_sync(&of(3)));
         assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));
     }

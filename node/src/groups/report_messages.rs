@@ -51,10 +51,10 @@ pub struct ReplicaReportV1 {
     pub writers: Vec<WriterV1>,
     /// On the leader: the members that are caught up (`ballast_volume::in_sync`).
     #[prost(uint64, repeated, tag = "15")]
-    pub level: Vec<u64>,
-    /// Whether `level` is filled in; older versions leave it empty.
+    pub caught_up: Vec<u64>,
+    /// Whether `caught_up` is filled in; older versions leave it empty.
     #[prost(bool, tag = "16")]
-    pub says_level: bool,
+    pub reports_caught_up: bool,
     /// Blocks that a scrub found to differ on another replica.
     #[prost(uint64, tag = "17")]
     pub differing: u64,

@@ -64,7 +64,7 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
         return groups.env.sleep(RETRY_PAUSE).await;
     }
     if let Err(error) = groups.pool.settle_lineage().await {
-        tracing::error!(%error, "the cluster's word on this start can't be kept");
+        tracing::error!(%error, "can't record that the cluster accepted this start");
         return;
     }
     if groups.refusal().is_some() {

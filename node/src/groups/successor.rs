@@ -190,7 +190,7 @@ impl Others {
 mod tests {
     use super::*;
 
-    fn told(says_level: bool, level: &[u64], matched: &[(u64, u64)]) -> (bool, bool) {
+    fn told(reports_caught_up: bool, caught_up: &[u64], matched: &[(u64, u64)]) -> (bool, bool) {
         let member = |replica| ReplicaReportV1 {
             replica,
             applied_index: 1_000,
@@ -199,8 +199,8 @@ mod tests {
         let leader = ReplicaReportV1 {
             last_index: 1_000,
             voters: vec![1, 2, 3],
-            level: level.to_vec(),
-            says_level,
+            caught_up: caught_up.to_vec(),
+            reports_caught_up,
             matched: matched.iter().copied().collect(),
             ..member(1)
         };

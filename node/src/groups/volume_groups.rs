@@ -100,11 +100,13 @@ impl<E: Env> Groups<E> {
         );
         match started.await {
             Ok(member) => {
-                tracing::info!(family = %group_id, volume = member.founding().name, "family started");
+                tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
                 let before = self.volume_groups.borrow_mut().insert(group_id, member);
                 assert!(before.is_none(), "{group_id} has two members on one shard");
             }
-            Err(error) => tracing::error!(family = %group_id, %error, "family can't be started"),
+            Err(error) => {
+                tracing::error!(family = %group_id, %error, "volume group can't be started")
+            }
         }
         self.changing.borrow_mut().remove(&group_id);
     }

@@ -406,7 +406,7 @@ fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
         return Some("its extent map is damaged".to_owned());
     }
     if replica.is_partly_resynced() {
-        return Some("it was being brought up: its blocks are of different moments".to_owned());
+        return Some("it was being resynced: its blocks are of different moments".to_owned());
     }
     let doubtful = replica.doubtful_entry();
     let damaged = replica.damaged_entries();

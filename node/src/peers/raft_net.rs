@@ -270,7 +270,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
         let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0 };
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
-            "follower is behind the log: offering the difference");
+            "follower is behind the log: offering a resync");
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),

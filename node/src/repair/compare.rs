@@ -85,7 +85,7 @@ pub(crate) type Member = (NodeId, ReplicaId);
 pub(crate) enum CantSay {
     #[error("it runs an older program, which can't be asked")]
     OlderProgram,
-    #[error("its replica is being brought up")]
+    #[error("its replica is being resynced")]
     BroughtUp,
     #[error("{0}")]
     Peer(#[from] PeerError),

@@ -85,7 +85,7 @@ pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, Pe
         } else {
             let bytes = change.crcs.len() * ballast_block::BLOCK_SIZE;
             if bytes > blocks.len() || change.crcs.len() as u64 != change.count {
-                return Err(PeerError::Refused("difference without its blocks".into()));
+                return Err(PeerError::Refused("resync page without its blocks".into()));
             }
             DiffChange::Data { crcs: change.crcs.into(), payload: blocks.split_to(bytes) }
         };

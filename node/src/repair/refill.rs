@@ -123,7 +123,7 @@ impl<E: Env> Repair<E> {
             }
         }
         if replica.is_partly_resynced() || replica.is_draining() {
-            return Err(refused("is being brought up itself"));
+            return Err(refused("is being resynced itself"));
         }
         let pin = Rc::new(replica.pin());
         let sequence = pin.sequence().0;
@@ -172,7 +172,7 @@ impl Refills {
                 false => 0,
             };
             if is_full && swept == 0 {
-                tracing::error!(replica = %id, "no room for what the map has lost: delete or trim \
+                tracing::error!(replica = %id, "no space for what the map has lost: delete or trim \
                     volumes that are on this pool, or replace it by a larger one (`ballastctl pool \
                     replace`)");
                 shared.env.sleep(FULL_PAUSE).await;

@@ -86,7 +86,7 @@ impl<E: Env> Repair<E> {
         let installed =
             group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
         tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,
-            "difference installed");
+            "resync installed");
         counter::add(&self.resyncs, 1);
         Ok(installed.vote)
     }
@@ -184,7 +184,7 @@ fn keep<E: Env>(
     mut incoming: Incoming<E>,
     error: &PeerError,
 ) {
-    tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the difference broke");
+    tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the resync was interrupted");
     incoming.kept_until = repair.env.now().after(KEPT_MAX);
     repair.broken.borrow_mut().insert(replica.id(), incoming);
 }
@@ -211,7 +211,7 @@ pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
     repair.broken.borrow_mut().retain(|replica, kept| {
         let keep = now < kept.kept_until && (kept.resync.is_in_place() || !full);
         if !keep {
-            tracing::info!(%replica, "nothing goes on with a broken difference: dropped");
+            tracing::info!(%replica, "an interrupted resync was not resumed: dropped");
         }
         keep
     });
@@ -228,7 +228,7 @@ async fn not_taken<E: Env>(
         ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
             "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
             a larger one (`ballastctl pool replace`)"),
-        error => tracing::warn!(replica = %replica.id(), %error, "difference not taken"),
+        error => tracing::warn!(replica = %replica.id(), %error, "resync not taken"),
     }
     repair.env.sleep(FULL_PAUSE).await;
     refused(error)
@@ -268,7 +268,7 @@ impl<E: Env> Pulling<'_, E> {
         };
         loop {
             tracing::info!(replica = %replica.id(), %from, reach = ?incoming.reach, to = sequence.0,
-                in_place = incoming.resync.is_in_place(), "pulling the difference");
+                in_place = incoming.resync.is_in_place(), "pulling a resync");
             let stopped = match self.all(&mut incoming).await {
                 Ok(()) => break,
                 Err(stopped) => stopped,
@@ -281,12 +281,12 @@ impl<E: Env> Pulling<'_, E> {
                 }
                 (Stopped::NoDelta(reason), ResyncBase::Applied | ResyncBase::InPlace(_)) => {
                     // The sender no longer tracks trims that old.
-                    tracing::warn!(replica = %replica.id(), reason, "no difference: pulls everything");
+                    tracing::warn!(replica = %replica.id(), reason, "the sender has no delta: pulling a full copy");
                     ResyncBase::Empty
                 }
                 (Stopped::NotTaken(ResyncError::Full(_)), ResyncBase::Applied) => {
                     tracing::warn!(replica = %replica.id(),
-                        "no room for the difference beside what is here: it replaces in place");
+                        "no space to stage the resync: replacing in place");
                     ResyncBase::InPlace(sequence)
                 }
                 (Stopped::NotTaken(error), _) => {

@@ -61,7 +61,7 @@ impl<E: Env> Repair<E> {
     pub(crate) async fn verify(&self, volume: &Volume, from: u64) -> Result<Verified, String> {
         let mut asks = 1;
         let (members, left_out) = loop {
-            let found = level(self, volume.group_id).await;
+            let found = caught_up(self, volume.group_id).await;
             // Just after an election, no member is known to be caught up.
             if found.1.is_empty() || asks == ASKS {
                 break found;
@@ -90,7 +90,7 @@ impl<E: Env> Repair<E> {
 
 /// The replicas to compare, and those left out because they lag and would show only old data. The
 /// local replica comes first, as the first one determines which ranges hold data.
-async fn level<E: Env>(
+async fn caught_up<E: Env>(
     repair: &Repair<E>,
     group_id: GroupId,
 ) -> (Vec<Member>, BTreeMap<NodeId, String>) {

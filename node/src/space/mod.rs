@@ -127,7 +127,7 @@ impl<E: Env> Space<E> {
                     "the pool is full: writes that add blocks are held; \
                     delete volumes, or trim the file systems on them"
                 ),
-                (true, false) => tracing::info!("the pool has room again: writes go on"),
+                (true, false) => tracing::info!("the pool has space again: writes go on"),
                 _ => {}
             }
             let own = self.config.node;

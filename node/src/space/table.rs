@@ -275,7 +275,7 @@ fn note_refusal(
     if !std::mem::replace(&mut one.refuses, true) {
         let seconds = waited.as_secs();
         tracing::error!(%node, family = %group_id, seconds,
-            "its pool has had no room for this volume for so long: writes are refused");
+            "its pool has had no space for this volume for so long: writes are refused");
     }
 }
 

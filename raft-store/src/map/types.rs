@@ -178,7 +178,7 @@ pub enum MapError {
     )]
     DamagedRoot(&'static str),
     /// Tombstones that the diff needs are gone: the whole view must be compared.
-    #[error("no difference since {since} any more, only since {floor}: compare in full (since 0)")]
+    #[error("no delta since {since} any more, only since {floor}: compare in full (since 0)")]
     DiffTooOld {
         /// The requested sequence.
         since: Sequence,

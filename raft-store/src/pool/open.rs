@@ -34,7 +34,7 @@ pub(super) async fn open<E: Env>(
 ) -> Result<(Rc<Shared<E>>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, Recovered { replicas, replay, findings, bytes_read }) =
-        bring_up(opened, false).await?;
+        load_and_replay(opened, false).await?;
     let suspects = || replicas.values().filter(|one| one.is_suspect());
     for finding in &findings {
         let counters = &shared.counters;
@@ -75,7 +75,7 @@ pub(crate) async fn salvage<E: Env>(
     expect: PoolExpectation,
 ) -> Result<(Rc<Shared<E>>, Vec<Finding>), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
-    let (shared, recovered) = bring_up(opened, true).await?;
+    let (shared, recovered) = load_and_replay(opened, true).await?;
     Ok((shared, recovered.findings))
 }
 
@@ -87,7 +87,7 @@ struct Recovered<E: Env> {
     bytes_read: u64,
 }
 
-async fn bring_up<E: Env>(
+async fn load_and_replay<E: Env>(
     opened: Opened<E>,
     salvages: bool,
 ) -> Result<(Rc<Shared<E>>, Recovered<E>), OpenPoolError> {

@@ -122,7 +122,7 @@ impl<E: Env> Replica<E> {
             return Ok(DiffPage { records, next });
         }
         count(&self.inner.shared.counters.damaged_blocks, damaged.len() as u64);
-        tracing::error!(replica = %self.id(), blocks = ?damaged, "blocks of a difference are damaged");
+        tracing::error!(replica = %self.id(), blocks = ?damaged, "blocks of a resync are damaged");
         Err(ReadError::Damaged { replica: self.id(), blocks: damaged })
     }
 

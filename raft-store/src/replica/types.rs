@@ -100,10 +100,10 @@ pub enum ReadError {
     #[error("what the blocks hold is not known to {0} any more: its extent map was damaged")]
     MapLost(ReplicaId),
     /// A resync in place has begun and is not complete.
-    #[error("{0} is being brought up in place: its blocks are of different moments")]
+    #[error("{0} is being resynced in place: its blocks are of different moments")]
     PartlyResynced(ReplicaId),
     /// The resync reaches too far back: the map no longer has all trims since then.
-    #[error("no difference since {since} any more, only since {floor}: resync from nothing")]
+    #[error("no delta since {since} any more, only since {floor}: resync from nothing")]
     DiffTooOld {
         /// The requested sequence.
         since: Sequence,
@@ -256,10 +256,10 @@ pub enum ResyncError {
         block: u64,
     },
     /// The pool has no space for the changes. A staged resync may still fit if retried in place.
-    #[error("the pool has no room for what {0} lacks")]
+    #[error("the pool has no space for what {0} lacks")]
     Full(ReplicaId),
     /// A map page of the staged changes can't be read.
-    #[error("what {0} was given of a difference is damaged on its disk")]
+    #[error("what {0} was given in a resync is damaged on its disk")]
     Damaged(ReplicaId),
     /// A change is newer than the announced source state.
     #[error("resync record at block {block} is of {sequence}, behind the {upto} announced")]

@@ -196,7 +196,7 @@ impl Queue {
         let blocks = blocks as u32;
         if !self.open_batch_takes(record, blocks) {
             self.close_batch();
-            self.evict(table, class, blocks)?;
+            self.ensure_segment(table, class, blocks)?;
             self.open_batch(buffers);
         }
         let batch = self.batches.back_mut().expect("just opened");
@@ -225,7 +225,7 @@ impl Queue {
     pub(super) fn append_seal(&mut self, table: &SegmentTable, buffers: &BufferPool) {
         assert!(self.batches.is_empty());
         // Without space, skip the seal: lacking the proof is better than using the reserve.
-        if self.evict(table, SpaceClass::Normal, 0).is_ok() {
+        if self.ensure_segment(table, SpaceClass::Normal, 0).is_ok() {
             self.open_batch(buffers);
         }
     }
@@ -252,7 +252,7 @@ impl Queue {
     }
 
     /// Opens the next segment if a batch of so many blocks does not fit this one.
-    fn evict(
+    fn ensure_segment(
         &mut self,
         table: &SegmentTable,
         class: SpaceClass,
@@ -285,7 +285,7 @@ impl Queue {
 
     fn open_batch(&mut self, buffers: &BufferPool) {
         let opens = self.segment_header(buffers);
-        let at = self.cursor.expect("make_room went before");
+        let at = self.cursor.expect("a segment was opened before");
         let mut header = buffers.get(BLOCK_SIZE);
         let writer = BatchWriter::start(&mut header, &self.last_ops);
         self.batches.push_back(Batch {
@@ -305,7 +305,7 @@ impl Queue {
 
     /// The header of the cursor's segment, when nothing is in the segment yet.
     fn segment_header(&mut self, buffers: &BufferPool) -> Option<Bytes> {
-        let cursor = self.cursor.as_mut().expect("make_room went before");
+        let cursor = self.cursor.as_mut().expect("a segment was opened before");
         if cursor.block > 0 {
             return None;
         }

@@ -15,7 +15,7 @@ use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::stream::OpenStoreError;
-use ballast_volume::offline::{OfflineVolume, bring_up};
+use ballast_volume::offline::{OfflineVolume, replay_log};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 
@@ -99,7 +99,7 @@ async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
     let mut copies = Vec::new();
     for replica in pool.replicas() {
         if replica.group_id() != ballast_block::GroupId::CLUSTER {
-            let volume = bring_up(&replica).await.map_err(|error| error.to_string());
+            let volume = replay_log(&replica).await.map_err(|error| error.to_string());
             copies.push(Copy { replica, volume });
         }
     }
