@@ -130,7 +130,8 @@ pub enum Refusal {
     },
     /// A device that can be written can't be published for reading only.
     #[error(
-        "volume {0:?} is a raw device that this node may write: for reading only it must be          published so by the controller"
+        "volume {0:?} is a raw device that this node may write: for reading only it must be \
+         published so by the controller"
     )]
     DeviceWritable(String),
     /// The volume is not at the path that the caller gave.

@@ -232,7 +232,7 @@ pub enum ConfigError {
         line: usize,
     },
     /// It is not TOML, or not what is expected: names line and key.
-    #[error("configuration {} is not valid: {}", advised(problem, *hint), path.display())]
+    #[error("configuration {} is not valid: {}", path.display(), advised(problem, *hint))]
     Malformed {
         /// The file.
         path: PathBuf,
@@ -274,6 +274,13 @@ impl ConfigFile {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_malformed_file_is_named_before_its_problem() {
+        let problem = Box::new(toml::from_str::<toml::Table>("=").unwrap_err());
+        let error = ConfigError::Malformed { path: "a.toml".into(), problem, hint: None };
+        assert!(error.to_string().starts_with("configuration a.toml is not valid: "), "{error}");
+    }
 
     /// The page for users, with the golden example.
     const PAGE: &str = include_str!("../../docs/configuration.md");
