@@ -93,6 +93,8 @@ fn every_pool_of_a_dead_cluster_gives_the_volume_back() {
     assert!(text.contains("--force"), "{text}");
     let text = refused(&["export", &first, "nothing", &file, "--force"]);
     assert!(text.contains("demo"), "what there is instead: {text}");
+    let text = refused(&["export", &first, "demo", &first, "--force"]);
+    assert!(text.contains("would overwrite the pool"), "{text}");
     let program = scratch::program("ballast-inspect").display().to_string();
     let piped = format!("{program} export {first} demo - | cmp - {whole}");
     run("bash", &["-o", "pipefail", "-c", &piped]);

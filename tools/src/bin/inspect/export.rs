@@ -117,7 +117,7 @@ async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
         return Err(format!("{problem}\n{shown}"));
     };
     let volume = copy.volume.as_ref().map_err(Clone::clone)?;
-    let mut image = Image::create(path, volume.size, asked.force)?;
+    let mut image = Image::create(path, volume.size, asked.force, &asked.pool)?;
     let mut report = Report::new(&pool, copy, volume);
     let written = write(copy, volume.size, &mut image, &mut report).await;
     written

@@ -5,7 +5,7 @@
 use std::fs::{self, File};
 use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd;
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
 /// Zeroes written at once where the output can't have holes, in bytes.
@@ -33,7 +33,7 @@ impl Image {
     ///
     /// # Errors
     /// A message for the user, for example if the file exists and `force` is not set.
-    pub fn create(path: &Path, size: u64, force: bool) -> Result<Self, String> {
+    pub fn create(path: &Path, size: u64, force: bool, pool: &Path) -> Result<Self, String> {
         if path == Path::new("-") {
             let out = io::stdout();
             if out.is_terminal() {
@@ -55,6 +55,10 @@ impl Image {
         let mut begun = path.as_os_str().to_owned();
         begun.push(".partial");
         let begun = PathBuf::from(begun);
+        let inode = |path: &Path| fs::metadata(path).ok().map(|it| (it.dev(), it.ino()));
+        if [path, &begun].into_iter().filter_map(inode).any(|it| Some(it) == inode(pool)) {
+            return Err(named("that would overwrite the pool; give another name"));
+        }
         let failed = |error: io::Error| format!("{}: {error}", begun.display());
         let file = File::create(&begun).map_err(failed)?;
         file.set_len(size).map_err(failed)?;
@@ -97,7 +101,9 @@ impl Image {
         match self.out {
             Out::Sparse { file, begun, path } => {
                 file.sync_all()?;
-                fs::rename(begun, path)
+                fs::rename(begun, &path)?;
+                // The pool may be wiped next, so the new name must be durable, too.
+                File::open(path.with_file_name("."))?.sync_all()
             }
             Out::Stream(mut out) => out.flush(),
         }
@@ -113,7 +119,7 @@ mod tests {
         let folder = std::env::temp_dir().join(format!("ballast-image-{}", std::process::id()));
         fs::create_dir_all(&folder).unwrap();
         let path = folder.join("volume.raw");
-        let mut image = Image::create(&path, 10_000, false).unwrap();
+        let mut image = Image::create(&path, 10_000, false, Path::new("pool")).unwrap();
         image.zeroes(4096).unwrap();
         image.data(&[7; 4096]).unwrap();
         assert!(!path.exists());
@@ -123,9 +129,9 @@ mod tests {
         assert_eq!(written.len(), 10_000);
         assert!(written[..4096].iter().all(|&byte| byte == 0));
         assert!(written[8192..].iter().all(|&byte| byte == 8));
-        assert!(Image::create(&path, 1, false).is_err());
-        assert!(Image::create(&folder, 1, true).is_err());
-        Image::create(&path, 0, true).unwrap().finish().unwrap();
+        assert!(Image::create(&path, 1, false, Path::new("pool")).is_err());
+        assert!(Image::create(&folder, 1, true, Path::new("pool")).is_err());
+        Image::create(&path, 0, true, Path::new("pool")).unwrap().finish().unwrap();
         assert!(fs::read(&path).unwrap().is_empty());
         fs::remove_dir_all(folder).unwrap();
     }
