@@ -122,21 +122,20 @@ fn a_process_on_an_island_is_cut_in_each_direction() {
     until_true("the peer", 10, || std::net::TcpStream::connect(("127.0.0.1", port)).is_ok());
     let mut verify = Verify::start(&scratch, &[&uri], &[]);
     let mut cuts = Vec::new();
+    verify.progress(100, 60);
     for cut in [Cut::Incoming, Cut::Outgoing, Cut::Both] {
-        verify.progress(100, 60);
         let from = unix_ms();
         island.cut(cut, &[]);
         // Time the cut from when it takes effect: nft may be scheduled late.
         let in_force = unix_ms();
         until_true("a cut of 500 ms", 5, || unix_ms() > in_force + 500);
         island.heal();
-        cuts.push((cut, from));
+        verify.progress(100, 60);
+        cuts.push((cut, from, unix_ms()));
     }
-    verify.progress(100, 60);
-    let to = unix_ms();
     let report = verify.finish();
     report.assert_ok();
-    for (cut, from) in cuts {
+    for (cut, from, to) in cuts {
         let stall = report.longest_stall_between(from, to);
         assert!(stall >= 400, "{cut:?}: longest stall {stall} ms");
     }

@@ -2,7 +2,8 @@
 //!
 //! Owns how they are identified, and detects a request that the client has moved from one to
 //! another. Sees only one connection at a time; the caller keeps the state that they share.
-//! docs/internals/nbd-connections.md explains why a moved request must not run, and what the detection relies on.
+//! docs/internals/nbd-connections.md explains why a moved request must not run, and what the
+//! detection relies on.
 
 /// Maximum number of connections in a session.
 pub const SESSION_CONNECTIONS_MAX: u16 = 16;

@@ -1,7 +1,7 @@
 //! The workspace's dependency table: arrows point down only.
 //!
-//! Compares `cargo metadata` with the table in ARCHITECTURE.md, dev-dependencies included. A crate that is
-//! missing from the table fails: say first what it may use.
+//! Compares `cargo metadata` with the table in ARCHITECTURE.md, dev-dependencies included. A crate
+//! that is missing from the table fails: say first what it may use.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::process::Command;

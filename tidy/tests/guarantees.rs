@@ -1,4 +1,5 @@
-//! Every guarantee and hazard that is cited is defined and tested, and only the simulator plants bugs.
+//! Every guarantee and hazard that is cited is defined and tested, and only the simulator plants
+//! bugs.
 
 use ballast_tidy::{files, functions, mask, root, rust_files, table};
 

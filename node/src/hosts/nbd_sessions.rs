@@ -2,8 +2,8 @@
 //!
 //! Owns this shard's sessions, their members, and when each ends. An ended session runs no further
 //! request and accepts no new connection. So a request that the client resends runs only under a
-//! later attachment, whose generation fences the old one. docs/internals/nbd-connections.md has the argument. Never
-//! touches a socket.
+//! later attachment, whose generation fences the old one. docs/internals/nbd-connections.md has the
+//! argument. Never touches a socket.
 //!
 //! `node/src/hosts/nbd_target.rs` checks each read and write of a session here before it passes it
 //! to `node/src/hosts/client/commands.rs`.

@@ -1,5 +1,5 @@
 //! Delta resync of a replica that is too far behind to catch up from the leader's log (hazards
-//! **unbounded-log**, F9).
+//! **unbounded-log**, **incomplete-resync**).
 //!
 //! The receiver pulls pages of the changes since its own sequence, from a view that the leader has
 //! pinned. It stages them, then installs them all with one record. If the connection breaks, it
