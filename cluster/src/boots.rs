@@ -16,6 +16,8 @@
 //! confirm its report by echoing the answer. B2 comes before B3 so that a retry gets the same
 //! answer.
 
+use std::num::NonZeroU64;
+
 use ballast_block::ShardId;
 use ballast_block::limits::NODE_POOLS_MAX;
 
@@ -74,7 +76,7 @@ impl ClusterState {
             // B6
             Past::Same => {
                 assert!(boot_counter > accepted.boot_counter, "the starts of {id} only go forward");
-                let (mark, state) = (marks.offered, PoolState::Ok);
+                let (mark, state) = (NonZeroU64::new(marks.offered), PoolState::Ok);
                 *known = Pool { boot_counter, incarnation, mark, space, state, ..*known };
                 Ok(Outcome::done(true))
             }
@@ -113,7 +115,7 @@ impl ClusterState {
             !others.is_empty()
         };
         let state = PoolState::Ok;
-        let mark = offered;
+        let mark = NonZeroU64::new(offered);
         self.pools
             .insert(id, Pool { id, node, shard, boot_counter, incarnation, mark, space, state });
         self.nodes.get_mut(&node).expect("the caller found it").state = NodeState::Active;

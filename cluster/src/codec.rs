@@ -2,6 +2,7 @@
 //! rest (little-endian), then a `StateRecord`.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use ballast_block::checksum::crc32;
 use ballast_block::limits::NODE_SHARDS_MAX;
@@ -121,7 +122,7 @@ impl ClusterState {
 
     /// The oldest reader version that can load this state without dropping any of it.
     fn min_reader(&self) -> u32 {
-        let marked = self.pools.values().any(|pool| pool.mark != 0);
+        let marked = self.pools.values().any(|pool| pool.mark.is_some());
         let replaced = self.nodes.values().any(|node| node.member.is_some());
         // Checking the pools' shards is enough, since a volume has the shard of its pools. Readers
         // before version 6 assume that an epoch counts the leases of one volume.
@@ -310,7 +311,7 @@ impl From<&Pool> for PoolRecord {
             incarnation: pool.incarnation,
             space: Some(pool.space.into()),
             state: 0,
-            mark: pool.mark,
+            mark: pool.mark.map_or(0, NonZeroU64::get),
         };
         record.set_state(pool.state.into());
         record
@@ -327,7 +328,7 @@ impl TryFrom<PoolRecord> for Pool {
             shard: ShardId(record.shard),
             boot_counter: record.boot_counter,
             incarnation: record.incarnation,
-            mark: record.mark,
+            mark: NonZeroU64::new(record.mark),
             space: record.space.unwrap_or_default().into(),
             state: record.state().try_into()?,
         })

@@ -43,9 +43,7 @@ impl Pool {
         if boot_counter < self.boot_counter || (same_start && incarnation != self.incarnation) {
             return Past::RolledBack;
         }
-        if self.mark == 0 {
-            return Past::Same;
-        }
+        let Some(accepted) = self.mark else { return Past::Same };
         if marks.settled_boot > self.boot_counter {
             return Past::Unknown;
         }
@@ -53,6 +51,6 @@ impl Pool {
         // offered one. Otherwise it is the settled one.
         let noted = marks.settled_boot == self.boot_counter;
         let mark = if noted { marks.settled } else { marks.offered };
-        if mark == self.mark { Past::Same } else { Past::RolledBack }
+        if mark == accepted.get() { Past::Same } else { Past::RolledBack }
     }
 }

@@ -1,6 +1,7 @@
 //! What the state consists of, as plain types. Their replicated form is in `wire`.
 
 use std::collections::BTreeMap;
+use std::num::NonZeroU64;
 
 use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 
@@ -54,8 +55,8 @@ pub struct Pool {
     /// The process that reported that start; tells a repeated report from a second start.
     pub incarnation: u64,
     /// The last accepted mark. A pool that has it neither as settled nor as offered was rolled back
-    /// (hazard **amnesia**). 0 if a version without marks reported the pool.
-    pub mark: u64,
+    /// (hazard **amnesia**). `None` if a version without marks reported the pool.
+    pub mark: Option<NonZeroU64>,
     /// Its size and use, as last reported.
     pub space: PoolSpace,
     /// Whether it may be used.

@@ -45,7 +45,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
         return Ok(());
     };
     tracing::warn!(reason, lost = ?arguments.lost, "the cluster is taken up without its majority");
-    let done = LinuxShard::run(async |env| recover::carry_out(&env, shards, &plan).await);
+    let done = LinuxShard::run(async |env| recover::execute(&env, shards, &plan).await);
     done.map_err(DaemonError::system("start a shard"))??;
     say(&format!(
         "\nDone here. Do the same on each other node that is left, then start them.{}",

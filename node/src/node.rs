@@ -87,7 +87,7 @@ impl<E: Env> Node<E> {
         if cluster.member().is_some() {
             self.listen(own, &handler).await?;
         }
-        self.spawn(take_in(self.rooms.clone(), hand_overs, handler.clone()));
+        self.spawn(adopt_connections(self.rooms.clone(), hand_overs, handler.clone()));
         for founder in context.config.founders.iter().filter(|founder| founder.node != own.node) {
             links.dial(own, founder, &handler);
         }
@@ -187,7 +187,7 @@ impl<E: Env> Node<E> {
 }
 
 /// Adopts the connections that other shards of the node hand over to this one.
-async fn take_in<E: Env>(
+async fn adopt_connections<E: Env>(
     rooms: Rc<Rooms<E>>,
     mut hand_overs: mpsc::Receiver<HandOver<E>>,
     handler: Rc<dyn Handler>,
@@ -199,7 +199,8 @@ async fn take_in<E: Env>(
             HandOver::Peer { stream, hello, from } => {
                 rooms.context.env.adopt(stream).map(|stream| {
                     let links = rooms.links.clone();
-                    let served = inbound::take_in(links, stream, hello, from, handler.clone());
+                    let served =
+                        inbound::adopt_connection(links, stream, hello, from, handler.clone());
                     rooms.context.env.spawn(served);
                 })
             }

@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 
 use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
-    AttachReplyV1, AttachmentV1, ContentReplyV1, InstallReplyV1, MovedV1, SleepV1, follow,
-    hear_of_log,
+    AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, SleepV1,
+    answer_about_log, serve_append_stream,
 };
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
@@ -88,7 +88,7 @@ impl<E: Env> Handler for Server<E> {
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>> {
         let group = self.rooms().and_then(|rooms| rooms.groups.addressed_by(first));
-        Box::pin(async move { follow(group?, frames, reply).await })
+        Box::pin(async move { serve_append_stream(group?, frames, reply).await })
     }
 
     fn link_up(&self, _peer: &Identity) {}
@@ -139,8 +139,8 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
             let ask: AttachmentV1 = decode(body)?;
             message(&FlagV1 { flag: groups.holds_attachment(ask.attachment) })
         }
-        Tag::InstallLeases => {
-            message(&InstallReplyV1::of(groups.install_here(id, decode(body)?).await))
+        Tag::CommitLeases => {
+            message(&CommitLeasesReplyV1::of(groups.commit_leases_here(id, decode(body)?).await))
         }
         Tag::Content => message(&ContentReplyV1::of(groups.content_here(id, decode(body)?).await)),
         Tag::MoveLeader => {
@@ -148,7 +148,9 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
         }
         Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
         Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
-        Tag::Forgotten | Tag::LogEnd => message(&hear_of_log(&group()?, tag, decode(body)?).await?),
+        Tag::Forgotten | Tag::LogEnd => {
+            message(&answer_about_log(&group()?, tag, decode(body)?).await?)
+        }
         Tag::Sleep => {
             let ask: SleepV1 = decode(body)?;
             message(&FlagV1 { flag: group()?.sleep_under(ask.term, ask.last) })

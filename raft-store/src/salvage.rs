@@ -87,7 +87,7 @@ impl<E: Env> ReplicaInner<E> {
         if !self.shared.salvages {
             return Err(problem);
         }
-        self.gaps.borrow_mut().lost_anything(problem.to_string());
+        self.damage.gaps.borrow_mut().lost_anything(problem.to_string());
         Ok(())
     }
 }

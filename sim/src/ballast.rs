@@ -208,7 +208,7 @@ impl Ballast {
         let shards: Vec<_> = self.shards().map(|shard| self.config(id, shard)).collect();
         let lost: Vec<String> = lost.iter().map(|node| format!("n{}", node.0)).collect();
         let plan = recover::plan(env, &shards, &lost).await?;
-        recover::carry_out(env, &shards, &plan).await?;
+        recover::execute(env, &shards, &plan).await?;
         Ok(plan)
     }
 

@@ -140,7 +140,10 @@ async fn a_greeting_arrives_late(scene: Scene) {
     scene.until("it is refused", || answer.borrow().is_some()).await;
     let refusal = answer.take().expect("an answer");
     // The refusal is final for that process, but the pool stays in use.
-    assert!(refusal.lost && refusal.text.contains("later start"), "{refusal:?}");
+    assert!(
+        matches!(&refusal, Refusal::ForGood(text) if text.contains("later start")),
+        "{refusal:?}"
+    );
     // This command commits after anything that the node proposed because of the greeting.
     let made =
         scene.ask(N1, |node| async move { node.admin().create_volume("late", 64 << 20, 3).await });

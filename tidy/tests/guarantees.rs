@@ -54,11 +54,16 @@ fn citations_are_found_in_lists_and_across_lines() {
 fn every_label_has_a_guard_and_a_test() {
     let page = read("docs/invariants.md");
     for row in KINDS.iter().flat_map(|(_, heading)| table(&page, heading)) {
-        let [name, sentence, guard, test] = row[..] else { panic!("{row:?}") };
+        let [name, sentence, guard, tests] = row[..] else { panic!("{row:?}") };
         assert!(sentence.ends_with('.') && guard.contains(".rs::"), "{name}");
-        let (path, test) = test.trim_matches('`').split_once("::").expect(name);
-        let code: String = read(path).split_whitespace().collect();
-        assert!(code.contains(&format!("#[test]fn{test}(")), "{name}: no test {test} in {path}");
+        for test in tests.split(", ") {
+            let (path, test) = test.trim_matches('`').split_once("::").expect(name);
+            let code: String = read(path).split_whitespace().collect();
+            assert!(
+                code.contains(&format!("#[test]fn{test}(")),
+                "{name}: no test {test} in {path}"
+            );
+        }
     }
 }
 

@@ -32,7 +32,7 @@ pub enum VolumeCommand {
     SetLeases(SetLeasesV1),
     /// Records what the volume holds. Tags 5 and 6 are reserved.
     #[prost(message, tag = "7")]
-    SetContent(SetContentUnderV1),
+    SetContent(SetContentCommandV1),
 }
 
 /// Makes an attachment a writer. Under a lease it replaces the holder's previous attachment, and
@@ -111,7 +111,7 @@ pub struct SetContentV1 {
 
 /// Sets the volume's content, on behalf of a lease holder or an administrator.
 #[derive(Clone, PartialEq, Message)]
-pub struct SetContentUnderV1 {
+pub struct SetContentCommandV1 {
     /// The new content.
     #[prost(message, optional, tag = "1")]
     pub content: Option<SetContentV1>,

@@ -90,12 +90,12 @@ impl RaftSettings {
             replication_lag_threshold: u64::MAX,
             enable_elect: false,
             enable_pre_vote: Some(true),
+            // openraft would resume the old term (hazard **restarted-leader**).
             enable_leader_restore: Some(restore),
             allow_log_reversion: Some(false),
             ..Config::default()
         };
         let config = config.validate().expect("settings are consistent");
-        assert_eq!(config.enable_leader_restore, Some(restore), "hazard **restarted-leader**");
         Arc::new(config)
     }
 }
@@ -232,7 +232,9 @@ impl<E: Env> Group<E> {
         let refused = |problem: String| StartGroupError::RaftRefused { group_id, problem };
         let acks = network.acks();
         let fresh = is_fresh(&replica).await.map_err(|error| refused(error.to_string()))?;
-        let config = settings.config(group_id, env.is_planted(PlantedBug::LeaderRestore));
+        let planted = env.is_planted(PlantedBug::LeaderRestore);
+        let config = settings.config(group_id, planted);
+        assert!(planted || config.enable_leader_restore == Some(false), "leader restore is on");
         let raft = Raft::new(replica.id().0, config, network, replica.log(), machine)
             .await
             .map_err(|error| refused(error.to_string()))?;
@@ -496,7 +498,7 @@ impl<E: Env> Group<E> {
     ///
     /// openraft steps down only for a higher vote, so this passes it a vote request in the
     /// suspect's name. The suspect is not a candidate, and never campaigns in that term.
-    pub async fn let_go(&self, suspect: ReplicaId) {
+    pub async fn step_down_for(&self, suspect: ReplicaId) {
         if self.wake_and_pass_gate().await.is_ok() {
             return;
         }

@@ -33,7 +33,7 @@ impl<E: Env> VolumeGroup<E> {
         }
         let group = &self.inner.group;
         let start = group.env().now();
-        self.pass_for(origin).await?;
+        self.read_barrier(origin).await?;
         let parts = self.read_stored(blocks).await?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
@@ -46,7 +46,7 @@ impl<E: Env> VolumeGroup<E> {
         range: BlockRange,
     ) -> Result<OperationReply, ExecuteError> {
         self.check_end(Some(range.end())).await?;
-        self.pass_for(origin).await?;
+        self.read_barrier(origin).await?;
         let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
@@ -66,7 +66,7 @@ impl<E: Env> VolumeGroup<E> {
     }
 
     /// Waits until the locally applied state may be served to the attachment of `origin`.
-    async fn pass_for(&self, origin: &Origin) -> Result<(), ExecuteError> {
+    async fn read_barrier(&self, origin: &Origin) -> Result<(), ExecuteError> {
         let group = &self.inner.group;
         let term = group.wake_and_pass_gate().await?;
         if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::command::{
-    AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentUnderV1, SetContentV1,
+    AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentCommandV1, SetContentV1,
     SetLeasesV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
@@ -120,7 +120,7 @@ impl VolumeState {
     /// The rejection that a request is certain to get if it is proposed: it is a duplicate, or its
     /// attachment has ended. A newer attachment than any known here is not rejected, because the
     /// next entry may create it.
-    pub(crate) fn foregone(&self, origin: &Origin) -> Option<Rejection> {
+    pub(crate) fn certain_rejection(&self, origin: &Origin) -> Option<Rejection> {
         let rejection = self.writers.check(origin, &self.leases).err()?;
         let was_here = origin.generation <= self.generation;
         was_here.then_some(rejection)
@@ -159,7 +159,7 @@ impl VolumeState {
                 self.set_leases(&leases);
                 self.reply(Ok(()))
             }
-            VolumeCommand::SetContent(SetContentUnderV1 { content, epoch }) => {
+            VolumeCommand::SetContent(SetContentCommandV1 { content, epoch }) => {
                 let SetContentV1 { kind, fs_type } = content?;
                 let content = Content::from_kind(kind, &fs_type)?;
                 let outcome = self.set_content(content, Author::under(Epoch::new(epoch)));

@@ -29,7 +29,7 @@ use crate::volume_group::{ExecuteError, OperationReply, Reservation, SpaceReques
 const COUNTED_BLOCKS_MAX: u64 = 4096;
 
 /// What a merge writes over the existing contents.
-enum Over {
+enum Patch {
     /// A host's data, with the checksums computed on the node that received it.
     Data(Bytes, Rc<[u32]>),
     Zeroes,
@@ -44,7 +44,7 @@ impl<E: Env> VolumeGroup<E> {
         crcs: Rc<[u32]>,
     ) -> Result<OperationReply, ExecuteError> {
         let range = ByteRange::new(offset, data.len() as u64);
-        self.let_go_first(&origin)?;
+        self.check_request_window(&origin)?;
         self.admit(range).await?;
         let start = self.inner.group.env().now();
         let blocks = range.covering_blocks();
@@ -60,7 +60,7 @@ impl<E: Env> VolumeGroup<E> {
             self.give_back(permits, taken);
             return written;
         }
-        self.merge(origin, range, Over::Data(data, crcs)).await
+        self.read_modify_write(origin, range, Patch::Data(data, crcs)).await
     }
 
     pub(crate) async fn zero(
@@ -68,11 +68,11 @@ impl<E: Env> VolumeGroup<E> {
         origin: Origin,
         range: ByteRange,
     ) -> Result<OperationReply, ExecuteError> {
-        self.let_go_first(&origin)?;
+        self.check_request_window(&origin)?;
         self.admit(range).await?;
         // Usually the edge of a trim, which must work on a full pool: count no added data.
         self.reserve_space(origin, range.covering_blocks(), 0).await?;
-        self.merge(origin, range, Over::Zeroes).await
+        self.read_modify_write(origin, range, Patch::Zeroes).await
     }
 
     pub(crate) async fn trim(
@@ -81,7 +81,7 @@ impl<E: Env> VolumeGroup<E> {
         start: u64,
         count: u64,
     ) -> Result<OperationReply, ExecuteError> {
-        self.let_go_first(&origin)?;
+        self.check_request_window(&origin)?;
         self.check_end(start.checked_add(count)).await?;
         // A lock holds at most 2^32 blocks; a longer trim takes the longest range there is.
         let locked = u32::try_from(count).unwrap_or(u32::MAX);
@@ -102,7 +102,7 @@ impl<E: Env> VolumeGroup<E> {
     }
 
     /// Makes the caller retry later while too many requests are applied ahead of unanswered ones.
-    fn let_go_first(&self, origin: &Origin) -> Result<(), ExecuteError> {
+    fn check_request_window(&self, origin: &Origin) -> Result<(), ExecuteError> {
         match self.state().must_wait(origin) {
             true => Err(ExecuteError::NotAdmittedYet),
             false => Ok(()),
@@ -172,11 +172,11 @@ impl<E: Env> VolumeGroup<E> {
         self.inner.intake.give_back(permits, self.inner.group.env().now().since(taken));
     }
 
-    async fn merge(
+    async fn read_modify_write(
         &self,
         origin: Origin,
         range: ByteRange,
-        over: Over,
+        patch: Patch,
     ) -> Result<OperationReply, ExecuteError> {
         let start = self.inner.group.env().now();
         let blocks = range.covering_blocks();
@@ -190,8 +190,8 @@ impl<E: Env> VolumeGroup<E> {
         let at = usize::try_from(range.offset % BLOCK_SIZE_U64).expect("less than a block");
         let length = usize::try_from(range.length).expect("admitted");
         let target = &mut buffer[at..at + length];
-        match over {
-            Over::Data(data, crcs) => {
+        match patch {
+            Patch::Data(data, crcs) => {
                 target.copy_from_slice(&data);
                 // Verify first: the merged blocks get new checksums, which would hide any memory
                 // corruption so far.
@@ -199,7 +199,7 @@ impl<E: Env> VolumeGroup<E> {
                     return Err(IoError::Damaged.into());
                 }
             }
-            Over::Zeroes => target.fill(0),
+            Patch::Zeroes => target.fill(0),
         }
         let origin = Origin { branch: ROOT_BRANCH, ..origin };
         let command = Command::write(origin, blocks.start, buffer.freeze());
@@ -241,7 +241,7 @@ impl<E: Env> VolumeGroup<E> {
             return Err(ExecuteError::NotLeader { hint: group.leader_node() });
         }
         // The write may have waited long. Keep it out of the log if every replica would reject it.
-        if let Some(rejection) = self.state().foregone(&command.origin) {
+        if let Some(rejection) = self.state().certain_rejection(&command.origin) {
             return outcome(ApplyReply::Rejected(rejection));
         }
         let admitted = group.env().now();

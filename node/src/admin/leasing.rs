@@ -162,7 +162,7 @@ impl<E: Env> Admin<E> {
         epoch: Option<Epoch>,
     ) -> Result<bool, AdminError> {
         self.hear_of(volume).await?;
-        Ok(!self.groups.install_leases(volume.id, epoch).await?.lease_ended)
+        Ok(!self.groups.commit_leases(volume.id, epoch).await?.lease_ended)
     }
 
     /// Waits until this shard's cluster state has the size and leases of `volume`. The caller may

@@ -194,16 +194,16 @@ fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
 fn pool<E: Env>(admin: &Admin<E>) {
     let stats = admin.pool.stats();
     let space = stats.space;
-    let room = admin.pool.space_report();
+    let report = admin.pool.space_report();
     for (name, value) in [
         ("ballast_pool_capacity_bytes", space.capacity),
         ("ballast_pool_size_bytes", space.total),
         ("ballast_pool_used_bytes", space.taken()),
         ("ballast_pool_live_bytes", space.live),
         ("ballast_pool_free_bytes", space.free),
-        ("ballast_pool_writable", u64::from(room.credit > 0 && !room.full)),
-        ("ballast_pool_credit_bytes", room.credit),
-        ("ballast_pool_full", u64::from(room.full)),
+        ("ballast_pool_writable", u64::from(report.credit > 0 && !report.full)),
+        ("ballast_pool_credit_bytes", report.credit),
+        ("ballast_pool_full", u64::from(report.full)),
         ("ballast_writes_held", admin.space.table().held() as u64),
         ("ballast_pool_meta_segments", stats.meta_segments),
         ("ballast_retention_limit_bytes", stats.retention_limit),

@@ -19,7 +19,7 @@ use crate::peers::wire::{Frame, Kind};
 
 /// Longest that an administrator waits for a volume's group to commit leases or content: an
 /// election plus a margin.
-const INSTALL_MAX: Duration = Duration::from_secs(10);
+const SEARCH_MAX: Duration = Duration::from_secs(10);
 
 /// Longest wait for one answer of one node.
 const ATTEMPT_MAX: Duration = Duration::from_secs(2);
@@ -52,7 +52,7 @@ pub(super) async fn at_leader<E: Env, T>(
     volume: &Volume,
     ask: impl AsyncFn(NodeId) -> Result<T, Redirect>,
 ) -> Result<T, LeaseError> {
-    let end = groups.env.now().after(INSTALL_MAX);
+    let end = groups.env.now().after(SEARCH_MAX);
     let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
     loop {
         if let Some(target) = search.next(|| groups.leader_candidates(volume.group_id)) {

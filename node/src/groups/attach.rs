@@ -58,7 +58,7 @@ impl<E: Env> Groups<E> {
         let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         let outcome = admit(self, &member, ask).await?;
         if ask.follow && matches!(outcome, AttachOutcome::Attached { .. }) {
-            follow(self, &member, NodeId(ask.node)).await;
+            move_leader_to_writer(self, &member, NodeId(ask.node)).await;
         }
         Ok(outcome)
     }
@@ -99,7 +99,7 @@ async fn admit<E: Env>(
     if let Some(writer) = writer
         && writer.attachment.0 != attachment
         && lease.is_none()
-        && speaks_for(groups, writer).await
+        && is_alive_at_its_node(groups, writer).await
     {
         return Ok(AttachOutcome::Held(writer.node));
     }
@@ -119,7 +119,7 @@ async fn admit<E: Env>(
     }
 }
 
-async fn speaks_for<E: Env>(groups: &Groups<E>, writer: Writer) -> bool {
+async fn is_alive_at_its_node<E: Env>(groups: &Groups<E>, writer: Writer) -> bool {
     if writer.node == groups.config.node {
         return groups.holds_attachment(writer.attachment.0);
     }
@@ -131,7 +131,7 @@ async fn speaks_for<E: Env>(groups: &Groups<E>, writer: Writer) -> bool {
 }
 
 /// Hands the lead to the node that serves the writer, if it has a replica in sync. Best effort.
-async fn follow<E: Env>(groups: &Groups<E>, member: &VolumeGroup<E>, node: NodeId) {
+async fn move_leader_to_writer<E: Env>(groups: &Groups<E>, member: &VolumeGroup<E>, node: NodeId) {
     if groups.config.leader_follows_writer && node != groups.config.node {
         let _ = hand_over(member.group(), node).await;
     }

@@ -6,7 +6,7 @@
 use ballast_block::{Epoch, GroupId, VolumeId};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
-use ballast_volume::command::{Refusal, SetContentUnderV1, SetContentV1, VolumeCommand};
+use ballast_volume::command::{Refusal, SetContentCommandV1, SetContentV1, VolumeCommand};
 use ballast_volume::content::{Author, Content};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
@@ -157,7 +157,7 @@ async fn propose<E: Env>(
         // decides whether it is in force.
         leases::is_in_force(groups, member, lease).await?;
     }
-    let command = SetContentUnderV1 {
+    let command = SetContentCommandV1 {
         content: Some(SetContentV1::of(&content)),
         epoch: Epoch::encode(lease),
     };

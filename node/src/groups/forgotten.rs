@@ -24,7 +24,7 @@ use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
 /// Handles a leader's `LogEnd` or `Forgotten` call.
-pub(crate) async fn hear_of_log<E: Env>(
+pub(crate) async fn answer_about_log<E: Env>(
     group: &Group<E>,
     tag: Tag,
     message: ForgottenV1,

@@ -158,7 +158,7 @@ impl<E: Env> Groups<E> {
             if let Some(node) = self.pass_lead_on(&group).await {
                 return Ok(Moved::To(node));
             }
-            group.let_go(suspect).await;
+            group.step_down_for(suspect).await;
         }
         Ok(moved)
     }

@@ -12,7 +12,7 @@ use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
 use ballast_env::Env;
 use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
-use ballast_volume::volume_group::{ExecuteError, VolumeGroup};
+use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
 
 use super::Groups;
@@ -25,7 +25,7 @@ pub(crate) const COPY_LAG_MAX: Duration = Duration::from_secs(1);
 
 /// Asks a volume's leader to commit the cluster group's decisions about the volume.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct InstallLeasesV1 {
+pub struct CommitLeasesV1 {
     /// The lease revision that the caller knows. The leader must commit this or a newer one.
     #[prost(uint64, tag = "1")]
     revision: u64,
@@ -40,9 +40,9 @@ pub struct InstallLeasesV1 {
     cluster_revision: u64,
 }
 
-/// The answer to an [`InstallLeasesV1`].
+/// The answer to an [`CommitLeasesV1`].
 #[derive(Clone, Copy, PartialEq, Message)]
-pub(crate) struct InstallReplyV1 {
+pub(crate) struct CommitLeasesReplyV1 {
     /// With `node`: see [`Redirect`].
     #[prost(uint32, tag = "1")]
     code: u32,
@@ -54,20 +54,20 @@ pub(crate) struct InstallReplyV1 {
 
 /// The volume's log has the leases and the size that were asked for.
 #[derive(Clone, Copy)]
-pub(crate) struct Installed {
+pub(crate) struct Committed {
     /// The lease that the caller named is no longer among them.
     pub(crate) lease_ended: bool,
 }
 
-impl InstallReplyV1 {
-    pub(crate) fn of(outcome: Result<Installed, Redirect>) -> Self {
+impl CommitLeasesReplyV1 {
+    pub(crate) fn of(outcome: Result<Committed, Redirect>) -> Self {
         let (code, node) = outcome.err().map_or((DONE, 0), Redirect::encode);
         Self { code, node, lease_ended: outcome.is_ok_and(|it| it.lease_ended) }
     }
 
-    fn outcome(self) -> Result<Installed, Redirect> {
+    fn outcome(self) -> Result<Committed, Redirect> {
         Redirect::check(self.code, self.node)?;
-        Ok(Installed { lease_ended: self.lease_ended })
+        Ok(Committed { lease_ended: self.lease_ended })
     }
 }
 
@@ -75,48 +75,50 @@ impl<E: Env> Groups<E> {
     /// Has the volume's leader commit the leases and the size that the cluster group knows. After
     /// that no write under an ended lease is applied. `lease` is the one whose holder waits for
     /// this.
-    pub(crate) async fn install_leases(
+    pub(crate) async fn commit_leases(
         &self,
         volume: VolumeId,
         lease: Option<Epoch>,
-    ) -> Result<Installed, LeaseError> {
+    ) -> Result<Committed, LeaseError> {
         let known = self.cluster.state().volume(volume).cloned();
         let known = known.ok_or(LeaseError::VolumeUnknown(volume))?;
         let (revision, size) = (known.lease_revision, known.size_bytes);
         let ask =
-            InstallLeasesV1 { revision, size, epoch: Epoch::encode(lease), cluster_revision: 0 };
-        at_leader(self, &known, async |target| self.install_at(target, known.group_id, ask).await)
-            .await
+            CommitLeasesV1 { revision, size, epoch: Epoch::encode(lease), cluster_revision: 0 };
+        at_leader(self, &known, async |target| {
+            self.commit_leases_at(target, known.group_id, ask).await
+        })
+        .await
     }
 
     /// Makes a volume's leader hand over if it knows less of the cluster's state than this node.
-    /// Best effort. On the wire it is an install that names only that state's revision.
+    /// Best effort. On the wire it is the same call, which names only that state's revision.
     pub(super) async fn probe_leader(&self, leader: NodeId, group_id: GroupId) {
         let cluster_revision = self.cluster.state().revision();
-        let ask = InstallLeasesV1 { cluster_revision, ..InstallLeasesV1::default() };
-        let _ = self.install_at(leader, group_id, ask).await;
+        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        let _ = self.commit_leases_at(leader, group_id, ask).await;
     }
 
-    async fn install_at(
+    async fn commit_leases_at(
         &self,
         target: NodeId,
         group_id: GroupId,
-        ask: InstallLeasesV1,
-    ) -> Result<Installed, Redirect> {
+        ask: CommitLeasesV1,
+    ) -> Result<Committed, Redirect> {
         if target == self.config.node {
-            return self.install_here(group_id, ask).await;
+            return self.commit_leases_here(group_id, ask).await;
         }
-        InstallReplyV1::outcome(
-            call(self, target, group_id, Tag::InstallLeases.message(&ask)).await?,
+        CommitLeasesReplyV1::outcome(
+            call(self, target, group_id, Tag::CommitLeases.message(&ask)).await?,
         )
     }
 
-    /// The leader's side of [`Self::install_leases`] and [`Self::probe_leader`].
-    pub(crate) async fn install_here(
+    /// The leader's side of [`Self::commit_leases`] and [`Self::probe_leader`].
+    pub(crate) async fn commit_leases_here(
         &self,
         group_id: GroupId,
-        ask: InstallLeasesV1,
-    ) -> Result<Installed, Redirect> {
+        ask: CommitLeasesV1,
+    ) -> Result<Committed, Redirect> {
         let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
         if member.group().leading_term().is_none() {
             return Err(Redirect::NotLeader(member.group().leader_node()));
@@ -132,7 +134,7 @@ impl<E: Env> Groups<E> {
         if state.leases().revision() < ask.revision || state.size() < ask.size {
             return Err(Redirect::Unavailable);
         }
-        Ok(Installed { lease_ended: state.leases().has_ended(lease) })
+        Ok(Committed { lease_ended: state.leases().has_ended(lease) })
     }
 }
 
@@ -140,7 +142,7 @@ impl<E: Env> Groups<E> {
 async fn catch_up_or_hand_over<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
-    ask: InstallLeasesV1,
+    ask: CommitLeasesV1,
 ) -> Result<(), Redirect> {
     let group_id = member.group().replica().group_id();
     let is_known = |state: &ClusterState| {
@@ -164,7 +166,7 @@ async fn catch_up_or_hand_over<E: Env>(
 pub(crate) async fn commit_leases_and_size<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
-) -> Result<(), ExecuteError> {
+) -> Result<(), Redirect> {
     let id = member.group().replica().group_id();
     let known = groups.cluster.state().volume_of_group(id).cloned();
     let Some(volume) = known else { return Ok(()) };
@@ -188,7 +190,7 @@ async fn release_revived<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
     volume: &Volume,
-) -> Result<(), ExecuteError> {
+) -> Result<(), Redirect> {
     let revision = member.state().leases().revision();
     let mut revived = groups.cluster.state().leases_in_doubt(volume, revision);
     if revived.is_empty() {
@@ -202,7 +204,8 @@ async fn release_revived<E: Env>(
     let release =
         Command::ReleaseLease { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
     let _ = groups.cluster.propose(&release).await;
-    Err(ExecuteError::Stopped)
+    // The caller tries again, and then finds this lease gone.
+    Err(Redirect::Unavailable)
 }
 
 /// Whether the lease is in force in the volume's group, after installing the cluster group's
@@ -211,7 +214,7 @@ pub(crate) async fn is_in_force<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
     epoch: Epoch,
-) -> Result<bool, ExecuteError> {
+) -> Result<bool, Redirect> {
     let id = member.group().replica().group_id();
     if member.state().leases().grant(epoch).is_some() {
         return Ok(true);

@@ -52,11 +52,11 @@ pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, A
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::Told;
-pub(crate) use self::forgotten::hear_of_log;
+pub(crate) use self::forgotten::answer_about_log;
 pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
-pub(crate) use self::leases::{COPY_LAG_MAX, InstallReplyV1};
+pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
 pub(crate) use self::quiesce::SleepV1;
-pub(crate) use self::raft_server::follow;
+pub(crate) use self::raft_server::serve_append_stream;
 pub use self::report_messages::{NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
 
 /// The groups of one shard.
@@ -74,7 +74,7 @@ pub(crate) struct Groups<E: Env> {
     space: Rc<Space<E>>,
     volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup<E>>>,
     /// Inactive replicas that have already been reported in a log message.
-    told_of: RefCell<BTreeSet<ReplicaId>>,
+    logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
     /// Attachments that a client of this node holds now.
@@ -108,7 +108,7 @@ impl<E: Env> Groups<E> {
             cluster: cluster.clone(),
             space: space.clone(),
             volume_groups: RefCell::default(),
-            told_of: RefCell::default(),
+            logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),

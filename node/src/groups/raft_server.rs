@@ -77,7 +77,7 @@ impl<E: Env> Groups<E> {
 }
 
 /// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
-pub(crate) async fn follow<E: Env>(
+pub(crate) async fn serve_append_stream<E: Env>(
     group: Group<E>,
     frames: mpsc::Receiver<Frame>,
     reply: Box<dyn Fn(Bytes)>,

@@ -116,7 +116,9 @@ async fn round<E: Env>(groups: &Rc<Groups<E>>) {
     for (replica, volume) in own {
         match (replica.state, volume) {
             (ReplicaState::Creating, Some(volume)) => create(groups, &replica, &volume).await,
-            (ReplicaState::Ready, Some(volume)) => keep(groups, &replica, &volume).await,
+            (ReplicaState::Ready, Some(volume)) => {
+                reconcile_replica(groups, &replica, &volume).await
+            }
             (ReplicaState::Removing, _) => remove(groups, &replica).await,
             (ReplicaState::Lost, _) => stop_lost(groups, &replica).await,
             _ => {}
@@ -170,7 +172,7 @@ async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volu
     }
 }
 
-async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
+async fn reconcile_replica<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
     stop_others(groups, replica).await;
     let running = groups.volume_groups.borrow().contains_key(&replica.group_id);
     if !running {
@@ -185,7 +187,7 @@ async fn keep<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume
     if volume.phase == VolumePhase::Creating {
         forming::form(groups, replica).await;
     }
-    commit_leases_and_size(groups, volume).await;
+    update_led_group(groups, volume).await;
 }
 
 /// Stops the volume's running member if `replica` has replaced it.
@@ -199,7 +201,7 @@ async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 
 /// On the leader: copies the volume's size and leases into its own log, by which writes are
 /// checked.
-async fn commit_leases_and_size<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
+async fn update_led_group<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
     let member = groups.volume_group(volume.group_id);
     let leads = |member: &VolumeGroup<E>| member.group().leading_term().is_some();
     let Some(member) = member.filter(leads) else { return };
@@ -207,7 +209,7 @@ async fn commit_leases_and_size<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume)
     if let Some(Err(error)) =
         timeout(&groups.env, ROUND_MAX, leases::commit_leases_and_size(groups, &member)).await
     {
-        tracing::debug!(volume = volume.name, %error, "can't take size and leases over yet");
+        tracing::debug!(volume = volume.name, ?error, "can't take size and leases over yet");
     }
 }
 

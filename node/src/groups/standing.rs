@@ -15,7 +15,7 @@ use ballast_cluster::{
 use ballast_env::Env;
 
 use super::{Groups, report};
-use crate::peers::admission::outrun;
+use crate::peers::admission::superseded;
 
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// Pause before a start that the cluster group refused is announced again.
@@ -159,7 +159,7 @@ pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
         known.boot_counter > own.boot || known.boot_counter == own.boot && other
     };
     if groups.is_accepted() && known.as_ref().is_some_and(is_later) {
-        groups.refuse(&outrun(own.pool));
+        groups.refuse(&superseded(own.pool));
     }
 }
 

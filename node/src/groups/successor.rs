@@ -87,7 +87,7 @@ async fn retire<E: Env>(
 pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) {
     if volume.phase != VolumePhase::Creating {
         ask(groups, replica.group_id, replica.id, "the pool does not have it any more").await;
-    } else if groups.told_of.borrow_mut().insert(replica.id) {
+    } else if groups.logged_as_inactive.borrow_mut().insert(replica.id) {
         tracing::error!(replica = %replica.id, volume = volume.name, "the pool has lost a replica of a \
             new volume: if the volume does not become ready without it, delete it and create it again");
     }
@@ -97,7 +97,7 @@ pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, vo
 /// every round.
 async fn ask<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId, why: &str) {
     let others = Others::of(groups, group_id, replica).await;
-    if groups.told_of.borrow_mut().insert(replica) {
+    if groups.logged_as_inactive.borrow_mut().insert(replica) {
         tracing::error!(%replica, why, ?others, "a replica takes no part any more: it is replaced as \
             soon as a majority is in sync without it");
     }
@@ -129,7 +129,7 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
         let is_settled = members.get_joint_config().len() == 1;
         let is_replaced = voters.contains(&replica.id.0) && !voters.contains(&old.id().0);
         let is_needed = !is_settled || !is_replaced;
-        if is_needed && !gives_space(groups, &successor, &old).await {
+        if is_needed && !retire_early_for_space(groups, &successor, &old).await {
             continue;
         }
         tracing::warn!(replica = %old.id(), successor = %replica.id, "a replaced replica is freed");
@@ -142,7 +142,11 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
 /// If the pool has no space for both replicas, and all others are in sync, removes the old one from
 /// the group before its successor is filled. Returns whether it was removed. The old replica was
 /// inactive, so the group depends on no more members than before.
-async fn gives_space<E: Env>(groups: &Groups<E>, successor: &Stored<E>, old: &Stored<E>) -> bool {
+async fn retire_early_for_space<E: Env>(
+    groups: &Groups<E>,
+    successor: &Stored<E>,
+    old: &Stored<E>,
+) -> bool {
     if !successor.lacks_space_for_resync() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
     }

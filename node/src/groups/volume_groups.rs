@@ -25,7 +25,7 @@ struct Services<E: Env> {
 
 impl<E: Env> NodeServices for Services<E> {
     fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
-        self.space.take(members, SpaceClaim { group_id: self.group_id, ask })
+        self.space.reserve(members, SpaceClaim { group_id: self.group_id, ask })
     }
 
     fn wait_for_space(

@@ -68,7 +68,8 @@ pub struct VolumeClient<E: Env> {
     group_id: GroupId,
 
     attachment: AttachmentId,
-    generation: Generation,
+    /// `None` until the leader has answered, and for a reader without a lease, which does not ask.
+    generation: Option<Generation>,
     /// The lease that it was made under.
     epoch: Option<Epoch>,
     size: u64,
@@ -123,7 +124,7 @@ impl<E: Env> VolumeClient<E> {
             group_id,
 
             attachment,
-            generation: Generation(0),
+            generation: None,
             epoch,
             size,
             read_only,
@@ -175,7 +176,7 @@ impl<E: Env> VolumeClient<E> {
             match self.attach_at(target, ask).await {
                 Ok(AttachOutcome::Attached { generation, size, .. }) => {
                     self.search.found(target);
-                    (self.generation, self.size) = (generation, size);
+                    (self.generation, self.size) = (Some(generation), size);
                     return Ok(());
                 }
                 Ok(AttachOutcome::Held(node)) => return Err(AttachError::Held(node)),
@@ -211,21 +212,19 @@ impl<E: Env> VolumeClient<E> {
 
     /// Stops vouching for the attachment, whose host is gone. Another attachment may then take over
     /// and fence the writes still in flight.
-    pub fn let_go(&self) {
+    pub fn release_attachment(&self) {
         self.hosts.groups.release_attachment(self.attachment);
     }
 
-    fn has_let_go(&self) -> bool {
+    fn is_released(&self) -> bool {
         !self.read_only && !self.hosts.groups.holds_attachment(self.attachment.0)
     }
 
     /// Ends the attachment if a leader is reachable. Otherwise the next attachment replaces it.
     pub async fn detach(&self) {
-        if self.read_only {
-            return;
-        }
-        self.let_go();
-        let ask = AttachmentV1 { attachment: self.attachment.0, generation: self.generation.0 };
+        let Some(generation) = self.generation.filter(|_| !self.read_only) else { return };
+        self.release_attachment();
+        let ask = AttachmentV1 { attachment: self.attachment.0, generation: generation.0 };
         for _ in 0..3 {
             let target = self.target();
             let Err(redirect) = self.detach_at(target, ask).await else { return };
@@ -263,7 +262,7 @@ impl<E: Env> VolumeClient<E> {
                 Err(ExecuteError::Failed(IoError::NoSpace)) if perhaps_proposed => {}
                 Err(ExecuteError::Failed(error)) => return Err(error),
                 // A full pool can hold a write for minutes. Stop waiting once its host has gone.
-                Err(ExecuteError::NotAdmittedYet) if self.has_let_go() => {
+                Err(ExecuteError::NotAdmittedYet) if self.is_released() => {
                     return Err(IoError::ShuttingDown);
                 }
                 Err(ExecuteError::NotAdmittedYet) => backoff = Backoff::new(),
@@ -347,7 +346,8 @@ impl<E: Env> VolumeClient<E> {
         );
         let origin = Origin {
             attachment: self.attachment,
-            generation: self.generation,
+            // Reads are fenced by their lease, not by a generation.
+            generation: self.generation.unwrap_or_default(),
             request: number,
             answered_below,
             holder: self.hosts.config.node,
@@ -383,7 +383,7 @@ impl<E: Env> VolumeClient<E> {
 
 impl<E: Env> Drop for VolumeClient<E> {
     fn drop(&mut self) {
-        self.let_go();
+        self.release_attachment();
     }
 }
 

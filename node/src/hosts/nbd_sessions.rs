@@ -87,7 +87,7 @@ impl<E: Env> SharedSession<E> {
         }
         hosts.nbd_sessions.borrow_mut().remove(&self.key);
         if let Some(client) = self.client.get() {
-            client.let_go();
+            client.release_attachment();
         }
     }
 }
@@ -108,7 +108,7 @@ impl<E: Env> SessionMember<E> {
         let client = self.session.client.get_or_try_init(|| async { open().await.map(Rc::new) });
         let client = client.await?;
         if self.has_ended() {
-            client.let_go();
+            client.release_attachment();
             return Ok(None);
         }
         Ok(Some(client.clone()))

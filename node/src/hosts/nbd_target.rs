@@ -115,7 +115,7 @@ struct Connection<E: Env> {
     /// Disarms the time limit of the handshake.
     handshake_done: Rc<Cell<bool>>,
     /// Whether the client resends the requests that are unanswered when a session ends.
-    holds: bool,
+    client_resends: bool,
     /// The cluster state's revision when the volume's size was last checked.
     revision_seen: u64,
     _counted: Counted<E>,
@@ -171,7 +171,7 @@ impl<E: Env> Connection<E> {
             others_ended: std::future::pending().boxed_local(),
             running: FuturesUnordered::new(),
             handshake_done: Rc::default(),
-            holds: false,
+            client_resends: false,
             revision_seen: 0,
         }
     }
@@ -221,7 +221,7 @@ impl<E: Env> Connection<E> {
         match (&attached, ending) {
             (Attached::No, _) | (Attached::Shared(..), Ending::GoodBye) => {}
             (Attached::Shared(_, member), Ending::Closing | Ending::Lost) => member.end(),
-            (Attached::Alone(client), _) => client.let_go(),
+            (Attached::Alone(client), _) => client.release_attachment(),
         }
         let mut stopping = hosts.stopping.subscribe();
         // Let commands in flight finish: a dropped write would release its range lock while its
@@ -374,10 +374,10 @@ impl<E: Env> Connection<E> {
                 }
                 let client =
                     self.attached.client().cloned().expect("commands follow an attachment");
-                let holds = self.holds.then(|| self.hosts.env.clone());
+                let client_resends = self.client_resends.then(|| self.hosts.env.clone());
                 self.running.push(Box::pin(async move {
-                    let result = match holds {
-                        Some(env) => held(&env, client.run(command)).await,
+                    let result = match client_resends {
+                        Some(env) => end_session_on_stall(&env, client.run(command)).await,
                         None => client.run(command).await,
                     };
                     (id, result)
@@ -405,7 +405,7 @@ impl<E: Env> Connection<E> {
                 self.others_ended = member.ended().boxed_local();
             }
             self.handshake_done.set(attached.client().is_some());
-            (self.attached, self.holds) = (attached, open.name.holds);
+            (self.attached, self.client_resends) = (attached, open.name.holds);
             info
         });
         self.session.export_opened(info);
@@ -416,7 +416,7 @@ impl<E: Env> Connection<E> {
 /// Runs a command for a client that resends unanswered requests. A full pool or a lost majority
 /// ends the session instead of failing the command, which the client's file system would treat as a
 /// disk error.
-async fn held<E: Env>(
+async fn end_session_on_stall<E: Env>(
     env: &E,
     command: impl Future<Output = Result<IoReply, IoError>>,
 ) -> Result<IoReply, IoError> {

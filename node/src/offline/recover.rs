@@ -444,7 +444,7 @@ fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String,
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn carry_out<E: Env>(
+pub async fn execute<E: Env>(
     env: &E,
     shards: &[NodeConfig],
     plan: &Plan,

@@ -32,7 +32,7 @@ pub(crate) struct Admission<E: Env> {
     /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
     boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
     /// For each peer, the last process that a later start of the same pool superseded.
-    outrun: RefCell<BTreeMap<NodeId, u64>>,
+    superseded: RefCell<BTreeMap<NodeId, u64>>,
     /// For each peer, the last process that started on a copy of a pool that was still serving.
     copies: RefCell<BTreeMap<NodeId, u64>>,
     /// Peers' pools that a live process has proved to be rolled back.
@@ -42,8 +42,8 @@ pub(crate) struct Admission<E: Env> {
 impl<E: Env> Admission<E> {
     pub(crate) fn new(links: Rc<Links<E>>) -> Rc<Self> {
         let (env, shard) = (links.env.clone(), links.identity().shard);
-        let (boots, outrun, copies, rolled_back) = Default::default();
-        Rc::new(Self { env, shard, links, boots, outrun, copies, rolled_back })
+        let (boots, superseded, copies, rolled_back) = Default::default();
+        Rc::new(Self { env, shard, links, boots, superseded, copies, rolled_back })
     }
 
     /// Refuses a peer whose pool is not the one that the cluster knows, or was rolled back.
@@ -58,9 +58,9 @@ impl<E: Env> Admission<E> {
         asked_with: Option<&[Pool]>,
         declare_lost: impl FnOnce(&Pool),
     ) -> Result<(), Refusal> {
-        if self.outrun.borrow().get(&peer.node) == Some(&peer.incarnation) {
+        if self.superseded.borrow().get(&peer.node) == Some(&peer.incarnation) {
             // The superseded process is alive, so its pool was copied, not rolled back.
-            return Err(Refusal { text: outrun(peer.pool), lost: true });
+            return Err(Refusal::ForGood(superseded(peer.pool)));
         }
         if self.copies.borrow().get(&peer.node) == Some(&peer.incarnation) {
             let text = format!(
@@ -68,7 +68,7 @@ impl<E: Env> Admission<E> {
                  when this one came, and has the newer data. Stop this one, and never start it again",
                 peer.pool
             );
-            return Err(Refusal { text, lost: true });
+            return Err(Refusal::ForGood(text));
         }
         let level = state.level();
         if peer.known < level {
@@ -83,7 +83,7 @@ impl<E: Env> Admission<E> {
         if let Some(pool) = known {
             if pool.state == PoolState::Lost {
                 let text = format!("pool {} is lost and never serves again; {REMEDY}", peer.pool);
-                return Err(Refusal { text, lost: true });
+                return Err(Refusal::ForGood(text));
             }
             let is_older = |known: &Pool| {
                 let past = known.past_of(peer.boot, peer.incarnation, peer.marks);
@@ -106,7 +106,7 @@ impl<E: Env> Admission<E> {
                         format!("{what}: an earlier process of it may have said so; not let in")
                     }
                 };
-                return Err(Refusal { text, lost });
+                return Err(if lost { Refusal::ForGood(text) } else { Refusal::ForNow(text) });
             }
         }
         take_place(self, peer)
@@ -146,7 +146,7 @@ fn take_place<E: Env>(admission: &Rc<Admission<E>>, peer: &Identity) -> Result<(
         && pool == peer.pool
         && process != peer.incarnation
     {
-        admission.outrun.borrow_mut().insert(peer.node, process);
+        admission.superseded.borrow_mut().insert(peer.node, process);
         admission.links.close_others(peer);
     }
     Ok(())
@@ -172,7 +172,7 @@ fn prove_copy<E: Env>(admission: &Rc<Admission<E>>, later: Identity, earlier: u6
 }
 
 /// The refusal sent to a process that a later start of its pool has superseded.
-pub(crate) fn outrun(pool: PoolId) -> String {
+pub(crate) fn superseded(pool: PoolId) -> String {
     format!(
         "a later start of pool {pool} takes part in the cluster: a copy of it runs, or its disk is \
          attached twice; find out which one is to stay, and never start the other again"

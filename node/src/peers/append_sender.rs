@@ -40,7 +40,7 @@ pub(super) struct Sent {
     /// The index of the first entry, if there is one.
     pub first: Option<u64>,
     /// See [`RaftClient::skip_damaged`].
-    pub skips: bool,
+    pub skips_damaged: bool,
 }
 
 /// What the two halves of a stream share.
@@ -112,9 +112,9 @@ impl<E: Env> Sender<E> {
                 return Err(PeerError::BehindRetention);
             }
             // Heartbeats never skip: they must succeed even if the member lacks the entry.
-            let skips = client.lane == Lane::Data && client.skip_damaged(&mut request);
-            self.send(&request, skips).await?;
-            if skips {
+            let skips_damaged = client.lane == Lane::Data && client.skip_damaged(&mut request);
+            self.send(&request, skips_damaged).await?;
+            if skips_damaged {
                 // The next stream starts after the last entry that the member confirms.
                 return Ok(());
             }
@@ -124,7 +124,7 @@ impl<E: Env> Sender<E> {
     async fn send(
         &self,
         request: &AppendEntriesRequest<TypeConfig>,
-        skips: bool,
+        skips_damaged: bool,
     ) -> Result<(), PeerError> {
         let (body, payload) = codec::encode_append(request);
         let first = request.entries.first().map(|entry| entry.log_id.index);
@@ -133,7 +133,7 @@ impl<E: Env> Sender<E> {
         if let Some(commit) = request.leader_commit {
             self.client.acks.note_commit(asked.sent, commit.index);
         }
-        self.progress.push(Sent { asked, bytes, first, skips });
+        self.progress.push(Sent { asked, bytes, first, skips_damaged });
         // Wait on a full queue instead of restarting: a follower catches up only as fast as its
         // disk.
         let frame = Frame { payload, ..self.client.frame(Kind::Append, self.id, body) };
@@ -207,7 +207,7 @@ mod tests {
             [(5, 0, true), (6, PIPELINE_FRAME_BYTES, true), (7, 4096, false)]
         {
             let asked = Asked { term: 1, sent: Instant(at), acknowledged: None };
-            progress.push(Sent { asked, bytes, first: None, skips: false });
+            progress.push(Sent { asked, bytes, first: None, skips_damaged: false });
             assert_eq!(progress.may_send(), may_send, "{bytes} bytes");
             assert_eq!(progress.since.get(), Instant(5), "the wait counts from the oldest frame");
         }

@@ -95,7 +95,7 @@ impl<E: Env> OpenStream<E> {
             let pause = left.min(UNKEPT_WAIT_MAX / 2);
             tokio::select! {
                 biased;
-                reply = self.replies.recv() => break self.take(reply),
+                reply = self.replies.recv() => break self.handle_reply(reply),
                 () = self.progress.changed.notified() => {}
                 () = self.client.env.sleep(pause), if waiting => {}
             }
@@ -104,21 +104,24 @@ impl<E: Env> OpenStream<E> {
         Some((result, self))
     }
 
-    fn take(&self, reply: Option<Result<Frame, PeerError>>) -> Rpc<StreamAppendResult<TypeConfig>> {
+    fn handle_reply(
+        &self,
+        reply: Option<Result<Frame, PeerError>>,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
         let reply = reply.unwrap_or(Err(PeerError::ConnectionEnded));
         let reply = reply.map_err(|error| unreachable(&error))?;
         let now = self.client.env.now();
         self.progress.since.set(now);
         let sent = self.progress.unanswered.borrow_mut().pop_front();
         self.progress.received.notify_one();
-        let Some(Sent { asked, skips, .. }) = sent else {
+        let Some(Sent { asked, skips_damaged, .. }) = sent else {
             return Err(unreachable(&PeerError::Refused("an answer to nothing".into())));
         };
         self.round_trip.record(now.since(asked.sent).as_secs_f64());
-        match self.client.take(asked, &reply.body)? {
+        match self.client.handle_reply(asked, &reply.body)? {
             // openraft did not ask about that entry, so the conflict must not steer its search for
             // the matching index.
-            Err(StreamAppendError::Conflict(_)) if skips => {
+            Err(StreamAppendError::Conflict(_)) if skips_damaged => {
                 Err(unreachable(&PeerError::BehindRetention))
             }
             result => Ok(result),

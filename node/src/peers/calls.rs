@@ -49,7 +49,7 @@ pub enum Tag {
     /// Take over the leadership of a volume, because the caller can't reach its leader.
     TakeLead = 18,
     /// Commit the cluster group's leases and size to the volume's log.
-    InstallLeases = 19,
+    CommitLeases = 19,
     /// Read or set a volume's content record: a `ContentAskV1`.
     Content = 20,
     /// The receiver has forgotten what it acknowledged.
@@ -90,7 +90,7 @@ impl Tag {
             Sleep,
             Entry,
             TakeLead,
-            InstallLeases,
+            CommitLeases,
             Content,
             Forgotten,
             View,

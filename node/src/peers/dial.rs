@@ -180,13 +180,15 @@ impl<E: Env> Dialler<E> {
             true => NoLink::Refused(why),
             false => PeerError::Refused(why).into(),
         })?;
-        if let Some(Refusal { text, lost }) = refusal {
-            if lost {
-                self.handler.lost(&text);
+        if let Some(refusal) = refusal {
+            if let Refusal::ForGood(reason) = &refusal {
+                self.handler.lost(reason);
             }
-            return Err(NoLink::Refused(format!("{} says: {text}", self.node)));
+            return Err(NoLink::Refused(format!("{} says: {refusal}", self.node)));
         }
-        self.handler.admit(&peer, Some(&known)).map_err(|refusal| NoLink::Refused(refusal.text))?;
+        self.handler
+            .admit(&peer, Some(&known))
+            .map_err(|refusal| NoLink::Refused(refusal.to_string()))?;
         self.handler.raise_pool(peer.level).await.map_err(NoLink::Refused)?;
         connection.belongs_to(&peer);
         self.up(&connection, peer, address);

@@ -32,19 +32,20 @@ pub struct Identity {
     pub level: Level,
 }
 
-/// Why a peer is not admitted.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Refusal {
-    /// The human-readable reason.
-    pub text: String,
-    /// The refusal is final, whichever node sends it: the pool is lost, or another process serves
-    /// it.
-    pub lost: bool,
+/// Why a peer is not admitted, with a human-readable reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The peer may try again.
+    #[error("{0}")]
+    ForNow(String),
+    /// Its pool is lost or is a copy, and the peer must stop taking part.
+    #[error("{0}")]
+    ForGood(String),
 }
 
 impl From<String> for Refusal {
     fn from(text: String) -> Self {
-        Self { text, lost: false }
+        Self::ForNow(text)
     }
 }
 
@@ -101,8 +102,8 @@ impl Identity {
             pool: self.pool.as_bytes().to_vec(),
             boot: self.boot,
             incarnation: self.incarnation,
-            refusal: refusal.map(|refusal| refusal.text.clone()).unwrap_or_default(),
-            lost: refusal.is_some_and(|refusal| refusal.lost),
+            refusal: refusal.map(Refusal::to_string).unwrap_or_default(),
+            lost: matches!(refusal, Some(Refusal::ForGood(_))),
             settled: self.marks.settled,
             settled_boot: self.marks.settled_boot,
             offered: self.marks.offered,
@@ -137,8 +138,8 @@ impl Identity {
             known: Level::from_number(hello.known),
             level: Level::from_number(hello.level),
         };
-        let refusal = Refusal { text: hello.refusal, lost: hello.lost };
-        Ok((identity, Some(refusal).filter(|refusal| !refusal.text.is_empty())))
+        let kind = if hello.lost { Refusal::ForGood } else { Refusal::ForNow };
+        Ok((identity, Some(hello.refusal).filter(|text| !text.is_empty()).map(kind)))
     }
 }
 

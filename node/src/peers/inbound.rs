@@ -69,7 +69,7 @@ pub(super) async fn accept_one<E: Env>(
 }
 
 /// Serves a connection that shard 0 accepted for this one.
-pub(crate) async fn take_in<E: Env>(
+pub(crate) async fn adopt_connection<E: Env>(
     links: Rc<Links<E>>,
     stream: E::Stream,
     hello: Bytes,
@@ -116,7 +116,7 @@ async fn serve<E: Env>(
         peer,
         refused: refusal.is_some(),
     };
-    if let Some(Refusal { text, .. }) = refusal
+    if let Some(text) = refusal.as_ref().map(Refusal::to_string)
         && links.turn_away(peer.node, &text)
     {
         tracing::warn!(from, peer = %peer.node, refusal = text, "peer refused");

@@ -82,19 +82,19 @@ pub(crate) type Member = (NodeId, ReplicaId);
 
 /// Why a replica was not compared, or not read.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub(crate) enum CantSay {
+pub(crate) enum CompareError {
     #[error("it runs an older program, which can't be asked")]
     OlderProgram,
     #[error("its replica is being resynced")]
-    BroughtUp,
+    Resyncing,
     #[error("{0}")]
     Peer(#[from] PeerError),
 }
 
-impl CantSay {
+impl CompareError {
     /// Whether the failure may be transient.
-    pub(crate) fn may_pass(&self) -> bool {
-        matches!(self, CantSay::Peer(PeerError::Refused(_)))
+    pub(crate) fn is_transient(&self) -> bool {
+        matches!(self, CompareError::Peer(PeerError::Refused(_)))
     }
 }
 
@@ -120,7 +120,7 @@ impl<E: Env> Repair<E> {
             }
             false => (replica.written(ask.from, ask.end).await.map_err(refused)?, None),
         };
-        let applied = stretch.applied.ok_or_else(|| refused(CantSay::BroughtUp))?;
+        let applied = stretch.applied.ok_or_else(|| refused(CompareError::Resyncing))?;
         let written = stretch.written.into_iter().map(|it| ChangeV1 {
             branch: it.branch.0,
             start: it.start,
@@ -154,7 +154,7 @@ pub(crate) async fn ask<E: Env>(
     group_id: GroupId,
     (node, to): Member,
     ask: StretchAskV1,
-) -> Result<StretchV1, CantSay> {
+) -> Result<StretchV1, CompareError> {
     let said = if node == repair.config.node {
         let group = repair.groups.group(group_id).filter(|group| group.replica().id() == to);
         repair.answer_stretch(&group.ok_or(PeerError::ReplicaNotHere)?, ask).await?
@@ -162,7 +162,7 @@ pub(crate) async fn ask<E: Env>(
         let peer = repair.links.peer(node).ok_or(PeerError::NotConnected)?;
         // Every version with feature levels supports this call.
         if !peer.known.has(Feature::RaisedLevel) {
-            return Err(CantSay::OlderProgram);
+            return Err(CompareError::OlderProgram);
         }
         let plain = Frame::plain(Kind::Call, 0, Tag::Stretch.message(&ask));
         let frame = Frame { group_id, to, ..plain };
@@ -239,8 +239,8 @@ pub(crate) async fn with<E: Env>(
     (mine, from, before): (Member, u64, &Stretch),
     other: Member,
     reads: bool,
-) -> Result<Compared, CantSay> {
-    let known = before.applied.ok_or(CantSay::BroughtUp)?;
+) -> Result<Compared, CompareError> {
+    let known = before.applied.ok_or(CompareError::Resyncing)?;
     let (mut compared, mut at) = (Compared::default(), from);
     while at < before.next && compared.blocks.len() < SCRUB_FINDINGS_MAX {
         let wanted = StretchAskV1 { from: at, end: before.next, applied: known.0, reads };

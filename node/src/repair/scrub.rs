@@ -21,7 +21,7 @@ use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
 
 use super::Repair;
-use super::compare::{self, CantSay};
+use super::compare::{self, CompareError};
 use crate::counter::add;
 
 /// Delay before the first pass, as a starting node has more urgent work.
@@ -167,7 +167,7 @@ async fn compare_with_next<E: Env>(
     replica: &Replica<E>,
     from: u64,
     stretch: &Stretch,
-) -> Result<Option<Vec<u64>>, CantSay> {
+) -> Result<Option<Vec<u64>>, CompareError> {
     let group_id = replica.group_id();
     let mut members = compare::members(repair, group_id);
     // Replaced replicas and the cluster group's replica are not listed.

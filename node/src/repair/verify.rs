@@ -138,7 +138,7 @@ async fn stretch<E: Env>(
         let mut asks = 1;
         loop {
             match compare::with(repair, group_id, (mine, from, before), other, true).await {
-                Err(error) if error.may_pass() && asks < ASKS => {
+                Err(error) if error.is_transient() && asks < ASKS => {
                     asks += 1;
                     repair.env.sleep(PAUSE).await;
                 }

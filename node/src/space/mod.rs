@@ -62,9 +62,9 @@ impl<E: Env> Space<E> {
     }
 
     /// Reserves space for a write on each of `nodes`, without waiting.
-    pub(crate) fn take(&self, nodes: &[NodeId], claim: SpaceClaim) -> Reservation {
+    pub(crate) fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim) -> Reservation {
         note_own_space(self);
-        self.table.take(nodes, claim, self.env.now())
+        self.table.reserve(nodes, claim, self.env.now())
     }
 
     /// Whether one of `nodes` is nearly full.

@@ -171,7 +171,7 @@ impl SpaceTable {
 
     /// Reserves space for a write on all of these nodes that have a recent report, or on none.
     /// Never overtakes a write that is queued for one of them.
-    pub fn take(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
+    pub fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
         let mut heard = self.heard.borrow_mut();
         let mut shares = self.shares.borrow_mut();
         let queue = self.queue.borrow();
@@ -185,7 +185,7 @@ impl SpaceTable {
             }
         }
         if reservation == Reservation::Taken {
-            take_on(&mut heard, &mut shares, nodes, claim, now);
+            charge(&mut heard, &mut shares, nodes, claim, now);
         }
         reservation
     }
@@ -254,7 +254,7 @@ fn answer(
     }
     // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
     if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
-        take_on(heard, shares, &waiter.nodes, waiter.claim, now);
+        charge(heard, shares, &waiter.nodes, waiter.claim, now);
         return Some(Reservation::Taken);
     }
     if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
@@ -279,7 +279,7 @@ fn note_refusal(
     }
 }
 
-fn take_on(
+fn charge(
     heard: &mut BTreeMap<NodeId, NodeSpace>,
     shares: &mut Shares,
     nodes: &[NodeId],
@@ -366,28 +366,28 @@ mod tests {
         let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
         table.note(NodeId(1), scarce(10 * MIB), NOW);
         let mut taken = 0;
-        while table.take(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
+        while table.reserve(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
             taken += 1;
             table.note(NodeId(1), scarce((10 - taken) * MIB), NOW);
         }
         assert_eq!(taken, 5, "as much as it leaves");
-        assert_eq!(table.take(&[NodeId(1)], overwrite(2, MIB), NOW), Reservation::Taken);
-        assert_eq!(table.take(&[NodeId(1)], neighbour(1), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], overwrite(2, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], neighbour(1), NOW), Reservation::Taken);
         let held = enter(&table, 3, MIB, &[1]);
         table.serve(NOW);
         assert_eq!((held.answer.get(), table.held()), (None, 1));
-        assert_eq!(table.take(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
         table.give_back(GroupId(1), 2 * MIB);
         assert_eq!(
-            table.take(&[NodeId(1)], ask(4, MIB), NOW),
+            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
             Reservation::Taken,
             "it trimmed as much"
         );
         let mut later = ask(5, 2 * MIB);
-        assert_eq!(table.take(&[NodeId(1)], later, NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1)], later, NOW), Reservation::Wait);
         later.ask.term += 1;
         assert_eq!(
-            table.take(&[NodeId(1)], later, NOW),
+            table.reserve(&[NodeId(1)], later, NOW),
             Reservation::Taken,
             "it was led elsewhere"
         );
@@ -397,7 +397,7 @@ mod tests {
         assert_eq!(held.answer.get(), Some(Reservation::Taken));
         table.note(NodeId(1), scarce(2 * MIB), NOW);
         assert_eq!(
-            table.take(&[NodeId(1)], ask(4, MIB), NOW),
+            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
             Reservation::Taken,
             "it begins anew"
         );
@@ -407,13 +407,13 @@ mod tests {
     fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
         let table = table();
         let both = [NodeId(1), NodeId(2)];
-        assert_eq!(table.take(&both, ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
         table.note(NodeId(2), report(100 * MIB, true), NOW);
-        assert_eq!(table.take(&both, ask(1, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
         let overwrites = overwrite(1, MIB);
-        assert_eq!(table.take(&both, overwrites, NOW), Reservation::Taken);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
-        assert_eq!(table.take(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
+        assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
     }
 
     #[test]
@@ -426,7 +426,7 @@ mod tests {
         assert_eq!((held.answer.get(), table.held()), (None, 1));
         // An overwrite does not queue behind the held write.
         let overwrites = overwrite(2, MIB);
-        assert_eq!(table.take(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
         table.note(NodeId(1), report(100 * MIB, true), at(59));
         table.serve(at(59));
         assert_eq!(held.answer.get(), None);
@@ -443,11 +443,11 @@ mod tests {
     fn without_credit_writes_wait_for_the_next_space_report() {
         let table = table();
         table.note(NodeId(1), report(MIB / 2, false), NOW);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
         table.forget(NodeId(1));
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
         table.note(NodeId(1), report(10 * MIB, false), NOW);
-        assert_eq!(table.take(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
     }
 
     /// If the credit is not renewed, writers keep slowing down and never use all of it.
@@ -457,7 +457,7 @@ mod tests {
         table.note(NodeId(1), report(64 * MIB, false), NOW);
         let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
         for _ in 0..10_000 {
-            match table.take(&[NodeId(1)], ask(1, 16 << 10), now) {
+            match table.reserve(&[NodeId(1)], ask(1, 16 << 10), now) {
                 Reservation::Taken => taken += 16 << 10,
                 Reservation::Wait => now = now.after(ASK_AGAIN),
                 Reservation::Full => unreachable!("nobody said so"),
@@ -488,12 +488,12 @@ mod tests {
         let large = enter(&table, 1, MIB, &[1]);
         table.serve(NOW);
         // Neither a new write nor one queued later overtakes the large write.
-        assert_eq!(table.take(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
         let small = enter(&table, 2, 4096, &[1]);
         table.serve(NOW);
         assert_eq!((large.answer.get(), small.answer.get()), (None, None));
         // Writes to other nodes do not wait for it.
-        assert_eq!(table.take(&[NodeId(2)], ask(9, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(2)], ask(9, MIB), NOW), Reservation::Taken);
         table.note(NodeId(1), report(2 * MIB, false), NOW);
         table.serve(NOW);
         let later = NOW.after(Duration::from_secs(2));

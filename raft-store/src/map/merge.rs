@@ -3,6 +3,9 @@
 //! A merge runs in memory without an await, so a look-up sees the range either before or after it.
 //! Moves are applied before pruning, so a pruned version frees the place that it was moved to.
 //!
+//! A *tip* is the newest version of a block in a branch. A branch's tips make up its *head* page;
+//! all other versions are history, in *chunk* pages.
+//!
 //! A merge has five phases:
 //! 1. [`Work::gather`] takes the versions out of the range's pages.
 //! 2. [`Work::apply`] adds the delta's writes and follows its moves.
@@ -34,6 +37,13 @@ const FRESH: usize = usize::MAX;
 struct Entry {
     version: Version,
     source: usize,
+}
+
+impl Entry {
+    /// Whether it came from a history page.
+    fn is_history(&self, slots: &[Slot]) -> bool {
+        slots.get(self.source).is_some_and(|slot| slot.kind == PageKind::Chunk)
+    }
 }
 
 /// What a merge did.
@@ -289,7 +299,7 @@ impl Work {
             group.extend_from_slice(block);
             for &Trim { branch, sequence, start, last } in trims {
                 if start <= number && number <= last {
-                    bury(state, &mut group, branch, sequence);
+                    add_tombstone(state, &mut group, branch, sequence);
                 }
             }
             let versions: Vec<Version> = group.iter().map(|entry| entry.version).collect();
@@ -326,10 +336,8 @@ impl Work {
             has_head
         });
         // When a version moves to another page, its old page must be rewritten too.
-        let is_chunk = |entry: &Entry| {
-            slots.get(entry.source).is_some_and(|slot| slot.kind == PageKind::Chunk)
-        };
-        for entry in others.iter().filter(|entry| entry.source != FRESH && !is_chunk(entry)) {
+        for entry in others.iter().filter(|entry| entry.source != FRESH && !entry.is_history(slots))
+        {
             self.changed[entry.source] = true;
         }
         let mut kept = Vec::new();
@@ -350,14 +358,20 @@ impl Work {
                 }
             });
         }
+        self.emit_history(range, slots, &others, &mut kept);
+        kept
+    }
+
+    /// Keeps the history pages that have not changed, and packs the other `versions` into new ones.
+    fn emit_history(&self, range: u32, slots: &[Slot], versions: &[Entry], kept: &mut Vec<Kept>) {
         let chunks = slots.iter().enumerate().filter(|(_, slot)| slot.kind == PageKind::Chunk);
         kept.extend(chunks.filter(|(i, _)| !self.changed[*i]).map(|(i, _)| Kept::Old(i)));
-        let loose = others.iter().filter(|entry| !is_chunk(entry) || self.changed[entry.source]);
+        let loose =
+            versions.iter().filter(|entry| !entry.is_history(slots) || self.changed[entry.source]);
         let mut loose: Vec<Version> = loose.map(|entry| entry.version).collect();
         loose.sort_unstable_by_key(Version::key);
         let chunks = loose.chunks(CHUNK_RECORDS_MAX);
         kept.extend(chunks.map(|these| Kept::Fresh(Page::chunk(range, these))));
-        kept
     }
 
     /// The newest version of each block in each branch, and all others.
@@ -387,7 +401,7 @@ enum Kept {
 }
 
 /// Adds a tombstone for a trim where it hides something.
-fn bury(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u64) {
+fn add_tombstone(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u64) {
     let visible = group.iter().filter(|entry| {
         let limit = state.branches.limit(branch, sequence, entry.version.branch);
         limit.is_some_and(|limit| entry.version.sequence <= limit)
@@ -411,6 +425,7 @@ fn crowded(slots: &[Slot]) -> Vec<bool> {
             Some(page) => page.bytes().len(),
             None => slot.at.length as usize,
         };
+        // About 13, 105 and 735 records: merging `TIER_CHUNKS` chunks of one tier reaches the next.
         match bytes {
             0..282 => 0,
             282..2032 => 1,

@@ -153,9 +153,9 @@ impl<E: Env> ReplicaInner<E> {
             lost_from: self.lost().map_or(0, |lost| lost.start),
             lost_end: self.lost().map_or(0, |lost| lost.end),
             resynced_upto: self.resynced_upto().map_or(0, |upto| upto.0),
-            doubtful: self.doubtful_since.get().map(Into::into),
-            leaked_from: self.leaked.get().map_or(0, |leaked| leaked.blocks.start),
-            leaked_end: self.leaked.get().map_or(0, |leaked| leaked.blocks.end),
+            doubtful: self.damage.doubtful_since.get().map(Into::into),
+            leaked_from: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.start),
+            leaked_end: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.end),
         };
         let map = self.map();
         let frozen = map.freeze();

@@ -296,7 +296,7 @@ impl<E: Env> ReplicaInner<E> {
             sequence,
             crc: crcs[at],
         };
-        let mut unmoved = self.unmoved.borrow_mut();
+        let mut unmoved = self.damage.unmoved.borrow_mut();
         let available = UNMOVED_MAX.saturating_sub(unmoved.len());
         unmoved.extend(bad.iter().take(available).map(name));
     }

@@ -250,8 +250,8 @@ impl<E: Env> Shared<E> {
     /// map was merged.
     pub(crate) async fn merge_some(&self) -> bool {
         let mut replicas = self.all();
-        replicas.retain(|one| one.delta_bytes.get() > 0 || one.unmerged_blocks.get() > 0);
-        replicas.sort_by_key(|one| std::cmp::Reverse(one.delta_bytes.get()));
+        replicas.retain(|one| one.unmerged.bytes.get() > 0 || one.unmerged.blocks.get() > 0);
+        replicas.sort_by_key(|one| std::cmp::Reverse(one.unmerged.bytes.get()));
         for replica in replicas {
             match replica.merge(|bytes| bytes / 2).await {
                 Ok(()) => return true,

@@ -61,13 +61,13 @@ async fn load_replica<E: Env>(
     let (map, lost, gaps) = load_map(shared, descriptor.replica, &saved).await;
     let replica = Rc::new(ReplicaInner::with_map(shared.clone(), descriptor, slot, map));
     let mut one = Recovering::new(replica.clone());
-    *replica.gaps.borrow_mut() = gaps;
+    *replica.damage.gaps.borrow_mut() = gaps;
     replica.recall_lost(lost, &saved);
 
     replica.op.set(saved.op);
     replica.resyncs.set(saved.resyncs);
-    one.marked = saved.suspect;
-    replica.doubtful_since.set(saved.doubtful.map(Into::into));
+    one.recorded_suspicion = saved.suspect;
+    replica.damage.doubtful_since.set(saved.doubtful.map(Into::into));
     let membership = saved.membership.unwrap_or_default().decode_membership();
     let membership = membership.map_err(|error| error.to_string())?;
     replica.checkpointed.set(saved.applied.map(Into::into));

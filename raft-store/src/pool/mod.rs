@@ -362,8 +362,8 @@ impl<E: Env> Shared<E> {
         let purged = replica.log.borrow().purged;
         replica.truncate_index(purged);
         replica.abandon_resync();
-        self.delta_bytes.set(self.delta_bytes.get() - replica.delta_bytes.replace(0));
-        let unmerged = self.unmerged_blocks.get() - replica.unmerged_blocks.replace(0);
+        self.delta_bytes.set(self.delta_bytes.get() - replica.unmerged.bytes.replace(0));
+        let unmerged = self.unmerged_blocks.get() - replica.unmerged.blocks.replace(0);
         self.unmerged_blocks.set(unmerged);
         self.abandoned.borrow_mut().push(replica.map());
         // Wake tasks waiting for map memory: either some is free now, or their replica is gone.

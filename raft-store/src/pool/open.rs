@@ -98,6 +98,8 @@ async fn load_and_replay<E: Env>(
     Ok((shared, Recovered { replicas, replay, findings, bytes_read }))
 }
 
+/// Rebuilds all replicas from the checkpoint `body` and the records after it. `findings` is the
+/// damage that the scan of the hot stream met.
 async fn recover<E: Env>(
     shared: &Rc<Shared<E>>,
     body: Option<Bytes>,
@@ -117,8 +119,23 @@ async fn recover<E: Env>(
             replica.tolerate(error)?;
         }
     }
-    all.values().for_each(Recovering::take_marked);
+    all.values().for_each(Recovering::merge_recorded_suspicion);
     read_votes(shared, &suspects(findings, replay, &known)).await;
+    finish_resyncs(shared).await?;
+    // No await in this loop: the first disk write must record the doubts of all replicas.
+    for one in all.values() {
+        one.derive_acknowledged_end(findings);
+        one.set_log_positions();
+        one.replica.check();
+        one.record_log_end()?;
+        one.replica.record_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
+    }
+    count_pages(shared);
+    Ok(all)
+}
+
+/// Completes the resyncs that were installed before the stop, and abandons the others.
+async fn finish_resyncs<E: Env>(shared: &Shared<E>) -> Result<(), OpenPoolError> {
     for replica in shared.all() {
         let installed = replica.resync.borrow().as_ref().map(|resync| resync.installed.get());
         match installed {
@@ -128,7 +145,7 @@ async fn recover<E: Env>(
             Some(true) => match replica.drain_at_open().await {
                 Ok(()) => {}
                 Err(error) if shared.salvages => {
-                    replica.gaps.borrow_mut().lost_anything(format!("install: {error}"));
+                    replica.damage.gaps.borrow_mut().lost_anything(format!("install: {error}"));
                 }
                 // Peers restore the lost blocks.
                 Err(ResyncError::Damaged(_)) => {}
@@ -136,16 +153,7 @@ async fn recover<E: Env>(
             },
         }
     }
-    // No await in this loop: the first disk write must record the doubts of all replicas.
-    for one in all.values() {
-        one.know_end(findings);
-        one.settle();
-        one.replica.check();
-        one.mark_end()?;
-        one.replica.mark_doubt().map_err(|error| refused(&one.replica, &error.to_string()))?;
-    }
-    count_pages(shared);
-    Ok(all)
+    Ok(())
 }
 
 /// Recomputes the meta stream's live blocks from the pages of all maps. The checkpoint's table may

@@ -29,7 +29,7 @@ pub(super) struct Recovering<E: Env> {
     /// here. The lost ones may have truncated the log and appended other entries.
     pub log_gap: bool,
     /// A suspicion that an earlier process recorded and never cleared.
-    pub marked: Option<SuspectV1>,
+    pub recorded_suspicion: Option<SuspectV1>,
     /// The last entry read and its batch, unless a record was lost since.
     pub reached: Option<(StreamPosition, LogId)>,
     /// The highest entry read, whether it was kept or not.
@@ -43,7 +43,7 @@ impl<E: Env> Recovering<E> {
         Self {
             replica,
             log_gap: false,
-            marked: None,
+            recorded_suspicion: None,
             reached: None,
             highest: None,
             has_others: false,
@@ -55,7 +55,7 @@ impl<E: Env> Recovering<E> {
     }
 
     /// Marks the replica as suspect: it may have lost something that it acknowledged.
-    /// [`Self::know_end`] later determines where its log ended.
+    /// [`Self::derive_acknowledged_end`] later determines where its log ended.
     pub fn suspect(&self) {
         let mut health = self.replica.health.borrow_mut();
         if *health == Health::Good {
@@ -87,7 +87,7 @@ impl<E: Env> Recovering<E> {
     /// still does not show what was acknowledged.
     pub fn replay_suspicion(&mut self, at: StreamPosition, point: &LogPointV1) {
         if let Some(suspect) = point.suspect {
-            self.marked = Some(suspect);
+            self.recorded_suspicion = Some(suspect);
             // A recorded end covers all earlier records.
             if let Some(end) = suspect.end.map(LogId::from) {
                 let read = self.reached.map(|(_, id)| id);
@@ -95,19 +95,19 @@ impl<E: Env> Recovering<E> {
             }
         }
         if point.cleared {
-            self.marked = None;
+            self.recorded_suspicion = None;
         }
     }
 
     /// Merges an earlier, never cleared suspicion with the findings of this recovery.
-    pub fn take_marked(&self) {
+    pub fn merge_recorded_suspicion(&self) {
         if let Health::Suspect { term, .. } = &mut *self.replica.health.borrow_mut() {
             // The suspicion may have been raised before the last vote was replayed.
             let vote = self.replica.log.borrow().vote.map_or(0, |vote| vote.leader_id.term);
             let read = self.highest.map_or(0, |id| term_of(&id));
             *term = vote.max(read).max(*term);
         }
-        let Some(SuspectV1 { vote_lost, term, .. }) = self.marked else { return };
+        let Some(SuspectV1 { vote_lost, term, .. }) = self.recorded_suspicion else { return };
         let mut health = self.replica.health.borrow_mut();
         match &mut *health {
             // Everything acknowledged since, to leaders of newer terms, is present.
@@ -121,7 +121,7 @@ impl<E: Env> Recovering<E> {
 
     /// After replay, determines where a suspect's log ended: at the last readable entry, provided
     /// that all losses precede it, and no earlier than the end known to an earlier recovery.
-    pub fn know_end(&self, findings: &[Finding]) {
+    pub fn derive_acknowledged_end(&self, findings: &[Finding]) {
         let replica = self.replica.descriptor.replica;
         let is_lost_behind = |at: StreamPosition| {
             findings.iter().any(|finding| match finding {
@@ -137,7 +137,7 @@ impl<E: Env> Recovering<E> {
         // Use the highest entry read: earlier entries may have been resent after the loss.
         let read = self.reached.filter(|(at, _)| !is_lost_behind(*at));
         let read = read.map(|(_, id)| self.highest.map_or(id, |highest| highest.max(id)));
-        let known = match self.marked {
+        let known = match self.recorded_suspicion {
             None => read,
             // A later leader appended its own entry, and all entries that matter precede it.
             Some(before) if read.is_some_and(|read| term_of(&read) > before.term) => read,
@@ -152,22 +152,22 @@ impl<E: Env> Recovering<E> {
     /// recovery could take the entries left out now for part of the log, or the log for complete.
     /// If only the last records were lost, new ones reuse their numbers, so nothing else would
     /// reveal the loss. An unchanged suspicion is not recorded again.
-    pub fn mark_end(&self) -> Result<(), OpenPoolError> {
+    pub fn record_log_end(&self) -> Result<(), OpenPoolError> {
         let suspect = SuspectV1::of(&self.replica.health.borrow()).filter(|_| !self.is_alone());
-        if !self.log_gap && (suspect.is_none() || suspect == self.marked) {
+        if !self.log_gap && (suspect.is_none() || suspect == self.recorded_suspicion) {
             return Ok(());
         }
         let end = LogPointV1::of(self.replica.log.borrow().last());
         let body = LogPointV1 { suspect, ..end }.encode_to_vec();
-        let marked =
+        let appended =
             self.replica.append(SpaceClass::Control, RecordKind::Truncate, &body, None, &[]);
-        marked
+        appended
             .map(|_| ())
             .map_err(|error| refused(&self.replica, &format!("end of the log: {error}")))
     }
 
     /// Finishes recovery: marks the log as durable and sets the restored state.
-    pub fn settle(&self) {
+    pub fn set_log_positions(&self) {
         let applied = self.replica.applied.borrow();
         let mut log = self.replica.log.borrow_mut();
         self.replica.durable.set(log.last());

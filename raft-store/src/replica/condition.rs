@@ -104,7 +104,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// A resync is about to put writes up to `upto` straight into the map.
-    pub fn note_replaced_in_place(&self, upto: Sequence) {
+    pub fn note_resynced_in_place(&self, upto: Sequence) {
         self.set_map_state(MapState::new(self.lost(), self.resynced_upto().max(Some(upto))));
     }
 

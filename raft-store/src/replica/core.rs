@@ -37,46 +37,13 @@ pub(crate) struct Applied {
     pub sequence: Sequence,
 }
 
-/// State shared by all handles of a replica. No borrow is ever held across an await.
-pub(crate) struct ReplicaInner<E: Env> {
-    /// The state of the pool that holds this replica.
-    pub shared: Rc<Shared<E>>,
-    /// The replica's identity, fixed at creation.
-    pub descriptor: ReplicaDescriptor,
-    /// The slot that holds the second copy of the vote.
-    pub vote_slot: SlotNumber,
-    /// The retained entries, with the vote, commit hint and purge point.
-    pub log: RefCell<LogIndex>,
-    /// The last operation number used.
-    pub op: Cell<u64>,
-    /// The commit hint changed since it was last appended.
-    pub committed_unsaved: Cell<bool>,
-    /// The last entry that is durable here.
-    pub durable: Cell<Option<LogId>>,
-    /// The extent map. A resync from empty or a total loss replaces it.
-    pub map: RefCell<Rc<Map<E>>>,
-    /// This replica's part of [`Shared::delta_bytes`].
-    pub delta_bytes: Cell<usize>,
-    /// This replica's part of [`Shared::unmerged_blocks`].
-    pub unmerged_blocks: Cell<u64>,
-    /// How far the log has been applied.
-    pub applied: RefCell<Applied>,
-    /// Supplies the state of the layer above to checkpoints. Set before the first apply.
-    pub state_source: RefCell<Option<StateSource>>,
-    /// The state loaded by recovery or by the last install, from which apply resumes.
-    pub restored: RefCell<Restored>,
-    /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
-    pub state_is_restored: Cell<bool>,
-    /// Whether the log is suspect. With the next two fields it makes up the [`super::Condition`].
-    pub health: RefCell<Health>,
-    /// Whether the map has lost blocks or was resynced in place.
-    pub(super) map_state: Cell<MapState>,
-    /// The replica was removed from its pool; remaining handles return errors.
-    pub dropped: Cell<bool>,
+/// Damage that was found on a replica, and its repairs under way.
+#[derive(Default)]
+pub(crate) struct Damage {
     /// Damaged payload from this entry on may never have been fully written; see `doubt`.
     pub doubtful_since: Cell<Option<LogId>>,
     /// A peer confirmed, since the pool was opened, that the log is committed up to this entry.
-    pub stands_until: Cell<Option<LogId>>,
+    pub confirmed_committed: Cell<Option<LogId>>,
     /// Damaged blocks that keep their segments from being cleaned.
     pub unmoved: RefCell<Vec<DamagedBlock>>,
     /// Blocks applied with damaged payload, kept until they are known to be intact or overwritten.
@@ -90,16 +57,73 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub repairs: Cell<usize>,
     /// How many times the map has lost blocks.
     pub losses: Cell<u64>,
-    /// The value of [`Self::progress`] when a resync ran out of space.
-    pub resync_out_of_space_at: Cell<Option<u64>>,
+}
+
+/// A replica's share of the pool's unmerged map changes.
+#[derive(Default)]
+pub(crate) struct Unmerged {
+    /// This replica's part of [`Shared::delta_bytes`].
+    pub bytes: Cell<usize>,
+    /// This replica's part of [`Shared::unmerged_blocks`].
+    pub blocks: Cell<u64>,
+}
+
+/// State shared by all handles of a replica. No borrow is ever held across an await, and
+/// [`Self::check`] asserts that the parts agree.
+pub(crate) struct ReplicaInner<E: Env> {
+    // Fixed at creation.
+    /// The state of the pool that holds this replica.
+    pub shared: Rc<Shared<E>>,
+    /// The replica's identity, fixed at creation.
+    pub descriptor: ReplicaDescriptor,
+    /// The slot that holds the second copy of the vote.
+    pub vote_slot: SlotNumber,
+
+    // The log. Changed in `log/append.rs`.
+    /// The retained entries, with the vote, commit hint and purge point.
+    pub log: RefCell<LogIndex>,
+    /// The last operation number used.
+    pub op: Cell<u64>,
+    /// The commit hint changed since it was last appended.
+    pub committed_unsaved: Cell<bool>,
+    /// The last entry that is durable here.
+    pub durable: Cell<Option<LogId>>,
+
+    // What is applied. Changed in `apply.rs` and `install.rs`.
+    /// The extent map. A resync from empty or a total loss replaces it.
+    pub map: RefCell<Rc<Map<E>>>,
+    pub unmerged: Unmerged,
+    /// How far the log has been applied.
+    pub applied: RefCell<Applied>,
+    /// Supplies the state of the layer above to checkpoints. Set before the first apply.
+    pub state_source: RefCell<Option<StateSource>>,
+    /// The state loaded by recovery or by the last install, from which apply resumes.
+    pub restored: RefCell<Restored>,
+    /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
+    pub state_is_restored: Cell<bool>,
+
+    // The last checkpoint. Changed in `pool/checkpoint.rs`.
     /// The last applied entry in the last durable checkpoint.
     pub checkpointed: Cell<Option<LogId>>,
     /// The membership as of `checkpointed`.
     pub checkpointed_membership: RefCell<StoredMembership>,
+
+    // What is wrong with the replica. `condition.rs` has the combinations.
+    /// Whether the log is suspect. With the next two fields it makes up the [`super::Condition`].
+    pub health: RefCell<Health>,
+    /// Whether the map has lost blocks or was resynced in place.
+    pub(super) map_state: Cell<MapState>,
+    /// The replica was removed from its pool; remaining handles return errors.
+    pub dropped: Cell<bool>,
+    pub damage: Damage,
+
+    // An incoming resync. Changed in `resync.rs` and `install.rs`.
     /// The incoming resync, until it is abandoned or its changes have moved into `map`.
     pub resync: RefCell<Option<Rc<ResyncState<E>>>>,
     /// Resyncs begun so far.
     pub resyncs: Cell<u64>,
+    /// The value of [`Self::progress`] when a resync ran out of space.
+    pub resync_out_of_space_at: Cell<Option<u64>>,
 }
 
 /// Returns the state of the layer above.
@@ -132,27 +156,19 @@ impl<E: Env> ReplicaInner<E> {
             committed_unsaved: Cell::new(false),
             durable: Cell::new(None),
             map: RefCell::new(Rc::new(map)),
-            delta_bytes: Cell::new(0),
-            unmerged_blocks: Cell::new(0),
             applied: RefCell::default(),
             state_source: RefCell::new(None),
             restored: RefCell::default(),
             state_is_restored: Cell::new(true),
             health: RefCell::new(Health::Good),
-            doubtful_since: Cell::new(None),
-            stands_until: Cell::new(None),
-            unmoved: RefCell::default(),
-            torn: RefCell::default(),
             dropped: Cell::new(false),
-            gaps: RefCell::default(),
             map_state: Cell::new(MapState::Whole),
-            leaked: Cell::new(None),
-            repairs: Cell::new(0),
-            losses: Cell::new(0),
             resync_out_of_space_at: Cell::new(None),
             checkpointed: Cell::new(None),
             checkpointed_membership: RefCell::default(),
             resync: RefCell::new(None),
+            damage: Damage::default(),
+            unmerged: Unmerged::default(),
             resyncs: Cell::new(0),
         };
         replica.note_delta();
@@ -177,7 +193,7 @@ impl<E: Env> ReplicaInner<E> {
         let resync = self.resync.borrow().as_ref().map_or(0, |resync| resync.map.delta_bytes());
         let now = self.map.borrow().delta_bytes() + resync;
         let total = &self.shared.delta_bytes;
-        let before = self.delta_bytes.replace(now);
+        let before = self.unmerged.bytes.replace(now);
         total.set(total.get() + now - before);
         if now < before {
             self.shared.merged.notify_waiters();
@@ -199,7 +215,7 @@ impl<E: Env> ReplicaInner<E> {
         self.note_delta();
         // A trim of the whole volume is one change: it should trigger a merge, not stall apply.
         let blocks = blocks.min(self.shared.budget.unmerged_blocks / 2 + 1);
-        self.unmerged_blocks.set(self.unmerged_blocks.get() + blocks);
+        self.unmerged.blocks.set(self.unmerged.blocks.get() + blocks);
         let total = &self.shared.unmerged_blocks;
         total.set(total.get() + blocks);
         if self.shared.wants_merge() {
@@ -211,10 +227,10 @@ impl<E: Env> ReplicaInner<E> {
     pub fn note_merged(&self, before: usize) {
         self.note_delta();
         let left = self.map.borrow().delta_bytes() as u64;
-        let blocks = self.unmerged_blocks.get();
+        let blocks = self.unmerged.blocks.get();
         // Changes are not tracked by age, so reduce the blocks in proportion to the bytes.
         let now = blocks * left.min(before as u64) / (before as u64).max(1);
-        self.unmerged_blocks.set(now);
+        self.unmerged.blocks.set(now);
         let total = &self.shared.unmerged_blocks;
         total.set(total.get() - blocks + now);
         // Notify after every merge: the keeper, woken by an apply, may find nothing left to merge.

@@ -114,7 +114,7 @@ impl<E: Env> ReplicaInner<E> {
     fn lose(&self, more: LostBlocks) {
         self.set_lost(Some(more.and(self.lost())));
         self.note_leak(more);
-        self.losses.set(self.losses.get() + 1);
+        self.damage.losses.set(self.damage.losses.get() + 1);
     }
 
     /// Replaces an untrustworthy map with an empty one, and marks all blocks as lost.

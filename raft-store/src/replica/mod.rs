@@ -256,7 +256,7 @@ impl<E: Env> Replica<E> {
         branch: BranchId,
         range: BlockRange,
     ) -> Result<Vec<ReadPart>, ReadError> {
-        self.inner.whole()?;
+        self.inner.check_readable()?;
         let _reading = self.inner.shared.note_read();
         self.inner.read(branch, None, range).await
     }
@@ -271,7 +271,7 @@ impl<E: Env> Replica<E> {
         sequence: Sequence,
         range: BlockRange,
     ) -> Result<Vec<ReadPart>, ReadError> {
-        self.inner.whole()?;
+        self.inner.check_readable()?;
         self.inner.read(branch, Some(sequence), range).await
     }
 
@@ -297,7 +297,7 @@ impl<E: Env> Replica<E> {
     /// Takes the damaged blocks that the cleaner found since the last call. Their segments can't be
     /// freed until they are repaired.
     pub fn take_unmoved(&self) -> Vec<DamagedBlock> {
-        self.inner.unmoved.take()
+        self.inner.damage.unmoved.take()
     }
 
     /// Runs of allocated (true) and unallocated blocks that cover `range`.
@@ -309,7 +309,7 @@ impl<E: Env> Replica<E> {
         branch: BranchId,
         range: BlockRange,
     ) -> Result<Vec<(bool, u32)>, ReadError> {
-        self.inner.whole()?;
+        self.inner.check_readable()?;
         let runs = self.inner.lookup(branch, None, range).await?;
         let mut answer: Vec<(bool, u32)> = Vec::with_capacity(runs.len());
         for run in runs {

@@ -85,7 +85,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Fails if the replica is partly resynced.
-    pub(crate) fn whole(&self) -> Result<(), ReadError> {
+    pub(crate) fn check_readable(&self) -> Result<(), ReadError> {
         match self.is_partly_resynced() {
             true => Err(ReadError::PartlyResynced(self.descriptor.replica)),
             false => Ok(()),

@@ -82,7 +82,7 @@ impl<E: Env> Resync<E> {
     /// instead if the map lost more since the resync began, which may include those blocks.
     pub fn found(&self, block: u64) -> bool {
         let inner = &self.replica.inner;
-        let counts = self.is_in_place() && inner.losses.get() == self.state.losses;
+        let counts = self.is_in_place() && inner.damage.losses.get() == self.state.losses;
         if let Some(lost) = inner.lost().filter(|_| counts) {
             let start = lost.start.max(block);
             inner.set_lost((start < lost.end).then_some(LostBlocks { start, ..lost }));
@@ -199,7 +199,7 @@ impl<E: Env> Resync<E> {
         if sequence > upto {
             return Err(ResyncError::TooLate { block, sequence, upto });
         }
-        self.replica.inner.note_replaced_in_place(upto);
+        self.replica.inner.note_resynced_in_place(upto);
         Ok(())
     }
 
@@ -354,7 +354,7 @@ impl<E: Env> Replica<E> {
             from_empty,
             in_place: Cell::new(in_place),
             trims: RefCell::default(),
-            losses: inner.losses.get(),
+            losses: inner.damage.losses.get(),
             map,
             damaged: Cell::new(false),
             installed,

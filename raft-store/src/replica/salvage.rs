@@ -30,13 +30,13 @@ impl Salvaged {
 impl<E: Env> Replica<E> {
     /// What is wrong with the extent map as a whole.
     pub fn map_problems(&self) -> Vec<String> {
-        self.inner.gaps.borrow().problems.clone()
+        self.inner.damage.gaps.borrow().problems.clone()
     }
 
     /// The newest version of `range`, at most 256 blocks that do not cross a multiple of 256.
     pub async fn salvage(&self, range: BlockRange) -> Vec<Salvaged> {
         let map = self.inner.map();
-        let gaps = self.inner.gaps.borrow().clone();
+        let gaps = self.inner.damage.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;
         let lost = self.inner.lost().map_or(0..0, |lost| lost.start..lost.end);
         let (runs, problem) = map.salvage(&gaps, &lost, ROOT_BRANCH, sure, range).await;

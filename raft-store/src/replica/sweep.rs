@@ -39,14 +39,14 @@ pub(crate) struct UnderWay<'a, E: Env>(&'a ReplicaInner<E>);
 
 impl<E: Env> Drop for UnderWay<'_, E> {
     fn drop(&mut self) {
-        self.0.repairs.set(self.0.repairs.get() - 1);
+        self.0.damage.repairs.set(self.0.damage.repairs.get() - 1);
     }
 }
 
 impl<E: Env> Replica<E> {
     /// Whether there may be payload that only a lost part of the map knew of.
     pub fn has_leaked(&self) -> bool {
-        self.inner.leaked.get().is_some()
+        self.inner.damage.leaked.get().is_some()
     }
 
     /// Frees leaked payload in the segments that may be cleaned, and returns the number of blocks.
@@ -56,8 +56,8 @@ impl<E: Env> Replica<E> {
     /// [`CheckpointError`].
     pub async fn sweep(&self) -> Result<u64, CheckpointError> {
         let inner = &self.inner;
-        let Some(leaked) = inner.leaked.get() else { return Ok(0) };
-        let losses = inner.losses.get();
+        let Some(leaked) = inner.damage.leaked.get() else { return Ok(0) };
+        let losses = inner.damage.losses.get();
         // The last checkpoint may still refer to the lost page.
         inner.shared.checkpoint().await?;
         let (segments, mut has_more) = inner.shared.streams.segments().used_before(leaked.before);
@@ -68,8 +68,8 @@ impl<E: Env> Replica<E> {
             freed += found.freed;
             has_more |= found.has_more;
         }
-        if !has_more && inner.losses.get() == losses {
-            inner.leaked.set(None);
+        if !has_more && inner.damage.losses.get() == losses {
+            inner.damage.leaked.set(None);
         }
         if freed > 0 {
             tracing::warn!(replica = %self.id(), freed, "blocks are free again of which no map knew");
@@ -82,20 +82,20 @@ impl<E: Env> Replica<E> {
 impl<E: Env> ReplicaInner<E> {
     /// Notes that the payload of these blocks may have leaked.
     pub(crate) fn note_leak(&self, more: LostBlocks) {
-        let blocks = more.and(self.leaked.get().map(|leaked| leaked.blocks));
+        let blocks = more.and(self.damage.leaked.get().map(|leaked| leaked.blocks));
         let before = self.shared.streams.segments().generation();
-        self.leaked.set(Some(Leaked { blocks, before }));
+        self.damage.leaked.set(Some(Leaked { blocks, before }));
     }
 
     pub(crate) fn begin_repair(&self) -> UnderWay<'_, E> {
-        self.repairs.set(self.repairs.get() + 1);
+        self.damage.repairs.set(self.damage.repairs.get() + 1);
         UnderWay(self)
     }
 
     /// Whether only the replica's own map can refer to its payload.
     fn has_one_map(&self) -> bool {
         self.resync.borrow().is_none()
-            && self.repairs.get() == 0
+            && self.damage.repairs.get() == 0
             && !self.dropped.get()
             && self.shared.abandoned.borrow().is_empty()
             && self.shared.drained.borrow().is_empty()

@@ -18,7 +18,7 @@ impl<E: Env> ReplicaInner<E> {
     #[cold]
     pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
         count(&self.shared.counters.torn_applied, 1);
-        let mut torn = self.torn.borrow_mut();
+        let mut torn = self.damage.torn.borrow_mut();
         let available = TORN_BLOCKS_MAX - torn.len();
         let blocks = (start..).zip(crcs).take(available);
         torn.extend(blocks.map(|(block, &crc)| DamagedBlock { branch, block, sequence, crc }));
@@ -43,13 +43,13 @@ impl<E: Env> Replica<E> {
     /// Blocks that were applied with damaged payload and still have it, to be repaired.
     pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
         // Rotate the list, because a repair stops at the first block that no peer can supply.
-        let shift = self.inner.torn.borrow().len().min(1);
-        self.inner.torn.borrow_mut().rotate_left(shift);
-        let (listed, mut torn) = (self.inner.torn.borrow().clone(), Vec::new());
+        let shift = self.inner.damage.torn.borrow().len().min(1);
+        self.inner.damage.torn.borrow_mut().rotate_left(shift);
+        let (listed, mut torn) = (self.inner.damage.torn.borrow().clone(), Vec::new());
         for block in listed {
             match self.inner.is_torn(block).await {
                 Ok(true) => torn.push(block),
-                Ok(false) => self.inner.torn.borrow_mut().retain(|other| *other != block),
+                Ok(false) => self.inner.damage.torn.borrow_mut().retain(|other| *other != block),
                 // The map is being repaired; the next call tries again.
                 Err(_) => break,
             }

@@ -89,7 +89,7 @@ impl<E: Env> Replica<E> {
         let map = self.inner.map();
         let id = map.pin(ROOT_BRANCH, sequence);
         let whole = !self.is_partly_resynced();
-        let (lost, losses) = (self.lost(), self.inner.losses.get());
+        let (lost, losses) = (self.lost(), self.inner.damage.losses.get());
         let live_blocks = self.inner.shared.settled_live();
         Pin { replica: self.clone(), map, id, applied, sequence, whole, lost, losses, live_blocks }
     }
@@ -167,7 +167,7 @@ impl<E: Env> ReplicaInner<E> {
             other => self.map_error(&other),
         })?;
         // Lost blocks look like a hole in this view, even after they were restored.
-        if self.losses.get() != pin.losses {
+        if self.damage.losses.get() != pin.losses {
             return Err(ReadError::MapLost(id));
         }
         let Some(lost) = pin.lost else { return Ok(page) };

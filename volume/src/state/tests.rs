@@ -84,7 +84,7 @@ fn only_the_newest_generation_writes() {
 #[test]
 fn rejections_are_predicted_only_once_the_attachment_was_applied() {
     let mut state = fresh();
-    let said = |state: &VolumeState, who| state.foregone(&origin(who, 1));
+    let said = |state: &VolumeState, who| state.certain_rejection(&origin(who, 1));
     assert_eq!(said(&state, (7, 1, 0)), None, "a new leader may not have applied it yet");
     attach(&mut state, 7, 0);
     assert_eq!(said(&state, (7, 1, 0)), None);
@@ -182,7 +182,7 @@ fn the_record_decides_on_formatting() {
     let mut state = fresh();
     let ask = |state: &mut VolumeState, kind, fs_type: &str| {
         let content = Some(SetContentV1 { kind, fs_type: fs_type.to_owned() });
-        control(state, VolumeCommand::SetContent(SetContentUnderV1 { content, epoch: 0 }))
+        control(state, VolumeCommand::SetContent(SetContentCommandV1 { content, epoch: 0 }))
     };
     assert!(ask(&mut state, 2, "xfs").refusal().is_none());
     assert!(ask(&mut state, 2, "ext4").refusal().is_none(), "nobody has used it");
@@ -213,7 +213,7 @@ fn a_former_holder_can_not_set_the_content() {
     let mut state = fresh();
     let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let said = SetContentUnderV1 { content, epoch };
+        let said = SetContentCommandV1 { content, epoch };
         let reply = control(state, VolumeCommand::SetContent(said));
 
         (reply.refusal(), reply.content.kind)
@@ -237,7 +237,8 @@ fn a_former_holder_can_not_set_the_content() {
 fn a_write_under_another_lease_ends_formatting() {
     let set = |state: &mut VolumeState, epoch, kind| {
         let content = Some(SetContentV1 { kind, fs_type: "ext4".into() });
-        let reply = control(state, VolumeCommand::SetContent(SetContentUnderV1 { content, epoch }));
+        let reply =
+            control(state, VolumeCommand::SetContent(SetContentCommandV1 { content, epoch }));
         (reply.refusal(), reply.content.kind)
     };
     let begun = || {
@@ -279,7 +280,7 @@ fn states_of_each_version_stay_as_they_are() {
     attach_under(&mut state, 7, 0, 5);
     assert_eq!(include_str!("../golden/state-v2.txt").trim(), hex(&state.encode()));
     let content = Some(SetContentV1 { kind: 2, fs_type: "ext4".into() });
-    let said = SetContentUnderV1 { content, epoch: 5 };
+    let said = SetContentCommandV1 { content, epoch: 5 };
     control(&mut state, VolumeCommand::SetContent(said));
     assert!(is_written(write_under(&mut state, (7, 1, 5), 1)));
     assert_eq!(include_str!("../golden/state-v3.txt").trim(), hex(&state.encode()));
@@ -290,5 +291,17 @@ fn a_state_of_an_unknown_version_is_refused() {
     for version in [1, STATE_VERSION + 1] {
         let state = StateV1 { version, ..StateV1::decode(fresh().encode()).unwrap() };
         assert!(fresh().restore(&state.encode_to_vec()).is_err());
+    }
+}
+
+#[test]
+fn an_unknown_command_or_content_halts_and_changes_nothing() {
+    let content = Some(SetContentV1 { kind: 99, fs_type: String::new() });
+    let unknown_content = VolumeCommand::SetContent(SetContentCommandV1 { content, epoch: 0 });
+    let empty_field_15 = Bytes::from_static(&[15 << 3 | 2, 0]);
+    for command in [empty_field_15, unknown_content.to_log()] {
+        let mut state = fresh();
+        assert!(matches!(state.decide(&Command::control(command)), Decision::Halt(_)));
+        assert_eq!(state.encode(), fresh().encode());
     }
 }

@@ -25,12 +25,12 @@ impl<E: Env> VolumeClient<E> {
         let kind = meters::kind_of(&command);
         let env = &self.hosts.env;
         let start = env.now();
-        let result = self.carry_out(command).await;
+        let result = self.execute(command).await;
         self.hosts.meters.note(&self.meter, kind, result.is_ok(), env.now().since(start));
         result
     }
 
-    async fn carry_out(&self, command: IoCommand) -> Result<IoReply, IoError> {
+    async fn execute(&self, command: IoCommand) -> Result<IoReply, IoError> {
         let writes = !matches!(
             command,
             IoCommand::Read { .. } | IoCommand::Flush | IoCommand::BlockStatus { .. }
