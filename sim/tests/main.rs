@@ -11,6 +11,7 @@ mod env;
 mod forgotten;
 mod forming;
 mod guarantees;
+mod halts;
 mod hazards;
 mod last_write;
 mod leases;

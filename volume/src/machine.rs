@@ -93,9 +93,9 @@ impl<E: Env> StateMachine<E> {
         applied: Rc<watch::Sender<Option<LogId>>>,
         checkpoint: crate::snapshot::Checkpoint,
     ) -> Result<Self, DecodeStateError> {
-        let restored = replica.restored();
-        machine.borrow_mut().restore(&restored.state)?;
-        applied.send_replace(restored.applied);
+        // Not the checkpoint's state: a start that failed may have applied entries beyond it.
+        machine.borrow_mut().restore(&replica.applied_state())?;
+        applied.send_replace(replica.applied());
         let source = machine.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
         Ok(Self { replica, machine, applied, checkpoint })
@@ -118,8 +118,12 @@ impl<E: Env> StateMachine<E> {
 
     fn apply_command(&self, id: LogId, command: &Command) -> io::Result<ApplyReply> {
         let (own, stored) = (self.machine.borrow().sequence(), self.replica.applied_sequence());
-        assert_eq!(own, stored, "state and map have applied the same writes before {id}");
-        let decision = self.machine.borrow_mut().decide(command);
+
+        // Both numbers may come from the disk, so a mismatch stops this replica and not the node.
+        let decision = match own == stored {
+            true => self.machine.borrow_mut().decide(command),
+            false => Decision::Halt(format!("its state is at {own}, and its map at {stored}")),
+        };
         match (decision, &command.body) {
             (Decision::Write { branch, sequence }, Body::Write { .. }) => {
                 self.replica.apply_write(id, branch, sequence);

@@ -206,7 +206,7 @@ impl<E: Env> VolumeGroup<E> {
         let inner = Rc::new(inner);
         let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());
         let task = OwnedTask(inner.group.env().spawn(batches));
-        assert!(inner._batches.set(task).is_ok(), "set once");
+        inner._batches.set(task).expect("set once");
         Ok(Self { inner })
     }
 

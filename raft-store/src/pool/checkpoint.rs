@@ -116,10 +116,7 @@ impl<E: Env> ReplicaInner<E> {
     fn freeze(self: Rc<Self>) -> Frozen<E> {
         let log = self.log.borrow();
         let applied = self.applied.borrow();
-        let state = match (self.state_is_restored.get(), &*self.state_source.borrow()) {
-            (false, Some(source)) => source(),
-            _ => self.restored.borrow().state.clone(),
-        };
+        let state = self.applied_state();
         let mut entries = Vec::new();
         log.slots().for_each(|slot| pack(slot, &mut entries));
         let suspect = SuspectV1::of(&self.health.borrow());

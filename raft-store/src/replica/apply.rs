@@ -5,6 +5,7 @@
 
 use ballast_block::{BranchId, Sequence};
 use ballast_env::Env;
+use bytes::Bytes;
 
 use crate::entry::Body;
 use crate::log::index::Slot;
@@ -13,6 +14,14 @@ use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
 impl<E: Env> ReplicaInner<E> {
+    /// The state of the layer above as of the last entry applied.
+    pub fn applied_state(&self) -> Bytes {
+        match (self.state_is_restored.get(), &*self.state_source.borrow()) {
+            (false, Some(source)) => source(),
+            _ => self.restored.borrow().state.clone(),
+        }
+    }
+
     pub fn apply_write(&self, id: LogId, branch: BranchId, sequence: Sequence) {
         let log = self.log.borrow();
         let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);

@@ -172,6 +172,11 @@ impl<E: Env> Replica<E> {
         self.inner.restored.borrow().clone()
     }
 
+    /// The state of the layer above as of [`Self::applied`].
+    pub fn applied_state(&self) -> Bytes {
+        self.inner.applied_state()
+    }
+
     /// Sets the callback from which a checkpoint gets the state of the layer above. It is called
     /// synchronously and returns the state as of the last `apply_*`. Set it before the first apply.
     pub fn set_state_source(&self, source: Rc<dyn Fn() -> Bytes>) {
