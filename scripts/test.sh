@@ -188,6 +188,9 @@ seeds_stage rot-seed --seed 5 --faults rot,kill-soon,cut-one-way,power-loss-of-a
 # A full pool has no space for what a map has lost beside what only that knew of.
 seeds_stage full-map-seed --seed 500053 --every 700 \
     --faults rot-on-several,kill-soon,power-loss-of-all,forget-writes
+# A follower is offered a resync to an entry that its log already has.
+seeds_stage late-offer-seed --seed 7022 --steps 1500 --every 700 \
+    --faults rot,isolate-from-nodes,checkpoint-and-crash
 seeds_stage commit-seed --seed "$BALLAST_SIM_SEED"
 # These measure: each alone.
 measuring='failover|memory|network|pause|postgres|shards|csi_life'

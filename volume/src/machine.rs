@@ -83,7 +83,7 @@ pub struct StateMachine<E: Env> {
 }
 
 impl<E: Env> StateMachine<E> {
-    /// Creates the state machine of `replica`, restoring `machine` from its last checkpoint.
+    /// Creates the state machine of `replica`, restoring `machine` to what the replica has applied.
     ///
     /// # Errors
     /// [`DecodeStateError`].

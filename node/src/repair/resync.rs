@@ -20,6 +20,7 @@ use ballast_raft_store::replica::{
 use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
 use ballast_volume::snapshot::GroupSnapshot;
+use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
@@ -83,6 +84,7 @@ impl<E: Env> Repair<E> {
         let state = GroupSnapshot::Incoming { resync, state: offer.state, sequence };
         let index = meta.last_log_id;
         let snapshot = Snapshot { meta, snapshot: state };
+        commit_if_held(&group, vote, index).await?;
         let installed =
             group.raft().install_full_snapshot(vote, snapshot).await.map_err(refused)?;
         tracing::info!(replica = %replica.id(), ?index, bytes = bytes.get(), in_place,
@@ -135,6 +137,28 @@ impl<E: Env> Repair<E> {
             }
         }
     }
+}
+
+/// Commits the `offered` entry if the log here reaches past it, so that openraft ignores the offer.
+///
+/// That happens when the leader gave up on a stream whose entries did arrive. An install would move
+/// openraft's cursor of submitted entries back, and it applies nothing beyond that cursor.
+async fn commit_if_held<E: Env>(
+    group: &Group<E>,
+    vote: Vote,
+    offered: Option<LogId>,
+) -> Result<(), PeerError> {
+    let replica = group.replica();
+    if offered.is_some_and(|id| replica.holds(id)) && replica.last() > offered {
+        let heartbeat = AppendEntriesRequest {
+            vote,
+            prev_log_id: offered,
+            entries: Vec::new(),
+            leader_commit: offered,
+        };
+        group.raft().append_entries(heartbeat).await.map_err(refused)?;
+    }
+    Ok(())
 }
 
 fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {

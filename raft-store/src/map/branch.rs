@@ -111,7 +111,8 @@ impl Branches {
     /// A new branch that sees `parent` up to `fork`.
     pub fn fork(&mut self, parent: u32, fork: u64) -> u32 {
         let id = self.next;
-        assert!(self.insert(id, parent, fork, true), "the parent exists, ids only grow");
+        let inserted = self.insert(id, parent, fork, true);
+        assert!(inserted, "the parent exists, ids only grow");
         id
     }
 

@@ -125,6 +125,11 @@ impl<E: Env> Replica<E> {
         self.inner.log.borrow().last()
     }
 
+    /// Whether its log has exactly this entry.
+    pub fn holds(&self, id: LogId) -> bool {
+        self.inner.log.borrow().holds(id)
+    }
+
     /// The last entry that is durable here.
     pub fn durable(&self) -> Option<LogId> {
         self.inner.durable.get()

@@ -108,7 +108,8 @@ impl<E: Env> StreamSet<E> {
     ) -> Result<Committed, CommitCheckpointError> {
         let shared = self.shared();
         shared.check_failed()?;
-        assert!(!shared.committing.replace(true), "one checkpoint at a time");
+        let was_committing = shared.committing.replace(true);
+        assert!(!was_committing, "one checkpoint at a time");
         let (send, receive) = oneshot::channel();
         let streams = self.clone();
         shared.env.spawn(async move {
