@@ -49,8 +49,11 @@ impl ClusterState {
         let accepted =
             PoolStart { boot_counter: known.boot_counter, incarnation: known.incarnation };
         let is_repeat = accepted == PoolStart { boot_counter, incarnation };
-        let past =
-            if is_repeat { Past::Same } else { known.past_of(boot_counter, incarnation, marks) };
+        let past = if is_repeat {
+            Past::SameOrLater
+        } else {
+            known.past_of(boot_counter, incarnation, marks)
+        };
         let is_lost = known.state == PoolState::Lost;
         match past {
             // B1
@@ -65,16 +68,16 @@ impl ClusterState {
                 Ok(Outcome { reply, changed })
             }
             // B3
-            Past::Same | Past::Unknown if is_lost => Err(Refusal::PoolLost { pool: id }),
+            Past::SameOrLater | Past::Unknown if is_lost => Err(Refusal::PoolLost { pool: id }),
             // B4
-            Past::Same if is_repeat => Ok(Outcome::done(false)),
+            Past::SameOrLater if is_repeat => Ok(Outcome::done(false)),
             // B5
             Past::Unknown => {
                 let (settled_boot, known) = (marks.settled_boot, accepted.boot_counter);
                 Err(Refusal::PoolAhead { pool: id, settled_boot, known })
             }
             // B6
-            Past::Same => {
+            Past::SameOrLater => {
                 assert!(boot_counter > accepted.boot_counter, "the starts of {id} only go forward");
                 let (mark, state) = (NonZeroU64::new(marks.offered), PoolState::Ok);
                 *known = Pool { boot_counter, incarnation, mark, space, state, ..*known };

@@ -21,7 +21,7 @@ pub struct Marks {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Past {
     /// It is the pool that was accepted last, or a later start of it.
-    Same,
+    SameOrLater,
     /// The pool is certainly an older copy, even if this copy of the cluster state is stale.
     RolledBack,
     /// The pool records an accepted start that is not known here.
@@ -43,7 +43,7 @@ impl Pool {
         if boot_counter < self.boot_counter || (same_start && incarnation != self.incarnation) {
             return Past::RolledBack;
         }
-        let Some(accepted) = self.mark else { return Past::Same };
+        let Some(accepted) = self.mark else { return Past::SameOrLater };
         if marks.settled_boot > self.boot_counter {
             return Past::Unknown;
         }
@@ -51,6 +51,6 @@ impl Pool {
         // offered one. Otherwise it is the settled one.
         let noted = marks.settled_boot == self.boot_counter;
         let mark = if noted { marks.settled } else { marks.offered };
-        if mark == accepted.get() { Past::Same } else { Past::RolledBack }
+        if mark == accepted.get() { Past::SameOrLater } else { Past::RolledBack }
     }
 }

@@ -40,7 +40,7 @@ pub struct CommitLeasesV1 {
     cluster_revision: u64,
 }
 
-/// The answer to an [`CommitLeasesV1`].
+/// The answer to a [`CommitLeasesV1`].
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct CommitLeasesReplyV1 {
     /// With `node`: see [`Redirect`].
@@ -185,7 +185,7 @@ pub(crate) async fn commit_leases_and_size<E: Env>(
 
 /// A cluster recovered from an old copy of its state may list leases that the volume has since
 /// ended. Their holders must stay fenced, so this releases them in the cluster, and fails the
-/// install until none is left.
+/// commit until none is left.
 async fn release_revived<E: Env>(
     groups: &Groups<E>,
     member: &VolumeGroup<E>,
@@ -208,7 +208,7 @@ async fn release_revived<E: Env>(
     Err(Redirect::Unavailable)
 }
 
-/// Whether the lease is in force in the volume's group, after installing the cluster group's
+/// Whether the lease is in force in the volume's group, after committing the cluster group's
 /// decisions if necessary. The leader calls this before it admits an attachment.
 pub(crate) async fn is_in_force<E: Env>(
     groups: &Groups<E>,

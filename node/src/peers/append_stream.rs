@@ -118,7 +118,7 @@ impl<E: Env> OpenStream<E> {
             return Err(unreachable(&PeerError::Refused("an answer to nothing".into())));
         };
         self.round_trip.record(now.since(asked.sent).as_secs_f64());
-        match self.client.handle_reply(asked, &reply.body)? {
+        match self.client.note_answer(asked, &reply.body)? {
             // openraft did not ask about that entry, so the conflict must not steer its search for
             // the matching index.
             Err(StreamAppendError::Conflict(_)) if skips_damaged => {

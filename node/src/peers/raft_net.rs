@@ -138,7 +138,7 @@ impl<E: Env> RaftClient<E> {
     /// Decodes and records the member's reply. If the member has lost an entry that it acknowledged
     /// before the request was sent, notifies it and returns an error, because openraft assumes that
     /// members never lose entries.
-    pub(super) fn handle_reply(
+    pub(super) fn note_answer(
         &self,
         request: Asked,
         reply: &Bytes,
@@ -204,7 +204,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         let asked = self.asked(request.vote.leader_id.term);
         let reply = self.links.call(self.node, self.lane, frame, option.hard_ttl()).await;
         let reply = reply.map_err(|error| unreachable(&error))?;
-        let result = self.handle_reply(asked, &reply.body)?;
+        let result = self.note_answer(asked, &reply.body)?;
         let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
         Ok(match result {
             Ok(matched) if matched == last => AppendEntriesResponse::Success,

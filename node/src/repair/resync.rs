@@ -143,6 +143,10 @@ impl<E: Env> Repair<E> {
 ///
 /// That happens when the leader gave up on a stream whose entries did arrive. An install would move
 /// openraft's cursor of submitted entries back, and it applies nothing beyond that cursor.
+///
+/// A suspect may do this, too: like the install, it acknowledges only what is committed already.
+/// Entries that still wait in openraft's queue are not seen here; then the next append restores the
+/// cursor.
 async fn commit_if_held<E: Env>(
     group: &Group<E>,
     vote: Vote,

@@ -97,7 +97,8 @@ pub(crate) struct ReplicaInner<E: Env> {
     pub applied: RefCell<Applied>,
     /// Supplies the state of the layer above to checkpoints. Set before the first apply.
     pub state_source: RefCell<Option<StateSource>>,
-    /// The state loaded by recovery or by the last install, from which apply resumes.
+    /// The state loaded by recovery or by the last install. [`Self::applied_state`] chooses between
+    /// this and `state_source`.
     pub restored: RefCell<Restored>,
     /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
     pub state_is_restored: Cell<bool>,
