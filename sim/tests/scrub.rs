@@ -132,10 +132,11 @@ async fn pages_rot_behind_memory(scene: Scene) {
         }
     }
     assert!(pages > 0, "there is no page");
-    let before = scene.node(N3).pool().stats().checkpoints;
-    until(&scene, "it is found", || scene.node(N3).pool().stats().damaged_pages > 0).await;
-    until(&scene, "they are written anew", || scene.node(N3).pool().stats().checkpoints > before)
-        .await;
+    let stats = || scene.node(N3).pool().stats();
+    until(&scene, "it is found", || stats().damaged_pages > 0).await;
+    // A checkpoint that is under way may have begun before the damage was found.
+    let under_way = stats().checkpoints + 1;
+    until(&scene, "they are written anew", || stats().checkpoints > under_way).await;
     scene.machine(N3).crash(Crash::Kill);
     scene.start_node(N3);
     scene.until("it serves", || scene.is_ready(N3)).await;
