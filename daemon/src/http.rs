@@ -10,6 +10,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
+use tokio::io::AsyncWriteExt;
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::Semaphore;
 
@@ -52,7 +53,7 @@ pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
     }
 }
 
-async fn answer(stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
+async fn answer(mut stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(match *request.method() {
             Method::GET | Method::HEAD => page(request.uri(), access, metrics).await,
@@ -62,7 +63,12 @@ async fn answer(stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper:
     // No keep-alive: idle connections would use up the few connection slots.
     let mut server = http1::Builder::new();
     server.keep_alive(false).half_close(true).max_buf_size(HTTP_HEAD_BYTES_MAX);
-    server.serve_connection(TokioIo::new(stream), service).await
+    let served = server.serve_connection(TokioIo::new(&mut stream), service).await;
+    // hyper hangs up on HTTP/2 without a word, but `ballastctl` knows a mistaken port by the reply.
+    if served.as_ref().is_err_and(hyper::Error::is_parse_version_h2) {
+        let _ = stream.write_all(b"HTTP/1.1 405 Method Not Allowed\r\n\r\n").await;
+    }
+    served
 }
 
 async fn page(uri: &Uri, access: &Access, metrics: &Metrics) -> Response<String> {
