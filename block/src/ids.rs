@@ -64,6 +64,10 @@ uuid_id!(
     /// One volume. NVMe NQN and NGUID derive from it.
     VolumeId
 );
+uuid_id!(
+    /// One snapshot of a volume.
+    SnapshotId
+);
 
 /// A storage node, numbered by the administrator from 1. Displayed by name once the process has
 /// called [`NodeId::show_as`].
@@ -98,7 +102,7 @@ number_id!(
     ShardId(u32), "shard-"
 );
 number_id!(
-    /// The Raft group of a volume, with its snapshots and clones. 0 is the cluster group.
+    /// The Raft group of a volume, with its snapshots. 0 is the cluster group.
     GroupId(u64), "family-"
 );
 number_id!(

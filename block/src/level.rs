@@ -18,6 +18,14 @@ pub enum Feature {
     RaisedLevel,
     /// Entries, and answers to reads, of [`crate::limits::ENTRY_BLOCKS_MAX`] blocks.
     WidestEntries,
+    /// Snapshots in the cluster's state and in a volume's log and map, and resyncs that carry them.
+    History,
+    /// Snapshots for users: creating them by the admin API, and their readers' leases.
+    Snapshots,
+    /// Map pages that share a block.
+    PackedPages,
+    /// Volumes that read through to a snapshot, and deleted volumes that stay for their snapshots.
+    Clones,
 }
 
 impl Feature {
@@ -25,6 +33,9 @@ impl Feature {
     pub const fn since(self) -> Level {
         match self {
             Feature::RaisedLevel | Feature::WidestEntries => Level(2),
+            Feature::History => Level(3),
+            Feature::Snapshots | Feature::PackedPages => Level(4),
+            Feature::Clones => Level(5),
         }
     }
 }
@@ -33,7 +44,7 @@ impl Level {
     /// The level of versions that predate feature levels.
     pub const FIRST: Level = Level(1);
     /// The highest level that this version knows.
-    pub const NEWEST: Level = Level(2);
+    pub const NEWEST: Level = Level(5);
 
     /// Decodes a stored or received level. Versions that predate levels leave the number at 0.
     pub fn from_number(number: u32) -> Self {

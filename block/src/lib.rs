@@ -18,6 +18,6 @@ pub use command::{IoCommand, IoError, IoReply};
 pub use geometry::{BLOCK_SIZE, BlockRange, ByteRange};
 pub use ids::{
     AttachmentId, BranchId, ClusterId, Epoch, Generation, GroupId, NodeId, PoolId, ReplicaId,
-    Sequence, ShardId, VolumeId,
+    Sequence, ShardId, SnapshotId, VolumeId,
 };
 pub use level::{Feature, Level};

@@ -380,6 +380,21 @@ pub const CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
 /// cleaned yet.
 pub const CHECKPOINT_LOG_ONE_IN: u32 = 32;
 
+/// Snapshots of one volume, hidden ones and deleted bases included. A resync's offer lists them
+/// all, and a look-up in the oldest may read a record of each.
+pub const VOLUME_SNAPSHOTS_MAX: usize = 1024;
+
+/// Bases below a clone. A read of a block that none of them has written looks it up in each.
+pub const CLONE_DEPTH_MAX: u32 = 8;
+
+/// Use of a pool, in percent of its capacity, from which its volumes get no new snapshot or clone.
+/// After either, an overwrite takes new space, and on a full pool it would have to wait.
+pub const SNAPSHOT_POOL_PERCENT_MAX: u64 = 85;
+
+/// Longest trim of a clone in one log entry, in blocks (256 MiB). It leaves a record for each MiB
+/// in which the base has data, and apply must not take long.
+pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
+
 /// Size of the cluster state at which no more volumes are created, in bytes: some 14,000 volumes. A
 /// member that was away for long gets the whole state in one peer frame; the rest of the frame is
 /// left for leases and nodes.

@@ -33,6 +33,25 @@ pub enum PlantedBug {
     EarlyClear,
     /// A checkpoint does not record how far an installed resync has moved into the map.
     InstallAnew,
+    /// A resync carries only the newest version of each block (hazard **resync-without-history**).
+    OnlyNewestVersions,
+    /// A resync carries versions that are newer than the offered view.
+    VersionsBeyondView,
+    /// A resync's map learns of the offered snapshots only at the install, after their versions.
+    SnapshotsAfterVersions,
+    /// The view of a resync does not hold the snapshots that it offers.
+    PinWithoutSnapshots,
+    /// A volume takes a change of its snapshots whatever its revision, so a leader with an old copy
+    /// of the cluster's state cuts a deleted snapshot again.
+    StaleCut,
+    /// A clone's replica is made before a checkpoint has its base (hazard **missing-base**).
+    CloneBeforeCheckpoint,
+    /// A snapshot that its user deletes is forgotten although clones rest on it.
+    BaseForgotten,
+    /// A clone's trim leaves no tombstone where the clone has written nothing.
+    TrimShowsBase,
+    /// A clone's replica takes a base that is not on its pool for an empty one.
+    MissingBaseIsEmpty,
 }
 
 /// Whether a bug is planted in this environment.
