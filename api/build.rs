@@ -6,6 +6,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo::rerun-if-changed=proto");
     let files = protox::compile(["ballast/v1/admin.proto"], ["proto"])?;
     // Ordered maps keep labels sorted in tables and JSON.
-    tonic_prost_build::configure().btree_map(".").compile_fds(files)?;
+    let builder = tonic_prost_build::configure().btree_map(".");
+    // A server that lacks a call answers UNIMPLEMENTED, as a node of an earlier version does.
+    builder.generate_default_stubs(true).compile_fds(files)?;
     Ok(())
 }

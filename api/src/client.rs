@@ -144,6 +144,50 @@ impl Client {
         }
     }
 
+    /// Every snapshot that `request` asks for: all pages from its token on.
+    ///
+    /// # Errors
+    /// As the other calls.
+    pub async fn all_snapshots(
+        &self,
+        mut request: v1::ListSnapshotsRequest,
+    ) -> Result<Vec<v1::Snapshot>, Status> {
+        let mut snapshots = Vec::new();
+        loop {
+            let page = self.list_snapshots(request.clone()).await?;
+            snapshots.extend(page.snapshots);
+            if page.next_page_token.is_empty() {
+                return Ok(snapshots);
+            }
+            if page.next_page_token == request.page_token {
+                return Err(Status::internal(
+                    "the list of snapshots does not end: report this bug",
+                ));
+            }
+            request.page_token = page.next_page_token;
+        }
+    }
+
+    /// Creates a volume, or returns an identical existing one. A request with a source goes out as
+    /// `CloneVolume`, so that a node without clones refuses it instead of making an empty volume.
+    ///
+    /// # Errors
+    /// As the other calls.
+    pub async fn create_volume(
+        &self,
+        request: v1::CreateVolumeRequest,
+    ) -> Result<v1::CreateVolumeResponse, Status> {
+        let is_clone = request.source.is_some();
+        let method = move |mut admin: AdminClient<Channel>, request| async move {
+            if is_clone {
+                admin.clone_volume(request).await
+            } else {
+                admin.create_volume(request).await
+            }
+        };
+        self.call(request, method).await
+    }
+
     async fn call<Q, A, F>(
         &self,
         request: Q,
@@ -230,8 +274,6 @@ macro_rules! calls {
 }
 
 calls! {
-    /// Creates a volume, or returns an identical existing one.
-    create_volume(CreateVolumeRequest) -> CreateVolumeResponse;
     /// One volume with its replicas.
     get_volume(GetVolumeRequest) -> GetVolumeResponse;
     /// One page of volumes.
@@ -240,6 +282,18 @@ calls! {
     delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
     /// Grows a volume.
     resize_volume(ResizeVolumeRequest) -> ResizeVolumeResponse;
+    /// Takes a snapshot, or returns the one of that name and volume. It is ready.
+    create_snapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
+    /// One snapshot.
+    get_snapshot(GetSnapshotRequest) -> GetSnapshotResponse;
+    /// One page of snapshots.
+    list_snapshots(ListSnapshotsRequest) -> ListSnapshotsResponse;
+    /// Deletes a snapshot. After a retry, `deleted` may be false although the first try did it.
+    delete_snapshot(DeleteSnapshotRequest) -> DeleteSnapshotResponse;
+    /// Lets a host read a snapshot.
+    acquire_snapshot_lease(AcquireSnapshotLeaseRequest) -> AcquireSnapshotLeaseResponse;
+    /// Ends a host's lease of a snapshot.
+    release_snapshot_lease(ReleaseSnapshotLeaseRequest) -> ReleaseSnapshotLeaseResponse;
     /// Lets a host use a volume.
     acquire_lease(AcquireLeaseRequest) -> AcquireLeaseResponse;
     /// Ends a host's lease. After a retry, `released` may be false although the first try did it.

@@ -68,6 +68,7 @@ impl ControllerService {
                     size_bytes: wanted.at_least(parameters.bytes_min(&uses)).size()?,
                     replicas: parameters.replicas,
                     preferred_nodes: preferred.into_iter().collect(),
+                    source: None,
                 };
                 let create = |client: Client| {
                     let request = request.clone();

@@ -257,7 +257,7 @@ impl Admin for Fake {
         }
         let name = volume.name.clone();
         let deleted = state.volumes.remove(&name).is_some();
-        Ok(Response::new(api::DeleteVolumeResponse { deleted }))
+        Ok(Response::new(api::DeleteVolumeResponse { deleted, ..Default::default() }))
     }
 
     async fn resize_volume(

@@ -193,6 +193,7 @@ impl Picture {
             leases: volume.leases.iter().map(|lease| api_lease(volume, lease)).collect(),
             lease_revision: Some(volume.lease_revision),
             used_bytes: self.used_by(volume),
+            ..Default::default()
         }
     }
 

@@ -83,7 +83,7 @@ pub async fn delete(
     request: api::DeleteVolumeRequest,
 ) -> Result<api::DeleteVolumeResponse, Status> {
     let deleted = node.admin().delete_volume(&request.volume).await.map_err(status)?;
-    Ok(api::DeleteVolumeResponse { deleted })
+    Ok(api::DeleteVolumeResponse { deleted, ..Default::default() })
 }
 
 /// Grows a volume, on the volume's shard.

@@ -414,7 +414,7 @@ impl Admin for Fixture {
             world.apply(Command::DeleteVolume { volume: volume.id })?;
             world.leaders.remove(&volume.group_id);
         }
-        Ok(Response::new(v1::DeleteVolumeResponse { deleted }))
+        Ok(Response::new(v1::DeleteVolumeResponse { deleted, ..Default::default() }))
     }
 
     async fn resize_volume(

@@ -108,6 +108,7 @@ fn counts(picture: &Picture) -> api::Counts {
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
         used_bytes: working().map(|pool| picture.used_bytes(pool)).sum(),
         promised_bytes: Promise::of(state).promised,
+        ..Default::default()
     }
 }
 

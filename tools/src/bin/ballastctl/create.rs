@@ -39,6 +39,7 @@ pub async fn volume(
         size_bytes: *size,
         replicas: *replicas,
         preferred_nodes: prefer.clone(),
+        source: None,
     };
     let v1::CreateVolumeResponse { volume, existed } = client.create_volume(request).await?;
     let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
