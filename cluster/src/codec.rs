@@ -14,6 +14,7 @@ use thiserror::Error;
 
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
+use crate::snapshots::codec::snapshots;
 use crate::state::{ClusterState, FIRST_REPLICA};
 use crate::view::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::wire::{
@@ -58,7 +59,7 @@ pub enum StateProblem {
     /// A state or phase has an unknown number.
     #[error("a state or phase has an unknown number")]
     UnknownNumber,
-    /// Two records have one id, or two volumes one name.
+    /// Two records have one id, or two volumes or snapshots one name.
     #[error("an id or a name occurs twice")]
     Duplicate,
     /// An id counter would give out an id that is in use, or 0.
@@ -88,6 +89,13 @@ pub enum StateProblem {
     /// A volume's leases are incompatible, or one has an epoch that was never issued.
     #[error("a volume's leases contradict each other")]
     LeaseMismatch,
+    /// A snapshot stays that nothing needs, one that is needed is being deleted, or a volume's phase
+    /// or views revision does not fit its snapshots.
+    #[error("a volume and its snapshots disagree")]
+    SnapshotMismatch,
+    /// A clone's base is gone, differs from the clone's record of it, or is not on the clone's pools.
+    #[error("a clone and its base disagree")]
+    BaseMismatch,
 }
 
 impl From<UnknownNumber> for StateProblem {
@@ -108,7 +116,7 @@ impl ClusterState {
             next_replica: self.next_replica,
             nodes: self.nodes.values().map(NodeRecord::from).collect(),
             pools: self.pools.values().map(PoolRecord::from).collect(),
-            volumes: self.volumes.values().map(VolumeRecord::from).collect(),
+            volumes: self.volumes.values().map(with_snapshots).collect(),
             replicas: self.replicas.values().map(ReplicaRecord::from).collect(),
             level: self.level.number(),
         };
@@ -188,12 +196,13 @@ impl ClusterState {
         }
         for volume in record.volumes {
             let volume = Volume::try_from(volume)?;
-            if volume.phase != VolumePhase::Deleting {
+            if volume.is_live() {
                 insert(&mut state.names, volume.name.clone(), volume.id)?;
             }
             insert(&mut state.volume_groups, volume.group_id, volume.id)?;
             insert(&mut state.volumes, volume.id, volume)?;
         }
+        state.index_snapshots()?;
         Ok(state)
     }
 
@@ -220,7 +229,8 @@ impl ClusterState {
         if listed != self.replicas.len() {
             return Err(StateProblem::ReplicaMismatch);
         }
-        self.volumes.values().try_for_each(|volume| self.check_volume(volume))
+        self.volumes.values().try_for_each(|volume| self.check_volume(volume))?;
+        self.check_snapshots()
     }
 
     fn check_volume(&self, volume: &Volume) -> Result<(), StateProblem> {
@@ -264,7 +274,7 @@ fn insert<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) -> Result<(), S
     }
 }
 
-fn id_bytes(bytes: &[u8]) -> Result<[u8; 16], StateProblem> {
+pub(crate) fn id_bytes(bytes: &[u8]) -> Result<[u8; 16], StateProblem> {
     bytes.try_into().map_err(|_| StateProblem::IdLength)
 }
 
@@ -335,6 +345,11 @@ impl TryFrom<PoolRecord> for Pool {
     }
 }
 
+fn with_snapshots(volume: &Volume) -> VolumeRecord {
+    VolumeRecord { snapshots: volume.snapshots.iter().map(Into::into).collect(), ..volume.into() }
+}
+
+/// Without the snapshots, so that a reply does not grow with their number.
 impl From<&Volume> for VolumeRecord {
     fn from(volume: &Volume) -> Self {
         let mut record = VolumeRecord {
@@ -355,6 +370,11 @@ impl From<&Volume> for VolumeRecord {
             leases: volume.leases.iter().map(LeaseRecord::from).collect(),
             last_epoch: Epoch::encode(volume.last_epoch),
             lease_revision: volume.lease_revision,
+            snapshots: Vec::new(),
+            views_revision: volume.views_revision,
+            views_reported: volume.views_reported,
+            headless: volume.headless,
+            origin: volume.origin.as_ref().map(|origin| Box::new(origin.into())),
         };
         record.set_phase(volume.phase.into());
         record
@@ -366,8 +386,9 @@ impl TryFrom<VolumeRecord> for Volume {
 
     fn try_from(record: VolumeRecord) -> Result<Self, StateProblem> {
         let phase = record.phase().try_into()?;
+        let id = VolumeId::from_bytes(id_bytes(&record.id)?);
         Ok(Volume {
-            id: VolumeId::from_bytes(id_bytes(&record.id)?),
+            id,
             name: record.name,
             size_bytes: record.size_bytes,
             founded_bytes: match record.founded_bytes {
@@ -383,6 +404,11 @@ impl TryFrom<VolumeRecord> for Volume {
             leases: record.leases.into_iter().map(Lease::try_from).collect::<Result<_, _>>()?,
             last_epoch: Epoch::new(record.last_epoch),
             lease_revision: record.lease_revision,
+            snapshots: snapshots(id, record.snapshots)?,
+            views_revision: record.views_revision,
+            views_reported: record.views_reported,
+            headless: record.headless,
+            origin: record.origin.map(|origin| (*origin).try_into()).transpose()?,
         })
     }
 }

@@ -2,10 +2,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{
+    Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+};
 use prost::Message;
 use thiserror::Error;
 
+use crate::snapshots::{CloneVolume, CreateSnapshot, ViewsTaken};
 use crate::view::{LeaseMode, PoolSpace, PoolState};
 use crate::wire::{CommandKind, CommandRecord};
 
@@ -67,7 +70,8 @@ pub enum Command {
         /// Its new size in bytes.
         size_bytes: u64,
     },
-    /// Delete a volume that has no leases. A no-op if it is gone already.
+    /// Delete a volume that has no leases. One with snapshots becomes headless. A no-op if it is
+    /// gone already.
     DeleteVolume {
         /// The volume.
         volume: VolumeId,
@@ -119,6 +123,39 @@ pub enum Command {
         /// The group's current members, as reported by its leader.
         members: BTreeSet<ReplicaId>,
     },
+    /// Ask a volume's group for a snapshot. Returns the existing one if name and volume match.
+    CreateSnapshot(CreateSnapshot),
+    /// Delete a snapshot. Its name is free at once; its data stays while clones rest on it. A no-op
+    /// if it is not listed.
+    DeleteSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// End its readers' leases, which otherwise prevent this.
+        force: bool,
+    },
+    /// A volume's leader reports what its group has cut and forgotten.
+    ViewsTaken(ViewsTaken),
+    /// Let a host read a snapshot. Returns the existing lease if the host has one.
+    AcquireSnapshotLease {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The host that will read it.
+        host: String,
+        /// The proposer's wall clock, milliseconds since 1970. For display only.
+        at_ms: u64,
+    },
+    /// End a host's lease of a snapshot. Ends nothing if it has none, or one with another epoch.
+    ReleaseSnapshotLease {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The lease's holder.
+        host: String,
+        /// The lease to end; `None` = whichever the host has.
+        epoch: Option<Epoch>,
+    },
+    /// Create a volume that begins as a copy of a snapshot or of another volume. Returns the
+    /// existing volume if name, source, size and replica count match.
+    CloneVolume(CloneVolume),
 }
 
 /// See [`Command::RegisterNode`].
@@ -268,6 +305,12 @@ impl Command {
             Command::RaiseLevel { .. } => "raise-level",
             Command::Recover { .. } => "recover",
             Command::ReplicasLeft { .. } => "replicas-left",
+            Command::CreateSnapshot(_) => "create-snapshot",
+            Command::DeleteSnapshot { .. } => "delete-snapshot",
+            Command::ViewsTaken(_) => "views-taken",
+            Command::AcquireSnapshotLease { .. } => "acquire-snapshot-lease",
+            Command::ReleaseSnapshotLease { .. } => "release-snapshot-lease",
+            Command::CloneVolume(_) => "clone-volume",
         }
     }
 
@@ -278,6 +321,13 @@ impl Command {
     pub fn min_reader(&self) -> u32 {
         match self {
             Command::RaiseLevel { to, .. } => to.reader_version(),
+            Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
+            Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
+                Feature::Snapshots.since().reader_version()
+            }
+            Command::CreateSnapshot(_)
+            | Command::DeleteSnapshot { .. }
+            | Command::ViewsTaken(_) => Feature::History.since().reader_version(),
             Command::Recover { .. } | Command::ReplicasLeft { .. } => 7,
             Command::AcquireLease(it) if it.unique_epoch || it.seen_revision.is_some() => 6,
             Command::ReleaseLease { seen_revision: Some(_), .. } => 6,

@@ -2,12 +2,16 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{
+    Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+};
 
+use crate::codec::StateProblem;
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
 };
-use crate::view::{LeaseMode, PoolState};
+use crate::snapshots::wire as snapshots;
+use crate::view::{LeaseMode, PoolSpace, PoolState};
 use crate::wire::{self, CommandKind};
 
 impl From<&Command> for CommandKind {
@@ -22,13 +26,7 @@ impl From<&Command> for CommandKind {
             Command::ReplaceReplica { replica } => {
                 CommandKind::ReplaceReplica(wire::ReplaceReplica { replica: replica.0 })
             }
-            Command::ReportPool { pool, space, state } => {
-                CommandKind::ReportPool(wire::ReportPool {
-                    pool: pool.as_bytes().to_vec(),
-                    space: Some(space.into()),
-                    state: wire::PoolStateNumber::from(state).into(),
-                })
-            }
+            Command::ReportPool { pool, space, state } => report_pool_kind(pool, space, state),
             Command::CreateVolume(it) => CommandKind::CreateVolume(it.into()),
             Command::ReplicaReady { replica } => {
                 CommandKind::ReplicaReady(wire::ReplicaReady { replica: replica.0 })
@@ -64,8 +62,41 @@ impl From<&Command> for CommandKind {
                 let members = members.iter().map(|replica| replica.0).collect();
                 CommandKind::ReplicasLeft(wire::ReplicasLeft { group_id: group_id.0, members })
             }
+            Command::CreateSnapshot(it) => CommandKind::CreateSnapshot(it.into()),
+            Command::DeleteSnapshot { snapshot, force } => delete_snapshot_kind(snapshot, force),
+            Command::ViewsTaken(it) => CommandKind::ViewsTaken(it.into()),
+            Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
+                acquire_reader_kind(snapshot, host, at_ms)
+            }
+            Command::ReleaseSnapshotLease { snapshot, host, epoch } => {
+                release_reader_kind(snapshot, host, epoch)
+            }
+            Command::CloneVolume(it) => CommandKind::CloneVolume(it.into()),
         }
     }
+}
+
+fn report_pool_kind(pool: PoolId, space: PoolSpace, state: PoolState) -> CommandKind {
+    CommandKind::ReportPool(wire::ReportPool {
+        pool: pool.as_bytes().to_vec(),
+        space: Some(space.into()),
+        state: wire::PoolStateNumber::from(state).into(),
+    })
+}
+
+fn delete_snapshot_kind(snapshot: SnapshotId, force: bool) -> CommandKind {
+    let snapshot = snapshot.as_bytes().to_vec();
+    CommandKind::DeleteSnapshot(snapshots::DeleteSnapshot { snapshot, force })
+}
+
+fn acquire_reader_kind(snapshot: SnapshotId, host: String, at_ms: u64) -> CommandKind {
+    let snapshot = snapshot.as_bytes().to_vec();
+    CommandKind::AcquireSnapshotLease(snapshots::AcquireSnapshotLease { snapshot, host, at_ms })
+}
+
+fn release_reader_kind(snapshot: SnapshotId, host: String, epoch: Option<Epoch>) -> CommandKind {
+    let (snapshot, epoch) = (snapshot.as_bytes().to_vec(), Epoch::encode(epoch));
+    CommandKind::ReleaseSnapshotLease(snapshots::ReleaseSnapshotLease { snapshot, host, epoch })
 }
 
 impl TryFrom<CommandKind> for Command {
@@ -83,12 +114,7 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::ReplaceReplica(it) => {
                 Command::ReplaceReplica { replica: ReplicaId(it.replica) }
             }
-            CommandKind::ReportPool(it) => Command::ReportPool {
-                pool: PoolId::from_bytes(id_bytes(&it.pool)?),
-                space: it.space.unwrap_or_default().into(),
-                state: PoolState::try_from(it.state())
-                    .map_err(|_| CommandError::Malformed("its pool state is unknown"))?,
-            },
+            CommandKind::ReportPool(it) => report_pool(&it)?,
             CommandKind::CreateVolume(it) => Command::CreateVolume(it.try_into()?),
             CommandKind::ReplicaReady(it) => {
                 Command::ReplicaReady { replica: ReplicaId(it.replica) }
@@ -115,19 +141,47 @@ impl TryFrom<CommandKind> for Command {
                 to: Level(it.to),
                 starts: it.starts.iter().map(start).collect::<Result<BTreeMap<_, _>, _>>()?,
             },
-            CommandKind::Recover(it) => {
-                let lost = it.lost.iter().map(|pool| id_bytes(pool).map(PoolId::from_bytes));
-                Command::Recover {
-                    generation: it.generation,
-                    lost: lost.collect::<Result<_, _>>()?,
-                }
-            }
+            CommandKind::Recover(it) => recover(&it)?,
             CommandKind::ReplicasLeft(it) => Command::ReplicasLeft {
                 group_id: GroupId(it.group_id),
                 members: it.members.into_iter().map(ReplicaId).collect(),
             },
+            CommandKind::CreateSnapshot(it) => {
+                Command::CreateSnapshot(it.try_into().map_err(bad_id)?)
+            }
+            CommandKind::DeleteSnapshot(it) => {
+                Command::DeleteSnapshot { snapshot: snapshot_id(&it.snapshot)?, force: it.force }
+            }
+            CommandKind::ViewsTaken(it) => Command::ViewsTaken(it.try_into().map_err(bad_id)?),
+            CommandKind::AcquireSnapshotLease(it) => acquire_reader(it)?,
+            CommandKind::ReleaseSnapshotLease(it) => release_reader(it)?,
+            CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into().map_err(bad_id)?),
         })
     }
+}
+
+fn report_pool(it: &wire::ReportPool) -> Result<Command, CommandError> {
+    Ok(Command::ReportPool {
+        pool: PoolId::from_bytes(id_bytes(&it.pool)?),
+        space: it.space.unwrap_or_default().into(),
+        state: PoolState::try_from(it.state())
+            .map_err(|_| CommandError::Malformed("its pool state is unknown"))?,
+    })
+}
+
+fn recover(it: &wire::Recover) -> Result<Command, CommandError> {
+    let lost = it.lost.iter().map(|pool| id_bytes(pool).map(PoolId::from_bytes));
+    Ok(Command::Recover { generation: it.generation, lost: lost.collect::<Result<_, _>>()? })
+}
+
+fn acquire_reader(it: snapshots::AcquireSnapshotLease) -> Result<Command, CommandError> {
+    let snapshot = snapshot_id(&it.snapshot)?;
+    Ok(Command::AcquireSnapshotLease { snapshot, host: it.host, at_ms: it.at_ms })
+}
+
+fn release_reader(it: snapshots::ReleaseSnapshotLease) -> Result<Command, CommandError> {
+    let (snapshot, epoch) = (snapshot_id(&it.snapshot)?, Epoch::new(it.epoch));
+    Ok(Command::ReleaseSnapshotLease { snapshot, host: it.host, epoch })
 }
 
 fn start_record((pool, start): (PoolId, PoolStart)) -> wire::StartRecord {
@@ -264,5 +318,14 @@ impl TryFrom<wire::AcquireLease> for AcquireLease {
 }
 
 fn id_bytes(bytes: &[u8]) -> Result<[u8; 16], CommandError> {
-    bytes.try_into().map_err(|_| CommandError::Malformed("an id is not 16 bytes"))
+    crate::codec::id_bytes(bytes).map_err(bad_id)
+}
+
+fn snapshot_id(bytes: &[u8]) -> Result<SnapshotId, CommandError> {
+    id_bytes(bytes).map(SnapshotId::from_bytes)
+}
+
+/// Only an id can be wrong in the parts that commands share with the state.
+fn bad_id(_: StateProblem) -> CommandError {
+    CommandError::Malformed("an id is not 16 bytes")
 }

@@ -12,6 +12,7 @@ use ballast_block::show::UNITS;
 use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
+use crate::snapshots::SnapshotRefusal;
 use crate::view::LeaseMode;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
@@ -29,6 +30,8 @@ pub enum RefusalCode {
     ResourceExhausted,
     /// The state that the caller saw has changed: read it again.
     Aborted,
+    /// A size does not fit the object that it refers to.
+    OutOfRange,
 }
 
 /// Why a command was refused: the thing, the problem, the remedy.
@@ -269,6 +272,9 @@ pub enum Refusal {
          the other nodes run"
     )]
     StartTooOld { node: NodeId, pool: PoolId, known: Level, level: Level },
+    /// See [`SnapshotRefusal`].
+    #[error(transparent)]
+    Snapshot(#[from] SnapshotRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -326,6 +332,7 @@ impl Refusal {
             | Refusal::TooManyNodes { .. }
             | Refusal::TooManyPools { .. } => Code::ResourceExhausted,
             Refusal::LeasesMovedOn { .. } => Code::Aborted,
+            Refusal::Snapshot(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }
@@ -390,7 +397,7 @@ fn counted(count: u32, one: &str, several: &str) -> String {
 }
 
 /// Formats a size in the largest unit that needs no rounding: different sizes must not look alike.
-fn exact(bytes: u64) -> String {
+pub(crate) fn exact(bytes: u64) -> String {
     let fits = |(_, scale): &(&str, u64)| bytes > 0 && bytes.is_multiple_of(*scale);
     let (unit, scale) = UNITS.into_iter().find(fits).unwrap_or(("bytes", 1));
     format!("{} {unit}", bytes / scale)

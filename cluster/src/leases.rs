@@ -42,7 +42,8 @@ impl ClusterState {
         let revision = self.revision + 1;
         let read_only = command.read_only || mode == LeaseMode::Readers;
         check_host(&host)?;
-        let volume = self.volumes.get_mut(&id).ok_or(Refusal::UnknownVolume { volume: id })?;
+        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.headless);
+        let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();
         if force {
             check_reason(&volume.name, &reason)?;

@@ -7,7 +7,7 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{Level, NodeId, PoolId};
+use ballast_block::{Feature, Level, NodeId, PoolId};
 use thiserror::Error;
 
 use crate::command::{Command, NodeBooted, PoolStart};
@@ -26,13 +26,27 @@ pub struct NodeLevel {
     pub running_ms: u64,
     /// The starts of its pools.
     pub starts: BTreeMap<PoolId, PoolStart>,
+    /// None of its pools had served before its process started.
+    pub is_new: bool,
+}
+
+/// How far the founding of a cluster has come. A new cluster has no older program to go back to, so
+/// its level need not wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Founding {
+    /// It may be new, but a node or a pool is not there yet.
+    Incomplete,
+    /// All nodes are there, and no pool has served before its present start.
+    Complete,
+    /// Another process has served a pool, perhaps with an older program.
+    Over,
 }
 
 impl NodeLevel {
     /// The report assumed for a node whose version predates levels and can't send one.
     pub fn of_old_program() -> Self {
         let (known, level_max) = (Level::FIRST, Level::FIRST);
-        Self { known, level_max, running_ms: 0, starts: BTreeMap::new() }
+        Self { known, level_max, running_ms: 0, starts: BTreeMap::new(), is_new: false }
     }
 }
 
@@ -65,6 +79,15 @@ impl ClusterState {
         let highest = |node: &NodeLevel| node.known.min(node.level_max);
         let common = said.values().flatten().map(highest).min().unwrap_or(Level::FIRST);
         let next = common.max(Level(self.level.0 + 1));
+        (next, self.in_the_way_of(next, said))
+    }
+
+    /// What keeps the cluster from rising to the level `next`. See [`Self::next_level`].
+    pub fn in_the_way_of(
+        &self,
+        next: Level,
+        said: &BTreeMap<NodeId, Option<NodeLevel>>,
+    ) -> Vec<InTheWay> {
         let mut in_the_way = Vec::new();
         for (&node, said) in said {
             let Some(said) = said else {
@@ -81,7 +104,24 @@ impl ClusterState {
             let away = self.pools_on(node).filter(|pool| !is_started(pool, &said.starts));
             in_the_way.extend(away.map(|pool| InTheWay::PoolAway(node, pool.id)));
         }
-        (next, in_the_way)
+        in_the_way
+    }
+
+    /// Whether the cluster is newly founded. See [`Self::next_level`] for `said`.
+    pub fn founding(&self, said: &BTreeMap<NodeId, Option<NodeLevel>>) -> Founding {
+        // An old cluster also has only new pools once all of them are replaced.
+        let has_replaced = self.nodes().any(|node| node.member.is_some())
+            || self.pools().any(|pool| pool.state == PoolState::Lost);
+        if has_replaced || said.values().flatten().any(|node| !node.is_new) {
+            return Founding::Over;
+        }
+        let is_there = |node: &NodeLevel| {
+            !node.starts.is_empty() && node.starts.keys().all(|pool| self.pools.contains_key(pool))
+        };
+        match said.values().all(|node| node.as_ref().is_some_and(is_there)) {
+            true => Founding::Complete,
+            false => Founding::Incomplete,
+        }
     }
 
     /// Refuses a command that some node may not understand yet.
@@ -106,6 +146,10 @@ impl ClusterState {
         }
         if let Some(pool) = self.pools.values().find(|pool| !is_started(pool, starts)) {
             return Err(Refusal::StartedAnew { node: pool.node, pool: pool.id, to });
+        }
+        if self.generation > 1 && !self.level.has(Feature::History) && to.has(Feature::History) {
+            // The log that a recovery lost may have raised the level, and asked for snapshots.
+            self.doubt_views();
         }
         self.level = to;
         Ok(Outcome::done(true))

@@ -1,4 +1,5 @@
-//! The cluster group's replicated state: nodes, pools, volumes, replicas, placement and leases.
+//! The cluster group's replicated state: nodes, pools, volumes, replicas, placement, leases,
+//! snapshots and clones.
 //!
 //! Owns the commands, their effect on the state, placement, and the format of commands and state. A
 //! pure state machine: [`ClusterState::apply`] is a function of state and [`Command`] only, so that
@@ -22,6 +23,9 @@ mod nodes;
 mod placement;
 mod recovery;
 mod reply_codec;
+mod shared_map;
+mod size;
+mod snapshots;
 mod state;
 mod validate;
 mod view;
@@ -35,11 +39,15 @@ pub use command::{
 };
 pub use error::{Leased, NodeProblem, Refusal, RefusalCode, SizeProblem};
 pub use leases::{check_host, check_reason};
-pub use level::{InTheWay, NodeLevel};
+pub use level::{Founding, InTheWay, NodeLevel};
 pub use lineage::{Marks, Past};
 pub use reply_codec::ReplyError;
+pub use snapshots::{
+    Base, CloneVolume, CreateSnapshot, CutReport, Listing, Origin, Snapshot, SnapshotContent,
+    SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, Source, Start, ViewsTaken,
+};
 pub use state::{ClusterState, Reply};
-pub use validate::{check_volume_name, check_volume_size, is_node_name};
+pub use validate::{check_snapshot_name, check_volume_name, check_volume_size, is_node_name};
 pub use view::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume,
     VolumePhase,

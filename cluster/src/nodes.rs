@@ -8,7 +8,7 @@ use crate::error::Refusal;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_register_node;
 use crate::view::{
-    Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, VolumePhase,
+    Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
 
 impl ClusterState {
@@ -94,11 +94,13 @@ impl ClusterState {
         if shard == ShardId(0) {
             self.nodes.get_mut(&node).expect("the caller found it").replacing = false;
         }
-        let lost: Vec<Replica> = self
+        let mut lost: Vec<Replica> = self
             .replicas_on_shard(node, shard)
             .filter(|replica| replica.state == ReplicaState::Lost)
             .copied()
             .collect();
+        // Bases come before the clones that rest on them. The sort is stable.
+        lost.sort_by_key(|replica| self.volume_of_group(replica.group_id).map(Volume::depth));
         for old in lost {
             self.give_new_id(&old, pool);
         }
@@ -118,9 +120,12 @@ impl ClusterState {
     }
 
     /// Replaces `old`, which has lost data, by a replica with a new id, provided that the volume
-    /// has a majority without it. Returns whether it did.
+    /// has a majority without it and, if it is a clone, its base on `pool`. Returns whether it did.
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
         let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
+        if !self.has_base_on(&self.volumes[volume], pool) {
+            return false;
+        }
         let volume = self.volumes.get_mut(volume).expect("groups and volumes agree");
         let replicas = &self.replicas;
         let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;

@@ -37,7 +37,7 @@ pub fn choose(
     if registered < *wanted {
         return Err(Refusal::TooFewNodes { name: name.clone(), wanted: *wanted, registered });
     }
-    let shards = candidates(state);
+    let shards = candidates(state, |_| true);
     let mut best: Option<(ShardRank, Vec<Rank>)> = None;
     for (&shard, nodes) in &shards {
         let mut ranks: Vec<Rank> = nodes.values().copied().flatten().collect();
@@ -62,27 +62,31 @@ pub fn choose(
 }
 
 /// Chooses a pool for one more replica of a volume, by the same ranking. `None` if the volume has
-/// all its replicas, or no other node has a suitable pool.
+/// all its replicas, or no other node has a suitable pool. For a clone, only the pools of its base
+/// are suitable.
 pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, PoolId)> {
     if count(volume.replicas.len()) >= volume.replica_count {
         return None;
     }
     let has_one = |node: &NodeId| state.replicas_of(volume.group_id).any(|it| it.node == *node);
-    let nodes = candidates(state).remove(&volume.shard)?;
+    let nodes = candidates(state, |pool| state.has_base_on(volume, pool)).remove(&volume.shard)?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;
     Some((node, pool))
 }
 
 /// The position of `node` in `preferred`. Unlisted nodes come last.
-fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
+pub fn place_among(preferred: &[NodeId], node: NodeId) -> usize {
     preferred.iter().position(|it| *it == node).unwrap_or(preferred.len())
 }
 
-fn candidates(state: &ClusterState) -> BTreeMap<ShardId, Candidates> {
+fn candidates(
+    state: &ClusterState,
+    suits: impl Fn(PoolId) -> bool,
+) -> BTreeMap<ShardId, Candidates> {
     let replicas = replicas_per_pool(state);
     let mut shards: BTreeMap<ShardId, Candidates> = BTreeMap::new();
-    for pool in state.pools().filter(|pool| pool.state == PoolState::Ok) {
+    for pool in state.pools().filter(|pool| pool.state == PoolState::Ok && suits(pool.id)) {
         let best = shards.entry(pool.shard).or_default().entry(pool.node).or_default();
         let Some(rank) = rank(pool, replicas.get(&pool.id).copied().unwrap_or(0)) else { continue };
         if best.is_none_or(|best| rank < best) {
@@ -128,12 +132,12 @@ fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
 
 /// Rounds free space down to steps of an eighth to a sixteenth of itself. The numbers are fixed
 /// between reports, so otherwise a pool that is ahead by one byte would get every new volume.
-fn free_step(free: u64) -> u64 {
+pub fn free_step(free: u64) -> u64 {
     let drop_bits = (u64::BITS - free.leading_zeros()).saturating_sub(4);
     free >> drop_bits << drop_bits
 }
 
-fn replicas_per_pool(state: &ClusterState) -> BTreeMap<PoolId, usize> {
+pub fn replicas_per_pool(state: &ClusterState) -> BTreeMap<PoolId, usize> {
     let mut counts = BTreeMap::new();
     for replica in state.replicas().filter(|replica| replica.state != ReplicaState::Removed) {
         *counts.entry(replica.pool).or_default() += 1;

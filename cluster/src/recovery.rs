@@ -15,6 +15,14 @@ use crate::view::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
 const SKIPPED: u64 = 1 << 20;
 
+impl Volume {
+    /// Whether its group has not reported its snapshots since a recovery, so that any of them may
+    /// differ from the cluster's records.
+    pub fn has_views_in_doubt(&self) -> bool {
+        self.views_revision > self.views_reported + SKIPPED / 2
+    }
+}
+
 impl ClusterState {
     /// Abandons pools even though majorities depend on them. Acts once per generation, because the
     /// command may have been written to several copies of the log.
@@ -31,12 +39,23 @@ impl ClusterState {
             // The volume's group may know a later lease revision than this copy does.
             volume.lease_revision += SKIPPED;
         }
+        if self.level.has(Feature::History) {
+            self.doubt_views();
+        }
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {
                 self.give_up(&pool);
             }
         }
         Outcome::done(true)
+    }
+
+    /// Has every volume's group report all its snapshots. The lost tail of the log may have asked
+    /// for some and deleted others, under views revisions that this copy has never seen.
+    pub(crate) fn doubt_views(&mut self) {
+        for volume in self.volumes.values_mut() {
+            volume.views_revision += SKIPPED;
+        }
     }
 
     /// A volume's leases that predate a recovery, if its group (at `lease_revision`) has not seen

@@ -38,6 +38,7 @@ impl Reply {
         let kind = match self {
             Reply::Done => ReplyKind::Done(DoneReply {}),
             Reply::Volume(volume) => ReplyKind::Volume(volume.into()),
+            Reply::Snapshot(snapshot) => ReplyKind::Snapshot(snapshot.into()),
             Reply::PoolRolledBack { pool, known, reported, lost } => {
                 ReplyKind::PoolRolledBack(PoolRolledBackReply {
                     pool: pool.as_bytes().to_vec(),
@@ -70,6 +71,7 @@ impl Reply {
         Ok(match ReplyRecord::decode(bytes)?.kind.ok_or(ReplyError::Unknown)? {
             ReplyKind::Done(DoneReply {}) => Reply::Done,
             ReplyKind::Volume(record) => Reply::Volume(Volume::try_from(record)?),
+            ReplyKind::Snapshot(it) => Reply::Snapshot(it.try_into()?),
             ReplyKind::PoolRolledBack(it) => Reply::PoolRolledBack {
                 pool: PoolId::from_bytes(
                     it.pool.as_slice().try_into().map_err(|_| ReplyError::Unknown)?,

@@ -2,11 +2,15 @@
 
 use std::collections::BTreeMap;
 
-use ballast_block::{ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{
+    ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+};
 
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
+use crate::shared_map::SharedMap;
+use crate::snapshots::Snapshot;
 use crate::view::{Node, Pool, Replica, Volume};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
@@ -33,6 +37,10 @@ pub struct ClusterState {
     pub(crate) names: BTreeMap<String, VolumeId>,
     /// Derived from `volumes`.
     pub(crate) volume_groups: BTreeMap<GroupId, VolumeId>,
+    /// Derived from `volumes`: the volume of every snapshot.
+    pub(crate) snapshot_volumes: SharedMap<SnapshotId, VolumeId>,
+    /// Derived from `volumes`: the names of the listed snapshots.
+    pub(crate) snapshot_names: SharedMap<String, SnapshotId>,
 }
 
 /// The result of a command.
@@ -40,8 +48,11 @@ pub struct ClusterState {
 pub enum Reply {
     /// The command took effect, now or earlier.
     Done,
-    /// The volume that was created, resized, leased, or existed already, as it is now.
+    /// The volume that was created, resized, leased, or existed already, as it is now. Encoding
+    /// the reply leaves out its snapshots.
     Volume(Volume),
+    /// The snapshot that was asked for, leased, or existed already, as it is now.
+    Snapshot(Snapshot),
     /// The cluster knows a later start of the pool; nothing was changed. If the reporting process
     /// is still alive, its pool was rolled back. It confirms that by repeating its report with
     /// `known`.
@@ -100,6 +111,8 @@ impl ClusterState {
             replicas: BTreeMap::new(),
             names: BTreeMap::new(),
             volume_groups: BTreeMap::new(),
+            snapshot_volumes: SharedMap::default(),
+            snapshot_names: SharedMap::default(),
         }
     }
 
@@ -129,6 +142,16 @@ impl ClusterState {
             Command::ReplicasLeft { group_id, members } => {
                 Ok(self.replicas_left(group_id, &members))
             }
+            Command::CreateSnapshot(it) => self.create_snapshot(it),
+            Command::DeleteSnapshot { snapshot, force } => self.delete_snapshot(snapshot, force),
+            Command::ViewsTaken(it) => Ok(self.views_taken(it)),
+            Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
+                self.acquire_snapshot_lease(snapshot, host, at_ms)
+            }
+            Command::ReleaseSnapshotLease { snapshot, host, epoch } => {
+                Ok(self.release_snapshot_lease(snapshot, &host, epoch))
+            }
+            Command::CloneVolume(it) => self.clone_volume(it),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {
@@ -204,25 +227,26 @@ impl ClusterState {
         self.pools.get(&pool)
     }
 
-    /// All volumes, also those being deleted, by id.
+    /// All volumes, also headless ones and those being deleted, by id.
     pub fn volumes(&self) -> impl Iterator<Item = &Volume> {
         self.volumes.values()
     }
 
-    /// One volume, also one being deleted.
+    /// One volume, also a headless one or one being deleted.
     pub fn volume(&self, volume: VolumeId) -> Option<&Volume> {
         self.volumes.get(&volume)
     }
 
-    /// The volume of that name, not one that is being deleted.
+    /// The volume of that name, not one that is headless or being deleted.
     pub fn volume_by_name(&self, name: &str) -> Option<&Volume> {
         self.volume(*self.names.get(name)?)
     }
 
-    /// The volume of that name, or of that id (a UUID; also one being deleted).
+    /// The volume of that name, or of that id (a UUID; also one being deleted). Never a headless
+    /// one.
     pub fn find_volume(&self, name_or_id: &str) -> Option<&Volume> {
-        self.volume_by_name(name_or_id)
-            .or_else(|| self.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?)))
+        let by_id = || self.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?));
+        self.volume_by_name(name_or_id).or_else(by_id).filter(|volume| !volume.headless)
     }
 
     /// The volume of a group, also one being deleted.

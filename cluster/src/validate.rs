@@ -11,6 +11,7 @@ use uuid::Uuid;
 
 use crate::command::{CreateVolume, NodeBooted, RegisterNode};
 use crate::error::{NodeProblem, Refusal, SizeProblem};
+use crate::snapshots::SnapshotRefusal;
 
 /// Checks a volume's name: a DNS label (RFC 1123) that is not a UUID, because a volume may be named
 /// by its id wherever it may be named by its name.
@@ -18,9 +19,22 @@ use crate::error::{NodeProblem, Refusal, SizeProblem};
 /// # Errors
 /// [`Refusal::VolumeNameInvalid`].
 pub fn check_volume_name(name: &str) -> Result<(), Refusal> {
-    let valid =
-        name.len() <= NAME_BYTES_MAX && is_dns_label(name) && Uuid::try_parse(name).is_err();
-    if valid { Ok(()) } else { Err(Refusal::VolumeNameInvalid { name: shortened(name) }) }
+    if is_name(name) { Ok(()) } else { Err(Refusal::VolumeNameInvalid { name: shortened(name) }) }
+}
+
+/// Checks a snapshot's name, by the rules for volumes.
+///
+/// # Errors
+/// [`SnapshotRefusal::NameInvalid`].
+pub fn check_snapshot_name(name: &str) -> Result<(), Refusal> {
+    match is_name(name) {
+        true => Ok(()),
+        false => Err(SnapshotRefusal::NameInvalid { name: shortened(name) }.into()),
+    }
+}
+
+fn is_name(name: &str) -> bool {
+    name.len() <= NAME_BYTES_MAX && is_dns_label(name) && Uuid::try_parse(name).is_err()
 }
 
 /// Checks a volume's size in bytes.

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
+use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
+
+use crate::snapshots::{Base, Origin, SnapshotPhase, Snapshots, Start};
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -103,7 +105,7 @@ pub enum PoolState {
 pub struct Volume {
     /// Its id; NVMe NQN and NGUID derive from it.
     pub id: VolumeId,
-    /// Its name: unique among the volumes that are not being deleted.
+    /// Its name: unique among the volumes that are neither headless nor being deleted.
     pub name: String,
     /// Its size in bytes: whole blocks.
     pub size_bytes: u64,
@@ -129,9 +131,53 @@ pub struct Volume {
     /// Raised by every change of `leases`, to tell which of two copies is newer, and by every
     /// release that names the current revision.
     pub lease_revision: u64,
+    /// Its snapshots.
+    pub snapshots: Snapshots,
+    /// Raised by every snapshot that its group is to cut or forget, and when it becomes headless.
+    pub views_revision: u64,
+    /// The newest views revision that its group has reported as applied.
+    pub views_reported: u64,
+    /// Its user has deleted it, and it stays only for its snapshots. It remains in phase `Ready`
+    /// until they are gone, so that its replicas are repaired like any others.
+    pub headless: bool,
+    /// What it was made from, if it is a clone.
+    pub origin: Option<Origin>,
 }
 
 impl Volume {
+    /// Whether it exists for its users: it is neither headless nor being deleted.
+    pub fn is_live(&self) -> bool {
+        !self.headless && self.phase != VolumePhase::Deleting
+    }
+
+    /// The snapshot that it reads wherever it has not written.
+    pub fn base(&self) -> Option<&Base> {
+        match &self.origin.as_ref()?.start {
+            Start::Based(base) => Some(base),
+            Start::Awaited(_) | Start::Blank => None,
+        }
+    }
+
+    /// How many bases lie below it.
+    pub fn depth(&self) -> u32 {
+        self.base().map_or(0, |base| base.depth)
+    }
+
+    /// Whether it is a clone that waits for the cut of its source.
+    pub fn awaits_cut(&self) -> bool {
+        self.origin.as_ref().is_some_and(|origin| matches!(origin.start, Start::Awaited(_)))
+    }
+
+    /// The snapshot that it rests on or waits for.
+    pub fn held(&self) -> Option<SnapshotId> {
+        self.origin.as_ref()?.start.held()
+    }
+
+    /// Whether a user or a clone needs one of its snapshots.
+    pub(crate) fn is_needed(&self) -> bool {
+        self.snapshots.iter().any(|snapshot| snapshot.phase != SnapshotPhase::Deleting)
+    }
+
     /// The lease of a host.
     pub fn lease(&self, host: &str) -> Option<&Lease> {
         self.leases.iter().find(|lease| lease.host == host)
@@ -247,4 +293,11 @@ pub enum ReplicaState {
     /// Its pool confirmed the removal. Kept until all of the volume's replicas are removed, so that
     /// a node that was away learns of the removal.
     Removed,
+}
+
+impl ReplicaState {
+    /// Whether a replica in this state serves, or will once it is made.
+    pub fn may_serve(self) -> bool {
+        matches!(self, ReplicaState::Creating | ReplicaState::Ready)
+    }
 }

@@ -1,32 +1,51 @@
 //! Commands about volumes and their replicas.
 
-use ballast_block::{GroupId, ReplicaId, VolumeId};
+use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
 
 use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
 use crate::placement;
+use crate::snapshots::{Origin, SnapshotRefusal, Snapshots, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
-use crate::view::{Replica, ReplicaState, Volume, VolumePhase};
+use crate::view::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
 impl ClusterState {
     pub(crate) fn create_volume(&mut self, command: CreateVolume) -> Result<Outcome, Refusal> {
         check_create_volume(&command)?;
         if let Some(volume) = self.volume_by_name(&command.name) {
-            return existing_volume(volume, &command);
+            check_source(volume, None)?;
+            return existing_volume(volume, command.size_bytes, command.replicas);
         }
-        if let Some(volume) = self.volumes.get(&command.volume) {
-            let name = volume.name.clone();
-            return Err(Refusal::VolumeIdTaken { volume: command.volume, name });
-        }
+        self.check_id_is_free(command.volume)?;
         let (shard, places) = placement::choose(self, &command)?;
+        let volume = self.add_volume(command, shard, places, None);
+        Ok(Outcome { reply: Reply::Volume(volume), changed: true })
+    }
+
+    pub(crate) fn check_id_is_free(&self, id: VolumeId) -> Result<(), Refusal> {
+        match self.volumes.get(&id) {
+            Some(volume) => Err(Refusal::VolumeIdTaken { volume: id, name: volume.name.clone() }),
+            None => Ok(()),
+        }
+    }
+
+    pub(crate) fn add_volume(
+        &mut self,
+        command: CreateVolume,
+        shard: ShardId,
+        places: Vec<(NodeId, PoolId)>,
+        origin: Option<Origin>,
+    ) -> Volume {
         let group_id = GroupId(self.next_group);
         self.next_group += 1;
         let mut replicas = Vec::with_capacity(places.len());
         for (node, pool) in places {
             let id = ReplicaId(self.next_replica);
             self.next_replica += 1;
-            let state = ReplicaState::Creating;
+            // Only a clone is ever placed on a lost pool.
+            let is_lost = self.pools[&pool].state == PoolState::Lost;
+            let state = if is_lost { ReplicaState::Lost } else { ReplicaState::Creating };
             self.replicas.insert(id, Replica { id, group_id, node, pool, state });
             replicas.push(id);
         }
@@ -44,11 +63,16 @@ impl ClusterState {
             leases: Vec::new(),
             last_epoch: None,
             lease_revision: 0,
+            snapshots: Snapshots::default(),
+            views_revision: 0,
+            views_reported: 0,
+            headless: false,
+            origin,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
         self.volumes.insert(volume.id, volume.clone());
-        Ok(Outcome { reply: Reply::Volume(volume), changed: true })
+        volume
     }
 
     pub(crate) fn replica_ready(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
@@ -71,7 +95,7 @@ impl ClusterState {
     pub(crate) fn group_formed(&mut self, group_id: GroupId) -> Result<Outcome, Refusal> {
         let id = *self.volume_groups.get(&group_id).ok_or(Refusal::UnknownGroup { group_id })?;
         let volume = self.volumes.get_mut(&id).expect("groups and volumes agree");
-        let changed = volume.phase == VolumePhase::Creating;
+        let changed = volume.phase == VolumePhase::Creating && !volume.awaits_cut();
         if changed {
             volume.phase = VolumePhase::Ready;
         }
@@ -79,7 +103,8 @@ impl ClusterState {
     }
 
     pub(crate) fn resize_volume(&mut self, id: VolumeId, size: u64) -> Result<Outcome, Refusal> {
-        let volume = self.volumes.get_mut(&id).ok_or(Refusal::UnknownVolume { volume: id })?;
+        let volume = self.volumes.get_mut(&id).filter(|volume| !volume.headless);
+        let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
         let name = || volume.name.clone();
         match volume.phase {
             VolumePhase::Creating => return Err(Refusal::VolumeNotReady { name: name() }),
@@ -97,17 +122,58 @@ impl ClusterState {
     }
 
     pub(crate) fn delete_volume(&mut self, id: VolumeId) -> Result<Outcome, Refusal> {
-        let Some(volume) = self.volumes.get_mut(&id) else { return Ok(Outcome::done(false)) };
-        if volume.phase == VolumePhase::Deleting {
+        let Some(volume) = self.volumes.get(&id).filter(|volume| volume.is_live()) else {
             return Ok(Outcome::done(false));
-        }
+        };
         if let Some(lease) = volume.leases.first() {
             let (name, host) = (volume.name.clone(), lease.host.clone());
             let asked = Leased::Delete;
             return Err(Refusal::VolumeLeased { name, host, mode: lease.mode, asked });
         }
-        volume.phase = VolumePhase::Deleting;
+        if !volume.is_needed() {
+            self.begin_removal(id);
+        } else if self.level.has(Feature::Clones) {
+            self.behead(id);
+        } else {
+            return Err(SnapshotRefusal::VolumeHasSnapshots { volume: volume.name.clone() }.into());
+        }
+        Ok(Outcome::done(true))
+    }
+
+    /// Takes a live volume from its users. Its group stays for the snapshots, and frees the rest.
+    pub(crate) fn behead(&mut self, id: VolumeId) {
+        let volume = self.volumes.get_mut(&id).expect("the caller found it");
         self.names.remove(&volume.name);
+        volume.headless = true;
+        volume.views_revision += 1;
+        // Only a volume that a recovery has brought back can have leases here.
+        volume.lease_revision += u64::from(!volume.leases.is_empty());
+        volume.leases.clear();
+        self.remove_if_unneeded(id);
+    }
+
+    /// Begins to remove a headless volume once all its snapshots are being deleted. It does not wait
+    /// for their group, which may have lost its majority for good.
+    pub(crate) fn remove_if_unneeded(&mut self, id: VolumeId) {
+        let volume = &self.volumes[&id];
+        if volume.headless && !volume.is_needed() {
+            self.begin_removal(id);
+        }
+    }
+
+    /// Has the pools remove a volume that nothing needs.
+    pub(crate) fn begin_removal(&mut self, id: VolumeId) {
+        let snapshots: Vec<SnapshotId> =
+            self.volumes[&id].snapshots.iter().map(|it| it.id).collect();
+        for snapshot in snapshots {
+            self.drop_snapshot(snapshot);
+        }
+        let volume = self.volumes.get_mut(&id).expect("the caller found it");
+        // The name of a headless volume may belong to another one by now.
+        if volume.is_live() {
+            self.names.remove(&volume.name);
+        }
+        volume.phase = VolumePhase::Deleting;
         for replica in &volume.replicas {
             let replica = self.replicas.get_mut(replica).expect("volumes and replicas agree");
             replica.state = match replica.state {
@@ -118,7 +184,6 @@ impl ClusterState {
         }
         let group_id = volume.group_id;
         self.drop_if_removed(group_id);
-        Ok(Outcome::done(true))
     }
 
     pub(crate) fn replica_removed(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
@@ -137,31 +202,39 @@ impl ClusterState {
         }
     }
 
-    /// Forgets a deleted volume once all its pools have confirmed.
+    /// Forgets a deleted volume once all its pools have confirmed. Only then is a clone's base free
+    /// to go, so a pool is never asked to drop a replica on which another one rests.
     pub(crate) fn drop_if_removed(&mut self, group_id: GroupId) {
         let removed = |replica: &Replica| replica.state == ReplicaState::Removed;
         let Some(volume) = self.volume_of_group(group_id) else { return };
         if volume.phase != VolumePhase::Deleting || !self.replicas_of(group_id).all(removed) {
             return;
         }
-        let (id, replicas) = (volume.id, volume.replicas.clone());
+        let (id, replicas, held) = (volume.id, volume.replicas.clone(), volume.held());
         self.volumes.remove(&id);
         self.volume_groups.remove(&group_id);
         for replica in replicas {
             self.replicas.remove(&replica);
         }
+        if let Some(snapshot) = held {
+            self.release_hold(snapshot);
+        }
     }
 }
 
-fn existing_volume(volume: &Volume, command: &CreateVolume) -> Result<Outcome, Refusal> {
-    if volume.size_bytes == command.size_bytes && volume.replica_count == command.replicas {
+pub(crate) fn existing_volume(
+    volume: &Volume,
+    asked_bytes: u64,
+    asked_replicas: u32,
+) -> Result<Outcome, Refusal> {
+    if volume.size_bytes == asked_bytes && volume.replica_count == asked_replicas {
         return Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: false });
     }
     Err(Refusal::VolumeDiffers {
         name: volume.name.clone(),
         size_bytes: volume.size_bytes,
-        asked_bytes: command.size_bytes,
+        asked_bytes,
         replicas: volume.replica_count,
-        asked_replicas: command.replicas,
+        asked_replicas,
     })
 }

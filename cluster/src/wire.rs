@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message, Oneof};
 
+use crate::snapshots::wire as snapshots;
 use crate::view;
 
 #[derive(Clone, PartialEq, Message)]
@@ -14,7 +15,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -53,6 +54,18 @@ pub enum CommandKind {
     Recover(Recover),
     #[prost(message, tag = "31")]
     ReplicasLeft(ReplicasLeft),
+    #[prost(message, tag = "32")]
+    CreateSnapshot(snapshots::CreateSnapshot),
+    #[prost(message, tag = "33")]
+    DeleteSnapshot(snapshots::DeleteSnapshot),
+    #[prost(message, tag = "34")]
+    ViewsTaken(snapshots::ViewsTaken),
+    #[prost(message, tag = "35")]
+    AcquireSnapshotLease(snapshots::AcquireSnapshotLease),
+    #[prost(message, tag = "36")]
+    ReleaseSnapshotLease(snapshots::ReleaseSnapshotLease),
+    #[prost(message, tag = "37")]
+    CloneVolume(snapshots::CloneVolume),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -343,6 +356,17 @@ pub struct VolumeRecord {
     pub last_epoch: u64,
     #[prost(uint64, tag = "13")]
     pub lease_revision: u64,
+    /// By id. Left out in replies.
+    #[prost(message, repeated, tag = "14")]
+    pub snapshots: Vec<snapshots::SnapshotRecord>,
+    #[prost(uint64, tag = "15")]
+    pub views_revision: u64,
+    #[prost(uint64, tag = "16")]
+    pub views_reported: u64,
+    #[prost(bool, tag = "17")]
+    pub headless: bool,
+    #[prost(message, optional, boxed, tag = "18")]
+    pub origin: Option<Box<snapshots::OriginRecord>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -377,7 +401,7 @@ pub struct ReplicaRecord {
 
 #[derive(Clone, PartialEq, Message)]
 pub struct ReplyRecord {
-    #[prost(oneof = "ReplyKind", tags = "1, 2, 3, 4, 5, 6, 7")]
+    #[prost(oneof = "ReplyKind", tags = "1, 2, 3, 4, 5, 6, 7, 8")]
     pub kind: Option<ReplyKind>,
 }
 
@@ -397,6 +421,8 @@ pub enum ReplyKind {
     GivenUp(GivenUpReply),
     #[prost(message, tag = "7")]
     PoolOlder(PoolOlderReply),
+    #[prost(message, tag = "8")]
+    Snapshot(snapshots::SnapshotReply),
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -485,8 +511,12 @@ numbers!(LeaseModeNumber for view::LeaseMode {
 });
 numbers!(RefusalCodeNumber for crate::error::RefusalCode {
     InvalidArgument = 1, NotFound = 2, AlreadyExists = 3, FailedPrecondition = 4,
-    ResourceExhausted = 5, Aborted = 6,
+    ResourceExhausted = 5, Aborted = 6, OutOfRange = 7,
 });
+numbers!(SnapshotPhaseNumber for crate::snapshots::SnapshotPhase {
+    Cutting = 1, Ready = 2, Deleting = 3, Lost = 4,
+});
+numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 
 impl From<view::PoolSpace> for SpaceRecord {
     fn from(space: view::PoolSpace) -> Self {

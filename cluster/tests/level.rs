@@ -25,7 +25,13 @@ fn well(state: &ClusterState) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let said = |node| {
         let own = |id: &PoolId| state.pool(*id).is_some_and(|pool| pool.node == node);
         let starts = all.iter().filter(|(id, _)| own(id)).map(|(&id, &start)| (id, start));
-        NodeLevel { known: NEXT, level_max: NEXT, running_ms: 0, starts: starts.collect() }
+        NodeLevel {
+            known: NEXT,
+            level_max: NEXT,
+            running_ms: 0,
+            starts: starts.collect(),
+            is_new: false,
+        }
     };
     state.nodes().map(|node| (node.id, Some(said(node.id)))).collect()
 }

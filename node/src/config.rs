@@ -60,6 +60,8 @@ pub struct NodeConfig {
     pub level_max: Level,
     /// How long all nodes must have run before the level rises by itself.
     pub level_after: Duration,
+    /// Whether a newly founded cluster rises without waiting for `level_after`.
+    pub level_at_founding: bool,
     /// The period in which a scrub reads the whole pool once; `None`: scrub only on request.
     pub scrub_period: Option<Duration>,
 }
@@ -83,6 +85,7 @@ impl NodeConfig {
             sleep_after: SLEEP_AFTER,
             level_max: Level::NEWEST,
             level_after: RISE_AFTER,
+            level_at_founding: true,
             scrub_period: None,
         }
     }

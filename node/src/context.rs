@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_cluster::Marks;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -28,6 +28,8 @@ pub(crate) struct ShardContext<E: Env> {
     pub(crate) begun: Instant,
     /// How long it took to open the pool.
     pub(crate) opened_in: Duration,
+    /// The pool has never served: the cluster had accepted no start of it before this one.
+    pub(crate) is_new: bool,
     pub(crate) recovery: RecoveryReport,
     /// Turns true when the shard stops serving, and stays so.
     pub(crate) stopping: watch::Sender<bool>,
@@ -47,7 +49,10 @@ impl<E: Env> ShardContext<E> {
             ?recovery, ?opened_in, "pool is open");
         let (config, buffers) = (Rc::new(config), BufferPool::default());
         let stopping = watch::Sender::new(false);
-        Ok(Self { env, config, shard, pool, buffers, begun, opened_in, recovery, stopping })
+        // A version without marks settles none, so its pools are told by their volumes.
+        let is_new = pool.lineage().settled_boot == 0
+            && pool.replicas().iter().all(|replica| replica.group_id() == GroupId::CLUSTER);
+        Ok(Self { env, config, shard, pool, buffers, begun, opened_in, is_new, recovery, stopping })
     }
 }
 

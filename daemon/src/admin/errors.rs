@@ -25,19 +25,23 @@ pub fn status(error: AdminError) -> Status {
             RefusalCode::FailedPrecondition => Code::FailedPrecondition,
             RefusalCode::ResourceExhausted => Code::ResourceExhausted,
             RefusalCode::Aborted => Code::Aborted,
+            RefusalCode::OutOfRange => Code::OutOfRange,
         },
         AdminError::VolumeUnknown(volume) => return volume_unknown(volume),
         AdminError::NodeUnknown(node) => return node_unknown(&node.to_string()),
         AdminError::NotTaken(LeaseError::VolumeUnknown(volume)) => {
             return volume_unknown(&volume.to_string());
         }
+        AdminError::SnapshotUnknown(_) => Code::NotFound,
         AdminError::StateFull { .. } => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
         | AdminError::NotReady(_)
+        | AdminError::SnapshotNotReady(_)
         | AdminError::NotHeard(_)
         | AdminError::NotRead(..)
         | AdminError::NotTaken(LeaseError::NoQuorum(_)) => Code::Unavailable,
         AdminError::LevelHeld { .. }
+        | AdminError::LevelTooLow { .. }
         | AdminError::CantMove { .. }
         | AdminError::LeaseGone { .. }
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,

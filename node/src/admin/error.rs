@@ -15,20 +15,32 @@ pub enum AdminError {
     /// There is no such volume.
     #[error("there is no volume {0:?}: see the list of volumes")]
     VolumeUnknown(String),
+    /// There is no such snapshot.
+    #[error("there is no snapshot {0:?}: see `ballastctl snapshot list`")]
+    SnapshotUnknown(String),
+    /// The snapshot was asked for, and is cut as soon as its volume's group can.
+    #[error(
+        "snapshot {0:?} is not cut yet, because its volume has no quorum of replicas: check the \
+         volume's nodes, then ask again"
+    )]
+    SnapshotNotReady(String),
     /// There is no such node.
     #[error("there is no {0}: see the list of nodes")]
     NodeUnknown(NodeId),
     /// No quorum.
     #[error(transparent)]
     NoQuorum(#[from] crate::cluster_group::ProposeClusterError),
-    /// The cluster can't hold more volumes.
+    /// The cluster can't hold more volumes or snapshots.
     #[error(
-        "the cluster has {volumes} volumes, and its state {bytes} bytes: from {limit} on it takes no \
-         more volumes; delete some, or make a second cluster"
+        "the cluster has {volumes} volumes and {snapshots} snapshots, and its state {bytes} bytes: \
+         from {limit} on it takes no more volumes, snapshots or leases of snapshots; delete some, or \
+         make a second cluster"
     )]
     StateFull {
         /// How many there are.
         volumes: usize,
+        /// How many snapshots there are.
+        snapshots: usize,
         /// Length of the state.
         bytes: usize,
         /// Its limit.
@@ -66,6 +78,18 @@ pub enum AdminError {
         /// Each node in the way, and why.
         in_the_way: Vec<InTheWay>,
     },
+    /// The request needs a higher feature level than the cluster has.
+    #[error("{what} need feature {needed}, and the cluster is at {level}: {}", remedy(in_the_way))]
+    LevelTooLow {
+        /// What was asked for, in the plural.
+        what: &'static str,
+        /// The level that allows it.
+        needed: Level,
+        /// The cluster's level.
+        level: Level,
+        /// What keeps the cluster from rising that far.
+        in_the_way: Vec<InTheWay>,
+    },
     /// No replica can be read.
     #[error("no replica of volume {0:?} can be read now: {1}")]
     NotRead(String, String),
@@ -79,6 +103,17 @@ pub enum AdminError {
         /// Why not.
         reason: String,
     },
+}
+
+fn remedy(in_the_way: &[InTheWay]) -> String {
+    match in_the_way {
+        [] => {
+            "run `ballastctl cluster level --raise`, after which no node can go back to an older \
+               program"
+                .to_owned()
+        }
+        _ => format!("{}; then run `ballastctl cluster level --raise`", list(in_the_way)),
+    }
 }
 
 fn list(in_the_way: &[InTheWay]) -> String {

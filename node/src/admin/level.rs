@@ -5,14 +5,18 @@
 //! the cluster, by an entry in the cluster group (`cluster/src/level.rs` decides). A pool that
 //! joins later is raised when a peer reports the level, before that connection carries anything
 //! else.
+//!
+//! An updated cluster waits for `level_after`, so that it can go back to its old program. A newly
+//! founded one has no such program, and rises as soon as all its nodes are there.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId};
-use ballast_cluster::{Command, InTheWay, NodeLevel, PoolStart, Reply};
+use ballast_cluster::{ClusterState, Command, Founding, InTheWay, NodeLevel, PoolStart, Reply};
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use prost::Message;
 
 use super::Admin;
@@ -25,6 +29,8 @@ use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
 const LOOKS: u32 = 24;
+/// How often a new cluster is checked while its state does not change.
+const FOUNDING_LOOK: Duration = Duration::from_secs(1);
 /// Longest wait for a process to raise its pools. A hung disk is then reported as blocking the
 /// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
@@ -53,6 +59,10 @@ pub(crate) struct LevelReportV1 {
     /// The pools that it serves and that have reached the requested level.
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
+    /// None of its pools had served before this process started, and it need not wait for
+    /// `level_after` on that account.
+    #[prost(bool, tag = "5")]
+    is_new: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -73,7 +83,7 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
         starts.insert(PoolId::from_bytes(id), PoolStart { boot_counter: boot, incarnation });
     }
     let (known, level_max) = (Level(report.known), Level(report.level_max));
-    Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts })
+    Ok(NodeLevel { known, level_max, running_ms: report.running_ms, starts, is_new: report.is_new })
 }
 
 /// Asks all nodes to raise their pools to `pools`, and returns their reports. Nodes whose version
@@ -142,6 +152,7 @@ impl<E: Env> Admin<E> {
         let start = PoolStart { boot_counter: identity.boot, incarnation: identity.incarnation };
         let now = (identity.pool, start, self.pool.level());
         self.levels.0.send_if_modified(|shared| {
+            shared.has_old_pool |= !self.is_new;
             shared.pools.insert(identity.shard, now).is_none_or(|before| before != now)
         });
         Ok(())
@@ -189,6 +200,7 @@ impl<E: Env> Admin<E> {
             level_max: self.config.level_max.0,
             running_ms: self.env.now().since(self.begun).as_millis() as u64,
             pools: pools.collect(),
+            is_new: self.config.level_at_founding && !shared.has_old_pool,
         }
     }
 
@@ -196,13 +208,75 @@ impl<E: Env> Admin<E> {
     /// upgrade.
     pub(crate) async fn run_cluster_level(self: Rc<Self>) {
         let (env, after) = (&self.env, self.config.level_after);
-        loop {
-            env.sleep(after / LOOKS).await;
-            let leads = self.cluster.group().is_some_and(|group| group.leading_term().is_some());
-            if leads && let Err(error) = raise(&self, after).await {
-                tracing::debug!(%error, "the feature level does not rise yet");
+        let after_updates = async {
+            loop {
+                env.sleep(after / LOOKS).await;
+                if self.leads_cluster()
+                    && let Err(error) = raise(&self, after).await
+                {
+                    tracing::debug!(%error, "the feature level does not rise yet");
+                }
+            }
+        };
+        futures_util::future::join(self.rise_at_founding(), after_updates).await;
+    }
+
+    fn leads_cluster(&self) -> bool {
+        self.cluster.group().is_some_and(|group| group.leading_term().is_some())
+    }
+
+    /// Raises the level of a new cluster as soon as all its nodes are there. Returns once the level
+    /// has risen, or the cluster has turned out not to be new.
+    async fn rise_at_founding(&self) {
+        let mut changes = self.cluster.changes();
+        let may_rise = self.config.level_at_founding && self.config.level_max > Level::FIRST;
+        while may_rise && self.is_new && self.cluster_state().level() == Level::FIRST {
+            changes.seen();
+            let is_complete = self
+                .config
+                .founders
+                .iter()
+                .all(|founder| self.cluster_state().pools_on(founder.node).next().is_some());
+            if is_complete && self.leads_cluster() {
+                let said = ask_all(self, Level::FIRST).await;
+                let founding = self.cluster_state().founding(&said);
+                match founding {
+                    Founding::Over => return,
+                    Founding::Incomplete => {}
+                    Founding::Complete => {
+                        if let Err(error) = raise(self, self.config.level_after).await {
+                            tracing::debug!(%error, "the new cluster does not rise yet");
+                        }
+                    }
+                }
+            }
+            if timeout(&self.env, FOUNDING_LOOK, changes.next()).await == Some(false) {
+                return;
             }
         }
+    }
+
+    /// Fails unless the cluster's level allows `feature`. `what` names it for the user.
+    pub(super) async fn need(
+        &self,
+        feature: Feature,
+        what: &'static str,
+    ) -> Result<(), AdminError> {
+        let has_it = |state: &ClusterState| state.level().has(feature);
+        if has_it(&self.cluster_state()) {
+            return Ok(());
+        }
+        // This node may be behind, or a new cluster about to rise.
+        self.hear_all().await?;
+        let said = ask_all(self, Level::FIRST).await;
+        let in_the_way = self.cluster_state().in_the_way_of(feature.since(), &said);
+        let rises = in_the_way.is_empty() && self.cluster_state().founding(&said) != Founding::Over;
+        let patience = if rises { CALL_MAX } else { Duration::ZERO };
+        if self.cluster.until(&self.env, patience, has_it).await {
+            return Ok(());
+        }
+        let level = self.cluster_state().level();
+        Err(AdminError::LevelTooLow { what, needed: feature.since(), level, in_the_way })
     }
 }
 
@@ -211,27 +285,30 @@ impl<E: Env> Admin<E> {
 async fn all_ready<E: Env>(
     admin: &Admin<E>,
     pools: Level,
-) -> Result<(Level, Vec<NodeLevel>), AdminError> {
+) -> Result<(Level, BTreeMap<NodeId, Option<NodeLevel>>), AdminError> {
     let said = ask_all(admin, pools).await;
     let (to, in_the_way) = admin.cluster.state().next_level(&said);
     match in_the_way.is_empty() {
-        true => Ok((to, said.into_values().flatten().collect())),
+        true => Ok((to, said)),
         false => Err(AdminError::LevelHeld { to, in_the_way }),
     }
 }
 
-/// Raises the level if every node has been up for at least `running`.
+/// Raises the level if every node has been up for at least `running`, or the cluster is new.
 async fn raise<E: Env>(admin: &Admin<E>, running: Duration) -> Result<(), AdminError> {
     if admin.cluster.state().level() >= Level::NEWEST {
         return Ok(());
     }
     // Raise no pool while any node blocks the rise: a node may still have to be downgraded.
     let (to, said) = all_ready(admin, Level::FIRST).await?;
-    if said.iter().any(|it| u128::from(it.running_ms) < running.as_millis()) {
+    let is_young = |it: &NodeLevel| u128::from(it.running_ms) < running.as_millis();
+    let is_new = admin.cluster.state().founding(&said) == Founding::Complete;
+    if !is_new && said.values().flatten().any(is_young) {
         return Ok(());
     }
     let (still, said) = all_ready(admin, to).await?;
-    let (to, starts) = (to.min(still), said.into_iter().flat_map(|it| it.starts).collect());
+    let (to, starts) =
+        (to.min(still), said.into_values().flatten().flat_map(|it| it.starts).collect());
     match admin.cluster.propose(&Command::RaiseLevel { to, starts }).await? {
         Reply::Refused(refusal) => Err(refusal.into()),
         _ => {

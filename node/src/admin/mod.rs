@@ -5,6 +5,7 @@ mod error;
 mod leasing;
 mod level;
 mod metrics;
+mod snapshots;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -32,6 +33,7 @@ pub use self::error::AdminError;
 pub use self::leasing::LeaseAsk;
 pub use self::level::LevelNow;
 pub use self::metrics::describe_metrics;
+pub use self::snapshots::{CloneAsk, CloneSource};
 pub use self::volumes::READY_MAX;
 
 /// Longest that a node with a failed disk keeps running in order to report the failure.
@@ -55,6 +57,7 @@ pub struct Admin<E: Env> {
     pool: Pool<E>,
     begun: Instant,
     opened_in: Duration,
+    is_new: bool,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
@@ -84,6 +87,7 @@ impl<E: Env> Admin<E> {
             pool: context.pool.clone(),
             begun: context.begun,
             opened_in: context.opened_in,
+            is_new: context.is_new,
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),
             levels: levels.clone(),

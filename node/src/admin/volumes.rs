@@ -7,6 +7,7 @@ use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{NodeId, VolumeId};
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
 use ballast_env::Env;
+use ballast_env::clock::Instant;
 
 use super::Admin;
 use super::error::AdminError;
@@ -24,14 +25,13 @@ const CALL_MAX: Duration = Duration::from_secs(3);
 
 const POLL: Duration = Duration::from_millis(20);
 
-/// Refuses a new volume once the cluster state is as large as members can transfer to each other. A
-/// request for an existing name is a retry, and passes.
-fn check_state_size(state: &ClusterState, name: &str) -> Result<(), AdminError> {
-    let (bytes, limit) = (state.encode().len(), CLUSTER_STATE_BYTES_MAX);
-    if bytes < limit || state.volume_by_name(name).is_some() {
-        return Ok(());
-    }
-    Err(AdminError::StateFull { volumes: state.volumes().count(), bytes, limit })
+/// Refuses a new record once the cluster state is as large as members can transfer to each other. A
+/// request for an existing one is a retry, and must not be checked.
+pub(super) fn check_state_size(state: &ClusterState) -> Result<(), AdminError> {
+    let limit = CLUSTER_STATE_BYTES_MAX;
+    let Some(bytes) = state.length_from(limit) else { return Ok(()) };
+    let (volumes, snapshots) = (state.volumes().count(), state.snapshots().count());
+    Err(AdminError::StateFull { volumes, snapshots, bytes, limit })
 }
 
 impl<E: Env> Admin<E> {
@@ -61,7 +61,9 @@ impl<E: Env> Admin<E> {
         preferred: Vec<NodeId>,
         ready_max: Duration,
     ) -> Result<Volume, AdminError> {
-        check_state_size(&self.cluster_state(), name)?;
+        if self.cluster_state().volume_by_name(name).is_none() {
+            check_state_size(&self.cluster_state())?;
+        }
         let env = &self.env;
         let end = env.now().after(ready_max);
         let command = Command::CreateVolume(CreateVolume {
@@ -74,21 +76,28 @@ impl<E: Env> Admin<E> {
             absent: self.absent(),
         });
         let volume = self.propose_about_volume(&command).await?;
-        loop {
-            let now = self.cluster_state().volume(volume.id).cloned();
-            match now {
-                Some(volume) if volume.phase == VolumePhase::Ready => return Ok(volume),
-                None => return Err(AdminError::VolumeUnknown(name.to_owned())),
-                Some(_) if env.now() >= end => {
-                    return Err(AdminError::NotReady(name.to_owned()));
-                }
-                Some(_) => env.sleep(POLL).await,
-            }
+        self.until_ready(&volume, end).await
+    }
+
+    /// Waits until a new volume can be used, or until `end`.
+    pub(super) async fn until_ready(
+        &self,
+        new: &Volume,
+        end: Instant,
+    ) -> Result<Volume, AdminError> {
+        let is_over = |state: &ClusterState| {
+            state.volume(new.id).is_none_or(|volume| volume.phase == VolumePhase::Ready)
+        };
+        self.cluster.until(&self.env, end.since(self.env.now()), is_over).await;
+        match self.cluster_state().volume(new.id).filter(|volume| !volume.headless) {
+            Some(volume) if volume.phase == VolumePhase::Ready => Ok(volume.clone()),
+            Some(_) => Err(AdminError::NotReady(new.name.clone())),
+            None => Err(AdminError::VolumeUnknown(new.name.clone())),
         }
     }
 
     /// The nodes that this one has no link to, including those no longer in its configuration.
-    fn absent(&self) -> Vec<NodeId> {
+    pub(super) fn absent(&self) -> Vec<NodeId> {
         let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
         all.extend(self.config.founders.iter().map(|founder| founder.node));
         let others = all.into_iter().filter(|&node| node != self.config.node);
@@ -130,7 +139,8 @@ impl<E: Env> Admin<E> {
         Ok(())
     }
 
-    /// Deletes a volume, and returns whether it existed. Deleting a missing volume succeeds.
+    /// Deletes a volume, and returns whether it existed. Deleting a missing volume succeeds. Its
+    /// snapshots and clones stay usable.
     ///
     /// # Errors
     /// [`AdminError`].
@@ -163,13 +173,17 @@ impl<E: Env> Admin<E> {
         Ok(grown)
     }
 
-    /// Proposes a command whose reply is the affected volume.
+    /// Proposes a command whose reply is the affected volume. Its snapshots are as this node knows
+    /// them, because replies leave them out.
     pub(crate) async fn propose_about_volume(
         &self,
         command: &Command,
     ) -> Result<Volume, AdminError> {
         match self.cluster.propose(command).await? {
-            Reply::Volume(volume) => Ok(volume),
+            Reply::Volume(volume) => {
+                let known = self.cluster_state().volume(volume.id).map(|it| it.snapshots.clone());
+                Ok(Volume { snapshots: known.unwrap_or_default(), ..volume })
+            }
             Reply::Refused(refusal) => Err(refusal.into()),
             reply => unreachable!("{command} was answered {reply:?}"),
         }

@@ -8,6 +8,7 @@ mod publish;
 
 use std::cell::Ref;
 use std::sync::Arc;
+use std::time::Duration;
 
 use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
@@ -80,6 +81,25 @@ impl<E: Env> ClusterGroup<E> {
             Self::Member(member) => Changes::Applied(member.group().applied()),
             Self::Copy(copy) => Changes::Published(copy.published()),
         }
+    }
+
+    /// Waits until the state as known here is `such`, for at most `limit`. Returns whether it is.
+    pub(crate) async fn until(
+        &self,
+        env: &E,
+        limit: Duration,
+        such: impl Fn(&ClusterState) -> bool,
+    ) -> bool {
+        let heard = async {
+            let mut changes = self.changes();
+            while !such(&self.state()) && changes.next().await {}
+        };
+        tokio::select! {
+            biased;
+            () = heard => {}
+            () = env.sleep(limit) => {}
+        }
+        such(&self.state())
     }
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here

@@ -56,7 +56,8 @@ impl<E: Env> ClusterGroup<E> {
 fn publish_state<E: Env>(cluster: &ClusterGroup<E>, publish: &watch::Sender<Arc<ClusterState>>) {
     let state = cluster.state();
     publish.send_if_modified(|published| {
-        let changed = **published != *state;
+        // Every change raises the revision.
+        let changed = published.revision() != state.revision();
         if changed {
             *published = Arc::new(state.clone());
         }

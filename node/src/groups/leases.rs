@@ -151,8 +151,7 @@ async fn catch_up_or_hand_over<E: Env>(
                 known.lease_revision >= ask.revision && known.size_bytes >= ask.size
             })
     };
-    wait_for_cluster_state(groups, is_known).await;
-    if is_known(&groups.cluster.state()) {
+    if groups.cluster.until(&groups.env, COPY_LAG_MAX, is_known).await {
         return Ok(());
     }
     // This node is cut off from the cluster group, not just behind. Another member may reach it.
@@ -219,25 +218,12 @@ pub(crate) async fn is_in_force<E: Env>(
     if member.state().leases().grant(epoch).is_some() {
         return Ok(true);
     }
-    wait_for_cluster_state(groups, |state| {
+    let is_granted = |state: &ClusterState| {
         state.volume_of_group(id).is_some_and(|known| known.last_epoch >= Some(epoch))
-    })
-    .await;
+    };
+    groups.cluster.until(&groups.env, COPY_LAG_MAX, is_granted).await;
     commit_leases_and_size(groups, member).await?;
     Ok(member.state().leases().grant(epoch).is_some())
-}
-
-/// Waits until the local cluster state satisfies `such`, for at most `COPY_LAG_MAX`.
-async fn wait_for_cluster_state<E: Env>(groups: &Groups<E>, such: impl Fn(&ClusterState) -> bool) {
-    let heard = async {
-        let mut changes = groups.cluster.changes();
-        while !such(&groups.cluster.state()) && changes.next().await {}
-    };
-    tokio::select! {
-        biased;
-        () = heard => {}
-        () = groups.env.sleep(COPY_LAG_MAX) => {}
-    }
 }
 
 fn grant(lease: &Lease) -> GrantV1 {

@@ -76,6 +76,12 @@ pub struct ReplicaReportV1 {
     /// On the leader: the members that are resyncing from it.
     #[prost(message, repeated, tag = "23")]
     pub rebuilds: Vec<RebuildV1>,
+    /// Bytes that only the volume's snapshots need.
+    #[prost(uint64, tag = "24")]
+    pub history_bytes: u64,
+    /// It is a clone's replica, and its pool does not have the base now. `suspect` is set as well.
+    #[prost(bool, tag = "25")]
+    pub base_missing: bool,
 }
 
 /// The progress of one replica's resync.

@@ -146,6 +146,7 @@ impl World {
                     RefusalCode::FailedPrecondition => Status::failed_precondition(message),
                     RefusalCode::ResourceExhausted => Status::resource_exhausted(message),
                     RefusalCode::Aborted => Status::aborted(message),
+                    RefusalCode::OutOfRange => Status::out_of_range(message),
                 })
             }
             reply => Ok(reply),

@@ -1,0 +1,166 @@
+//! An ordered map whose copies share their entries.
+//!
+//! Shard 0 copies the cluster's state for the other shards at every change. A copy of this map
+//! costs one reference count, and the next change copies one chunk and the list of chunks.
+
+use std::borrow::Borrow;
+use std::fmt;
+use std::sync::Arc;
+
+/// Entries above which a chunk is split.
+const CHUNK_ENTRIES_MAX: usize = 64;
+
+type Chunk<K, V> = Arc<Vec<(K, V)>>;
+
+#[derive(Clone)]
+pub(crate) struct SharedMap<K, V> {
+    /// Sorted by key throughout. No chunk is empty.
+    chunks: Arc<Vec<Chunk<K, V>>>,
+    len: usize,
+}
+
+impl<K, V> Default for SharedMap<K, V> {
+    fn default() -> Self {
+        Self { chunks: Arc::default(), len: 0 }
+    }
+}
+
+impl<K, V> SharedMap<K, V> {
+    pub(crate) fn len(&self) -> usize {
+        self.len
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
+        self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    /// The chunk that has `key` or would get it, and the result of a search there. `None` if the
+    /// map is empty.
+    fn search<Q: Ord + ?Sized>(&self, key: &Q) -> Option<(usize, Result<usize, usize>)>
+    where
+        K: Borrow<Q>,
+    {
+        let at = self.chunks.partition_point(|chunk| chunk[0].0.borrow() <= key).saturating_sub(1);
+        let found = self.chunks.get(at)?.binary_search_by(|(other, _)| other.borrow().cmp(key));
+        Some((at, found))
+    }
+
+    pub(crate) fn get<Q: Ord + ?Sized>(&self, key: &Q) -> Option<&V>
+    where
+        K: Borrow<Q>,
+    {
+        let (at, found) = self.search(key)?;
+        Some(&self.chunks[at][found.ok()?].1)
+    }
+
+    /// The entries with a key above `key`, in order.
+    pub(crate) fn after<Q: Ord + ?Sized>(
+        &self,
+        key: &Q,
+    ) -> impl Iterator<Item = &(K, V)> + use<'_, K, V, Q>
+    where
+        K: Borrow<Q>,
+    {
+        let (at, found) = self.search(key).unwrap_or((0, Err(0)));
+        let first = found.map_or_else(|place| place, |place| place + 1);
+        self.chunks[at..].iter().flat_map(|chunk| chunk.iter()).skip(first)
+    }
+}
+
+impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
+    /// Returns the value that the key had.
+    pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
+        let searched = self.search(&key);
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let (at, found) = searched.unwrap_or_else(|| {
+            chunks.push(Arc::default());
+            (0, Err(0))
+        });
+        let chunk = Arc::make_mut(&mut chunks[at]);
+        match found {
+            Ok(place) => return Some(std::mem::replace(&mut chunk[place].1, value)),
+            Err(place) => chunk.insert(place, (key, value)),
+        }
+        self.len += 1;
+        if chunk.len() > CHUNK_ENTRIES_MAX {
+            let upper = chunk.split_off(CHUNK_ENTRIES_MAX / 2);
+            chunks.insert(at + 1, Arc::new(upper));
+        }
+        None
+    }
+
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
+        let (at, found) = self.search(key)?;
+        let place = found.ok()?;
+        let chunks = Arc::make_mut(&mut self.chunks);
+        let (_, value) = Arc::make_mut(&mut chunks[at]).remove(place);
+        if chunks[at].is_empty() {
+            chunks.remove(at);
+        }
+        self.len -= 1;
+        Some(value)
+    }
+}
+
+/// Compares entries only: the chunks depend on the order of past changes.
+impl<K: PartialEq, V: PartialEq> PartialEq for SharedMap<K, V> {
+    fn eq(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.chunks, &other.chunks) || self.iter().eq(other.iter())
+    }
+}
+
+impl<K: Eq, V: Eq> Eq for SharedMap<K, V> {}
+
+impl<K: fmt::Debug, V: fmt::Debug> fmt::Debug for SharedMap<K, V> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_map().entries(self.iter().map(|(key, value)| (key, value))).finish()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use proptest::prelude::*;
+
+    use super::*;
+
+    fn entries(map: &SharedMap<u16, u8>) -> Vec<(u16, u8)> {
+        map.iter().copied().collect()
+    }
+
+    proptest! {
+        #![proptest_config(ProptestConfig { cases: 40, failure_persistence: None, ..Default::default() })]
+
+        #[test]
+        fn it_behaves_like_a_btree_map_and_leaves_copies_alone(
+            steps in prop::collection::vec((0..400_u16, any::<Option<u8>>()), 1..900),
+        ) {
+            let (mut map, mut model) = (SharedMap::default(), BTreeMap::new());
+            for (key, value) in steps {
+                let (copy, before) = (map.clone(), entries(&map));
+                match value {
+                    Some(value) => prop_assert_eq!(map.insert(key, value), model.insert(key, value)),
+                    None => prop_assert_eq!(map.remove(&key), model.remove(&key)),
+                }
+                prop_assert_eq!(entries(&copy), before);
+                prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key)));
+                let later = model.range(key + 1..).map(|(&key, &value)| (key, value));
+                prop_assert!(map.after(&key).copied().eq(later));
+            }
+            prop_assert!(entries(&map).into_iter().eq(model));
+        }
+    }
+
+    #[test]
+    fn a_change_copies_one_chunk() {
+        let mut map = SharedMap::default();
+        for key in 0..15_000_u16 {
+            map.insert(key, 0_u8);
+        }
+        let copy = map.clone();
+        map.insert(7_000, 1);
+        let pairs = map.chunks.iter().zip(copy.chunks.iter());
+        assert_eq!(pairs.filter(|(new, old)| !Arc::ptr_eq(new, old)).count(), 1);
+    }
+}

@@ -1,0 +1,46 @@
+//! Whether the encoded state has reached a length, mostly without encoding it.
+
+use crate::state::ClusterState;
+use crate::view::{Node, Volume};
+
+/// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
+/// lists: every number at its longest, with tags and lengths.
+const STATE_BYTES: usize = 128;
+const NODE_BYTES: usize = 64;
+const LABEL_BYTES: usize = 16;
+const POOL_BYTES: usize = 128;
+const VOLUME_BYTES: usize = 144;
+const LEASE_BYTES: usize = 48;
+const ORIGIN_BYTES: usize = 256;
+/// With its id in the volume's list.
+const REPLICA_BYTES: usize = 64;
+
+impl ClusterState {
+    /// The length of [`ClusterState::encode`], if it is `limit` bytes or more. Encodes the state
+    /// only when that is close.
+    pub fn length_from(&self, limit: usize) -> Option<usize> {
+        (self.length_at_most() >= limit).then(|| self.encode().len()).filter(|&it| it >= limit)
+    }
+
+    /// An upper bound of the length of [`ClusterState::encode`]. Its cost does not grow with the
+    /// number of snapshots.
+    pub fn length_at_most(&self) -> usize {
+        STATE_BYTES
+            + self.nodes().map(node_bytes).sum::<usize>()
+            + self.pools.len() * POOL_BYTES
+            + self.volumes().map(volume_bytes).sum::<usize>()
+            + self.replicas.len() * REPLICA_BYTES
+    }
+}
+
+fn node_bytes(node: &Node) -> usize {
+    let labels = node.labels.iter().map(|(key, value)| LABEL_BYTES + key.len() + value.len());
+    NODE_BYTES + node.name.len() + node.peer_address.len() + labels.sum::<usize>()
+}
+
+fn volume_bytes(volume: &Volume) -> usize {
+    let leases = volume.leases.iter().map(|it| LEASE_BYTES + it.host.len() + it.reason.len());
+    let origin = volume.origin.as_ref().map_or(0, |_| ORIGIN_BYTES);
+    let snapshots = volume.snapshots.encoded_bytes();
+    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + origin + snapshots
+}

@@ -1,0 +1,116 @@
+//! The invariants of snapshots and clones, and the indexes that decoding rebuilds.
+
+use std::collections::BTreeMap;
+
+use ballast_block::SnapshotId;
+use ballast_block::limits::{CLONE_DEPTH_MAX, LEASES_PER_VOLUME_MAX};
+
+use super::{Snapshot, SnapshotPhase};
+use crate::codec::StateProblem;
+use crate::leases::check_host;
+use crate::state::ClusterState;
+use crate::view::{Volume, VolumePhase};
+
+impl ClusterState {
+    /// How many clones hold each snapshot.
+    fn holds(&self) -> BTreeMap<SnapshotId, u32> {
+        let mut holds = BTreeMap::new();
+        for held in self.volumes().filter_map(Volume::held) {
+            *holds.entry(held).or_default() += 1;
+        }
+        holds
+    }
+
+    /// Derives what the encoded state leaves out.
+    pub(crate) fn index_snapshots(&mut self) -> Result<(), StateProblem> {
+        for snapshot in self.volumes.values().flat_map(|volume| volume.snapshots.iter()) {
+            let has_id = self.snapshot_volumes.insert(snapshot.id, snapshot.volume).is_some();
+            let has_name = snapshot.is_listed()
+                && self.snapshot_names.insert(snapshot.name.clone(), snapshot.id).is_some();
+            if has_id || has_name {
+                return Err(StateProblem::Duplicate);
+            }
+        }
+        for (id, clones) in self.holds() {
+            let (_, snapshot) = self.snapshot(id).ok_or(StateProblem::BaseMismatch)?;
+            self.put_snapshot(Snapshot { clones, ..snapshot.clone() });
+        }
+        Ok(())
+    }
+
+    pub(crate) fn check_snapshots(&self) -> Result<(), StateProblem> {
+        let holds = self.holds();
+        let (mut all, mut listed) = (0, 0);
+        for (volume, snapshot) in self.snapshots() {
+            let by_name = self.snapshot_names.get(snapshot.name.as_str());
+            let is_indexed = self.snapshot_volumes.get(&snapshot.id) == Some(&volume.id)
+                && (by_name == Some(&snapshot.id)) == snapshot.is_listed();
+            if !is_indexed || !is_sound(volume, snapshot) {
+                return Err(StateProblem::SnapshotMismatch);
+            }
+            if snapshot.clones != holds.get(&snapshot.id).copied().unwrap_or(0) {
+                return Err(StateProblem::BaseMismatch);
+            }
+            if !self.are_readers_sound(snapshot) {
+                return Err(StateProblem::LeaseMismatch);
+            }
+            all += 1;
+            listed += usize::from(snapshot.is_listed());
+        }
+        let are_indexed = (all, listed) == (self.snapshot_volumes.len(), self.snapshot_names.len());
+        if !are_indexed || !self.volumes().all(has_sound_views) {
+            return Err(StateProblem::SnapshotMismatch);
+        }
+        match self.volumes().all(|volume| self.has_sound_start(volume)) {
+            true => Ok(()),
+            false => Err(StateProblem::BaseMismatch),
+        }
+    }
+
+    fn are_readers_sound(&self, snapshot: &Snapshot) -> bool {
+        let leases = &snapshot.leases;
+        leases.is_sorted_by(|a, b| a.host < b.host)
+            && leases
+                .iter()
+                .all(|it| it.epoch.get() <= self.revision && check_host(&it.host).is_ok())
+            && leases.len() <= LEASES_PER_VOLUME_MAX
+            && (leases.is_empty() || snapshot.is_readable())
+    }
+
+    fn has_sound_start(&self, volume: &Volume) -> bool {
+        let Some(held) = volume.held() else { return true };
+        let Some((parent, snapshot)) = self.snapshot(held) else { return false };
+        let fits = match volume.base() {
+            Some(base) => {
+                (base.volume, base.size_bytes) == (parent.id, snapshot.size_bytes)
+                    && base.size_bytes <= volume.founded_bytes
+                    && base.depth == parent.depth() + 1
+                    && base.depth <= CLONE_DEPTH_MAX
+                    && snapshot.phase != SnapshotPhase::Cutting
+            }
+            None => match volume.phase {
+                VolumePhase::Creating => snapshot.phase == SnapshotPhase::Cutting,
+                VolumePhase::Ready => false,
+                VolumePhase::Deleting => true,
+            },
+        };
+        let mut serving = self.replicas_of(volume.group_id).filter(|it| it.state.may_serve());
+        fits && serving.all(|replica| self.has_base_on(volume, replica.pool))
+    }
+}
+
+fn is_sound(volume: &Volume, snapshot: &Snapshot) -> bool {
+    let is_needed = snapshot.is_listed() || snapshot.clones > 0;
+    snapshot.volume == volume.id
+        && snapshot.revision <= volume.views_revision
+        && is_needed == (snapshot.phase != SnapshotPhase::Deleting)
+}
+
+fn has_sound_views(volume: &Volume) -> bool {
+    let fits_phase = match volume.phase {
+        VolumePhase::Creating => volume.snapshots.is_empty() && !volume.headless,
+        VolumePhase::Ready => !volume.headless || volume.is_needed() && volume.leases.is_empty(),
+        VolumePhase::Deleting => volume.snapshots.is_empty(),
+    };
+    fits_phase && volume.views_reported <= volume.views_revision
+}

@@ -1,0 +1,217 @@
+//! Clones in the cluster's state: what they rest on, where their replicas go, and their holds.
+//!
+//! A clone reads its base from the replica of the base's volume on the same pool. So every replica
+//! of a clone that may serve has such a replica beside it, and the base stays until the clone's
+//! record is gone (hazard **missing-base**).
+
+use std::cmp::Reverse;
+
+use ballast_block::limits::{CLONE_DEPTH_MAX, POOL_REPLICAS_MAX};
+use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
+
+use super::{
+    Base, CloneVolume, Origin, Snapshot, SnapshotPhase, SnapshotRefusal, Source, Start, check_fill,
+};
+use crate::command::CreateVolume;
+use crate::error::Refusal;
+use crate::placement;
+use crate::state::{ClusterState, Outcome, Reply};
+use crate::validate::{check_create_volume, check_volume_name};
+use crate::view::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::volumes::existing_volume;
+
+/// The sequence of a volume with a base until its first write or trim.
+const AS_BORN: Sequence = Sequence(1);
+
+impl ClusterState {
+    pub(crate) fn clone_volume(&mut self, command: CloneVolume) -> Result<Outcome, Refusal> {
+        check_volume_name(&command.name)?;
+        if let Some(volume) = self.volume_by_name(&command.name) {
+            return existing_clone(volume, &command);
+        }
+        let snapshot = match command.source {
+            Source::Snapshot(id) => self.listed(id)?.1.clone(),
+            Source::Volume(id) => self.draft_snapshot(id, command.random, command.created_at_ms)?,
+        };
+        let parent = &self.volumes[&snapshot.volume];
+        let source = command.source;
+        let create = as_creation(command, parent, &snapshot)?;
+        self.check_id_is_free(create.volume)?;
+        let start = start_from(parent, &snapshot);
+        let depth = match &start {
+            Start::Awaited(_) => parent.depth() + 1,
+            Start::Blank => 0,
+            Start::Based(base) => base.depth,
+        };
+        if depth > CLONE_DEPTH_MAX {
+            return Err(SnapshotRefusal::CloneTooDeep { name: create.name }.into());
+        }
+        let (shard, places) = match &start {
+            Start::Awaited(_) => self.choose_beside(parent, &create)?,
+            Start::Blank => placement::choose(self, &create)?,
+            Start::Based(base) => self.choose_beside(&self.volumes[&base.volume], &create)?,
+        };
+        let source_name = if snapshot.is_listed() { &snapshot.name } else { &parent.name }.clone();
+        if !snapshot.is_listed() {
+            self.ask_group(snapshot);
+        }
+        self.hold(&start);
+        let origin = Origin { source, source_name, asked_bytes: create.size_bytes, start };
+        let volume = self.add_volume(create, shard, places, Some(origin));
+        Ok(Outcome { reply: Reply::Volume(volume), changed: true })
+    }
+
+    /// Chooses among the pools of `parent`'s replicas, the best first. If lost pools are needed, the
+    /// clone begins with lost replicas there, which are replaced together with the parent's.
+    fn choose_beside(
+        &self,
+        parent: &Volume,
+        create: &CreateVolume,
+    ) -> Result<(ShardId, Vec<(NodeId, PoolId)>), SnapshotRefusal> {
+        let (name, wanted) = (|| create.name.clone(), create.replicas);
+        let counts = placement::replicas_per_pool(self);
+        let check = |replica: &Replica| {
+            check_fill(parent, &self.pools[&replica.pool])?;
+            if replica.state != ReplicaState::Lost && counts[&replica.pool] >= POOL_REPLICAS_MAX {
+                return Err(SnapshotRefusal::PoolCrowded { name: name(), pool: replica.pool });
+            }
+            Ok(())
+        };
+        let mut beside: Vec<&Replica> = self.replicas_of(parent.group_id).collect();
+        beside.sort_by_cached_key(|replica| {
+            let pool = &self.pools[&replica.pool];
+            let is_away = pool.state != PoolState::Ok || create.absent.contains(&replica.node);
+            (
+                (replica.state == ReplicaState::Lost, check(replica).is_err(), is_away),
+                replica.state != ReplicaState::Ready,
+                placement::place_among(&create.preferred, replica.node),
+                Reverse(placement::free_step(pool.space.free_bytes())),
+                counts[&replica.pool],
+            )
+        });
+        beside.truncate(wanted as usize);
+        let left = beside.iter().filter(|replica| replica.state != ReplicaState::Lost).count();
+        if left * 2 <= wanted as usize {
+            let volume = parent.name.clone();
+            return Err(SnapshotRefusal::TooFewBases { name: name(), volume, wanted, left });
+        }
+        beside.iter().try_for_each(|replica| check(replica))?;
+        Ok((parent.shard, beside.iter().map(|replica| (replica.node, replica.pool)).collect()))
+    }
+
+    /// Whether a replica of `volume` on `pool` would find its base there, now or after a resync.
+    /// True for a volume that needs none.
+    pub(crate) fn has_base_on(&self, volume: &Volume, pool: PoolId) -> bool {
+        let Some(held) = volume.held() else { return true };
+        let Some((parent, _)) = self.snapshot(held) else { return false };
+        self.replicas_of(parent.group_id).any(|it| it.pool == pool && it.state.may_serve())
+    }
+
+    fn hold(&mut self, start: &Start) {
+        let Some(id) = start.held() else { return };
+        let (_, snapshot) = self.snapshot(id).expect("a clone starts from a record");
+        self.put_snapshot(Snapshot { clones: snapshot.clones + 1, ..snapshot.clone() });
+    }
+
+    /// Ends one clone's hold on a snapshot.
+    pub(crate) fn release_hold(&mut self, id: SnapshotId) {
+        let (_, snapshot) = self.snapshot(id).expect("a held snapshot stays");
+        self.keep_if_needed(Snapshot { clones: snapshot.clones - 1, ..snapshot.clone() });
+    }
+
+    /// Tells the clones that wait for a snapshot what they begin with, now that it is cut. If it is
+    /// lost instead, they are deleted: they have no data, and never will.
+    pub(super) fn start_clones_of(&mut self, snapshot: &Snapshot) {
+        if snapshot.clones == 0 {
+            return;
+        }
+        let awaited = Start::Awaited(snapshot.id);
+        let waits = |it: &&Volume| it.origin.as_ref().is_some_and(|it| it.start == awaited);
+        let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|it| it.id).collect();
+        let start = start_from(&self.volumes[&snapshot.volume], snapshot);
+        for id in waiting {
+            let clone = self.volumes.get_mut(&id).expect("it was found");
+            if clone.phase == VolumePhase::Deleting {
+                continue;
+            }
+            if snapshot.phase == SnapshotPhase::Lost {
+                self.begin_removal(id);
+                continue;
+            }
+            // The source may have grown since the clone was asked for.
+            clone.size_bytes = clone.size_bytes.max(snapshot.size_bytes);
+            clone.founded_bytes = clone.size_bytes;
+            clone.origin.as_mut().expect("it was found by it").start = start.clone();
+            self.hold(&start);
+            self.release_hold(snapshot.id);
+        }
+    }
+}
+
+/// What a clone of `snapshot`, which is of `parent`, begins with.
+fn start_from(parent: &Volume, snapshot: &Snapshot) -> Start {
+    if snapshot.phase != SnapshotPhase::Ready {
+        return Start::Awaited(snapshot.id);
+    }
+    let content = snapshot.content.clone();
+    match (parent.base(), snapshot.sequence) {
+        (None, Sequence(0)) => Start::Blank,
+        (Some(base), AS_BORN) => Start::Based(Base { content, ..base.clone() }),
+        _ => Start::Based(Base {
+            volume: parent.id,
+            snapshot: snapshot.id,
+            size_bytes: snapshot.size_bytes,
+            depth: parent.depth() + 1,
+            content,
+        }),
+    }
+}
+
+/// Fills in what the command leaves to the source, and checks the rest against it.
+fn as_creation(
+    command: CloneVolume,
+    parent: &Volume,
+    snapshot: &Snapshot,
+) -> Result<CreateVolume, Refusal> {
+    let CloneVolume { volume, name, created_at_ms, preferred, absent, .. } = command;
+    let (source_bytes, source_replicas) = (snapshot.size_bytes, parent.replica_count);
+    let size_bytes = command.size_bytes.unwrap_or(source_bytes);
+    let replicas = command.replicas.unwrap_or(source_replicas);
+    if snapshot.phase == SnapshotPhase::Lost {
+        return Err(SnapshotRefusal::Lost { name: snapshot.name.clone() }.into());
+    }
+    if size_bytes < source_bytes {
+        let asked_bytes = size_bytes;
+        return Err(SnapshotRefusal::CloneTooSmall { name, asked_bytes, source_bytes }.into());
+    }
+    let create =
+        CreateVolume { volume, name, size_bytes, replicas, created_at_ms, preferred, absent };
+    check_create_volume(&create)?;
+    if replicas > source_replicas {
+        let (name, asked) = (create.name, replicas);
+        return Err(SnapshotRefusal::CloneTooWide { name, asked, source_replicas }.into());
+    }
+    Ok(create)
+}
+
+fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Refusal> {
+    check_source(volume, Some(command.source))?;
+    let first = volume.origin.as_ref().map(|origin| origin.asked_bytes);
+    let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
+    let replicas = command.replicas.unwrap_or(volume.replica_count);
+    existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas)
+}
+
+/// Refuses unless an existing volume was made from `source`.
+pub(crate) fn check_source(volume: &Volume, source: Option<Source>) -> Result<(), SnapshotRefusal> {
+    let origin = volume.origin.as_ref();
+    if origin.map(|origin| origin.source) == source {
+        return Ok(());
+    }
+    let made = match origin.map(|origin| (origin.source, &origin.source_name)) {
+        None => "it was created empty".to_owned(),
+        Some((Source::Snapshot(id), name)) => format!("it is a clone of snapshot {name:?} ({id})"),
+        Some((Source::Volume(id), name)) => format!("it is a clone of volume {name:?} ({id})"),
+    };
+    Err(SnapshotRefusal::SourceDiffers { name: volume.name.clone(), made })
+}

@@ -1,0 +1,74 @@
+//! The arguments of the commands about snapshots and clones.
+
+use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
+
+use super::view::{SnapshotContent, Source};
+
+/// See [`crate::Command::CreateSnapshot`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreateSnapshot {
+    /// The volume.
+    pub volume: VolumeId,
+    /// A DNS label.
+    pub name: String,
+    /// Drawn by the proposer. The snapshot's id derives from it and from the state's revision, so
+    /// that a late repetition of the command can't give a deleted snapshot's id to other data.
+    pub random: SnapshotId,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    pub created_at_ms: u64,
+}
+
+/// See [`crate::Command::CloneVolume`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CloneVolume {
+    /// Random, drawn by the proposer; unused when the clone exists.
+    pub volume: VolumeId,
+    /// A DNS label.
+    pub name: String,
+    /// What it is a copy of.
+    pub source: Source,
+    /// For the hidden snapshot of a source volume: see [`CreateSnapshot::random`].
+    pub random: SnapshotId,
+    /// Size in bytes, at least the source's; `None` = the source's.
+    pub size_bytes: Option<u64>,
+    /// 1, 3 or 5, at most the source's; `None` = the source's.
+    pub replicas: Option<u32>,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    pub created_at_ms: u64,
+    /// See [`crate::CreateVolume::preferred`]. Only nodes that have the source count.
+    pub preferred: Vec<NodeId>,
+    /// See [`crate::CreateVolume::absent`].
+    pub absent: Vec<NodeId>,
+}
+
+/// See [`crate::Command::ViewsTaken`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ViewsTaken {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The views revision that its group has applied.
+    pub revision: u64,
+    /// The snapshots that the group has, and that the cluster lists as cutting or not at all.
+    pub cuts: Vec<CutReport>,
+    /// Snapshots that the cluster lists and the group does not have.
+    pub absent: Vec<SnapshotId>,
+    /// Whether the group has given up its head.
+    pub ended: bool,
+    /// The proposer's wall clock, milliseconds since 1970: the time of adopted snapshots.
+    pub at_ms: u64,
+}
+
+/// A snapshot as its volume's group has cut it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CutReport {
+    /// The snapshot.
+    pub snapshot: SnapshotId,
+    /// The volume's sequence at the cut.
+    pub sequence: Sequence,
+    /// Its size then, in bytes.
+    pub size_bytes: u64,
+    /// What it held.
+    pub content: SnapshotContent,
+    /// Approximate bytes that it had written and not trimmed, without those of its base.
+    pub data_bytes: u64,
+}

@@ -1,0 +1,251 @@
+//! Snapshots in the cluster's state: finding, creating, leasing and deleting them.
+//!
+//! The cluster only states intent. Each request raises the volume's views revision; the volume's
+//! group cuts and forgets under that revision, and its leader reports back (`report`). A record
+//! stays until its group has reported that it is gone, and is not given up while a clone holds it
+//! (hazard **missing-base**).
+
+mod check;
+mod clones;
+pub(crate) mod codec;
+mod command;
+mod refusal;
+mod report;
+mod view;
+pub(crate) mod wire;
+
+use ballast_block::limits::{
+    LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
+};
+use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
+
+pub(crate) use self::clones::check_source;
+pub use self::command::{CloneVolume, CreateSnapshot, CutReport, ViewsTaken};
+pub use self::refusal::SnapshotRefusal;
+pub use self::view::{
+    Base, Listing, Origin, Snapshot, SnapshotContent, SnapshotLease, SnapshotPhase, Snapshots,
+    Source, Start,
+};
+use crate::error::Refusal;
+use crate::leases::check_host;
+use crate::state::{ClusterState, Outcome, Reply};
+use crate::validate::check_snapshot_name;
+use crate::view::{Pool, PoolState, Volume, VolumePhase};
+
+impl ClusterState {
+    /// All snapshots, also hidden and deleted ones, by volume and then by id.
+    pub fn snapshots(&self) -> impl Iterator<Item = (&Volume, &Snapshot)> {
+        self.volumes().flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)))
+    }
+
+    /// The listed snapshots whose names sort after `name`, by name.
+    pub fn listed_snapshots_after(
+        &self,
+        name: &str,
+    ) -> impl Iterator<Item = (&Volume, &Snapshot)> + use<'_> {
+        self.snapshot_names.after(name).map(|(_, id)| self.snapshot(*id).expect("it is indexed"))
+    }
+
+    /// One snapshot, also a hidden or deleted one.
+    pub fn snapshot(&self, id: SnapshotId) -> Option<(&Volume, &Snapshot)> {
+        let volume = self.volume(*self.snapshot_volumes.get(&id)?)?;
+        Some((volume, volume.snapshots.get(id)?))
+    }
+
+    /// The listed snapshot of that name.
+    pub fn snapshot_by_name(&self, name: &str) -> Option<(&Volume, &Snapshot)> {
+        self.snapshot(*self.snapshot_names.get(name)?)
+    }
+
+    /// The listed snapshot of that name or id.
+    pub fn find_snapshot(&self, name_or_id: &str) -> Option<(&Volume, &Snapshot)> {
+        let by_id = || self.listed(SnapshotId(uuid::Uuid::try_parse(name_or_id).ok()?)).ok();
+        self.snapshot_by_name(name_or_id).or_else(by_id)
+    }
+
+    fn listed(&self, id: SnapshotId) -> Result<(&Volume, &Snapshot), SnapshotRefusal> {
+        let found = self.snapshot(id).filter(|(_, snapshot)| snapshot.is_listed());
+        found.ok_or(SnapshotRefusal::Unknown { snapshot: id })
+    }
+
+    pub(crate) fn create_snapshot(&mut self, command: CreateSnapshot) -> Result<Outcome, Refusal> {
+        let CreateSnapshot { volume, name, random, created_at_ms } = command;
+        check_snapshot_name(&name)?;
+        if let Some((owner, snapshot)) = self.snapshot_by_name(&name) {
+            if owner.id != volume {
+                return Err(SnapshotRefusal::NameTaken { name, volume: owner.name.clone() }.into());
+            }
+            return Ok(Outcome { reply: Reply::Snapshot(snapshot.clone()), changed: false });
+        }
+        let hidden = self.draft_snapshot(volume, random, created_at_ms)?;
+        let snapshot = Snapshot { name, listing: Listing::Listed, ..hidden };
+        self.ask_group(snapshot.clone());
+        Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: true })
+    }
+
+    /// The record of a new hidden snapshot, if the volume may have one. Changes nothing.
+    fn draft_snapshot(
+        &self,
+        id: VolumeId,
+        random: SnapshotId,
+        created_at_ms: u64,
+    ) -> Result<Snapshot, Refusal> {
+        let volume = self.volume(id).filter(|volume| !volume.headless);
+        let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
+        let name = || volume.name.clone();
+        match volume.phase {
+            VolumePhase::Creating => return Err(Refusal::VolumeNotReady { name: name() }),
+            VolumePhase::Deleting => return Err(Refusal::VolumeBeingDeleted { name: name() }),
+            VolumePhase::Ready => {}
+        }
+        if volume.snapshots.len() >= VOLUME_SNAPSHOTS_MAX {
+            return Err(SnapshotRefusal::TooMany { volume: name() }.into());
+        }
+        for replica in self.replicas_of(volume.group_id) {
+            check_fill(volume, &self.pools[&replica.pool])?;
+        }
+        let snapshot = derive_id(random, self.revision);
+        if self.snapshot(snapshot).is_some() {
+            return Err(SnapshotRefusal::IdTaken { snapshot }.into());
+        }
+        Ok(Snapshot::cutting(snapshot, volume, created_at_ms))
+    }
+
+    /// Stores a record that the volume's group must act on, under the next views revision.
+    fn ask_group(&mut self, snapshot: Snapshot) {
+        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        volume.views_revision += 1;
+        let revision = volume.views_revision;
+        self.put_snapshot(Snapshot { revision, ..snapshot });
+    }
+
+    /// Adds or replaces a record, and keeps the indexes in step.
+    fn put_snapshot(&mut self, snapshot: Snapshot) {
+        let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
+        let before = volume.snapshots.put(snapshot.clone());
+        if before.is_none() {
+            self.snapshot_volumes.insert(snapshot.id, snapshot.volume);
+        }
+        match (before.is_some_and(|it| it.is_listed()), snapshot.is_listed()) {
+            (false, true) => _ = self.snapshot_names.insert(snapshot.name, snapshot.id),
+            (true, false) => _ = self.snapshot_names.remove(&snapshot.name),
+            (false, false) | (true, true) => {}
+        }
+    }
+
+    /// Drops a record in phase deleting.
+    pub(crate) fn drop_snapshot(&mut self, id: SnapshotId) {
+        let volume = self.snapshot_volumes.remove(&id).expect("the caller found it");
+        self.volumes.get_mut(&volume).expect("it is indexed").snapshots.remove(id);
+    }
+
+    pub(crate) fn delete_snapshot(
+        &mut self,
+        id: SnapshotId,
+        force: bool,
+    ) -> Result<Outcome, Refusal> {
+        let Ok((_, snapshot)) = self.listed(id) else { return Ok(Outcome::done(false)) };
+        if let Some(lease) = snapshot.leases.first().filter(|_| !force) {
+            let (name, host) = (snapshot.name.clone(), lease.host.clone());
+            return Err(SnapshotRefusal::Leased { name, host }.into());
+        }
+        let deleted =
+            Snapshot { listing: Listing::Deleted, leases: Vec::new(), ..snapshot.clone() };
+        self.keep_if_needed(deleted);
+        Ok(Outcome::done(true))
+    }
+
+    /// Stores a changed record, and begins its deletion if neither a user nor a clone needs it.
+    fn keep_if_needed(&mut self, snapshot: Snapshot) {
+        if snapshot.is_listed() || snapshot.clones > 0 {
+            return self.put_snapshot(snapshot);
+        }
+        let volume = snapshot.volume;
+        self.ask_group(Snapshot { phase: SnapshotPhase::Deleting, ..snapshot });
+        self.remove_if_unneeded(volume);
+    }
+
+    pub(crate) fn acquire_snapshot_lease(
+        &mut self,
+        id: SnapshotId,
+        host: String,
+        at_ms: u64,
+    ) -> Result<Outcome, Refusal> {
+        check_host(&host)?;
+        let mut snapshot = self.listed(id)?.1.clone();
+        let name = snapshot.name.clone();
+        match snapshot.phase {
+            SnapshotPhase::Ready => {}
+            SnapshotPhase::Lost => return Err(SnapshotRefusal::Lost { name }.into()),
+            SnapshotPhase::Cutting | SnapshotPhase::Deleting => {
+                return Err(SnapshotRefusal::NotReady { name }.into());
+            }
+        }
+        let Err(place) = snapshot.leases.binary_search_by(|lease| lease.host.cmp(&host)) else {
+            return Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: false });
+        };
+        if snapshot.leases.len() >= LEASES_PER_VOLUME_MAX {
+            return Err(SnapshotRefusal::TooManyLeases { name }.into());
+        }
+        // As for a volume's lease: the revision that this command raises the state to.
+        let epoch = Epoch::new(self.revision + 1).expect("one was added");
+        snapshot.leases.insert(place, SnapshotLease { host, epoch, acquired_at_ms: at_ms });
+        self.put_snapshot(snapshot.clone());
+        Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: true })
+    }
+
+    pub(crate) fn release_snapshot_lease(
+        &mut self,
+        id: SnapshotId,
+        host: &str,
+        epoch: Option<Epoch>,
+    ) -> Outcome {
+        let Ok((_, snapshot)) = self.listed(id) else { return Outcome::done(false) };
+        let meant = |lease: &SnapshotLease| epoch.is_none_or(|epoch| epoch == lease.epoch);
+        if !snapshot.lease(host).is_some_and(meant) {
+            return Outcome::done(false);
+        }
+        let mut snapshot = snapshot.clone();
+        snapshot.leases.retain(|lease| lease.host != host);
+        self.put_snapshot(snapshot);
+        Outcome::done(true)
+    }
+}
+
+impl Snapshot {
+    /// A hidden snapshot that the volume's next views revision asks for.
+    fn cutting(id: SnapshotId, volume: &Volume, created_at_ms: u64) -> Self {
+        Self {
+            id,
+            volume: volume.id,
+            name: String::new(),
+            phase: SnapshotPhase::Cutting,
+            listing: Listing::Hidden,
+            created_at_ms,
+            size_bytes: volume.size_bytes,
+            sequence: Sequence(0),
+            content: SnapshotContent::Blank,
+            data_bytes: 0,
+            clones: 0,
+            leases: Vec::new(),
+            revision: volume.views_revision + 1,
+        }
+    }
+}
+
+/// Mixes `revision` into the last six bytes, which carry neither the UUID's version nor variant.
+fn derive_id(random: SnapshotId, revision: u64) -> SnapshotId {
+    let mixed = u128::from_be_bytes(*random.as_bytes()) ^ u128::from(revision % (1 << 48));
+    SnapshotId::from_bytes(mixed.to_be_bytes())
+}
+
+/// Refuses if a pool of `volume` is too full for a snapshot or clone. A lost pool takes no writes.
+fn check_fill(volume: &Volume, pool: &Pool) -> Result<(), SnapshotRefusal> {
+    let used = u128::from(pool.space.used_bytes) * 100;
+    let percent = used.checked_div(pool.space.capacity_bytes.into()).unwrap_or(100).min(100) as u64;
+    if percent < SNAPSHOT_POOL_PERCENT_MAX || pool.state == PoolState::Lost {
+        return Ok(());
+    }
+    let (volume, node) = (volume.name.clone(), pool.node);
+    Err(SnapshotRefusal::PoolTooFull { volume, pool: pool.id, node, percent })
+}

@@ -1,0 +1,125 @@
+//! Why a command about a snapshot or a clone was refused.
+
+use ballast_block::limits::{
+    CLONE_DEPTH_MAX, LEASES_PER_VOLUME_MAX, NAME_BYTES_MAX, POOL_REPLICAS_MAX,
+    SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
+};
+use ballast_block::{Feature, NodeId, PoolId, SnapshotId};
+use thiserror::Error;
+
+use crate::error::{RefusalCode, exact};
+
+/// Why a command about a snapshot or a clone was refused: the thing, the problem, the remedy.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[allow(missing_docs, reason = "the fields are what the messages name")]
+pub enum SnapshotRefusal {
+    /// See the message.
+    #[error(
+        "snapshot name {name:?} is not valid: use 1 to {NAME_BYTES_MAX} of a-z, 0-9 and '-', \
+         with a letter or digit at both ends, and not a UUID"
+    )]
+    NameInvalid { name: String },
+    /// See the message.
+    #[error("snapshot {name:?} exists, and is of another volume ({volume:?}): use another name")]
+    NameTaken { name: String, volume: String },
+    /// A collision of random ids.
+    #[error("snapshot id {snapshot} is in use: ask again")]
+    IdTaken { snapshot: SnapshotId },
+    /// See the message.
+    #[error("snapshot {snapshot} does not exist: see `ballastctl snapshot list`")]
+    Unknown { snapshot: SnapshotId },
+    /// See the message.
+    #[error("snapshot {name:?} is still being cut: try again when it is ready")]
+    NotReady { name: String },
+    /// See the message.
+    #[error("snapshot {name:?} did not survive a recovery of the cluster: delete it")]
+    Lost { name: String },
+    /// See the message.
+    #[error(
+        "volume {volume:?} has {VOLUME_SNAPSHOTS_MAX} snapshots, those that clones rest on \
+         included, which is the limit: delete snapshots or clones of it"
+    )]
+    TooMany { volume: String },
+    /// See the message.
+    #[error(
+        "pool {pool} of {node} is {percent}% full, and from {SNAPSHOT_POOL_PERCENT_MAX}% on volume \
+         {volume:?} gets no snapshot or clone, because each overwrite would take new space: delete \
+         snapshots or volumes there, or trim them"
+    )]
+    PoolTooFull { volume: String, pool: PoolId, node: NodeId, percent: u64 },
+    /// See the message.
+    #[error(
+        "snapshot {name:?} is leased to host {host:?} (snapshot-reader): release the lease first, \
+         or delete the snapshot by force"
+    )]
+    Leased { name: String, host: String },
+    /// See the message.
+    #[error(
+        "snapshot {name:?} has {LEASES_PER_VOLUME_MAX} leases, which is the limit: release one \
+         first"
+    )]
+    TooManyLeases { name: String },
+    /// See the message.
+    #[error(
+        "volume {volume:?} has snapshots, which can outlive it only from feature {} on: delete them \
+         first, or see `ballastctl cluster level --raise`",
+        Feature::Clones.since()
+    )]
+    VolumeHasSnapshots { volume: String },
+    /// A volume of that name exists, and was not made from the source that was asked for.
+    #[error("volume {name:?} exists and has another source: {made}; use another name")]
+    SourceDiffers { name: String, made: String },
+    /// See the message.
+    #[error(
+        "clone {name:?} can't have {}: its source has {}; ask for that or more",
+        exact(*asked_bytes),
+        exact(*source_bytes)
+    )]
+    CloneTooSmall { name: String, asked_bytes: u64, source_bytes: u64 },
+    /// See the message.
+    #[error(
+        "clone {name:?} can't have {asked} replicas: each lies beside one of its source, which has \
+         {source_replicas}; ask for that many at most"
+    )]
+    CloneTooWide { name: String, asked: u32, source_replicas: u32 },
+    /// See the message.
+    #[error(
+        "clone {name:?} would rest on more than {CLONE_DEPTH_MAX} snapshots, one below the other: \
+         clone an earlier source, or copy the data into a new volume and clone that"
+    )]
+    CloneTooDeep { name: String },
+    /// See the message.
+    #[error(
+        "clone {name:?} wants {wanted} replicas, and volume {volume:?}, on which it rests, has only \
+         {left} left: replace the lost pools (see `ballastctl pool list`), or ask for fewer replicas"
+    )]
+    TooFewBases { name: String, volume: String, wanted: u32, left: usize },
+    /// See the message.
+    #[error(
+        "clone {name:?} needs a replica on pool {pool}, which has {POOL_REPLICAS_MAX}, its limit: \
+         delete volumes there"
+    )]
+    PoolCrowded { name: String, pool: PoolId },
+}
+
+impl SnapshotRefusal {
+    pub(crate) fn code(&self) -> RefusalCode {
+        match self {
+            Self::NameInvalid { .. } | Self::CloneTooWide { .. } => RefusalCode::InvalidArgument,
+            Self::Unknown { .. } => RefusalCode::NotFound,
+            Self::NameTaken { .. } | Self::SourceDiffers { .. } => RefusalCode::AlreadyExists,
+            Self::IdTaken { .. } => RefusalCode::Aborted,
+            Self::NotReady { .. }
+            | Self::Lost { .. }
+            | Self::Leased { .. }
+            | Self::VolumeHasSnapshots { .. }
+            | Self::CloneTooDeep { .. }
+            | Self::TooFewBases { .. } => RefusalCode::FailedPrecondition,
+            Self::TooMany { .. }
+            | Self::PoolTooFull { .. }
+            | Self::TooManyLeases { .. }
+            | Self::PoolCrowded { .. } => RefusalCode::ResourceExhausted,
+            Self::CloneTooSmall { .. } => RefusalCode::OutOfRange,
+        }
+    }
+}

@@ -1,0 +1,90 @@
+//! What the cluster makes of a volume's report of its snapshots.
+//!
+//! A report states facts of the volume's log at one views revision. It says nothing about records
+//! that a later revision has changed, and one older than the last is ignored, so a late or repeated
+//! report does no harm.
+
+use ballast_block::{SnapshotId, VolumeId};
+
+use super::{CutReport, Listing, Snapshot, SnapshotPhase, ViewsTaken};
+use crate::state::{ClusterState, Outcome};
+use crate::view::{Volume, VolumePhase};
+
+impl ClusterState {
+    pub(crate) fn views_taken(&mut self, report: ViewsTaken) -> Outcome {
+        let ViewsTaken { volume: id, revision, cuts, absent, ended, at_ms } = report;
+        let Some(volume) = self.volumes.get_mut(&id) else { return Outcome::done(false) };
+        let is_current = (volume.views_reported..=volume.views_revision).contains(&revision);
+        if volume.phase != VolumePhase::Ready || !is_current {
+            return Outcome::done(false);
+        }
+        let mut changed = std::mem::replace(&mut volume.views_reported, revision) != revision;
+        for cut in cuts {
+            changed |= self.note_cut(id, revision, cut, at_ms);
+        }
+        for snapshot in absent {
+            changed |= self.note_absent(id, revision, snapshot);
+        }
+        if ended && self.ready(id).is_some_and(Volume::is_live) {
+            // A recovery has brought back a volume that was deleted.
+            self.behead(id);
+            changed = true;
+        }
+        Outcome::done(changed)
+    }
+
+    /// The volume, unless it is being deleted. Any step of a report may begin that.
+    fn ready(&self, id: VolumeId) -> Option<&Volume> {
+        self.volume(id).filter(|volume| volume.phase == VolumePhase::Ready)
+    }
+
+    /// Makes a snapshot ready. One that only the group knows, after a recovery, is adopted.
+    fn note_cut(&mut self, id: VolumeId, revision: u64, cut: CutReport, at_ms: u64) -> bool {
+        let Some(volume) = self.ready(id) else { return false };
+        let asked = match self.snapshot(cut.snapshot) {
+            Some((_, it)) if it.volume == id && it.phase == SnapshotPhase::Cutting => it.clone(),
+            Some(_) => return false,
+            None => Snapshot {
+                name: self.name_for_adopted(cut.snapshot),
+                listing: Listing::Listed,
+                revision,
+                ..Snapshot::cutting(cut.snapshot, volume, at_ms)
+            },
+        };
+        if asked.revision > revision {
+            return false;
+        }
+        let base = volume.held().and_then(|base| self.snapshot(base));
+        let shared_bytes = base.map_or(0, |(_, base)| base.data_bytes);
+        let CutReport { sequence, size_bytes, content, .. } = cut;
+        let data_bytes = cut.data_bytes.saturating_add(shared_bytes).min(size_bytes);
+        let phase = SnapshotPhase::Ready;
+        let ready = Snapshot { phase, sequence, size_bytes, content, data_bytes, ..asked };
+        self.put_snapshot(ready.clone());
+        self.start_clones_of(&ready);
+        true
+    }
+
+    fn name_for_adopted(&self, id: SnapshotId) -> String {
+        let numbered = (2_u64..).map(|number| format!("recovered-{id}-{number}"));
+        let mut names = [format!("recovered-{id}")].into_iter().chain(numbered);
+        names.find(|name| self.snapshot_by_name(name).is_none()).expect("the names never end")
+    }
+
+    /// Drops a snapshot that the group has forgotten. One that it should have is lost.
+    fn note_absent(&mut self, id: VolumeId, revision: u64, snapshot: SnapshotId) -> bool {
+        let record = self.ready(id).and_then(|volume| volume.snapshots.get(snapshot));
+        let Some(record) = record.filter(|it| it.revision <= revision) else { return false };
+        match record.phase {
+            SnapshotPhase::Lost => return false,
+            SnapshotPhase::Deleting => self.drop_snapshot(snapshot),
+            SnapshotPhase::Cutting | SnapshotPhase::Ready => {
+                let (phase, leases) = (SnapshotPhase::Lost, Vec::new());
+                let lost = Snapshot { phase, leases, ..record.clone() };
+                self.put_snapshot(lost.clone());
+                self.start_clones_of(&lost);
+            }
+        }
+        true
+    }
+}
