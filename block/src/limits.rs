@@ -384,6 +384,13 @@ pub const CHECKPOINT_LOG_ONE_IN: u32 = 32;
 /// all, and a look-up in the oldest may read a record of each.
 pub const VOLUME_SNAPSHOTS_MAX: usize = 1024;
 
+/// Ranges (MiB) of a map that one step of tidying works on. Merges and checkpoints wait for a step.
+pub const TIDY_RANGES: usize = 256;
+
+/// Pause between two steps of tidying, in milliseconds, unless the pool is short of space. A step
+/// takes about as long, so hosts keep half of the thread and of the disk.
+pub const TIDY_PAUSE_MS: u64 = 10;
+
 /// Bases below a clone. A read of a block that none of them has written looks it up in each.
 pub const CLONE_DEPTH_MAX: u32 = 8;
 

@@ -7,7 +7,7 @@ use std::rc::Rc;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{AlignedBuf, GroupId, ReplicaId, Sequence};
+use ballast_block::{AlignedBuf, GroupId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
 use bytes::Bytes;
@@ -16,7 +16,7 @@ use prost::Message;
 use crate::entry::{self, Body, WriteData};
 use crate::format::geometry::SUPERBLOCK_OFFSETS;
 use crate::format::vote_slot::{SlotNumber, VoteSlot};
-use crate::map::{ExtentMap, FreedSink, PageAddress, PageCache, PageIo, PageIoError, ROOT_BRANCH};
+use crate::map::{ExtentMap, FreedSink, PageAddress, PageCache, PageIo, PageIoError};
 use crate::place::Place;
 use crate::pool::OpenPoolError;
 use crate::replica::record::DescriptorV1;
@@ -26,9 +26,6 @@ use crate::types::{EntryPayload, LogId, term_of};
 
 /// Memory for clean map pages while a map is walked, in bytes.
 const CACHE_BYTES: usize = 16 << 20;
-/// Blocks of a map that are looked at in one go.
-const WALK_BLOCKS: usize = 4096;
-
 /// A kind of on-disk structure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
@@ -256,24 +253,24 @@ impl<F: File + 'static> Surveyor<F> {
             Ok(map) => map,
             Err(error) => return vec![failed(&error)],
         };
-        let pin = map.pin(ROOT_BRANCH, Sequence(u64::MAX >> 1));
-        let mut from = Some(0);
-        while let Some(block) = from {
-            let page = match map.diff(pin, Sequence(0), block, WALK_BLOCKS).await {
-                Ok(page) => page,
+        let mut from = 0;
+        loop {
+            let (next, runs) = match map.next_versions(from).await {
+                Ok(Some(step)) => step,
+                Ok(None) => break,
                 Err(error) => {
                     found.push(failed(&error));
                     break;
                 }
             };
-            for run in page.runs {
+            for run in runs {
                 let Some(data) = run.data else { continue };
                 let whole = self.has(data.first, &data.crcs).await;
                 let bytes = u64::from(run.count) * BLOCK_SIZE_U64;
                 let detail = format!("block {}", run.start);
                 found.push((Kind::Payload, data.first.offset(), bytes, whole, detail));
             }
-            from = page.next;
+            from = next;
         }
         let pages = io.pages.borrow().clone();
         let page =
@@ -310,9 +307,11 @@ impl<F: File + 'static> PageIo for ReadOnly<F> {
 
     async fn read_page(&self, at: PageAddress) -> Result<Bytes, PageIoError> {
         self.pages.borrow_mut().push(at);
-        let read = self.surveyor.read(at.offset, at.length as usize).await;
+        let within = at.offset % BLOCK_SIZE_U64;
+        let end = within as usize + at.length as usize;
+        let read = self.surveyor.read(at.offset - within, end).await;
         let bytes = read.ok_or_else(|| PageIoError(format!("page at {at} can't be read")))?;
-        Ok(bytes.freeze().slice(..at.length as usize))
+        Ok(bytes.freeze().slice(within as usize..end))
     }
 }
 

@@ -144,7 +144,7 @@ impl Pair {
         let resync = replica.resync(ResyncBase::Lost).await.unwrap();
         self.go_on(3).await;
         let pin = self.whole.machine.replica.pin();
-        resync.reach(pin.sequence());
+        resync.expect(pin.snapshots(), pin.sequence());
         while let Some(lost) = replica.lost() {
             let (since, bytes) = (Sequence(0), BLOCK_SIZE * 100);
             let page = self.whole.machine.replica.diff(&pin, since, lost.start, bytes).await;

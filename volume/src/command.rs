@@ -1,7 +1,7 @@
 //! Control commands in a volume's log. Protobuf; fields are only ever added
 //! (hazard **schema-change**).
 
-use ballast_block::{AttachmentId, Epoch, Generation, NodeId};
+use ballast_block::{AttachmentId, Epoch, Generation, NodeId, SnapshotId};
 use bytes::Bytes;
 use prost::Message;
 
@@ -11,7 +11,7 @@ use crate::content::Content;
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCommandV1 {
     /// The command. A replica halts at an unknown one and never skips it.
-    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7")]
+    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7, 8")]
     pub command: Option<VolumeCommand>,
 }
 
@@ -33,6 +33,35 @@ pub enum VolumeCommand {
     /// Records what the volume holds. Tags 5 and 6 are reserved.
     #[prost(message, tag = "7")]
     SetContent(SetContentCommandV1),
+    /// Adopts a revision of the volume's snapshots. Needs `Feature::History`.
+    #[prost(message, tag = "8")]
+    SetViews(SetViewsV1),
+}
+
+/// Everything that the cluster group has decided about the volume's snapshots, and that the volume
+/// is not known to have done. Apply cuts, then forgets, then ends.
+#[derive(Clone, PartialEq, Message)]
+pub struct SetViewsV1 {
+    /// The revision of the views. The volume adopts it only if it is newer than its own.
+    #[prost(uint64, tag = "1")]
+    pub revision: u64,
+    /// The ids of snapshots to cut, unless the volume has them.
+    #[prost(bytes = "vec", repeated, tag = "2")]
+    pub(crate) cut: Vec<Vec<u8>>,
+    /// The ids of snapshots to forget.
+    #[prost(bytes = "vec", repeated, tag = "3")]
+    pub(crate) forget: Vec<Vec<u8>>,
+    /// The volume is deleted, and only its snapshots stay. Tag 4 is reserved for rollbacks.
+    #[prost(bool, tag = "5")]
+    pub end: bool,
+}
+
+impl SetViewsV1 {
+    /// The command that does all of this under `revision`.
+    pub fn new(revision: u64, cut: &[SnapshotId], forget: &[SnapshotId], end: bool) -> Self {
+        let bytes = |ids: &[SnapshotId]| ids.iter().map(|id| id.as_bytes().into()).collect();
+        Self { revision, cut: bytes(cut), forget: bytes(forget), end }
+    }
 }
 
 /// Makes an attachment a writer. Under a lease it replaces the holder's previous attachment, and

@@ -109,6 +109,14 @@ impl Content {
 }
 
 impl ContentRecord {
+    /// The record of a clone whose base holds `content`. Nobody can finish a format that the
+    /// snapshot interrupted, so that is data of an unknown kind.
+    pub(crate) fn inherited(content: Content) -> Self {
+        let content =
+            if matches!(content, Content::Formatting(_)) { Content::Raw } else { content };
+        Self { content, formatter: None }
+    }
+
     pub(crate) fn content(&self) -> &Content {
         &self.content
     }

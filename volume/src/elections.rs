@@ -3,7 +3,8 @@
 //! A member campaigns unless one of these holds:
 //! - it is suspect, so its log may lack entries it acknowledged (hazard **lost-log-tail**);
 //! - a leader lease that it granted before a restart may still run (hazard **stale-lease-read**);
-//! - its map has lost blocks, and the others have not yet had time to elect one of them;
+//! - its map has lost blocks or its base is missing, and the others have not yet had time to elect
+//!   one of them;
 //! - an [`ElectionHold`] exists for it.
 
 use std::rc::Rc;
@@ -52,7 +53,7 @@ impl<E: Env> Inner<E> {
     /// as a last resort: its log may be the longest, and then the others must catch up from it.
     fn is_needed(&self, now: Instant) -> bool {
         let patience = self.settings.election_max * LEADERLESS_ELECTIONS;
-        self.replica.lost().is_none() || now.since(self.heard.get()) >= patience
+        self.replica.can_read_all() || now.since(self.heard.get()) >= patience
     }
 }
 

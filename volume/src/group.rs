@@ -317,7 +317,7 @@ impl<E: Env> Group<E> {
     /// Whether this replica may accept entries from the leader of `term`. A suspect waits for a
     /// newer term than any in which it acknowledged entries (hazard **lost-log-tail**).
     pub fn may_acknowledge(&self, term: u64) -> bool {
-        if self.inner.replica.lost().is_some() {
+        if !self.inner.replica.can_read_all() {
             self.inner.heard.set(self.inner.env.now());
         }
         match self.inner.replica.health() {

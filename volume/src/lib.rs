@@ -24,6 +24,7 @@ pub mod snapshot;
 pub mod split;
 mod stages;
 pub mod state;
+pub mod views;
 pub mod volume_group;
 pub mod write;
 mod writers;

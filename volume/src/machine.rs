@@ -14,7 +14,7 @@ use std::rc::Rc;
 use ballast_block::{BranchId, Sequence};
 use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::replica::{InstallState, Replica};
+use ballast_raft_store::replica::{InstallState, Replica, ViewChange};
 use ballast_raft_store::types::{
     ApplyReply, Entry, EntryPayload, LogId, StoredMembership, TypeConfig,
 };
@@ -48,6 +48,13 @@ pub enum Decision {
         branch: BranchId,
         /// The trim's number.
         sequence: Sequence,
+    },
+    /// Cut or forget snapshots.
+    Views {
+        /// What the map must do.
+        change: ViewChange,
+        /// The answer to the proposer.
+        reply: ApplyReply,
     },
     /// No extents are touched; a payload the entry may have is dead.
     Nothing(ApplyReply),
@@ -132,6 +139,10 @@ impl<E: Env> StateMachine<E> {
             (Decision::Trim { branch, sequence }, &Body::Trim { start, count }) => {
                 self.replica.apply_trim(id, branch, sequence, start, count);
                 Ok(ApplyReply::Applied(sequence))
+            }
+            (Decision::Views { change, reply }, Body::Control(_)) => {
+                self.replica.apply_views(id, &change);
+                Ok(reply)
             }
             (Decision::Nothing(reply), Body::Write { .. }) => {
                 self.replica.apply_rejected(id);

@@ -12,11 +12,11 @@ use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::LogId;
 use openraft::storage::RaftLogReader;
 use openraft::storage::RaftLogStorage;
-use prost::Message;
 use tokio::sync::watch;
 
 use crate::machine::{DecodeStateError, Machine, StateMachine};
-use crate::state::{FoundingV1, VolumeState};
+use crate::state::VolumeState;
+use crate::views::Views;
 
 /// A volume as one replica has it.
 #[derive(Clone, Debug)]
@@ -25,6 +25,8 @@ pub struct OfflineVolume {
     pub name: String,
     /// Its size in bytes.
     pub size: u64,
+    /// Its snapshots.
+    pub views: Views,
     /// The last log entry: the replica has everything up to it.
     pub last: Option<LogId>,
     /// The last entry that the replica knew to be committed. Later ones may or may not have been
@@ -45,17 +47,17 @@ pub struct OfflineVolume {
 /// # Errors
 /// [`DecodeStateError`]: this version can't read the state.
 pub async fn replay_log<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
-    let founding = FoundingV1::decode(replica.descriptor().bytes)
-        .map_err(|error| DecodeStateError(error.to_string()))?;
-    let state = Rc::new(RefCell::new(VolumeState::new(&founding)));
+    let (founding, state) = VolumeState::of(&replica.descriptor())?;
+    let state = Rc::new(RefCell::new(state));
     let stopped = replay(replica, state.clone()).await?;
     let mut log = replica.log();
     let vote = log.read_vote().await.map_err(unreadable)?;
     let committed = log.read_committed().await.map_err(unreadable)?;
-    let size = state.borrow().size();
+    let (size, views) = (state.borrow().size(), state.borrow().views().clone());
     Ok(OfflineVolume {
         name: founding.name,
         size,
+        views,
         last: replica.applied(),
         committed,
         voted: vote.map_or(0, |vote| vote.leader_id.term),

@@ -1,16 +1,18 @@
 //! A read on the leader: gate, map, disk, checksum; repair from a peer where a checksum fails.
 //!
+//! A snapshot never changes, so any replica reads it, without the gate.
+//!
 //! Before: `volume/src/volume_group.rs`. After: `volume/src/read_gate.rs`, then
 //! `raft-store/src/replica/read.rs`.
 
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
-use ballast_block::{BlockRange, ByteRange, IoError};
+use ballast_block::limits::{CLONE_DEPTH_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
 use ballast_env::Env;
 use ballast_raft_store::entry::Origin;
-use ballast_raft_store::replica::{ReadContent, ReadError, ReadPart as StoredPart};
+use ballast_raft_store::replica::{DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart};
 
 use crate::read_gate::Reads;
 use crate::stages;
@@ -27,14 +29,11 @@ impl<E: Env> VolumeGroup<E> {
         range: ByteRange,
     ) -> Result<OperationReply, ExecuteError> {
         self.check_end(end_block(range)).await?;
-        let blocks = range.covering_blocks();
-        if blocks.count as usize > ENTRY_BLOCKS_MAX {
-            return Err(IoError::TooLarge { limit: TRANSFER_BYTES_MAX as u64 }.into());
-        }
+        let blocks = blocks_of(range)?;
         let group = &self.inner.group;
         let start = group.env().now();
         self.read_barrier(origin).await?;
-        let parts = self.read_stored(blocks).await?;
+        let parts = self.read_stored(None, blocks).await?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
         Ok(OperationReply::Data(parts, crcs))
@@ -49,6 +48,41 @@ impl<E: Env> VolumeGroup<E> {
         self.read_barrier(origin).await?;
         let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+    }
+
+    /// Reads a snapshot on this replica, whether it leads or not.
+    ///
+    /// # Errors
+    /// [`ExecuteError::NotLeader`] without a hint if this replica can't answer: ask another.
+    pub async fn read_snapshot(
+        &self,
+        id: SnapshotId,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_snapshot_end(id, end_block(range))?;
+        let blocks = blocks_of(range)?;
+        let (parts, crcs) = cut(self.read_stored(Some(id), blocks).await?, range, blocks);
+        Ok(OperationReply::Data(parts, crcs))
+    }
+
+    /// Which blocks of a snapshot are allocated.
+    ///
+    /// # Errors
+    /// As [`Self::read_snapshot`].
+    pub async fn snapshot_status(
+        &self,
+        id: SnapshotId,
+        range: BlockRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_snapshot_end(id, Some(range.end()))?;
+        let runs = self.inner.group.replica().snapshot_allocation(id, range).await;
+        Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+    }
+
+    fn check_snapshot_end(&self, id: SnapshotId, end: Option<u64>) -> Result<(), ExecuteError> {
+        let size = self.state().views().get(id).map(|cut| cut.size.div_ceil(BLOCK_SIZE_U64));
+        let size = size.ok_or(ExecuteError::NotLeader { hint: None })?;
+        if end.is_some_and(|end| end <= size) { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }
 
     /// Checks that a range that ends at block `end` is inside the volume. The local state may
@@ -86,7 +120,8 @@ impl<E: Env> VolumeGroup<E> {
     /// Checks the reader's lease here, because reads never go through the log. Call it after
     /// passing the gate: until then, the local lease table may predate the reader's lease.
     fn check_lease(&self, origin: &Origin) -> Result<(), ExecuteError> {
-        if self.state().leases().has_ended(origin.epoch) {
+        let state = self.state();
+        if state.leases().has_ended(origin.epoch) || state.views().has_ended() {
             return Err(IoError::Fenced.into());
         }
         Ok(())
@@ -95,21 +130,32 @@ impl<E: Env> VolumeGroup<E> {
     /// Reads one block for a merge. The caller has passed the gate and holds the lock.
     pub(crate) async fn read_block(&self, block: u64, out: &mut [u8]) -> Result<(), ExecuteError> {
         let out = &mut out[..BLOCK_SIZE];
-        match &self.read_stored(BlockRange::new(block, 1)).await?[..] {
+        match &self.read_stored(None, BlockRange::new(block, 1)).await?[..] {
             [StoredPart { content: ReadContent::Data(bytes), .. }] => out.copy_from_slice(bytes),
             _ => out.fill(0),
         }
         Ok(())
     }
 
-    async fn read_stored(&self, range: BlockRange) -> Result<Vec<StoredPart>, ExecuteError> {
+    /// Reads the head, or a snapshot.
+    async fn read_stored(
+        &self,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Result<Vec<StoredPart>, ExecuteError> {
         let replica = self.inner.group.replica();
-        for _ in 0..REPAIR_ROUNDS_MAX {
-            match replica.read(ROOT_BRANCH, range).await {
+        // A round repairs one replica, and a clone reads through several.
+        let bases = if self.inner.is_clone { CLONE_DEPTH_MAX } else { 0 };
+        for _ in 0..REPAIR_ROUNDS_MAX + bases {
+            let read = match snapshot {
+                None => replica.read(ROOT_BRANCH, range).await,
+                Some(id) => Box::pin(replica.read_snapshot(id, range)).await,
+            };
+            match read {
                 Ok(parts) => return Ok(parts),
-                Err(ReadError::Damaged { blocks, .. }) => {
+                Err(ReadError::Damaged { replica, blocks }) => {
                     for damaged in blocks {
-                        self.repair(damaged).await?;
+                        self.repair(replica, damaged).await?;
                     }
                 }
                 Err(error) => return Err(self.unreadable(error)),
@@ -118,11 +164,9 @@ impl<E: Env> VolumeGroup<E> {
         Err(IoError::Damaged.into())
     }
 
-    async fn repair(
-        &self,
-        damaged: ballast_raft_store::replica::DamagedBlock,
-    ) -> Result<(), ExecuteError> {
-        let replica = self.inner.group.replica();
+    /// Repairs a block of this replica, or of a base from that one's peers.
+    async fn repair(&self, of: ReplicaId, damaged: DamagedBlock) -> Result<(), ExecuteError> {
+        let replica = self.inner.group.replica().layer(of).ok_or(ExecuteError::Stopped)?;
         let fetched = self.inner.services.fetch_block(replica.group_id(), damaged).await;
         let Some(payload) = fetched else {
             tracing::error!(family = %replica.group_id(), ?damaged, "no replica has this block");
@@ -137,6 +181,10 @@ impl<E: Env> VolumeGroup<E> {
     fn unreadable(&self, error: ReadError) -> ExecuteError {
         match error {
             ReadError::Pool(_) | ReadError::Dropped(_) => ExecuteError::Stopped,
+            // Another replica has it, or this one will.
+            ReadError::NoSnapshot { .. } | ReadError::BaseMissing(_) => {
+                ExecuteError::NotLeader { hint: None }
+            }
             // This replica is about to hand over to one that can read, or no longer leads.
             ReadError::MapLost(_) | ReadError::PartlyResynced(_)
                 if self.inner.group.has_other_voters() =>
@@ -148,6 +196,15 @@ impl<E: Env> VolumeGroup<E> {
                 ExecuteError::Failed(IoError::Damaged)
             }
         }
+    }
+}
+
+/// The blocks that a read covers, if one answer can hold them.
+fn blocks_of(range: ByteRange) -> Result<BlockRange, IoError> {
+    let blocks = range.covering_blocks();
+    match blocks.count as usize > ENTRY_BLOCKS_MAX {
+        true => Err(IoError::TooLarge { limit: TRANSFER_BYTES_MAX as u64 }),
+        false => Ok(blocks),
     }
 }
 

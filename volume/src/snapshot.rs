@@ -1,5 +1,7 @@
 //! Raft snapshots of a group, transferred by delta resync and never as a byte stream.
 //!
+//! These are not the snapshots of users, which [`crate::views`] has.
+//!
 //! On the leader a snapshot is a pinned view. On the follower it is a resync, staged beside the map
 //! and installed by a single record (hazard **incomplete-resync**). Building a snapshot only names
 //! the last durable checkpoint, which lets openraft purge the log (hazard **unbounded-log**).
@@ -33,6 +35,9 @@ pub enum GroupSnapshot<E: Env> {
         /// The group's write counter.
         sequence: Sequence,
     },
+    /// A position that a checkpoint covers, which lets openraft purge the log. Never sent, so it holds
+    /// no view: dropping one would have the map tidied after every purge.
+    Checkpointed,
     /// A peer's state, pulled and staged for installation.
     Incoming {
         /// The staged data.
@@ -80,13 +85,11 @@ impl<E: Env> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<E> {
         if self.replica.checkpointed().is_none() {
             (self.checkpoint)().await?;
         }
-        let pin = Rc::new(self.replica.pin());
         let (last_log_id, last_membership) = self
             .replica
             .checkpointed()
             .map_or_else(Default::default, |(id, membership)| (Some(id), membership));
-        // The data is never sent from here: a transfer takes its own, newer view.
-        let snapshot = GroupSnapshot::Own { sequence: pin.sequence(), pin, state: Bytes::new() };
-        Ok(Snapshot { meta: SnapshotMeta { last_log_id, last_membership }, snapshot })
+        let meta = SnapshotMeta { last_log_id, last_membership };
+        Ok(Snapshot { meta, snapshot: GroupSnapshot::Checkpointed })
     }
 }

@@ -8,24 +8,28 @@
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AttachmentId, BranchId, Epoch, Generation, NodeId, Sequence};
 use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::pool::ReplicaDescriptor;
+use ballast_raft_store::replica::ViewChange;
 use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::command::{
     AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentCommandV1, SetContentV1,
-    SetLeasesV1, VolumeCommand, VolumeCommandV1, Writer,
+    SetLeasesV1, SetViewsV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
 use crate::leases::{LeaseTable, LeaseTableV1};
 use crate::machine::{Decision, DecodeStateError, Machine};
+use crate::views::{Cut, Views, ViewsV1};
 use crate::writers::{WriterV1, Writers};
 
-/// The branch of a volume that was never rolled back or cloned.
+/// The branch of a volume that was never rolled back.
 pub const ROOT_BRANCH: BranchId = BranchId(1);
 
-/// A state that names a formatter is written as version 3, any other as version 2.
-const STATE_VERSION: u32 = 3;
+/// A state with views is written as version 4, one that names a formatter as version 3, any other
+/// as version 2.
+const STATE_VERSION: u32 = 4;
 
 #[derive(Clone, PartialEq, Message)]
 struct StateV1 {
@@ -44,6 +48,8 @@ struct StateV1 {
     leases: Option<LeaseTableV1>,
     #[prost(message, optional, tag = "8")]
     content: Option<ContentV1>,
+    #[prost(message, optional, tag = "9")]
+    views: Option<ViewsV1>,
 }
 
 /// The state that a volume is created with, kept in each replica's descriptor.
@@ -55,31 +61,74 @@ pub struct FoundingV1 {
     /// The volume's size at creation, in bytes.
     #[prost(uint64, tag = "2")]
     pub size: u64,
+    /// For a clone, what its base holds.
+    #[prost(message, optional, tag = "3")]
+    pub content: Option<SetContentV1>,
+}
+
+/// What a volume is before its first entry.
+#[derive(Clone)]
+struct Birth {
+    size: u64,
+    sequence: Sequence,
+    content: ContentRecord,
 }
 
 /// A volume's replicated state.
 pub struct VolumeState {
-    founding_size: u64,
+    birth: Birth,
     sequence: Sequence,
     size: u64,
     generation: Generation,
     writers: Writers,
     leases: LeaseTable,
     content: ContentRecord,
+    views: Views,
+    /// [`ballast_env::planted::PlantedBug::StaleCut`].
+    pub(crate) takes_stale_views: bool,
 }
 
 impl VolumeState {
-    /// The state at creation.
+    /// The state at creation of a volume that has no base.
     pub fn new(founding: &FoundingV1) -> Self {
+        let (sequence, content) = (Sequence(0), ContentRecord::default());
+        Self::born(Birth { size: founding.size, sequence, content })
+    }
+
+    /// The founding in a replica's descriptor, and the state at creation.
+    ///
+    /// # Errors
+    /// [`DecodeStateError`].
+    pub fn of(descriptor: &ReplicaDescriptor) -> Result<(FoundingV1, Self), DecodeStateError> {
+        let founding = FoundingV1::decode(descriptor.bytes.clone())
+            .map_err(|error| DecodeStateError(error.to_string()))?;
+        let mut birth = Self::new(&founding).birth;
+        birth.sequence = descriptor.first_sequence();
+        if let Some(told) = founding.content.as_ref().filter(|_| descriptor.base.is_some()) {
+            let content =
+                Content::from_kind(told.kind, &told.fs_type).ok_or_else(unknown_content)?;
+            birth.content = ContentRecord::inherited(content);
+        }
+        Ok((founding, Self::born(birth)))
+    }
+
+    fn born(birth: Birth) -> Self {
         Self {
-            founding_size: founding.size,
-            sequence: Sequence(0),
-            size: founding.size,
+            sequence: birth.sequence,
+            size: birth.size,
             generation: Generation(0),
             writers: Writers::default(),
             leases: LeaseTable::default(),
-            content: ContentRecord::default(),
+            content: birth.content.clone(),
+            views: Views::default(),
+            takes_stale_views: false,
+            birth,
         }
+    }
+
+    /// The volume's snapshots.
+    pub fn views(&self) -> &Views {
+        &self.views
     }
 
     /// The volume's size in bytes.
@@ -140,9 +189,13 @@ impl VolumeState {
     }
 
     /// Applies a control command. `None` if this version does not understand it.
-    fn control(&mut self, bytes: &Bytes) -> Option<ControlReply> {
+    fn control(&mut self, bytes: &Bytes) -> Option<(ControlReply, Option<ViewChange>)> {
         let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
-        Some(match command {
+        let reply = match command {
+            VolumeCommand::SetViews(views) => {
+                let change = self.set_views(&views)?;
+                return Some((self.reply(Ok(())), Some(change)));
+            }
             VolumeCommand::Attach(attach) => match self.attach(&attach) {
                 Ok(generation) => ControlReply { generation: generation.0, ..self.reply(Ok(())) },
                 Err(refusal) => self.reply(Err(refusal)),
@@ -165,7 +218,24 @@ impl VolumeState {
                 let outcome = self.set_content(content, Author::under(Epoch::new(epoch)));
                 self.reply(outcome)
             }
-        })
+        };
+        Some((reply, None))
+    }
+
+    /// A command of an older revision has arrived late, and changes nothing.
+    fn set_views(&mut self, command: &SetViewsV1) -> Option<ViewChange> {
+        if command.revision <= self.views.revision() && !self.takes_stale_views {
+            return Some(ViewChange::default());
+        }
+        let content = self.content.content().clone();
+        let now = Cut { sequence: self.sequence, size: self.size, content };
+        let change = self.views.set(command, &now)?;
+        if let Some(sequence) = change.end {
+            // Nothing may be written any more: no one would ever free it.
+            self.sequence = sequence;
+            self.writers = Writers::default();
+        }
+        Some(change)
     }
 
     fn reply(&self, outcome: Result<(), Refusal>) -> ControlReply {
@@ -185,6 +255,9 @@ impl VolumeState {
             return Ok(writer.generation);
         }
         let epoch = Epoch::new(ask.epoch);
+        if self.views.has_ended() {
+            return Err(Refusal::NotLeased);
+        }
         if !self.leases.lets_write(epoch) {
             return Err(if epoch.is_none() { Refusal::Leased } else { Refusal::NotLeased });
         }
@@ -236,15 +309,23 @@ impl VolumeState {
     }
 }
 
+fn unknown_content() -> DecodeStateError {
+    DecodeStateError("unknown content: upgrade this node".into())
+}
+
 impl Machine for VolumeState {
     fn decide(&mut self, command: &Command) -> Decision {
         let end_block = match &command.body {
             Body::Control(bytes) => {
-                let Some(reply) = self.control(bytes) else {
+                let Some((reply, change)) = self.control(bytes) else {
                     return Decision::Halt("unknown volume command: upgrade this node".into());
                 };
                 self.assert_sound();
-                return Decision::Nothing(ApplyReply::Control(reply.encode_to_vec().into()));
+                let reply = ApplyReply::Control(reply.encode_to_vec().into());
+                return match change {
+                    Some(change) => Decision::Views { change, reply },
+                    None => Decision::Nothing(reply),
+                };
             }
             Body::Write { range, .. } => range.end(),
             Body::Trim { start, count } => start + count,
@@ -261,23 +342,30 @@ impl Machine for VolumeState {
     }
 
     fn encode(&self) -> Bytes {
+        let views = self.views.to_state();
         let state = StateV1 {
-            version: if self.content.is_bound() { STATE_VERSION } else { 2 },
+            version: match (&views, self.content.is_bound()) {
+                (Some(_), _) => STATE_VERSION,
+                (None, true) => 3,
+                (None, false) => 2,
+            },
             sequence: self.sequence.0,
             size: self.size,
             generation: self.generation.0,
-
             writers: self.writers.to_state(),
             leases: Some(self.leases.to_state()),
             content: Some(self.content.to_state()),
+            views,
         };
         state.encode_to_vec().into()
     }
 
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError> {
         if state.is_empty() {
-            let size = self.founding_size;
-            *self = Self::new(&FoundingV1 { name: String::new(), size });
+            *self = Self {
+                takes_stale_views: self.takes_stale_views,
+                ..Self::born(self.birth.clone())
+            };
             return Ok(());
         }
         let state = StateV1::decode(state).map_err(|error| DecodeStateError(error.to_string()))?;
@@ -290,8 +378,11 @@ impl Machine for VolumeState {
         }
         let content = match &state.content {
             None => ContentRecord::default(),
-            Some(content) => ContentRecord::from_state(content)
-                .ok_or_else(|| DecodeStateError("unknown content: upgrade this node".into()))?,
+            Some(content) => ContentRecord::from_state(content).ok_or_else(unknown_content)?,
+        };
+        self.views = match &state.views {
+            None => Views::default(),
+            Some(views) => Views::from_state(views).ok_or_else(unknown_content)?,
         };
         self.sequence = Sequence(state.sequence);
         self.size = state.size;

@@ -13,6 +13,7 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
 use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload};
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
@@ -29,7 +30,6 @@ use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
-use crate::machine::DecodeStateError;
 use crate::read_gate::GateShut;
 use crate::snapshot::{Checkpoint, GroupSnapshot};
 use crate::split::Operation;
@@ -152,6 +152,8 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) batcher: Rc<WriteBatcher>,
     _batches: OnceCell<OwnedTask>,
     founding: FoundingV1,
+    /// Whether the volume reads through to a base.
+    pub(crate) is_clone: bool,
 }
 
 /// This node's member of a volume's group. Clones share it.
@@ -184,11 +186,10 @@ impl<E: Env> VolumeGroup<E> {
         N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
     {
         let group_id = replica.group_id();
-        let founding = FoundingV1::decode(replica.descriptor().bytes).map_err(|error| {
-            let problem = DecodeStateError(error.to_string());
-            StartGroupError::StateUnreadable { group_id, problem }
-        })?;
-        let state = Rc::new(RefCell::new(VolumeState::new(&founding)));
+        let (founding, mut state) = VolumeState::of(&replica.descriptor())
+            .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
+        state.takes_stale_views = env.is_planted(PlantedBug::StaleCut);
+        let (state, is_clone) = (Rc::new(RefCell::new(state)), replica.descriptor().base.is_some());
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
         let inner = Inner {
@@ -202,6 +203,7 @@ impl<E: Env> VolumeGroup<E> {
             batcher: Rc::default(),
             _batches: OnceCell::new(),
             founding,
+            is_clone,
         };
         let inner = Rc::new(inner);
         let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());

@@ -86,13 +86,20 @@ impl<E: Env> VolumeGroup<E> {
         // A lock holds at most 2^32 blocks; a longer trim takes the longest range there is.
         let locked = u32::try_from(count).unwrap_or(u32::MAX);
         let blocks = BlockRange::new(start, locked);
-        let _lock = self.inner.locks.shared(blocks).await;
-        let freed = match self.inner.services.is_scarce(&self.members()) {
-            true if count <= COUNTED_BLOCKS_MAX => self.allocated(blocks).await,
+        let is_scarce = self.inner.services.is_scarce(&self.members());
+        let freed = match is_scarce {
+            true if count <= COUNTED_BLOCKS_MAX || self.inner.is_clone => {
+                self.reclaimable(blocks).await
+            }
             // Assume that the whole range was allocated.
             true => count,
             false => 0,
         };
+        if is_scarce && freed == 0 && self.inner.group.replica().trim_hides_base(blocks) {
+            // It frees nothing, and its tombstones make the map grow.
+            self.reserve_space(origin, BlockRange::new(start, 1), 1).await?;
+        }
+        let _lock = self.inner.locks.shared(blocks).await;
         let branch = ROOT_BRANCH;
         let command =
             Command { origin: Origin { branch, ..origin }, body: Body::Trim { start, count } };
@@ -142,22 +149,20 @@ impl<E: Env> VolumeGroup<E> {
         }
     }
 
-    /// How many blocks a write adds to the live data: those that overwrite nothing. They are
-    /// counted only while space is scarce; otherwise all are assumed to be new. A trim in flight
-    /// skews the count by the blocks that it frees.
+    /// How many blocks a write adds to the live data: those that overwrite nothing, or what a
+    /// snapshot or a base holds. They are counted only while space is scarce; otherwise all are
+    /// assumed to be new. A trim or cut in flight skews the count by the blocks that it concerns.
     async fn adds(&self, blocks: BlockRange) -> u64 {
         let count = u64::from(blocks.count);
         match self.inner.services.is_scarce(&self.members()) {
-            true => count - self.allocated(blocks).await,
+            true => count - self.reclaimable(blocks).await,
             false => count,
         }
     }
 
-    /// How many of `blocks` hold data; 0 if this replica can't read its map.
-    async fn allocated(&self, blocks: BlockRange) -> u64 {
-        let runs = self.inner.group.replica().allocation(ROOT_BRANCH, blocks).await;
-        let allocated = |(allocated, count): &(bool, u32)| allocated.then_some(u64::from(*count));
-        runs.map_or(0, |runs| runs.iter().filter_map(allocated).sum())
+    /// How many of `blocks` are freed when they are replaced; 0 if this replica can't read its map.
+    async fn reclaimable(&self, blocks: BlockRange) -> u64 {
+        self.inner.group.replica().reclaimable(ROOT_BRANCH, blocks).await.unwrap_or(0)
     }
 
     /// The nodes that will store a write, learners included.

@@ -3,9 +3,10 @@
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
+use ballast_cluster::{Replica as Peer, ReplicaState};
 use ballast_env::Env;
 use ballast_raft_store::entry::{Body, WriteData};
-use ballast_raft_store::replica::{DamagedBlock, Replica};
+use ballast_raft_store::replica::{DamagedBlock, ReadError, Replica};
 use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
 use bytes::Bytes;
 use openraft::storage::RaftLogReader;
@@ -56,6 +57,15 @@ struct EntryReplyV1 {
     committed: bool,
 }
 
+/// Where a damaged block has no other copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum NoCopy {
+    /// Every other replica has said so.
+    Anywhere,
+    /// A replica that did not answer may have one.
+    InReach,
+}
+
 /// What one member knows about an entry.
 pub(crate) enum Told {
     Payload(Bytes),
@@ -70,11 +80,19 @@ impl<E: Env> Groups<E> {
         group_id: GroupId,
         wanted: DamagedBlock,
     ) -> Option<Payload> {
+        self.find_block(group_id, wanted).await.ok()
+    }
+
+    /// Like [`Self::fetch_block`], and tells why there is no copy.
+    pub(crate) async fn find_block(
+        &self,
+        group_id: GroupId,
+        wanted: DamagedBlock,
+    ) -> Result<Payload, NoCopy> {
         let own = self.config.node;
-        let peers: Vec<(NodeId, ReplicaId)> = {
+        let peers: Vec<Peer> = {
             let state = self.cluster.state();
-            let replicas = state.replicas_of(group_id).filter(|replica| replica.node != own);
-            replicas.map(|replica| (replica.node, replica.id)).collect()
+            state.replicas_of(group_id).filter(|replica| replica.node != own).copied().collect()
         };
         let ask = BlockV1 {
             branch: wanted.branch.0,
@@ -82,19 +100,26 @@ impl<E: Env> Groups<E> {
             sequence: wanted.sequence.0,
             crc: wanted.crc,
         };
-        for (node, to) in peers {
+        let mut why = NoCopy::Anywhere;
+        for Peer { node, id: to, state, .. } in peers {
             let plain = Frame::plain(Kind::Call, 0, Tag::Block.message(&ask));
             let frame = Frame { group_id, to, ..plain };
             match self.links.call(node, Lane::Data, frame, FETCH_MAX).await {
                 Ok(reply) => {
                     if let Some(payload) = reply.payload.into_iter().next() {
-                        return Some(payload);
+                        return Ok(payload);
                     }
                 }
-                Err(error) => tracing::warn!(%node, %error, "no copy of a damaged block"),
+                Err(error) => {
+                    tracing::warn!(%node, %error, "no copy of a damaged block");
+                    // A replica that is lost, or not made yet, has nothing.
+                    if state == ReplicaState::Ready {
+                        why = NoCopy::InReach;
+                    }
+                }
             }
         }
-        None
+        Err(why)
     }
 
     /// Answers a peer that asks for a block.
@@ -106,7 +131,11 @@ impl<E: Env> Groups<E> {
             sequence: ballast_block::Sequence(ask.sequence),
             crc: ask.crc,
         };
-        let payload = group.replica().read_record(wanted).await.map_err(refused)?;
+        let payload = match group.replica().read_record(wanted).await {
+            // A refusal would say that it may be here after all.
+            Err(ReadError::Damaged { .. } | ReadError::MapLost(_)) => None,
+            read => read.map_err(refused)?,
+        };
         Ok((Bytes::new(), payload.into_iter().collect()))
     }
 

@@ -51,7 +51,7 @@ pub use self::ask_leader::LeaseError;
 pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
-pub(crate) use self::fetch::Told;
+pub(crate) use self::fetch::{NoCopy, Told};
 pub(crate) use self::forgotten::answer_about_log;
 pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};

@@ -159,7 +159,8 @@ async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
 async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
     // Stop this replica's predecessor, but keep its data for now.
     stop_others(groups, replica).await;
-    let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes };
+    let founding =
+        FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes, content: None };
     let made = async {
         groups.make_replica(replica.id, replica.group_id, volume.id, founding).await?;
         forming::begin_log(groups, replica).await.map_err(|error| error.to_string())

@@ -71,7 +71,7 @@ impl<E: Env> Groups<E> {
             return Ok(());
         }
         let bytes = founding.encode_to_vec().into();
-        let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes };
+        let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes, base: None };
         let made = self.pool.create_replica(descriptor).await;
         made.map(|_| ()).map_err(|error| error.to_string())
     }

@@ -34,6 +34,7 @@ pub async fn format<E: Env>(
         group_id: GroupId::CLUSTER,
         volume: VolumeId::default(),
         bytes: ClusterFoundingV1 { nodes }.encode_to_vec().into(),
+        base: None,
     };
     pool.create_replica(descriptor).await?;
     if let Err(error) = pool.close().await {

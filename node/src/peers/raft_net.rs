@@ -11,7 +11,7 @@ use std::time::Duration;
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
-use ballast_raft_store::replica::Replica;
+use ballast_raft_store::replica::{Replica, SnapshotV1};
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
 use ballast_volume::snapshot::GroupSnapshot;
@@ -266,9 +266,10 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
             let error = PeerError::Refused("only a group's own state can be offered".into());
             return Err(unreachable(&error).into());
         };
+        let snapshots = SnapshotV1::list(pin.snapshots());
         let transfer = self.transfers.begin(pin);
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
-        let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0 };
+        let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0, snapshots };
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering a resync");
         let reply = tokio::select! {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_env::Env;
-use ballast_raft_store::replica::Pin;
+use ballast_raft_store::replica::{Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
 
@@ -24,6 +24,9 @@ pub struct OfferV1 {
     /// The volume's write sequence.
     #[prost(uint64, tag = "4")]
     pub sequence: u64,
+    /// The snapshots whose versions the pages have.
+    #[prost(message, repeated, tag = "5")]
+    pub snapshots: Vec<SnapshotV1>,
 }
 
 /// Views that are being pulled by peers, by transfer id.

@@ -127,6 +127,7 @@ impl<E: Env> Repair<E> {
             count: it.crcs.len() as u64,
             sequence: it.sequence.0,
             crcs: it.crcs,
+            damaged: false,
         });
         let (next, applied, written) = (stretch.next, applied.0, written.collect());
         let (bytes, damaged, unrepaired) =

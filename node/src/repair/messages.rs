@@ -1,7 +1,9 @@
 //! The wire format of resync pages. Fields are only ever added.
 
 use ballast_block::{BranchId, Sequence};
-use ballast_raft_store::replica::{DiffChange, DiffPage, DiffRecord};
+use ballast_raft_store::replica::{
+    DiffChange, DiffCursor, DiffPage, DiffRecord, SnapshotV1, Snapshots,
+};
 use bytes::Bytes;
 use prost::Message;
 
@@ -22,6 +24,26 @@ pub struct ResyncPageAskV1 {
     /// Asks only for trimmed ranges. An older version ignores this and sends everything.
     #[prost(bool, tag = "4")]
     pub holes: bool,
+    /// The asker takes the versions of snapshots, and damaged blocks. A volume with snapshots refuses
+    /// any other: it would install the state without them.
+    #[prost(bool, tag = "5")]
+    pub history: bool,
+    /// The asker has the versions of `from_block` up to this sequence.
+    #[prost(uint64, optional, tag = "6")]
+    pub partly: Option<u64>,
+}
+
+impl ResyncPageAskV1 {
+    /// Asks for the data and trims of a view since `since`, from `from` on.
+    pub fn new(transfer: u64, since: Sequence, from: DiffCursor) -> Self {
+        let (from_block, partly) = (from.block, from.partly.map(|sequence| sequence.0));
+        Self { transfer, since: since.0, from_block, holes: false, history: true, partly }
+    }
+
+    /// Where the page begins.
+    pub fn from(&self) -> DiffCursor {
+        DiffCursor { block: self.from_block, partly: self.partly.map(Sequence) }
+    }
 }
 
 /// One page of a resync; the blocks travel as the frame's payload, in order.
@@ -33,6 +55,9 @@ pub struct ResyncPageV1 {
     /// The block at which the next page starts.
     #[prost(uint64, optional, tag = "2")]
     pub next: Option<u64>,
+    /// This page has the versions of that block up to this sequence.
+    #[prost(uint64, optional, tag = "3")]
+    pub partly: Option<u64>,
 }
 
 /// A change.
@@ -53,13 +78,27 @@ pub struct ChangeV1 {
     /// One checksum per block; none = a hole.
     #[prost(fixed32, repeated, tag = "5")]
     pub crcs: Vec<u32>,
+    /// One block without payload, because no replica can read it.
+    #[prost(bool, tag = "6")]
+    pub damaged: bool,
+}
+
+/// The snapshots that come with a view.
+///
+/// # Errors
+/// [`PeerError::Refused`] when an id is malformed.
+pub fn decode_snapshots(list: &[SnapshotV1]) -> Result<Snapshots, PeerError> {
+    SnapshotV1::snapshots(list)
+        .ok_or_else(|| PeerError::Refused("a snapshot's id is damaged".into()))
 }
 
 /// A page as message and payload.
 pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
     let mut payload = Vec::new();
     let records = page.records.into_iter().map(|record| {
+        let damaged = matches!(record.change, DiffChange::Damaged { .. });
         let crcs = match record.change {
+            DiffChange::Damaged { crc } => vec![crc],
             DiffChange::Hole => Vec::new(),
             DiffChange::Data { crcs, payload: bytes } => {
                 payload.push(bytes);
@@ -67,9 +106,10 @@ pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
             }
         };
         let (branch, sequence) = (record.branch.0, record.sequence.0);
-        ChangeV1 { branch, start: record.start, count: record.count, sequence, crcs }
+        ChangeV1 { branch, start: record.start, count: record.count, sequence, crcs, damaged }
     });
-    (ResyncPageV1 { records: records.collect(), next: page.next }, payload)
+    let partly = page.partly.map(|sequence| sequence.0);
+    (ResyncPageV1 { records: records.collect(), next: page.next, partly }, payload)
 }
 
 /// The reverse of [`encode_page`].
@@ -82,6 +122,8 @@ pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, Pe
     for change in page.records {
         let content = if change.crcs.is_empty() {
             DiffChange::Hole
+        } else if change.damaged {
+            DiffChange::Damaged { crc: change.crcs[0] }
         } else {
             let bytes = change.crcs.len() * ballast_block::BLOCK_SIZE;
             if bytes > blocks.len() || change.crcs.len() as u64 != change.count {
@@ -97,5 +139,5 @@ pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, Pe
             change: content,
         });
     }
-    Ok(DiffPage { records, next: page.next })
+    Ok(DiffPage { records, next: page.next, partly: page.partly.map(Sequence) })
 }

@@ -5,6 +5,7 @@
 
 mod compare;
 mod messages;
+mod pages;
 mod progress;
 mod reach;
 mod refill;
@@ -118,12 +119,7 @@ impl<E: Env> Repair<E> {
     /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.
     async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
-            let Some(payload) = self.groups.fetch_block(replica.group_id(), block).await else {
-                tracing::error!(replica = %replica.id(), ?block, "no replica has this block");
-                return false;
-            };
-            if let Err(error) = replica.repair(block, payload).await {
-                tracing::error!(replica = %replica.id(), ?block, %error, "can't repair block");
+            if self.repair_block(replica, block).await.is_err() {
                 return false;
             }
         }

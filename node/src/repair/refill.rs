@@ -14,12 +14,12 @@ use ballast_block::{NodeId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
-use ballast_raft_store::replica::{Pin, Resync, ResyncBase, ResyncError};
+use ballast_raft_store::replica::{DiffCursor, Pin, Resync, ResyncBase, ResyncError, SnapshotV1};
 use ballast_volume::group::Group;
 use prost::Message;
 
 use super::Repair;
-use super::messages::ResyncPageAskV1;
+use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::resync::Source;
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
@@ -48,7 +48,7 @@ pub struct ViewAskV1 {
 }
 
 /// A view that is lent.
-#[derive(Clone, Copy, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message)]
 pub struct ViewV1 {
     /// The view's id, for use as [`ResyncPageAskV1::transfer`].
     #[prost(uint64, tag = "1")]
@@ -56,6 +56,9 @@ pub struct ViewV1 {
     /// The volume's sequence in this view.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
+    /// The snapshots whose versions its pages have.
+    #[prost(message, repeated, tag = "3")]
+    pub snapshots: Vec<SnapshotV1>,
 }
 
 /// The views lent to peers, one per requesting replica.
@@ -126,8 +129,8 @@ impl<E: Env> Repair<E> {
             return Err(refused("is being resynced itself"));
         }
         let pin = Rc::new(replica.pin());
-        let sequence = pin.sequence().0;
-        Ok(ViewV1 { transfer: self.views.lend(to, pin, self.env.now()), sequence })
+        let (sequence, snapshots) = (pin.sequence().0, SnapshotV1::list(pin.snapshots()));
+        Ok(ViewV1 { transfer: self.views.lend(to, pin, self.env.now()), sequence, snapshots })
     }
 }
 
@@ -225,22 +228,25 @@ async fn fill<E: Env>(
     let source = Source::behind(repair, peer, &ask);
     let reply = repair.links.call(peer, Lane::Control, ask, VIEW_MAX).await;
     let reply = reply.and_then(|reply| decode::<ViewV1>(reply.body));
-    let ViewV1 { transfer, sequence } = reply.map_err(Stopped::Peer)?;
+    let ViewV1 { transfer, sequence, snapshots } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
     if sequence < resync.since() {
         return Err(Stopped::Peer(refused("its view is older than what is here")));
     }
-    resync.reach(sequence);
+    resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, sequence);
     reach(repair, group, sequence).await;
     let replica = group.replica();
+    let mut last = None;
     while let Some(lost) = replica.lost() {
-        let from_block = lost.start;
-        let ask = ResyncPageAskV1 { transfer, since: 0, from_block, holes: false };
+        let from =
+            last.filter(|it: &DiffCursor| it.block == lost.start).unwrap_or(lost.start.into());
+        let ask = ResyncPageAskV1::new(transfer, Sequence(0), from);
         let mut page = source.pull(ask).await.map_err(Stopped::Peer)?;
+        last = page.cursor();
         page.records.retain(|record| record.start < lost.end);
         resync.put(page.records).await.map_err(Stopped::Here)?;
         let next = page.next.unwrap_or(u64::MAX);
-        if next <= from_block {
+        if (next, page.partly) <= (from.block, from.partly) {
             return Err(Stopped::Peer(refused("its view goes back")));
         }
         if !resync.found(next) {

@@ -41,6 +41,7 @@ impl<E: Env> Repair<E> {
             for group in groups {
                 repair_entries(&self, &group, &mut held_up).await;
                 refill(&self, &group, &mut refills).await;
+                leave_lead_without_base(&self, &group).await;
                 match vote_lost(&group) {
                     true => self.groups.replace_voteless(&group).await,
                     false => ask_for_newer_term(&self, &group).await,
@@ -210,6 +211,15 @@ async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut 
     {
         tracing::warn!(replica = %group.replica().id(), term, ?lost, "leads with half a map: hands over");
         repair.groups.pass_lead_on(group).await;
+    }
+}
+
+/// Hands over if this replica leads a clone whose base is missing here. It was elected as a last
+/// resort, and serves no read; once another member has caught up from it, that one can.
+async fn leave_lead_without_base<E: Env>(repair: &Repair<E>, group: &Group<E>) {
+    if group.leading_term().is_some() && !group.replica().has_base() {
+        let heir = repair.groups.pass_lead_on(group).await;
+        tracing::warn!(replica = %group.replica().id(), ?heir, "leads a clone without its base: hands over");
     }
 }
 

@@ -13,9 +13,8 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
-use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
-    DiffChange, DiffPage, ReadError, Replica, Resync, ResyncBase, ResyncError,
+    DiffChange, DiffCursor, DiffPage, Replica, Resync, ResyncBase, ResyncError, Snapshots,
 };
 use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
@@ -24,9 +23,9 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
-use super::messages::{ResyncPageAskV1, decode_page};
-use super::progress::{self, Given};
-use super::reach::{Gap, Reach};
+use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
+use super::pages::{VIEW_DROPPED, page_bytes};
+use super::reach::Reach;
 use crate::counter;
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
@@ -35,15 +34,8 @@ use crate::peers::raft_codec;
 use crate::peers::transfers::OfferV1;
 use crate::peers::wire::{Frame, Kind};
 
-/// Payload of one resync page, in bytes. It must fit one frame together with its records.
-pub const PAGE_BYTES_MAX: usize = 1 << 20;
-
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
-
-/// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
-/// overwritten, so that no peer has the old version; the next view no longer includes it.
-const REPAIR_ROUNDS_MAX: u32 = 3;
 
 /// Pause before retrying a resync that ran out of space.
 const FULL_PAUSE: Duration = Duration::from_secs(5);
@@ -51,10 +43,6 @@ const FULL_PAUSE: Duration = Duration::from_secs(5);
 /// How long the data of an interrupted resync may occupy the pool. Longer than a reconnect plus an
 /// election.
 const KEPT_MAX: Duration = Duration::from_secs(60);
-
-/// The refusal of a page whose view was dropped. Part of the wire format: the receiver matches on
-/// this text.
-const VIEW_DROPPED: &str = "transfer is over";
 
 impl<E: Env> Repair<E> {
     /// Accepts an offered snapshot: pulls the changes and installs them. Returns this replica's
@@ -69,6 +57,10 @@ impl<E: Env> Repair<E> {
         let (vote, meta) = raft_codec::decode_offer(&offer.meta).map_err(refused)?;
         let replica = group.replica().clone();
         let sequence = Sequence(offer.sequence);
+        let snapshots = decode_snapshots(&offer.snapshots)?;
+        if replica.lost().is_some() && sequence < replica.applied_sequence() {
+            return Err(refused("the offer is older than the blocks that are lost here"));
+        }
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
         let source = Source {
@@ -78,7 +70,8 @@ impl<E: Env> Repair<E> {
             from: frame.to,
             to: frame.from,
         };
-        let pulling = Pulling { repair: self, source, transfer, sequence, bytes: &bytes };
+        let pulling =
+            Pulling { repair: self, source, transfer, sequence, snapshots, bytes: &bytes };
         let resync = pulling.complete(&replica).await?;
         let in_place = resync.is_in_place();
         let state = GroupSnapshot::Incoming { resync, state: offer.state, sequence };
@@ -91,51 +84,6 @@ impl<E: Env> Repair<E> {
             "resync installed");
         counter::add(&self.resyncs, 1);
         Ok(installed.vote)
-    }
-
-    /// Returns one page of a view to a peer, after repairing any damaged blocks in it from other
-    /// replicas.
-    ///
-    /// A peer may keep pulling after this process has restarted and reused the transfer id for
-    /// another volume. So the view must belong to the replica that the call addresses.
-    pub(crate) async fn answer_page(
-        &self,
-        call: &Frame,
-        ask: ResyncPageAskV1,
-    ) -> Result<DiffPage, PeerError> {
-        let lent = || self.views.get(ask.transfer, self.env.now());
-        let pin = self.transfers.get(ask.transfer).or_else(lent);
-        let pin = pin.filter(|pin| pin.replica().id() == call.to);
-        let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
-        let replica = pin.replica();
-        let since = Sequence(ask.since);
-        let page_max = self.env.knob(Knob::ResyncPageBytes, PAGE_BYTES_MAX);
-        let mut rounds = 0;
-        loop {
-            let page = match ask.holes {
-                true => replica.diff_holes(&pin, since, ask.from_block, page_max).await,
-                false => replica.diff(&pin, since, ask.from_block, page_max).await,
-            };
-            let damaged = match page {
-                Ok(page) => {
-                    let bytes = page_bytes(&page);
-                    counter::add(&self.resync_sent, bytes);
-                    progress::note(
-                        self,
-                        &pin,
-                        &Given { to: call.from, ask, bytes, next: page.next },
-                    );
-                    return Ok(page);
-                }
-                Err(ReadError::Damaged { blocks, .. }) if rounds < REPAIR_ROUNDS_MAX => blocks,
-                Err(error) => return Err(refused(ResyncError::Read(error))),
-            };
-            rounds += 1;
-            if !self.repair_blocks(replica, damaged.clone()).await {
-                let error = ReadError::Damaged { replica: replica.id(), blocks: damaged };
-                return Err(refused(ResyncError::Read(error)));
-            }
-        }
     }
 }
 
@@ -225,9 +173,6 @@ fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Opti
     if kept.sequence.max(kept.resync.since()) > to || kept.applied != replica.applied() {
         return None;
     }
-    if kept.resync.is_in_place() {
-        kept.resync.reach(to);
-    }
     kept.sequence = to;
     Some(kept)
 }
@@ -279,6 +224,8 @@ struct Pulling<'a, E: Env> {
     transfer: u64,
     /// The view's sequence.
     sequence: Sequence,
+    /// The view's snapshots.
+    snapshots: Snapshots,
     /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
 }
@@ -334,10 +281,16 @@ impl<E: Env> Pulling<'_, E> {
     }
 
     async fn all(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+        incoming.resync.expect(&self.snapshots, self.sequence);
         self.holes(incoming).await?;
-        let mut is_first = true;
+        let (mut is_first, mut last) = (true, None);
         while let Some(gap) = incoming.reach.gap(self.sequence) {
-            let page = self.page(gap, is_first, false).await?;
+            // A page may end among the versions of one block.
+            let goes_on =
+                |(from, since): &(DiffCursor, _)| (from.block, *since) == (gap.from, gap.since);
+            let from = last.filter(goes_on).map_or(gap.from.into(), |(from, _)| from);
+            let page = self.page(gap.since, from, is_first, false).await?;
+            last = page.cursor().map(|from| (from, gap.since));
             is_first = false;
             let more = page_bytes(&page);
             self.bytes.set(self.bytes.get() + more);
@@ -351,9 +304,10 @@ impl<E: Env> Pulling<'_, E> {
     }
 
     async fn holes(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
-        while let Some(from) = incoming.holes_from {
-            let gap = Gap { from, end: None, since: incoming.resync.since() };
-            let mut page = self.page(gap, from == 0, true).await?;
+        let mut next = incoming.holes_from.map(DiffCursor::from);
+        while let Some(from) = next {
+            let mut page = self.page(incoming.resync.since(), from, from == 0.into(), true).await?;
+            next = page.cursor();
             // An older version sends data too.
             page.records.retain(|record| record.change == DiffChange::Hole);
             incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
@@ -362,9 +316,14 @@ impl<E: Env> Pulling<'_, E> {
         Ok(())
     }
 
-    async fn page(&self, gap: Gap, is_first: bool, holes: bool) -> Result<DiffPage, Stopped> {
-        let Gap { from: from_block, since, .. } = gap;
-        let ask = ResyncPageAskV1 { transfer: self.transfer, since: since.0, from_block, holes };
+    async fn page(
+        &self,
+        since: Sequence,
+        from: DiffCursor,
+        is_first: bool,
+        holes: bool,
+    ) -> Result<DiffPage, Stopped> {
+        let ask = ResyncPageAskV1 { holes, ..ResyncPageAskV1::new(self.transfer, since, from) };
         match self.source.pull(ask).await {
             Err(PeerError::Refused(reason))
                 if is_first && since > Sequence(0) && !reason.contains(VIEW_DROPPED) =>
@@ -399,12 +358,4 @@ impl<'a, E: Env> Source<'a, E> {
         let reply = repair.links.call(node, Lane::Data, call, PAGE_MAX).await?;
         decode_page(decode(reply.body)?, &reply.payload)
     }
-}
-
-fn page_bytes(page: &DiffPage) -> u64 {
-    let bytes = page.records.iter().map(|record| match &record.change {
-        DiffChange::Hole => 0,
-        DiffChange::Data { payload, .. } => payload.len() as u64,
-    });
-    bytes.sum()
 }

@@ -1,13 +1,14 @@
 //! Branches and pins, which decide whether a version is visible and whether it is still needed.
 //!
-//! No layer above creates snapshots or clones yet, so in production a map has only its root branch
-//! and volatile pins.
+//! No layer above forks yet, so in production a map has only its root branch, with snapshots and
+//! volatile pins. A clone has a map of its own.
 //!
 //! All branches of a map share one sequence counter, so a branch's versions are newer than those it
 //! inherits. A block's content is therefore its visible version with the highest sequence.
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::label::Label;
 use super::version::Version;
 
 /// Branch numbers are 24 bits on disk.
@@ -78,9 +79,28 @@ impl Branches {
         self.table.len() == 1
     }
 
-    /// Whether any pin is not a snapshot, and so does not survive a restart.
-    pub fn has_volatile_pins(&self) -> bool {
-        self.pins.values().map(|&count| count as usize).sum::<usize>() > self.snapshots.len()
+    pub fn has_snapshots(&self) -> bool {
+        !self.snapshots.is_empty()
+    }
+
+    pub fn is_snapshot(&self, branch: u32, sequence: u64) -> bool {
+        self.snapshots.contains(&(branch, sequence))
+    }
+
+    /// Whether `branch` has a snapshot in `from..below`.
+    pub fn has_snapshot_in(&self, branch: u32, from: u64, below: u64) -> bool {
+        self.snapshots.range((branch, from)..(branch, below)).next().is_some()
+    }
+
+    /// The pinned views that are no snapshots, and so do not survive a restart.
+    pub fn volatile_pins(&self) -> impl Iterator<Item = (u32, u64)> {
+        self.pins.keys().copied().filter(|view| !self.snapshots.contains(view))
+    }
+
+    /// The ends of the versions that no newer view than this one holds.
+    pub fn ends_held_by(&self, branch: u32, sequence: u64) -> Label {
+        let next = self.pins.range((branch, sequence + 1)..(branch + 1, 0)).next();
+        Label::new(sequence + 1, next.map_or(u64::MAX, |(view, _)| view.1))
     }
 
     /// Adds a branch, after its parent. Returns `false` if the id or the parent is invalid, which
@@ -174,7 +194,8 @@ impl Branches {
         (below.parent == of).then_some(below.fork)
     }
 
-    fn pinned(&self, branch: u32, from: u64, below: u64) -> bool {
+    /// Whether `branch` has a view in `from..below`.
+    pub fn pinned(&self, branch: u32, from: u64, below: u64) -> bool {
         self.pins.range((branch, from)..(branch, below)).next().is_some()
     }
 

@@ -1,38 +1,63 @@
 //! Pinned views, and the diff from an earlier sequence to such a view.
+//!
+//! A pin holds the map's snapshots, too. Its diff then has every version that the view or one of
+//! those snapshots shows (hazard **resync-without-history**).
 
 use ballast_block::{BlockRange, BranchId, Sequence};
 
 use super::ExtentMap;
-use super::lookup::{Best, Loaded, View};
-use super::state::State;
-use super::types::{DiffData, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
-use super::version::{RANGE_BLOCKS, TOMBSTONE};
-use crate::place::Place;
+use super::history::{Window, runs_in};
+use super::lookup::{Best, Loaded, Missing, View};
+use super::state::{State, range_of};
+use super::types::{DiffCursor, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
+use super::version::{RANGE_BLOCKS, Version};
+
+/// What a pin holds.
+pub(super) struct Pinned {
+    branch: u32,
+    /// The sequences of its snapshots, ascending, and last that of the view itself.
+    sequences: Vec<u64>,
+}
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Pins the view of `branch` at `sequence`. That must be the branch's newest sequence, so that
     /// no version of the view has been dropped yet.
     pub fn pin(&self, branch: BranchId, sequence: Sequence) -> PinId {
+        self.pin_with(branch, sequence, [])
+    }
+
+    /// Like [`Self::pin`], and keeps these snapshots of the branch even if they are deleted.
+    pub fn pin_with(
+        &self,
+        branch: BranchId,
+        sequence: Sequence,
+        snapshots: impl IntoIterator<Item = Sequence>,
+    ) -> PinId {
+        let older = snapshots.into_iter().filter(|snapshot| *snapshot < sequence);
+        let mut sequences: Vec<u64> = older.chain([sequence]).map(|it| it.0).collect();
+        sequences.sort_unstable();
+        sequences.dedup();
         let state = &mut *self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
-        state.branches.pin(branch.0, sequence.0);
-        state.pins.insert(id, (branch.0, sequence.0));
+        sequences.iter().for_each(|&sequence| state.branches.pin(branch.0, sequence));
+        state.pins.insert(id, Pinned { branch: branch.0, sequences });
         PinId(id)
     }
 
-    /// Releases a view; the space comes back with the next [`Self::merge`].
+    /// Releases a view; [`Self::tidy`] frees its space.
     pub fn unpin(&self, pin: PinId) {
         let state = &mut *self.state.borrow_mut();
-        if let Some((branch, sequence)) = state.pins.remove(&pin.0) {
+        let Some(Pinned { branch, sequences }) = state.pins.remove(&pin.0) else { return };
+        for sequence in sequences {
             state.branches.unpin(branch, sequence);
-            state.look_for_dead();
+            state.view_dropped(branch, sequence);
         }
     }
 
-    /// Returns the blocks of a pinned view that are newer than `since`, starting at `from_block`,
-    /// up to about `max_blocks`. Applying all runs, in any order, to the view at `since` yields the
-    /// pinned view.
+    /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
+    /// `max_blocks`. Applying all runs, in any order, to a map at `since` that knows the pin's
+    /// snapshots yields the pinned view and those snapshots.
     ///
     /// # Errors
     /// [`MapError`].
@@ -40,107 +65,118 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         &self,
         pin: PinId,
         since: Sequence,
-        from_block: u64,
+        from: impl Into<DiffCursor>,
         max_blocks: usize,
     ) -> Result<DiffPage, MapError> {
-        let mut page = DiffPage { runs: Vec::new(), next: None };
-        let (mut block, mut blocks) = (from_block, 0);
-        let mut loaded = Loaded::new();
+        let (mut runs, mut at, mut blocks) = (Vec::new(), from.into(), 0);
         loop {
-            let step = {
-                let state = self.state.borrow();
-                let view = state.pins.get(&pin.0).ok_or(MapError::NotPinned(pin))?;
+            let step = self.with_pages(|state, loaded| {
+                let Some(pinned) = state.pins.get(&pin.0) else {
+                    return Ok(Err(MapError::NotPinned(pin)));
+                };
                 if since.0 > 0 && since.0 < state.floor {
-                    let floor = Sequence(state.floor);
-                    return Err(MapError::DiffTooOld { since, floor });
+                    return Ok(Err(MapError::DiffTooOld { since, floor: Sequence(state.floor) }));
                 }
-                let view = View { branch: view.0, at: view.1 };
-                state.diff_step(view, since.0, block, &loaded)
+                let step = match pinned.sequences[..] {
+                    [only] => state
+                        .diff_step(
+                            View { branch: pinned.branch, at: only },
+                            since.0,
+                            at.block,
+                            loaded,
+                        )?
+                        .map(|(next, runs)| (next.into(), runs)),
+                    ref views => state.history_step(views, since.0, at, max_blocks, loaded)?,
+                };
+                Ok(Ok(step))
+            });
+            let Some((next, more)) = step.await?? else {
+                return Ok(DiffPage { runs, next: None, partly: None });
             };
-            match step {
-                Err(missing) => {
-                    self.fetch(missing, &mut loaded).await?;
-                    continue;
-                }
-                Ok(None) => return Ok(page),
-                Ok(Some((next, runs))) => {
-                    blocks += runs.iter().map(|run| run.count as usize).sum::<usize>();
-                    page.runs.extend(runs);
-                    block = next;
-                }
-            }
-            loaded.clear();
+            blocks += more.iter().map(|run| run.count as usize).sum::<usize>();
+            runs.extend(more);
+            at = next;
             if blocks >= max_blocks {
-                page.next = Some(block);
-                return Ok(page);
+                return Ok(DiffPage { runs, next: Some(at.block), partly: at.partly });
             }
         }
     }
 }
 
-pub(super) type Step = Option<(u64, Vec<DiffRun>)>;
+/// Where to continue, and the changes before that; `None` at the end of the map.
+pub(super) type Step<Next> = Result<Option<(Next, Vec<DiffRun>)>, Vec<Missing>>;
 
 impl State {
-    /// Finds the next range at or after `block` that may have changed. Returns the block to
-    /// continue from, and the range's changes.
+    /// The first range from `from` on that may have changed after `since`.
+    pub(super) fn next_changed(&self, from: u32, since: u64) -> Option<u32> {
+        self.directory.present(from, u32::MAX).find(|&range| {
+            self.directory.range(range).expect("present").newest > since
+                || self.directory.delta(range).is_some()
+                || self.wide.iter().any(|wide| wide.within(range).is_some())
+        })
+    }
+
+    /// The changes that one view shows in the next range at or after `block` that may have any.
     pub(super) fn diff_step(
         &self,
         view: View,
         since: u64,
         block: u64,
         loaded: &Loaded,
-    ) -> Result<Step, Vec<super::lookup::Missing>> {
-        let mut from = super::state::range_of(block);
-        loop {
-            let Some(range) = self.directory.next_present(from, u32::MAX) else { return Ok(None) };
-            let entry = self.directory.range(range).expect("present");
-            let wide = self.wide.iter().any(|wide| wide.within(range).is_some());
-            if !wide && self.directory.delta(range).is_none() && entry.newest <= since {
-                from = range + 1;
-                continue;
-            }
-            let start = block.max(u64::from(range) * RANGE_BLOCKS);
-            let end = (u64::from(range) + 1) * RANGE_BLOCKS;
-            let mut best = vec![Best::NONE; (end - start) as usize];
-            self.look(view, BlockRange::new(start, best.len() as u32), loaded, &mut best)?;
-            return Ok(Some((end, changes_of(start, since, &best))));
-        }
-    }
-}
-
-/// The blocks that are newer than `since`, grouped into runs by write or trim.
-fn changes_of(start: u64, since: u64, best: &[Best]) -> Vec<DiffRun> {
-    let mut runs: Vec<DiffRun> = Vec::new();
-    let newer = (start..).zip(best).filter(|(_, best)| best.place != 0 && best.sequence > since);
-    for (block, best) in newer {
-        if let Some(run) = runs.last_mut()
-            && run.start + u64::from(run.count) == block
-            && (run.branch.0, run.sequence.0) == (best.branch, best.sequence)
-        {
-            match &mut run.data {
-                None if best.place == TOMBSTONE => {
-                    run.count += 1;
-                    continue;
-                }
-                Some(data)
-                    if best.place != TOMBSTONE
-                        && data.first.0 + u64::from(run.count) == best.place =>
-                {
-                    data.crcs.push(best.crc);
-                    run.count += 1;
-                    continue;
-                }
-                _ => {}
-            }
-        }
-        let data = DiffData { first: Place(best.place), crcs: vec![best.crc] };
-        runs.push(DiffRun {
-            start: block,
-            count: 1,
-            branch: BranchId(best.branch),
-            sequence: Sequence(best.sequence),
-            data: (best.place != TOMBSTONE).then_some(data),
+    ) -> Step<u64> {
+        let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
+        let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
+        let window = Window { range, first, last: u8::MAX };
+        let mut best = vec![Best::NONE; 256 - usize::from(first)];
+        self.look(
+            view,
+            BlockRange::new(window.block(first), best.len() as u32),
+            loaded,
+            &mut best,
+        )?;
+        let newer =
+            (first..=u8::MAX).zip(best).filter(|(_, it)| it.place != 0 && it.sequence > since);
+        let versions = newer.map(|(block, Best { sequence, place, branch, crc })| Version {
+            sequence,
+            place,
+            branch,
+            crc,
+            block,
         });
+        let mut runs = runs_in(window, versions.collect());
+        runs.sort_unstable_by_key(|run| run.start);
+        Ok(Some((window.block(u8::MAX) + 1, runs)))
     }
-    runs
+
+    /// At most `most` of the versions above `since` that any of `views` shows, from `at` on.
+    fn history_step(
+        &self,
+        views: &[u64],
+        since: u64,
+        at: DiffCursor,
+        most: usize,
+        loaded: &Loaded,
+    ) -> Step<DiffCursor> {
+        let Some(window) = self.next_window(at.block, since, most) else { return Ok(None) };
+        let all = self.versions_in(window, since, loaded)?;
+        let is_wanted = |&(nth, version): &(usize, &Version)| {
+            let next = all.get(nth + 1).filter(|next| next.block == version.block);
+            let view = views.get(views.partition_point(|&view| view < version.sequence));
+            let is_given = window.block(version.block) == at.block
+                && Some(Sequence(version.sequence)) <= at.partly;
+            !is_given && view.is_some_and(|&view| next.is_none_or(|next| view < next.sequence))
+        };
+        let mut wanted: Vec<Version> =
+            all.iter().enumerate().filter(is_wanted).map(|it| *it.1).collect();
+        let next = match wanted.get(most) {
+            None => DiffCursor::from(window.block(window.last) + 1),
+            Some(left_out) => {
+                let given = wanted[..most].last().filter(|last| last.block == left_out.block);
+                let partly = given.map(|last| Sequence(last.sequence));
+                DiffCursor { block: window.block(left_out.block), partly }
+            }
+        };
+        wanted.truncate(most);
+        Ok(Some((next, runs_in(window, wanted))))
+    }
 }

@@ -9,7 +9,8 @@ use std::rc::Rc;
 use bytes::Bytes;
 
 use super::delta::Delta;
-use super::page::{HEADER_BYTES, Page, PageHeader, PageKind};
+use super::label::{LABEL_BYTES, Label};
+use super::page::{HEADER_BYTES, Page, PageHeader, PageKind, is_labelled};
 use super::types::PageAddress;
 use super::version::{get, get32, put};
 
@@ -35,12 +36,14 @@ pub(super) struct Slot {
     pub branch: u32,
     pub crc: u32,
     pub at: PageAddress,
+    /// When the versions of a chunk were replaced.
+    pub label: Label,
     /// The page, if it is in memory.
     pub page: Option<Rc<Page>>,
 }
 
 impl Slot {
-    pub fn fresh(page: Page) -> Self {
+    pub fn fresh(page: Page, label: Label) -> Self {
         let header = page.header();
         Self {
             kind: header.kind,
@@ -50,8 +53,14 @@ impl Slot {
             branch: header.branch,
             crc: page.crc(),
             at: PageAddress::default(),
+            label,
             page: Some(Rc::new(page)),
         }
+    }
+
+    /// The page's length, whether it is on disk or not.
+    pub fn bytes(&self) -> usize {
+        self.page.as_ref().map_or(self.at.length as usize, |page| page.bytes().len())
     }
 }
 
@@ -111,7 +120,12 @@ impl Range {
     }
 
     pub fn has_history(&self) -> bool {
-        self.slots().iter().any(|slot| slot.kind == PageKind::Chunk)
+        self.labels().next().is_some()
+    }
+
+    /// The label of each history chunk.
+    pub fn labels(&self) -> impl Iterator<Item = Label> {
+        self.slots().iter().filter(|slot| slot.kind == PageKind::Chunk).map(|slot| slot.label)
     }
 }
 
@@ -207,11 +221,13 @@ impl Directory {
 
 /// Encodes a leaf as pages; an empty leaf yields none. Includes each range that has pages, or that
 /// is merged up to generation `oldest` or later, because change runs of those generations may still
-/// be on disk. `address` returns where each slot's page lies.
+/// be on disk. `address` returns where each slot's page lies. Only a map with snapshots is
+/// `labelled`: the others stay readable for versions without labels.
 pub(super) fn encode_leaf(
     number: u32,
     ranges: &[Range],
     oldest: u32,
+    labelled: bool,
     mut address: impl FnMut(&Slot) -> PageAddress,
 ) -> Vec<Bytes> {
     let (mut pages, mut page) = (Vec::new(), PageHeader::space(0));
@@ -228,9 +244,11 @@ pub(super) fn encode_leaf(
         if range.slots().is_empty() && range.merged < oldest {
             continue;
         }
-        let bytes = RANGE_ENTRY + SLOT_ENTRY * range.slots().len();
+        let labels = if labelled { range.labels().count() } else { 0 };
+        let bytes = RANGE_ENTRY + SLOT_ENTRY * range.slots().len() + LABEL_BYTES * labels;
         if header.count > 0 && page.len() + bytes > LEAF_PAGE_BYTES {
-            pages.push(header.seal(std::mem::replace(&mut page, PageHeader::space(bytes))));
+            let full = std::mem::replace(&mut page, PageHeader::space(bytes));
+            pages.push(header.seal_leaf(full, labelled));
             (header.count, header.newest) = (0, 0);
         }
         let within = u8::try_from(i).expect("a leaf has 256 ranges");
@@ -251,10 +269,13 @@ pub(super) fn encode_leaf(
             page.extend_from_slice(&put::<7>(at.offset));
             page.extend_from_slice(&at.length.to_le_bytes());
             page.extend_from_slice(&slot.crc.to_le_bytes());
+            if labelled && slot.kind == PageKind::Chunk {
+                page.extend_from_slice(&slot.label.0);
+            }
         }
     }
     if header.count > 0 {
-        pages.push(header.seal(page));
+        pages.push(header.seal_leaf(page, labelled));
     }
     pages
 }
@@ -274,26 +295,29 @@ pub(super) fn decode_leaf(
     for _ in 0..header.count {
         let (entry, behind) = rest.split_at_checked(RANGE_ENTRY).ok_or("length")?;
         let count = get32::<2>(entry, 2) as usize;
-        let (entries, behind) = behind.split_at_checked(count * SLOT_ENTRY).ok_or("length")?;
-        let slots = entries.chunks_exact(SLOT_ENTRY).map(decode_slot).collect::<Option<Vec<_>>>();
+        rest = behind;
+        let slots = (0..count).map(|_| decode_slot(&mut rest, is_labelled(page)));
         ranges[usize::from(entry[0])] = Range {
-            slots: Slots::from_vec(slots.ok_or("directory entry")?),
+            slots: Slots::from_vec(slots.collect::<Result<_, _>>()?),
             newest: get::<6>(entry, 8),
             merged: get32::<4>(entry, 4),
             ..Range::default()
         };
-        rest = behind;
     }
     if rest.is_empty() { Ok(()) } else { Err("length") }
 }
 
-fn decode_slot(entry: &[u8]) -> Option<Slot> {
-    let kind = PageKind::from_byte(entry[0])?;
+/// Decodes the entry of one page, and advances `rest` past it.
+fn decode_slot(rest: &mut &[u8], labelled: bool) -> Result<Slot, &'static str> {
+    let entry = rest.split_off(..SLOT_ENTRY).ok_or("length")?;
+    let kind = PageKind::from_byte(entry[0]);
+    let kind = kind.filter(|it| it.is_head() || *it == PageKind::Chunk).ok_or("directory entry")?;
     let at = PageAddress { offset: get::<7>(entry, 6), length: get32::<4>(entry, 13) };
     let branch = get32::<3>(entry, 3);
-    if !matches!(kind, PageKind::HeadDense | PageKind::HeadRuns | PageKind::Chunk) {
-        return None;
-    }
     let (first, last, crc) = (entry[1], entry[2], get32::<4>(entry, 17));
-    Some(Slot { kind, first, last, dirty: false, branch, crc, at, page: None })
+    let mut label = Label::ANY;
+    if labelled && kind == PageKind::Chunk {
+        label.0.copy_from_slice(rest.split_off(..LABEL_BYTES).ok_or("length")?);
+    }
+    Ok(Slot { kind, first, last, dirty: false, branch, crc, at, label, page: None })
 }

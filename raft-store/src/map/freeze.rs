@@ -75,9 +75,14 @@ impl State {
             start,
             end,
         });
+        let mut untidy = self.untidy.labels();
+        for (branch, sequence) in self.branches.volatile_pins() {
+            untidy.insert(self.branches.ends_held_by(branch, sequence));
+        }
         let root = Root {
             generation: self.generation,
-            untidy: self.branches.has_volatile_pins() || !self.untidy.is_empty(),
+            untidy,
+            charges: self.charges.clone(),
             floor: self.floor,
             branches: self.branches.clone(),
             wide: wide.collect(),
@@ -220,7 +225,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub async fn write_frozen(&self, frozen: FrozenMap) -> Result<Vec<u8>, MapError> {
         let FrozenMap { mut root, leaves, changes, superseded, oldest } = frozen;
         for (number, ranges) in leaves {
-            let pages = self.write_leaf(number, ranges, oldest)?;
+            let pages = self.write_leaf(number, ranges, oldest, root.branches.has_snapshots())?;
             if !pages.is_empty() {
                 root.leaves.push((number, pages));
             }
@@ -254,18 +259,26 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         number: u32,
         ranges: Rc<Vec<Range>>,
         oldest: u32,
+        labelled: bool,
     ) -> Result<Vec<PageRef>, MapError> {
         let mut written = Vec::new();
-        for (within, range) in ranges.iter().enumerate() {
-            for slot in range.slots().iter().filter(|slot| slot.dirty) {
+        for (range, pages) in (number * LEAF_RANGES as u32..).zip(ranges.iter()) {
+            for slot in pages.slots().iter().filter(|slot| slot.dirty) {
                 let page = slot.page.as_ref().expect("a dirty page is in memory").clone();
-                let (at, _) = self.append(page.bytes().clone())?;
-                written.push((number * LEAF_RANGES as u32 + within as u32, page, at));
+                written.push((range, page, PageAddress::default()));
             }
         }
+        // Heads are replaced by the next merge and chunks stay, so they don't share blocks.
+        for is_head in [true, false] {
+            let alike = written.iter_mut().filter(|it| it.1.header().kind.is_head() == is_head);
+            let alike: Vec<_> = alike.collect();
+            let pages = alike.iter().map(|(_, page, _)| page.bytes().clone()).collect();
+            let addresses = self.io.append_pages(pages).map_err(MapError::WritePage)?;
+            alike.into_iter().zip(addresses).for_each(|(page, at)| page.2 = at);
+        }
         let mut next = written.iter();
-        let pages = encode_leaf(number, &ranges, oldest, |slot| match slot.dirty {
-            true => next.next().expect("written in the same order").2,
+        let pages = encode_leaf(number, &ranges, oldest, labelled, |slot| match slot.dirty {
+            true => next.next().expect("listed in the same order").2,
             false => slot.at,
         });
         let pages: Vec<_> =
@@ -356,9 +369,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
         state.find_history();
         state.estimate_usage();
-        if root.untidy {
-            state.look_for_dead();
-        }
+        state.charges = root.charges;
+        root.untidy.as_slice().iter().for_each(|label| state.untidy.note(*label));
         Ok((Self { state: Rc::new(RefCell::new(state)), io, cache: cache.clone() }, lost))
     }
 }

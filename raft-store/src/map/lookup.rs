@@ -13,6 +13,9 @@ use super::types::{BlockVersion, PageAddress, Run, RunContent};
 use super::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 use crate::place::Place;
 
+/// Look-ups of up to this many blocks allocate only their result.
+const SMALL_LOOKUP: usize = 8;
+
 /// A page that has to be read first.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Missing {
@@ -70,6 +73,29 @@ impl Best {
 }
 
 impl State {
+    /// What `range` of `branch` holds, now or at a pinned sequence, as runs.
+    pub fn runs(
+        &self,
+        branch: BranchId,
+        at: Option<Sequence>,
+        range: BlockRange,
+        base_blocks: u64,
+        loaded: &Loaded,
+    ) -> Result<Vec<Run>, Vec<Missing>> {
+        let view = View { branch: branch.0, at: at.map_or(u64::MAX, |at| at.0) };
+        let count = range.count as usize;
+        let (mut small, mut large);
+        let best = if count <= SMALL_LOOKUP {
+            small = [Best::NONE; SMALL_LOOKUP];
+            &mut small[..count]
+        } else {
+            large = vec![Best::NONE; count];
+            &mut large[..]
+        };
+        self.look(view, range, loaded, best)?;
+        Ok(runs_of(range.start, best, base_blocks))
+    }
+
     /// What `range` of `view` holds: one [`Best`] per block.
     pub fn look(
         &self,
@@ -275,11 +301,13 @@ impl State {
     }
 }
 
-/// Builds a look-up's result from one [`Best`] per block.
-pub(super) fn runs_of(start: u64, best: &[Best]) -> Vec<Run> {
+/// Builds a look-up's result from one [`Best`] per block. Below `base_blocks`, a block without a
+/// version is inherited.
+pub(super) fn runs_of(start: u64, best: &[Best], base_blocks: u64) -> Vec<Run> {
     let mut runs: Vec<Run> = Vec::with_capacity(1);
     for (block, best) in (start..).zip(best) {
         let hole = best.place == 0 || best.place == TOMBSTONE;
+        let inherited = best.place == 0 && block < base_blocks;
         let version = BlockVersion {
             crc: best.crc,
             branch: BranchId(best.branch),
@@ -287,7 +315,11 @@ pub(super) fn runs_of(start: u64, best: &[Best]) -> Vec<Run> {
         };
         if let Some(run) = runs.last_mut() {
             match &mut run.what {
-                RunContent::Hole if hole => {
+                RunContent::Inherited if inherited => {
+                    run.count += 1;
+                    continue;
+                }
+                RunContent::Hole if hole && !inherited => {
                     run.count += 1;
                     continue;
                 }
@@ -302,6 +334,7 @@ pub(super) fn runs_of(start: u64, best: &[Best]) -> Vec<Run> {
             }
         }
         let what = match hole {
+            true if inherited => RunContent::Inherited,
             true => RunContent::Hole,
             false => RunContent::Data { first: Place(best.place), versions: vec![version] },
         };

@@ -17,6 +17,7 @@ use std::collections::BTreeMap;
 
 use super::delta::{Change, ChangeKind, Delta};
 use super::directory::{Range, Slot, Slots};
+use super::label::Label;
 use super::lookup::{Loaded, Missing, page_of};
 use super::page::{CHUNK_RECORDS_MAX, Page, PageKind};
 use super::state::State;
@@ -37,6 +38,13 @@ const FRESH: usize = usize::MAX;
 struct Entry {
     version: Version,
     source: usize,
+}
+
+/// A version that stays, and what is known of its end.
+#[derive(Clone, Copy)]
+struct Ended {
+    entry: Entry,
+    label: Label,
 }
 
 impl Entry {
@@ -112,11 +120,19 @@ impl State {
         let nothing = Range::default();
         let entry = self.directory.range(range).unwrap_or(&nothing);
         let delta = self.directory.delta(range);
-        let needs_history = prune == Prune::All || !self.branches.is_single();
+        // A change that is older than the pages, as a resync brings them, lands in their history.
+        let sequences = delta.into_iter().flat_map(|delta| delta.changes());
+        let sequences = sequences.filter(|it| it.kind != ChangeKind::Move).map(|it| it.sequence);
+        let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
+        let needs_history = prune == Prune::All
+            || !self.branches.is_single()
+            || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
         let mut work = Work::gather(range, entry, gathered, loaded)?;
+        let mut before = work.ends();
         if let Err(NeedsHistory) = work.apply(delta) {
             work = Work::gather(range, entry, Gathered::All, loaded)?;
+            before = work.ends();
             work.apply(delta).expect("all history is gathered");
         }
         let wide = wide.iter().filter_map(|wide| {
@@ -136,8 +152,19 @@ impl State {
         work.prune(self, &touched(delta, &trims, prune), &trims);
         let newest = trims.last().map_or(0, |trim| trim.sequence);
         let newest = newest.max(delta.map_or(0, |delta| delta.newest)).max(entry.newest);
-        let freed = std::mem::take(&mut work.freed);
+        let (freed, after) = (std::mem::take(&mut work.freed), work.ends());
         let slots = work.emit(range, entry.slots());
+        let is_same = |(kept, slot): (&Kept, &Slot)| match kept {
+            Kept::Old(_, label) => *label == slot.label,
+            Kept::Fresh(..) => false,
+        };
+        let is_same =
+            slots.len() == entry.slots().len() && slots.iter().zip(entry.slots()).all(is_same);
+        if is_same && delta.is_none() && trims.is_empty() {
+            // Nothing has died here, so the leaf need not be written again.
+            return Ok(Merged::default());
+        }
+        self.charges.merged(&before, &after);
         Ok(self.replace(range, slots, newest, freed))
     }
 
@@ -153,10 +180,10 @@ impl State {
         };
         let (mut dirtied, mut cleaned, mut uncached) = (0, 0, 0);
         let slots = slots.into_iter().map(|kept| match kept {
-            Kept::Old(i) => old[i].take().expect("each is kept once"),
-            Kept::Fresh(page) => {
+            Kept::Old(i, label) => Slot { label, ..old[i].take().expect("each is kept once") },
+            Kept::Fresh(page, label) => {
                 dirtied += page.dirty_bytes();
-                Slot::fresh(page)
+                Slot::fresh(page, label)
             }
         });
         entry.slots = Slots::from_vec(slots.collect());
@@ -222,6 +249,14 @@ impl Work {
     /// Whether the range has versions that were not gathered.
     fn lacks_history(&self) -> bool {
         self.has_history && self.gathered == Gathered::Heads
+    }
+
+    /// The end of each block of payload that a later version has replaced. If history is lacking, an
+    /// end may be too high, but by as much before a merge as after it.
+    fn ends(&self) -> Vec<u64> {
+        let pairs = self.entries.windows(2).map(|pair| (&pair[0].version, &pair[1].version));
+        let replaced = pairs.filter(|(old, new)| old.is_replaced_by(new) && !old.is_tombstone());
+        replaced.map(|(_, new)| new.sequence).collect()
     }
 
     /// Applies writes, marks and moves in the order in which they came.
@@ -326,18 +361,18 @@ impl Work {
             let is = |slot: &Slot| slot.kind.is_head() && slot.branch == branch;
             slots.iter().position(is)
         };
-        let (mut tips, mut others) = self.tips();
+        let (mut tips, mut others) = self.tips(slots);
         tips.retain(|&branch, tips| {
             let big = self.gathered == Gathered::All && tips.len() >= HEAD_BLOCKS_MIN;
             let has_head = branch == ROOT_BRANCH.0 || big || head(branch).is_some();
             if !has_head {
-                others.append(tips);
+                others.extend(tips.iter().map(|&entry| Ended { entry, label: Label::ANY }));
             }
             has_head
         });
         // When a version moves to another page, its old page must be rewritten too.
-        for entry in others.iter().filter(|entry| entry.source != FRESH && !entry.is_history(slots))
-        {
+        let entries = others.iter().map(|ended| &ended.entry);
+        for entry in entries.filter(|entry| entry.source != FRESH && !entry.is_history(slots)) {
             self.changed[entry.source] = true;
         }
         let mut kept = Vec::new();
@@ -351,10 +386,10 @@ impl Work {
                 }
             }
             kept.push(match own {
-                Some(own) if !fresh => Kept::Old(own),
+                Some(own) if !fresh => Kept::Old(own, Label::ANY),
                 _ => {
                     let tips: Vec<Version> = tips.iter().map(|tip| tip.version).collect();
-                    Kept::Fresh(Page::head(range, branch, &tips))
+                    Kept::Fresh(Page::head(range, branch, &tips), Label::ANY)
                 }
             });
         }
@@ -363,41 +398,56 @@ impl Work {
     }
 
     /// Keeps the history pages that have not changed, and packs the other `versions` into new ones.
-    fn emit_history(&self, range: u32, slots: &[Slot], versions: &[Entry], kept: &mut Vec<Kept>) {
+    fn emit_history(&self, range: u32, slots: &[Slot], versions: &[Ended], kept: &mut Vec<Kept>) {
+        let (mut loose, mut labels) = (Vec::new(), vec![None::<Label>; slots.len()]);
+        for &ended in versions {
+            let source = ended.entry.source;
+            match ended.entry.is_history(slots) && !self.changed[source] {
+                true => {
+                    labels[source] = Some(labels[source].unwrap_or(ended.label).and(ended.label))
+                }
+                false => loose.push(ended),
+            }
+        }
         let chunks = slots.iter().enumerate().filter(|(_, slot)| slot.kind == PageKind::Chunk);
-        kept.extend(chunks.filter(|(i, _)| !self.changed[*i]).map(|(i, _)| Kept::Old(i)));
-        let loose =
-            versions.iter().filter(|entry| !entry.is_history(slots) || self.changed[entry.source]);
-        let mut loose: Vec<Version> = loose.map(|entry| entry.version).collect();
-        loose.sort_unstable_by_key(Version::key);
-        let chunks = loose.chunks(CHUNK_RECORDS_MAX);
-        kept.extend(chunks.map(|these| Kept::Fresh(Page::chunk(range, these))));
+        let chunks = chunks.filter(|(i, _)| !self.changed[*i]);
+        kept.extend(chunks.map(|(i, slot)| Kept::Old(i, labels[i].unwrap_or(slot.label))));
+        // By end, so that each chunk of a long history has a narrow label.
+        loose.sort_by_key(|ended| ended.label.lowest());
+        for these in loose.chunks(CHUNK_RECORDS_MAX) {
+            let label = these.iter().fold(these[0].label, |all, ended| all.and(ended.label));
+            let mut versions: Vec<Version> = these.iter().map(|it| it.entry.version).collect();
+            versions.sort_unstable_by_key(Version::key);
+            kept.push(Kept::Fresh(Page::chunk(range, &versions), label));
+        }
     }
 
     /// The newest version of each block in each branch, and all others.
-    fn tips(&self) -> (BTreeMap<u32, Vec<Entry>>, Vec<Entry>) {
+    fn tips(&self, slots: &[Slot]) -> (BTreeMap<u32, Vec<Entry>>, Vec<Ended>) {
         let mut tips: BTreeMap<u32, Vec<Entry>> = BTreeMap::new();
         let mut others = Vec::new();
-        for (i, entry) in self.entries.iter().enumerate() {
-            let next = self.entries.get(i + 1).map(|next| &next.version);
-            let is_tip = next.is_none_or(|next| {
-                (next.block, next.branch) != (entry.version.block, entry.version.branch)
-            });
-            if is_tip {
-                tips.entry(entry.version.branch).or_default().push(*entry);
-            } else {
-                others.push(*entry);
-            }
+        for (i, &entry) in self.entries.iter().enumerate() {
+            let next = self.entries.get(i + 1).map(|next| next.version);
+            let Some(next) = next.filter(|next| entry.version.is_replaced_by(next)) else {
+                tips.entry(entry.version.branch).or_default().push(entry);
+                continue;
+            };
+            // What replaced a version of a chunk may lie in another chunk, which was not gathered.
+            let label = match self.lacks_history() && entry.is_history(slots) {
+                true => slots[entry.source].label,
+                false => Label::new(next.sequence, next.sequence),
+            };
+            others.push(Ended { entry, label });
         }
         (tips, others)
     }
 }
 
-/// A page of the range after a merge.
+/// A page of the range after a merge, with its label.
 enum Kept {
-    /// Number of the slot that stays as it is.
-    Old(usize),
-    Fresh(Page),
+    /// Number of the slot whose page stays as it is.
+    Old(usize, Label),
+    Fresh(Page, Label),
 }
 
 /// Adds a tombstone for a trim where it hides something.
@@ -421,12 +471,8 @@ fn add_tombstone(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u
 fn crowded(slots: &[Slot]) -> Vec<bool> {
     const FULL: u32 = 3;
     let tier = |slot: &Slot| {
-        let bytes = match &slot.page {
-            Some(page) => page.bytes().len(),
-            None => slot.at.length as usize,
-        };
         // About 13, 105 and 735 records: merging `TIER_CHUNKS` chunks of one tier reaches the next.
-        match bytes {
+        match slot.bytes() {
             0..282 => 0,
             282..2032 => 1,
             2032..14_000 => 2,

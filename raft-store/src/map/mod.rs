@@ -20,20 +20,24 @@ use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{BlockRange, BranchId, Sequence};
 use bytes::Bytes;
 
-use self::lookup::{Best, Loaded, Missing, View, runs_of};
+use self::lookup::{Loaded, Missing};
 use self::merge::Prune;
 use self::page::Page;
 use self::state::State;
-use self::version::{RANGE_BLOCKS, TOMBSTONE};
+pub(crate) use self::version::RANGE_BLOCKS;
+use self::version::TOMBSTONE;
 use crate::place::Place;
 
 mod branch;
 mod cache;
+mod charges;
 mod compact;
 mod delta;
 mod diff;
 mod directory;
 mod freeze;
+mod history;
+mod label;
 mod lookup;
 mod merge;
 mod page;
@@ -42,6 +46,7 @@ mod salvage;
 mod scrub;
 mod snapshots;
 mod state;
+mod tidy;
 mod types;
 mod usage;
 mod version;
@@ -63,13 +68,12 @@ pub use cache::PageCache;
 pub use freeze::FrozenMap;
 pub use salvage::{Certainty, Gaps};
 pub use scrub::PagesSeen;
+pub(crate) use snapshots::snapshots_in;
 pub use types::{
-    BlockVersion, DiffData, DiffPage, DiffRun, FreedSink, MapError, Move, PAGE_BYTES_MAX,
-    PageAddress, PageIo, PageIoError, PageSubject, PinId, ROOT_BRANCH, Run, RunContent,
+    BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, MapError, Move,
+    PAGE_BYTES_MAX, PageAddress, PageIo, PageIoError, PageSubject, PinId, ROOT_BRANCH, Run,
+    RunContent,
 };
-
-/// Look-ups of up to this many blocks allocate only their result.
-const SMALL_LOOKUP: usize = 8;
 
 /// The extent map of one replica of a volume. Single-threaded and not `Clone`: share it with `Rc`.
 pub struct ExtentMap<I> {
@@ -154,13 +158,22 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, MapError> {
-        let mut loaded = Loaded::new();
-        loop {
-            match self.attempt(branch, at, range, &loaded) {
-                Ok(runs) => return Ok(runs),
-                Err(missing) => self.fetch(missing, &mut loaded).await?,
-            }
-        }
+        self.lookup_over_base(branch, at, range, 0).await
+    }
+
+    /// Like [`Self::lookup`], for a clone whose base has `base_blocks`. Blocks of the base that were
+    /// neither written nor trimmed here are [`RunContent::Inherited`].
+    ///
+    /// # Errors
+    /// [`MapError`].
+    pub async fn lookup_over_base(
+        &self,
+        branch: BranchId,
+        at: Option<Sequence>,
+        range: BlockRange,
+        base_blocks: u64,
+    ) -> Result<Vec<Run>, MapError> {
+        self.with_pages(|state, loaded| state.runs(branch, at, range, base_blocks, loaded)).await
     }
 
     /// As [`Self::lookup`] when every page that it needs is in memory.
@@ -171,28 +184,22 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Option<Vec<Run>> {
-        self.attempt(branch, at, range, &Loaded::new()).ok()
+        self.state.borrow().runs(branch, at, range, 0, &Loaded::new()).ok()
     }
 
-    fn attempt(
+    /// Runs `look` until it finds all its pages in memory, and reads those that it misses.
+    async fn with_pages<T>(
         &self,
-        branch: BranchId,
-        at: Option<Sequence>,
-        range: BlockRange,
-        loaded: &Loaded,
-    ) -> Result<Vec<Run>, Vec<Missing>> {
-        let view = View { branch: branch.0, at: at.map_or(u64::MAX, |at| at.0) };
-        let count = range.count as usize;
-        let (mut small, mut large);
-        let best = if count <= SMALL_LOOKUP {
-            small = [Best::NONE; SMALL_LOOKUP];
-            &mut small[..count]
-        } else {
-            large = vec![Best::NONE; count];
-            &mut large[..]
-        };
-        self.state.borrow().look(view, range, loaded, best)?;
-        Ok(runs_of(range.start, best))
+        look: impl Fn(&State, &Loaded) -> Result<T, Vec<Missing>>,
+    ) -> Result<T, MapError> {
+        let mut loaded = Loaded::new();
+        loop {
+            let looked = look(&self.state.borrow(), &loaded);
+            match looked {
+                Ok(found) => return Ok(found),
+                Err(missing) => self.fetch(missing, &mut loaded).await?,
+            }
+        }
     }
 
     /// Which version of `block` has its payload at `place`, if any.
@@ -204,17 +211,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         block: u64,
         place: Place,
     ) -> Result<Option<(BranchId, Sequence)>, MapError> {
-        let mut loaded = Loaded::new();
-        loop {
-            let versions = self.state.borrow().versions_of(block, &loaded);
-            match versions {
-                Ok(versions) => {
-                    let found = versions.iter().find(|version| version.place == place.0);
-                    return Ok(found.map(|one| (BranchId(one.branch), Sequence(one.sequence))));
-                }
-                Err(missing) => self.fetch(missing, &mut loaded).await?,
-            }
-        }
+        let versions = self.with_pages(|state, loaded| state.versions_of(block, loaded)).await?;
+        let found = versions.iter().find(|version| version.place == place.0);
+        Ok(found.map(|one| (BranchId(one.branch), Sequence(one.sequence))))
     }
 
     /// Memory of unmerged changes, in bytes.
@@ -228,9 +227,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow().dirty_bytes
     }
 
-    /// Merges changes into pages, largest delta first, until at most `target_bytes` remain. With 0,
-    /// all accounting is exact afterwards (the quiet point). Always finishes wide trims and prunes
-    /// unpinned history.
+    /// Merges changes into pages, largest delta first, until at most `target_bytes` remain. Also
+    /// finishes wide trims, unless the map has snapshots. Then a trim moves versions into history
+    /// instead of freeing them, and [`Self::tidy`] does it in steps, with checkpoints in between.
     ///
     /// # Errors
     /// [`MapError`]. Changes that could not be merged remain, and look-ups of other ranges still
@@ -241,20 +240,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             let Some(range) = fullest else { break };
             self.merge_range(range, Prune::Changed).await?;
         }
-        loop {
-            let next = self.state.borrow_mut().next_wide();
-            let Some((id, range)) = next else { break };
-            self.merge_range(range, Prune::Changed).await?;
-            self.state.borrow_mut().wide_reached(id, range);
-        }
-        loop {
-            let next = self.state.borrow_mut().untidy.pop_first();
-            let Some(range) = next else { break };
-            if let Err(error) = self.merge_range(range, Prune::All).await {
-                self.state.borrow_mut().untidy.insert(range);
-                return Err(error);
-            }
-        }
+        while !self.has_snapshots() && self.trim_next().await? {}
         Ok(())
     }
 

@@ -12,6 +12,8 @@ use super::version::{TOMBSTONE, Version, get, get32, put};
 
 pub(super) const HEADER_BYTES: usize = 32;
 const FORMAT_VERSION: u8 = 1;
+/// The version of a leaf whose chunk entries have labels.
+const LABELLED_LEAF_VERSION: u8 = 2;
 const DENSE_ENTRY: usize = 15;
 const DENSE_BYTES: usize = HEADER_BYTES + 256 * DENSE_ENTRY;
 const RUN_ENTRY: usize = 14;
@@ -19,6 +21,16 @@ const RECORD: usize = 19;
 
 /// Records of a full history chunk: about 16 KiB.
 pub(super) const CHUNK_RECORDS_MAX: usize = 840;
+
+/// The records of a history chunk of this length.
+pub(super) fn chunk_records(bytes: usize) -> usize {
+    bytes.saturating_sub(HEADER_BYTES) / RECORD
+}
+
+/// Whether a leaf page has labels.
+pub(super) fn is_labelled(leaf: &[u8]) -> bool {
+    leaf[5] == LABELLED_LEAF_VERSION
+}
 
 /// The kind of a page, with its number on disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -67,10 +79,15 @@ pub(super) struct PageHeader {
 
 impl PageHeader {
     /// Writes the header and the checksum into the space at the start of `page`.
-    pub fn seal(&self, mut page: Vec<u8>) -> Bytes {
+    pub fn seal(&self, page: Vec<u8>) -> Bytes {
+        self.seal_leaf(page, false)
+    }
+
+    /// Like [`Self::seal`], for a leaf that may have labels.
+    pub fn seal_leaf(&self, mut page: Vec<u8>, labelled: bool) -> Bytes {
         assert!(page.len() >= HEADER_BYTES && page.len() <= PAGE_BYTES_MAX);
         page[4] = self.kind as u8;
-        page[5] = FORMAT_VERSION;
+        page[5] = if labelled { LABELLED_LEAF_VERSION } else { FORMAT_VERSION };
         page[6] = self.first;
         page[7] = self.last;
         page[8..12].copy_from_slice(&self.subject.to_le_bytes());
@@ -101,7 +118,7 @@ impl PageHeader {
         if crc != get32::<4>(page, 0) {
             return Err("not the page that was written here last");
         }
-        if page[5] != FORMAT_VERSION {
+        if page[5] != FORMAT_VERSION && !(is_labelled(page) && page[4] == PageKind::Leaf as u8) {
             return Err("unknown version");
         }
         Ok(Self {

@@ -4,11 +4,15 @@ use ballast_block::checksum::crc32;
 use bytes::{Buf, BufMut};
 
 use super::branch::Branches;
-use super::types::PageAddress;
+use super::charges::Charges;
+use super::label::{LABEL_BYTES, Label, Labels};
+use super::types::{PageAddress, ROOT_BRANCH};
 
 const MAGIC: u32 = 0x314d_5842;
 const VERSION: u16 = 1;
-/// History may hold versions that only volatile pins kept alive, so it must be pruned after a load.
+/// The version of a root with snapshots. It has their charges, and labels in place of the flag.
+const SNAPSHOTS_VERSION: u16 = 2;
+/// History may hold versions that no view needs after a load, so all of it must be tidied.
 const FLAG_UNTIDY: u16 = 1;
 
 /// Where a page lies, and its checksum.
@@ -27,7 +31,9 @@ pub(super) struct WideTrim {
 #[derive(Debug)]
 pub(super) struct Root {
     pub generation: u32,
-    pub untidy: bool,
+    /// The ends of versions that may be dead after a load.
+    pub untidy: Labels,
+    pub charges: Charges,
     pub floor: u64,
     pub branches: Branches,
     pub wide: Vec<WideTrim>,
@@ -57,8 +63,9 @@ impl Root {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.leaves.len() * 24);
         out.put_u32_le(MAGIC);
-        out.put_u16_le(VERSION);
-        out.put_u16_le(if self.untidy { FLAG_UNTIDY } else { 0 });
+        let has_snapshots = self.branches.has_snapshots();
+        out.put_u16_le(if has_snapshots { SNAPSHOTS_VERSION } else { VERSION });
+        out.put_u16_le(if has_snapshots || self.untidy.is_empty() { 0 } else { FLAG_UNTIDY });
         out.put_u32_le(self.generation);
         out.put_u32_le(self.branches.next_id());
         out.put_u64_le(self.floor);
@@ -76,6 +83,7 @@ impl Root {
         for (branch, sequence) in self.branches.snapshots() {
             out.put_u32_le(branch);
             out.put_u64_le(sequence);
+            out.put_u64_le(if branch == ROOT_BRANCH.0 { self.charges.of(sequence) } else { 0 });
         }
         for wide in &self.wide {
             out.put_u32_le(wide.branch);
@@ -85,6 +93,10 @@ impl Root {
         }
         put_pages(&mut out, &self.runs);
         put_pages(&mut out, &self.leaves);
+        if has_snapshots {
+            out.put_u32_le(count(self.untidy.as_slice().len()));
+            self.untidy.as_slice().iter().for_each(|label| out.put_slice(&label.0));
+        }
         let crc = crc32(&out);
         out.put_u32_le(crc);
         out
@@ -100,9 +112,11 @@ impl Root {
         if input.u32()? != MAGIC {
             return Err("not a map root");
         }
-        if input.u16()? != VERSION {
-            return Err("unknown version");
-        }
+        let has_charges = match input.u16()? {
+            VERSION => false,
+            SNAPSHOTS_VERSION => true,
+            _ => return Err("unknown version"),
+        };
         let flags = input.u16()?;
         if flags & !FLAG_UNTIDY != 0 {
             return Err("unknown flags");
@@ -117,12 +131,17 @@ impl Root {
                 return Err("branch table");
             }
         }
+        let mut charges = Charges::default();
         for _ in 0..counts[1] {
             let (branch, sequence) = (input.u32()?, input.u64()?);
             if !branches.contains(branch) {
                 return Err("snapshot of no branch");
             }
             branches.add_snapshot(branch, sequence);
+            let blocks = if has_charges { input.u64()? } else { 0 };
+            if branch == ROOT_BRANCH.0 {
+                charges.add_snapshot(sequence, blocks);
+            }
         }
         let mut wide = Vec::new();
         for _ in 0..counts[2] {
@@ -131,11 +150,14 @@ impl Root {
         }
         let runs = input.pages(counts[3])?;
         let leaves = input.pages(counts[4])?;
+        let mut untidy = if has_charges { input.labels()? } else { Labels::default() };
         if !input.0.is_empty() {
             return Err("length");
         }
-        let untidy = flags & FLAG_UNTIDY != 0;
-        Ok(Self { generation, untidy, floor, branches, wide, runs, leaves })
+        if flags & FLAG_UNTIDY != 0 {
+            untidy.insert(Label::ANY);
+        }
+        Ok(Self { generation, untidy, charges, floor, branches, wide, runs, leaves })
     }
 }
 
@@ -152,6 +174,16 @@ impl Input<'_> {
 
     fn u64(&mut self) -> Result<u64, &'static str> {
         self.0.try_get_u64_le().map_err(|_| "length")
+    }
+
+    fn labels(&mut self) -> Result<Labels, &'static str> {
+        let mut labels = Labels::default();
+        for _ in 0..self.u32()? {
+            let mut label = Label([0; LABEL_BYTES]);
+            self.0.try_copy_to_slice(&mut label.0).map_err(|_| "length")?;
+            labels.insert(label);
+        }
+        Ok(labels)
     }
 
     fn pages(&mut self, count: u32) -> Result<Vec<(u32, Vec<PageRef>)>, &'static str> {

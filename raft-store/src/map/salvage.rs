@@ -70,20 +70,21 @@ pub enum Certainty {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Returns what is left of `range` of `branch`, and the problem if a page can't be read.
+    /// Returns what is left of `range` of a view, and the problem if a page can't be read.
     /// `range` must lie within one range of the map. Versions above `sure` are newer than the
     /// pages, and none of them is missing. Unmapped blocks in `lost` may once have been mapped.
     pub async fn salvage(
         &self,
         gaps: &Gaps,
         lost: &Range<u64>,
-        branch: BranchId,
+        (branch, at): (BranchId, Option<Sequence>),
         sure: Sequence,
         range: BlockRange,
+        base_blocks: u64,
     ) -> (Vec<(Certainty, Run)>, Option<String>) {
         let number = range_of(range.start);
         assert_eq!(number, range_of(range.end() - 1), "one range at a time");
-        let view = View { branch: branch.0, at: u64::MAX };
+        let view = View { branch: branch.0, at: at.map_or(u64::MAX, |at| at.0) };
         let mut best = vec![Best::NONE; range.count as usize];
         let problem = self.look_at_what_is_left(gaps, view, range, &mut best).await;
         let state = self.state.borrow();
@@ -104,7 +105,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let mut runs = Vec::new();
         let mut start = range.start;
         for alike in best.chunk_by(|a, b| certainty(a) == certainty(b)) {
-            let of_these = runs_of(start, alike).into_iter();
+            let of_these = runs_of(start, alike, base_blocks).into_iter();
             runs.extend(of_these.map(|run| (certainty(&alike[0]), run)));
             start += alike.len() as u64;
         }

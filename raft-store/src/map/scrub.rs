@@ -8,7 +8,7 @@ use ballast_block::BranchId;
 
 use super::ExtentMap;
 use super::directory::{LEAF_RANGES, split};
-use super::lookup::{Loaded, View};
+use super::lookup::View;
 use super::page::PageHeader;
 use super::root::PageRef;
 use super::state::{State, range_of};
@@ -60,19 +60,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         from: u64,
     ) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
         let view = View { branch: branch.0, at: u64::MAX };
-        let mut loaded = Loaded::new();
-        loop {
-            let step = self.state.borrow().diff_step(view, 0, from, &loaded);
-            match step {
-                Err(missing) => self.fetch(missing, &mut loaded).await?,
-                Ok(found) => {
-                    return Ok(found.map(|(next, mut runs)| {
-                        runs.retain(|run| run.data.is_some());
-                        (next, runs)
-                    }));
-                }
-            }
-        }
+        let found = self.with_pages(|state, loaded| state.diff_step(view, 0, from, loaded)).await?;
+        Ok(found.map(|(next, mut runs)| {
+            runs.retain(|run| run.data.is_some());
+            (next, runs)
+        }))
     }
 
     /// Verifies on disk the pages of the range that [`Self::next_range`] returns for `from`.

@@ -1,39 +1,90 @@
 //! Branches and snapshots of a volume, and dropping all or part of a map.
-//!
-//! No layer above creates snapshots or clones yet. The map's keys, pages and liveness rules already
-//! support them; the commands for them belong to the layers above.
 
 use ballast_block::{BranchId, Sequence};
 
 use super::ExtentMap;
+use super::charges::Charges;
+use super::root::Root;
 use super::state::range_of;
-use super::types::{FreedSink, MapError, PageIo, PageSubject};
+use super::types::{FreedSink, MapError, PageIo, PageSubject, ROOT_BRANCH};
+
+/// The sequences of the snapshots in a root; none if it is damaged.
+pub(crate) fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
+    let sequences = |root: Root| root.branches.snapshots().map(|it| Sequence(it.1)).collect();
+    Root::decode(root).map(sequences).unwrap_or_default()
+}
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps the view of `branch` at `sequence`, which must be its newest, until the snapshot is
-    /// deleted. Every later root records the snapshot.
+    /// Keeps the view of `branch` at `sequence` until the snapshot is deleted. The map must not have
+    /// merged a version of a higher sequence yet. Every later root records the snapshot.
     pub fn add_snapshot(&self, branch: BranchId, sequence: Sequence) {
-        self.state.borrow_mut().branches.add_snapshot(branch.0, sequence.0);
+        let state = &mut *self.state.borrow_mut();
+        state.branches.add_snapshot(branch.0, sequence.0);
+        if branch == ROOT_BRANCH {
+            state.charges.add_snapshot(sequence.0, 0);
+        }
     }
 
-    /// Deletes a snapshot and returns whether it existed. The next merge frees its space.
+    /// Deletes a snapshot and returns whether it existed. [`Self::tidy`] frees its space.
     pub fn remove_snapshot(&self, branch: BranchId, sequence: Sequence) -> bool {
         let state = &mut *self.state.borrow_mut();
         let was = state.branches.remove_snapshot(branch.0, sequence.0);
         if was {
-            state.look_for_dead();
+            state.view_dropped(branch.0, sequence.0);
+        }
+        if was && branch == ROOT_BRANCH {
+            state.charges.remove_snapshot(sequence.0);
         }
         was
     }
 
+    /// Whether the map has any snapshot.
+    pub fn has_snapshots(&self) -> bool {
+        self.state.borrow().branches.has_snapshots()
+    }
+
+    /// Whether the root branch has a snapshot at `sequence`.
+    pub fn has_snapshot(&self, sequence: Sequence) -> bool {
+        self.state.borrow().branches.is_snapshot(ROOT_BRANCH.0, sequence.0)
+    }
+
+    /// The sequences of the root branch's snapshots, ascending.
+    pub fn snapshots(&self) -> Vec<Sequence> {
+        let state = self.state.borrow();
+        let own = state.branches.snapshots().filter(|(branch, _)| *branch == ROOT_BRANCH.0);
+        own.map(|(_, sequence)| Sequence(sequence)).collect()
+    }
+
+    /// Whether a snapshot of the root branch shows the newest version of a block, given that it was
+    /// written at `sequence`.
+    pub fn is_held(&self, sequence: Sequence) -> bool {
+        self.state.borrow().branches.has_snapshot_in(ROOT_BRANCH.0, sequence.0, u64::MAX)
+    }
+
+    /// The merged blocks that the snapshot at `sequence` needs, and no newer one nor the head.
+    pub fn charged_to(&self, sequence: Sequence) -> u64 {
+        self.state.borrow().charges.of(sequence.0)
+    }
+
+    /// The merged blocks that only snapshots need.
+    pub fn history_blocks(&self) -> u64 {
+        self.state.borrow().charges.sum()
+    }
+
+    /// Whether the MiB of `block` has a page or a change. If not, it was never written.
+    pub fn may_have_versions(&self, block: u64) -> bool {
+        let range = range_of(block);
+        self.state.borrow().directory.next_present(range, range + 1).is_some()
+    }
+
     /// Creates a writable branch that starts as `parent` at `sequence`, which must be pinned or its
-    /// newest. The branch is a clone or, with [`Self::retire_branch`] of the old head, a rollback.
+    /// newest. With [`Self::retire_branch`] of the old head, that is a rollback.
     pub fn fork(&self, parent: BranchId, sequence: Sequence) -> BranchId {
         BranchId(self.state.borrow_mut().branches.fork(parent.0, sequence.0))
     }
 
     /// Marks `branch` as no longer written or read at its newest state. Only its snapshots and
-    /// forks still keep its versions alive; the next merge frees the rest.
+    /// forks still keep its versions alive; [`Self::tidy`] frees the rest.
     pub fn retire_branch(&self, branch: BranchId) {
         let state = &mut *self.state.borrow_mut();
         state.branches.retire(branch.0);
@@ -71,10 +122,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             assert!(!state.freezing, "a frozen map is being written");
             state.pins.clear();
             state.branches.let_go();
+            state.charges = Charges::default();
             state.look_for_dead();
         }
         let mut problem = Ok(());
-        while let Err(error) = self.merge(0).await {
+        while let Err(error) = self.settle().await {
             let (MapError::DamagedPage { what, .. } | MapError::ReadPage { what, .. }) = error
             else {
                 return Err(error);

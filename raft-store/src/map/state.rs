@@ -4,9 +4,13 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
 use super::branch::Branches;
+use super::charges::Charges;
 use super::delta::{ChangeKind, Delta};
+use super::diff::Pinned;
 use super::directory::{Directory, Leaf, split};
+use super::label::Label;
 use super::page::Page;
+use super::tidy::Untidy;
 use super::types::{Move, PageAddress, ROOT_BRANCH};
 use super::usage::Usage;
 use super::version::{RANGE_BLOCKS, SEQUENCE_MAX};
@@ -71,12 +75,12 @@ pub(super) struct State {
     pub superseded: Vec<PageAddress>,
     /// Tombstones up to this sequence are kept only where they hide a version.
     pub floor: u64,
-    pub pins: BTreeMap<u64, (u32, u64)>,
+    pub pins: BTreeMap<u64, Pinned>,
     pub next_id: u64,
     /// Ranges with history chunks.
     pub history: BTreeSet<u32>,
-    /// Ranges to prune, because an unpin may have left dead versions in their history.
-    pub untidy: BTreeSet<u32>,
+    pub untidy: Untidy,
+    pub charges: Charges,
     /// A frozen map is not written yet.
     pub freezing: bool,
     /// Some run pages must move, so the next freeze rewrites all unmerged changes.
@@ -110,7 +114,8 @@ impl State {
             pins: BTreeMap::new(),
             next_id: 1,
             history: BTreeSet::new(),
-            untidy: BTreeSet::new(),
+            untidy: Untidy::default(),
+            charges: Charges::default(),
             freezing: false,
             rewrite_runs: false,
             classes: vec![VecDeque::new(); usize::BITS as usize + 1],
@@ -345,15 +350,22 @@ impl State {
         }
     }
 
-    /// Queues ranges for pruning after a pin or branch was released. The newest versions of a
-    /// single writable branch are never dead, so in that case only ranges with history are queued.
+    /// Whether the map has just its root branch, and that is written. Its newest versions are then
+    /// never dead.
+    pub fn is_one_line(&self) -> bool {
+        self.branches.stands_alone(ROOT_BRANCH.0) && self.branches.is_single()
+    }
+
+    /// Notes what may have died with a pin or snapshot, unless another one holds the same view.
+    pub fn view_dropped(&mut self, branch: u32, sequence: u64) {
+        if !self.branches.pinned(branch, sequence, sequence + 1) {
+            self.untidy.note(self.branches.ends_held_by(branch, sequence));
+        }
+    }
+
+    /// Has all history checked for dead versions.
     pub fn look_for_dead(&mut self) {
-        let mut ranges =
-            match self.branches.stands_alone(ROOT_BRANCH.0) && self.branches.is_single() {
-                true => self.history.clone(),
-                false => self.all_mapped(),
-            };
-        self.untidy.append(&mut ranges);
+        self.untidy.note(Label::ANY);
     }
 
     /// Drops a range whose pages can't be read. Returns the bytes that left the cache.
@@ -373,7 +385,6 @@ impl State {
         }
         self.clean_bytes -= uncached;
         self.history.remove(&range);
-        self.untidy.remove(&range);
         uncached
     }
 
@@ -407,18 +418,6 @@ impl State {
             pages.extend(slots.filter(|slot| !slot.dirty).map(|slot| slot.at));
         }
         pages
-    }
-
-    /// Every range that has pages.
-    fn all_mapped(&self) -> BTreeSet<u32> {
-        let leaves = self.directory.leaves.iter().enumerate();
-        let leaves = leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?)));
-        let ranges = leaves.flat_map(|(i, leaf)| {
-            let ranges = leaf.ranges.iter().enumerate();
-            let mapped = ranges.filter(|(_, range)| !range.slots().is_empty());
-            mapped.map(move |(j, _)| (i * 256 + j) as u32)
-        });
-        ranges.collect()
     }
 
     /// Caches a page that was read, if its slot still exists and is empty. Returns the bytes added,

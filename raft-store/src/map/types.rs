@@ -27,7 +27,7 @@ impl fmt::Display for PageAddress {
     }
 }
 
-/// Largest page, in bytes, before the pool pads it to whole blocks. Most pages are below 16 KiB;
+/// Largest page, in bytes. Most pages are below 16 KiB;
 /// only the directory entry of a MiB with millions of versions gets near the limit.
 pub const PAGE_BYTES_MAX: usize = 256 << 10;
 
@@ -41,6 +41,12 @@ pub trait PageIo {
     /// Queues a page for writing and returns its address. The page is readable at once. The
     /// checkpoint waits until the layer below reports it durable.
     fn append_page(&self, page: Bytes) -> Result<PageAddress, PageIoError>;
+
+    /// Like [`Self::append_page`] for several pages, which may then share blocks. Neighbours should
+    /// be pages that live about equally long. Returns the addresses in the same order.
+    fn append_pages(&self, pages: Vec<Bytes>) -> Result<Vec<PageAddress>, PageIoError> {
+        pages.into_iter().map(|page| self.append_page(page)).collect()
+    }
 
     /// Reads exactly the bytes of a page. Checksums are checked by the map.
     fn read_page(&self, at: PageAddress) -> impl Future<Output = Result<Bytes, PageIoError>>;
@@ -74,6 +80,8 @@ pub struct Run {
 pub enum RunContent {
     /// Zeroes.
     Hole,
+    /// What the clone's base holds there.
+    Inherited,
     /// Payload, back to back.
     Data {
         /// Where the payload of the first block lies.
@@ -113,16 +121,45 @@ pub struct Move {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinId(pub(crate) u64);
 
-/// One page of a diff, in block order.
+/// Where a diff continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiffCursor {
+    /// The first block that is not complete.
+    pub block: u64,
+    /// That block's versions up to this sequence were given already. One block may have more
+    /// versions than fit a page.
+    pub partly: Option<Sequence>,
+}
+
+impl From<u64> for DiffCursor {
+    fn from(block: u64) -> Self {
+        Self { block, partly: None }
+    }
+}
+
+/// How much of a write a map lacks, in ascending order of the space needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lacks {
+    /// The map has this version, or a later one and no view that would show this one.
+    Nothing,
+    /// The write replaces versions that no view holds, and so frees as much as it takes.
+    Version,
+    /// At least one block takes new space.
+    Block,
+}
+
+/// One page of a diff: the changes of consecutive blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffPage {
     /// What changed.
     pub runs: Vec<DiffRun>,
     /// The block to ask from next; `None` when this was the last page.
     pub next: Option<u64>,
+    /// See [`DiffCursor::partly`].
+    pub partly: Option<Sequence>,
 }
 
-/// Blocks whose visible version is newer than the diff's `since`, all from one write or trim.
+/// Versions of consecutive blocks, all from one write or trim.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffRun {
     /// First block.

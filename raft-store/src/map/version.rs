@@ -7,7 +7,7 @@ pub(super) const TOMBSTONE: u64 = (1 << 40) - 1;
 pub(super) const SEQUENCE_MAX: u64 = (1 << 48) - 1;
 
 /// Blocks of a range: the unit of pages and of the directory.
-pub(super) const RANGE_BLOCKS: u64 = 256;
+pub(crate) const RANGE_BLOCKS: u64 = 256;
 
 /// A version of a block within one range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -23,6 +23,11 @@ pub(super) struct Version {
 impl Version {
     pub fn is_tombstone(&self) -> bool {
         self.place == TOMBSTONE
+    }
+
+    /// Whether `next`, which follows in the order of history, is of the same block and branch.
+    pub fn is_replaced_by(&self, next: &Version) -> bool {
+        (self.block, self.branch) == (next.block, next.branch)
     }
 
     /// The order of history: by block, branch, oldest first.

@@ -17,8 +17,9 @@ use tokio::sync::oneshot;
 use crate::map::FrozenMap;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
+use crate::replica::Snapshots;
 use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::record::{DescriptorV1, MembershipV1};
+use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
 use crate::replica::saved::{PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
 use crate::stream::PoolFailed;
 use crate::types::{LogId, StoredMembership};
@@ -28,6 +29,7 @@ struct Frozen<E: Env> {
     replica: Rc<ReplicaInner<E>>,
     applied: Option<LogId>,
     membership: StoredMembership,
+    snapshots: Rc<Snapshots>,
     saved: ReplicaV1,
     map: Rc<Map<E>>,
     frozen: FrozenMap,
@@ -69,20 +71,23 @@ impl<E: Env> Shared<E> {
         self.streams.frozen_durable(&streams).await.map_err(PoolFailure::from)?;
         let mut replicas = Vec::with_capacity(frozen.len());
         let mut covered = Vec::with_capacity(frozen.len());
-        for Frozen { replica, applied, membership, mut saved, map, frozen, resync } in frozen {
+        for one in frozen {
+            let Frozen { replica, applied, membership, snapshots, mut saved, map, frozen, resync } =
+                one;
             let id = replica.descriptor.replica;
             saved.map = self.write_map(id, &map, frozen).await?;
             if let (Some(saved), Some((map, frozen))) = (&mut saved.resync, resync) {
                 saved.map = self.write_map(id, &map, frozen).await?;
             }
             replicas.push(saved);
-            covered.push((replica, applied, membership));
+            covered.push((replica, applied, membership, snapshots));
         }
         let body = PoolV1 { replicas, dropped }.encode_to_vec();
         self.streams.commit_checkpoint(streams, vec![body.into()]).await?;
-        for (replica, applied, membership) in covered {
+        for (replica, applied, membership, snapshots) in covered {
             replica.checkpointed.set(applied);
             *replica.checkpointed_membership.borrow_mut() = membership;
+            *replica.checkpointed_snapshots.borrow_mut() = snapshots;
             replica.check();
         }
         self.finds_again.set(false);
@@ -121,6 +126,7 @@ impl<E: Env> ReplicaInner<E> {
         log.slots().for_each(|slot| pack(slot, &mut entries));
         let suspect = SuspectV1::of(&self.health.borrow());
         let resync = self.resync.borrow().clone();
+        let snapshots = self.snapshots.borrow().clone();
         let saved = ReplicaV1 {
             descriptor: Some(DescriptorV1::new(&self.descriptor, self.vote_slot)),
             op: self.op.get(),
@@ -153,12 +159,22 @@ impl<E: Env> ReplicaInner<E> {
             doubtful: self.damage.doubtful_since.get().map(Into::into),
             leaked_from: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.start),
             leaked_end: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.end),
+            snapshots: SnapshotV1::list(&snapshots),
         };
         let map = self.map();
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));
         let (covered, membership) = (applied.id, applied.membership.clone());
         drop((log, applied));
-        Frozen { replica: self, applied: covered, membership, saved, map, frozen, resync }
+        Frozen {
+            replica: self,
+            applied: covered,
+            membership,
+            snapshots,
+            saved,
+            map,
+            frozen,
+            resync,
+        }
     }
 }

@@ -4,7 +4,8 @@
 //! It schedules this work by the pool's budget ([`crate::pool::budget`]) and frees space the
 //! cheapest way first: a checkpoint frees dead segments; a purge drops log, so lagging followers
 //! must resync; the cleaner compacts live data. It wakes when a segment is taken and few are left,
-//! when changes need merging, and once a second.
+//! when changes need merging, and once a second. With nothing more urgent to do it tidies
+//! ([`crate::pool::tidying`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -12,15 +13,15 @@ use std::time::Duration;
 
 use ballast_block::limits::{
     CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
-    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS,
+    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, TIDY_PAUSE_MS,
 };
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
-use crate::place::Place;
 use crate::pool::budget::Pressure;
 use crate::pool::cleaner::{Cleaned, map_failed};
+use crate::pool::map_io::blocks_of;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::core::ReplicaInner;
@@ -44,10 +45,11 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "pool housekeeping failed"),
         }
+        let pause_ms = if shared.tidy_some().await { TIDY_PAUSE_MS } else { KEEPER_PERIOD_MS };
         tokio::select! {
             biased;
             () = shared.work.notified() => {}
-            () = env.sleep(Duration::from_millis(KEEPER_PERIOD_MS)) => {}
+            () = env.sleep(Duration::from_millis(pause_ms)) => {}
         }
     }
 }
@@ -55,7 +57,10 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
 impl<E: Env> Shared<E> {
     /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
-        if self.wants_merge() && self.merge_some().await {
+        // A wide trim under snapshots keeps a merge due for many steps, and each dirties pages.
+        let must_flush =
+            || self.all().iter().any(|one| one.map().has_wide_trim()) && self.is_dirty_full();
+        if self.wants_merge() && !must_flush() && self.merge_some().await {
             return Ok(true);
         }
         let pressure = self.pressure();
@@ -67,6 +72,10 @@ impl<E: Env> Shared<E> {
             return Ok(true);
         }
         self.settle_accounts(pressure).await;
+        // Before the cleaner, which would move blocks that are about to be freed.
+        if (pressure >= Pressure::Pressed || self.is_full()) && self.tidy_some().await {
+            return Ok(true);
+        }
         if pressure == Pressure::None {
             stuck.clear();
             self.useless_since.set(None);
@@ -87,7 +96,6 @@ impl<E: Env> Shared<E> {
             true => self.budget.checkpoint_log / 2,
             false => self.budget.checkpoint_log,
         };
-        let dirty = || self.all().iter().map(|one| one.dirty_bytes()).sum::<usize>();
         // Damage comes in bursts, so the repairs of one period share a checkpoint.
         let period = Duration::from_millis(KEEPER_PERIOD_MS);
         self.finds_again.get()
@@ -98,7 +106,7 @@ impl<E: Env> Shared<E> {
             || self.has_replayed.get()
             || self.streams.log_since_checkpoint() >= log
             || self.abandoned.borrow().iter().any(|map| !map.is_pinned())
-            || dirty() >= self.budget.dirty_bytes
+            || self.is_dirty_full()
     }
 
     /// Merges the maps to reveal dead blocks when the pool is full or very short of segments.
@@ -229,7 +237,7 @@ impl<E: Env> Shared<E> {
             return Ok(false);
         }
         let there = |at: crate::map::PageAddress| {
-            let found = geometry.locate(Place::from_offset(at.offset));
+            let found = geometry.locate(blocks_of(at).0);
             found.is_some_and(|(segment, _)| victims.contains(&segment))
         };
         for replica in self.all() {
@@ -309,6 +317,10 @@ impl<E: Env> ReplicaInner<E> {
             merged = merged.and(aside);
         }
         self.note_merged(before);
-        merged.map_err(|error| map_failed(self.descriptor.replica, &error))
+        merged.map_err(|error| map_failed(self.descriptor.replica, &error))?;
+        match self.map().has_wide_trim() && !self.shared.is_dirty_full() {
+            true => self.tidy().await,
+            false => Ok(()),
+        }
     }
 }

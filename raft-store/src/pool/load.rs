@@ -17,7 +17,7 @@ use crate::pool::recovering::{Recoveries, Recovering};
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::{Applied, ReplicaInner};
 use crate::replica::lost::load_map;
-use crate::replica::record::DescriptorV1;
+use crate::replica::record::{DescriptorV1, SnapshotV1};
 use crate::replica::resync::ResyncState;
 use crate::replica::saved::{Packed, PoolV1, ReplicaV1, ResyncV1, unpack};
 use crate::stream::StreamPosition;
@@ -78,6 +78,10 @@ async fn load_replica<E: Env>(
         sequence: Sequence(saved.sequence),
     };
     replica.restored.borrow_mut().state = saved.state;
+    let snapshots = Rc::new(SnapshotV1::snapshots(&saved.snapshots).ok_or("a snapshot has no id")?);
+    *replica.checkpointed_snapshots.borrow_mut() = snapshots.clone();
+    *replica.snapshots.borrow_mut() = snapshots;
+    replica.drop_unnamed();
     if let Some(ResyncV1 { id, since, installed, map, from_empty, moved }) = saved.resync {
         let io = shared.map_io.clone();
         let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;

@@ -15,6 +15,7 @@ pub(crate) mod open;
 mod recovering;
 mod replay;
 pub(crate) mod shared;
+mod tidying;
 mod types;
 
 use std::path::Path;
@@ -27,8 +28,8 @@ use prost::Message;
 use tokio::sync::watch;
 
 pub use types::{
-    CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError, OpenPoolError,
-    PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Space, SpaceReport,
+    Base, CheckpointError, CreateReplicaError, DESCRIPTOR_BYTES_MAX, DropReplicaError,
+    OpenPoolError, PoolFailure, PoolStats, RecoveryReport, ReplicaDescriptor, Space, SpaceReport,
 };
 
 use budget::Budget;
@@ -176,6 +177,11 @@ impl<E: Env> Pool<E> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
     }
 
+    /// The replica here that has a clone's base.
+    pub fn holder_of(&self, base: &Base) -> Option<Replica<E>> {
+        self.shared().holder_of(base).map(|inner| Replica { inner })
+    }
+
     /// Ids of replicas that were here once and were dropped (hazard **resurrection**).
     pub fn dropped(&self) -> Vec<ReplicaId> {
         self.shared().dropped.borrow().iter().copied().collect()
@@ -218,6 +224,9 @@ impl<E: Env> Pool<E> {
         let shared = self.shared();
         let known = shared.replicas.borrow().get(&id).cloned();
         let replica = known.ok_or(DropReplicaError::NotHere(id))?;
+        if let Some(clone) = shared.last_under(&replica) {
+            return Err(DropReplicaError::IsBase { replica: id, clone });
+        }
         let (class, kind) = (SpaceClass::Control, RecordKind::DropReplica);
         let appended = replica.append_or_wait(class, kind, &[], None, &[]).await?;
         shared.forget(&replica);
@@ -271,13 +280,50 @@ impl<E: Env> Pool<E> {
         outcome
     }
 
-    /// Merges every map's changes: all accounting of space is exact afterwards, until the next
+    /// Merges and tidies every map: all accounting of space is exact afterwards, until the next
     /// apply.
     ///
     /// # Errors
     /// [`CheckpointError`].
     pub async fn quiesce_maps(&self) -> Result<(), CheckpointError> {
-        self.shared().merge_all(0).await
+        let shared = self.shared();
+        shared.merge_all(0).await?;
+        for replica in shared.all() {
+            while replica.is_untidy() {
+                if shared.is_dirty_full() {
+                    shared.checkpoint().await?;
+                }
+                replica.tidy().await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The payload blocks that the maps refer to, and those that the segments count as live. They
+    /// are equal unless space has leaked. `None` if the pool is not quiet: anything is being applied,
+    /// resynced, repaired or freed. Reads every map page, so it is for tests.
+    ///
+    /// # Errors
+    /// [`CheckpointError`].
+    pub async fn count_live(&self) -> Result<Option<(u64, u64)>, CheckpointError> {
+        self.quiesce_maps().await?;
+        let shared = self.shared();
+        let _no_map_ends = shared.checkpointing.lock().await;
+        let (before, mut mapped) = (self.segments().live_payload(), 0);
+        for replica in self.replicas() {
+            let Ok(blocks) = replica.held_blocks().await else { return Ok(None) };
+            mapped += blocks;
+        }
+        let is_quiet = |one: &Rc<ReplicaInner<E>>| {
+            let last = one.log.borrow().last();
+            one.has_one_map()
+                && one.damage.leaked.get().is_none()
+                && one.map().delta_bytes() == 0
+                && !one.is_untidy()
+                && last <= one.applied.borrow().id
+        };
+        let is_quiet = shared.all().iter().all(is_quiet) && shared.abandoned.borrow().is_empty();
+        Ok((is_quiet && before == self.segments().live_payload()).then_some((mapped, before)))
     }
 
     /// Cleans every segment that may be cleaned, however little that gains. For tests of behaviour
@@ -345,6 +391,18 @@ impl<E: Env> Shared<E> {
         let gap = taken.iter().zip(0u16..).position(|(slot, number)| slot.0 != number);
         let number = gap.unwrap_or(taken.len());
         (number < self.budget.replicas).then_some(SlotNumber(number as u16))
+    }
+
+    /// A clone that rests on `replica`, unless that has a successor here, which gets the base again.
+    fn last_under(&self, replica: &ReplicaInner<E>) -> Option<ReplicaId> {
+        let (own, replicas) = (&replica.descriptor, self.replicas.borrow());
+        let mut all = replicas.values().map(|one| &one.descriptor);
+        if all.clone().any(|other| other.volume == own.volume && other.replica > own.replica) {
+            return None;
+        }
+        let rests =
+            |base: Base| base.volume == own.volume && replica.snapshot_at(base.snapshot).is_some();
+        all.find(|other| other.base.is_some_and(rests)).map(|clone| clone.replica)
     }
 
     /// The in-memory part of dropping a replica.

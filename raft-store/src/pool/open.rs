@@ -16,14 +16,13 @@ use prost::Message;
 
 use crate::format::vote_slot::{SlotNumber, SlotState};
 use crate::pool::load::load;
-use crate::pool::map_io::blocks_of;
 use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::replay::replay_one;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
 use crate::replica::record::{VoteV1, later_vote};
 use crate::replica::{Health, ResyncError};
-use crate::stream::{Finding, Opened, Replayed, StreamId, Suspicion, suspects};
+use crate::stream::{Finding, Opened, Replayed, Suspicion, suspects};
 use crate::types::Vote;
 
 /// Opens a pool and recovers each replica up to the end of its log.
@@ -159,17 +158,12 @@ async fn finish_resyncs<E: Env>(shared: &Shared<E>) -> Result<(), OpenPoolError>
 /// Recomputes the meta stream's live blocks from the pages of all maps. The checkpoint's table may
 /// list more: pages that the previous process released after the checkpoint.
 fn count_pages<E: Env>(shared: &Shared<E>) {
-    let segments = shared.streams.segments();
-    segments.clear_live(StreamId::Meta);
     let replicas = shared.all();
     let resyncs = replicas.iter().filter_map(|one| Some(one.resync.borrow().as_ref()?.map.clone()));
     let unused = shared.abandoned.borrow().clone().into_iter();
     let unused = unused.chain(shared.drained.borrow().clone());
-    for map in replicas.iter().map(|one| one.map()).chain(resyncs).chain(unused) {
-        for (place, blocks) in map.pages().into_iter().map(blocks_of) {
-            segments.mark_live(place, blocks);
-        }
-    }
+    let maps = replicas.iter().map(|one| one.map()).chain(resyncs).chain(unused);
+    shared.map_io.count_pages(&maps.flat_map(|map| map.pages()).collect::<Vec<_>>());
 }
 
 /// Compares the votes with their second copies, and marks the suspects.

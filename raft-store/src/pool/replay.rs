@@ -28,7 +28,9 @@ use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::shared::{Shared, count};
 use crate::replica::InstallState;
 use crate::replica::core::ReplicaInner;
-use crate::replica::record::{DescriptorV1, InstallV1, LogPointV1, MovedEntryV1, VoteV1};
+use crate::replica::record::{
+    DescriptorV1, InstallV1, LogPointV1, MovedEntryV1, SnapshotV1, VoteV1,
+};
 use crate::replica::saved::Packed;
 use crate::stream::{PayloadState, RecordKind, Replayed};
 use crate::types::{LogId, Vote};
@@ -245,7 +247,8 @@ impl<E: Env> Recovering<E> {
             state: install.state,
             sequence: Sequence(install.sequence),
         };
-        self.replica.switch(&state, &resync);
+        let snapshots = SnapshotV1::snapshots(&install.snapshots);
+        self.replica.switch(&state, &snapshots.ok_or_else(|| unreadable("snapshot id"))?, &resync);
         self.log_gap = false;
         Ok(())
     }

@@ -48,6 +48,8 @@ pub(crate) struct Shared<E: Env> {
     pub unmerged_blocks: Cell<u64>,
     /// A view was dropped or a block repaired, leaving dead blocks that the next merge reveals.
     pub untidy: Cell<bool>,
+    /// The replica that the keeper has tidied last.
+    pub tidied_last: Cell<ReplicaId>,
     /// Maps that nothing uses any more and whose blocks are to be freed.
     pub abandoned: RefCell<Vec<Rc<Map<E>>>>,
     /// Unused maps whose blocks another map took over. Only their pages are to be freed.
@@ -134,6 +136,7 @@ impl<E: Env> Shared<E> {
             delta_bytes: Cell::new(0),
             unmerged_blocks: Cell::new(0),
             untidy: Cell::new(false),
+            tidied_last: Cell::default(),
             abandoned: RefCell::default(),
             drained: RefCell::default(),
             checkpointing: Mutex::new(()),

@@ -1,6 +1,6 @@
 //! Argument, result and error types of a pool.
 
-use ballast_block::{GroupId, ReplicaId, VolumeId};
+use ballast_block::{GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -37,6 +37,26 @@ pub struct ReplicaDescriptor {
     /// Bytes of the layer above, in its own versioned encoding; at most
     /// [`DESCRIPTOR_BYTES_MAX`].
     pub bytes: Bytes,
+    /// For a clone, the snapshot that it reads through to.
+    pub base: Option<Base>,
+}
+
+impl ReplicaDescriptor {
+    /// The volume's sequence before its first entry. A clone counts as written from its birth.
+    pub fn first_sequence(&self) -> Sequence {
+        Sequence(self.base.is_some().into())
+    }
+}
+
+/// The snapshot that a clone reads through to. Named by ids that no repair changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Base {
+    /// The volume that has the snapshot.
+    pub volume: VolumeId,
+    /// The snapshot.
+    pub snapshot: SnapshotId,
+    /// Its size, in blocks.
+    pub blocks: u64,
 }
 
 /// Largest descriptor of the layer above, in bytes: it travels in one record header.
@@ -122,6 +142,14 @@ pub enum CreateReplicaError {
 /// Dropping a replica failed.
 #[derive(Debug, Error)]
 pub enum DropReplicaError {
+    /// A clone on this pool reads through to it (hazard **missing-base**).
+    #[error("{replica} has the base of {clone}, which must be removed first")]
+    IsBase {
+        /// The replica that stays.
+        replica: ReplicaId,
+        /// A replica that rests on it.
+        clone: ReplicaId,
+    },
     /// There is no such replica here.
     #[error("{0} is not on this pool")]
     NotHere(ReplicaId),

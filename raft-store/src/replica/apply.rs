@@ -54,6 +54,13 @@ impl<E: Env> ReplicaInner<E> {
         start: u64,
         count: u64,
     ) {
+        self.hide_base(branch, sequence, start, count);
+        self.unmap(branch, sequence, start, count);
+        self.advance(id, Some(sequence));
+    }
+
+    /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
+    pub(super) fn unmap(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
         self.map.borrow().trim(branch, sequence, start, count);
         if let Some(resync) = self.resync.borrow().as_ref().filter(|it| it.in_place.get().is_some())
         {
@@ -61,7 +68,6 @@ impl<E: Env> ReplicaInner<E> {
             resync.trims.borrow_mut().note(branch, sequence, start, end);
         }
         self.note_changed(count);
-        self.advance(id, Some(sequence));
     }
 
     pub fn apply_rejected(&self, id: LogId) {
@@ -87,7 +93,7 @@ impl<E: Env> ReplicaInner<E> {
         self.advance(id, sequence);
     }
 
-    fn advance(&self, id: LogId, sequence: Option<Sequence>) {
+    pub(super) fn advance(&self, id: LogId, sequence: Option<Sequence>) {
         let mut applied = self.applied.borrow_mut();
         assert!(
             applied.id.is_none_or(|before| before.index < id.index),
@@ -107,6 +113,9 @@ impl<E: Env> ReplicaInner<E> {
             applied.sequence = sequence;
         }
         drop(applied);
+        if self.unnamed.get().is_some_and(|point| Some(point) < sequence) {
+            self.drop_unnamed();
+        }
         self.check();
     }
 

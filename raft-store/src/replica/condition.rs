@@ -7,6 +7,7 @@
 //! |---|---|---|---|---|
 //! | `Whole` | yes | yes | yes | |
 //! | `PartlyResynced` | yes | yes | no | the install, or applying the log that far |
+//! | `BaseMissing` | yes | no | outside the base | the repair of the base's replica |
 //! | `MapLost` | yes | no | outside the lost blocks | pulling those from a peer |
 //! | `Suspect` | within limits ([`super::suspicion`]) | no | as above | catching up in a newer term |
 //! | `Dropped` | no | no | no | never |
@@ -25,6 +26,8 @@ pub enum Condition {
     Whole,
     /// A resync in place has made some blocks newer than what is applied.
     PartlyResynced,
+    /// The snapshot that a clone reads through to is not on this pool, or not whole.
+    BaseMissing,
     /// The mapping of some blocks was lost with a damaged map page.
     MapLost,
     /// The log may lack entries that the replica acknowledged.
@@ -70,6 +73,8 @@ impl<E: Env> ReplicaInner<E> {
             Condition::Suspect
         } else if self.lost().is_some() {
             Condition::MapLost
+        } else if !self.has_base() {
+            Condition::BaseMissing
         } else if self.is_partly_resynced() {
             Condition::PartlyResynced
         } else {

@@ -4,10 +4,11 @@
 //! `raft-store/src/stream/set.rs`.
 
 use std::cell::{Cell, RefCell};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use ballast_block::Sequence;
 use ballast_env::Env;
+use ballast_env::clock::Instant;
 use bytes::Bytes;
 
 use crate::format::vote_slot::SlotNumber;
@@ -19,7 +20,7 @@ use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::replica::condition::MapState;
 use crate::replica::resync::ResyncState;
 use crate::replica::sweep::Leaked;
-use crate::replica::{DamagedBlock, Health, Restored};
+use crate::replica::{DamagedBlock, Health, Restored, Snapshots};
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, StoredMembership};
 
@@ -103,11 +104,23 @@ pub(crate) struct ReplicaInner<E: Env> {
     /// Nothing was applied since `restored` was set, so checkpoints use it, not `state_source`.
     pub state_is_restored: Cell<bool>,
 
+    // Snapshots and the base. Changed in `snapshots.rs` and `base.rs`.
+    /// The snapshots that are complete here. `map` has a point for each.
+    pub snapshots: RefCell<Rc<Snapshots>>,
+    /// The lowest point of `map` that no snapshot has yet.
+    pub unnamed: Cell<Option<Sequence>>,
+    /// The replica in which a clone found its base last.
+    pub last_holder: RefCell<Weak<Self>>,
+    /// The applied sequence that the keeper saw last, and since when.
+    pub seen_at: Cell<Option<(Sequence, Instant)>>,
+
     // The last checkpoint. Changed in `pool/checkpoint.rs`.
     /// The last applied entry in the last durable checkpoint.
     pub checkpointed: Cell<Option<LogId>>,
     /// The membership as of `checkpointed`.
     pub checkpointed_membership: RefCell<StoredMembership>,
+    /// The snapshots as of `checkpointed`.
+    pub checkpointed_snapshots: RefCell<Rc<Snapshots>>,
 
     // What is wrong with the replica. `condition.rs` has the combinations.
     /// Whether the log is suspect. With the next two fields it makes up the [`super::Condition`].
@@ -148,6 +161,7 @@ impl<E: Env> ReplicaInner<E> {
         vote_slot: SlotNumber,
         map: Map<E>,
     ) -> Self {
+        let sequence = descriptor.first_sequence();
         let replica = Self {
             shared,
             descriptor,
@@ -157,9 +171,14 @@ impl<E: Env> ReplicaInner<E> {
             committed_unsaved: Cell::new(false),
             durable: Cell::new(None),
             map: RefCell::new(Rc::new(map)),
-            applied: RefCell::default(),
+            applied: RefCell::new(Applied { sequence, ..Applied::default() }),
             state_source: RefCell::new(None),
-            restored: RefCell::default(),
+            restored: RefCell::new(Restored { sequence, ..Restored::default() }),
+            snapshots: RefCell::default(),
+            unnamed: Cell::new(None),
+            last_holder: RefCell::default(),
+            seen_at: Cell::new(None),
+            checkpointed_snapshots: RefCell::default(),
             state_is_restored: Cell::new(true),
             health: RefCell::new(Health::Good),
             dropped: Cell::new(false),

@@ -7,17 +7,17 @@ use std::time::Duration;
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{AlignedBuf, BlockRange, Sequence};
+use ballast_block::{AlignedBuf, BlockRange};
 use ballast_env::Env;
 use ballast_env::knobs::Knob;
 
 use crate::entry::INLINE_BYTES_MAX;
-use crate::map::{MapError, PinId, ROOT_BRANCH};
+use crate::map::MapError;
 use crate::pool::PoolFailure;
 use crate::replica::condition::MapState;
 use crate::replica::core::ReplicaInner;
 use crate::replica::resync::ResyncState;
-use crate::replica::{InstallState, Restored, ResyncError};
+use crate::replica::{InstallState, Restored, ResyncError, Snapshots};
 use crate::stream::{RecordKind, SpaceClass, StreamPosition};
 
 /// Blocks moved into the replica's map between two waits for map memory.
@@ -54,9 +54,9 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// The switch itself: memory only, no await.
-    pub fn switch(&self, state: &InstallState, resync: &ResyncState<E>) {
+    pub fn switch(&self, state: &InstallState, snapshots: &Snapshots, resync: &ResyncState<E>) {
         resync.installed.set(true);
-
+        self.switch_snapshots(snapshots, resync.from_empty.then_some(&*resync.map));
         {
             let mut applied = self.applied.borrow_mut();
             applied.membership = state.membership.clone();
@@ -88,6 +88,7 @@ impl<E: Env> ReplicaInner<E> {
         };
         self.state_is_restored.set(true);
         drop((applied, log));
+        self.drop_unnamed();
         self.check();
     }
 
@@ -117,18 +118,15 @@ impl<E: Env> ReplicaInner<E> {
             let old = self.map.replace(resync.map.clone());
             *self.resync.borrow_mut() = None;
             self.set_map_state(MapState::Whole);
+            self.drop_unnamed();
             self.note_delta();
             self.shared.abandoned.borrow_mut().push(old);
             self.shared.work.notify_one();
             return Ok(());
         }
-        // Merge first, so that blocks that were put twice are freed before this map is dropped.
-        resync.map.merge(0).await.map_err(problem)?;
-        let newest = self.applied.borrow().sequence;
-        let pin = resync.map.pin(ROOT_BRANCH, newest);
-        let moved = self.move_changes(&resync, pin, in_turn).await;
-        resync.map.unpin(pin);
-        moved?;
+        // Settle first, so that this map frees nothing that the replica's map has taken over.
+        resync.map.settle().await.map_err(problem)?;
+        self.move_changes(&resync, in_turn).await?;
         if !self.is_current(&resync) {
             // Another task found the resync damaged meanwhile.
             return Err(ResyncError::Damaged(self.descriptor.replica));
@@ -142,20 +140,19 @@ impl<E: Env> ReplicaInner<E> {
     async fn move_changes(
         &self,
         resync: &Rc<ResyncState<E>>,
-        pin: PinId,
         in_turn: bool,
     ) -> Result<(), ResyncError> {
         let mut blocks = 0;
         while resync.moved.get() != ALL {
             // Take one range at a time. Otherwise the cleaner could move its blocks while the next
             // range is read from disk, and the map would get their old places.
-            let page = resync.map.diff(pin, Sequence(0), resync.moved.get(), 1).await;
-            let page = page.map_err(|error| {
+            let step = resync.map.next_versions(resync.moved.get()).await.map_err(|error| {
                 self.note_resync_damage(resync, &error);
                 ResyncError::Damaged(self.descriptor.replica)
             })?;
-            blocks += page.runs.iter().map(|run| run.count as usize).sum::<usize>();
-            for run in page.runs {
+            let (next, runs) = step.unwrap_or((ALL, Vec::new()));
+            blocks += runs.iter().map(|run| run.count as usize).sum::<usize>();
+            for run in runs {
                 let map = self.map.borrow();
                 match run.data {
                     None => map.mark_hole(run.branch, run.sequence, run.start, run.count.into()),
@@ -166,11 +163,11 @@ impl<E: Env> ReplicaInner<E> {
                 }
             }
             // Set together with the map changes, so that a checkpoint has both or neither.
-            resync.moved.set(page.next.unwrap_or(ALL));
+            resync.moved.set(next);
             self.note_delta();
             // An install without changes never waits: the cluster group's must not be stuck behind
             // a map that can't be merged.
-            let is_due = blocks >= DRAIN_BLOCKS || blocks > 0 && page.next.is_none();
+            let is_due = blocks >= DRAIN_BLOCKS || blocks > 0 && next == ALL;
             if in_turn && is_due {
                 blocks = 0;
                 self.wait_for_map_memory().await?;

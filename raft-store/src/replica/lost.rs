@@ -13,7 +13,7 @@ use std::rc::Rc;
 use ballast_block::{BranchId, ReplicaId, Sequence};
 use ballast_env::Env;
 
-use crate::map::{ExtentMap, Gaps, MapError, PageSubject};
+use crate::map::{ExtentMap, Gaps, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
 use crate::pool::shared::{Shared, count};
 use crate::replica::condition::MapState;
 use crate::replica::core::{Map, ReplicaInner};
@@ -119,7 +119,7 @@ impl<E: Env> ReplicaInner<E> {
 
     /// Replaces an untrustworthy map with an empty one, and marks all blocks as lost.
     pub(crate) fn lose_all(&self) {
-        let empty = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
+        let empty = self.empty_map();
         let map = self.map.replace(Rc::new(empty));
         let resync = self.resync.borrow_mut().take();
         if let Some(resync) = resync {
@@ -153,6 +153,8 @@ pub(crate) async fn load_map<E: Env>(
     }
     let empty = || {
         let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
+        // The refill brings their versions back.
+        snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(ROOT_BRANCH, at));
         (map, Some(LostBlocks::ALL), Gaps::default())
     };
     let lost = LostBlocks { start: saved.lost_from, end: saved.lost_end };
@@ -180,14 +182,49 @@ pub(crate) async fn load_map<E: Env>(
     (map, lost, Gaps::default())
 }
 
-/// The newest trim of each block since a resync in place began. Trimming an unmapped block leaves
-/// no trace in the map, so the resync could otherwise resurrect older data.
+/// The trims since a resync in place began. Trimming an unmapped block leaves no trace in the map,
+/// so the resync could otherwise resurrect older data.
 #[derive(Debug, Default)]
-pub(crate) struct Trims(BTreeMap<(BranchId, u64), Sequence>);
+pub(crate) struct Trims {
+    /// One for each snapshot that was cut meanwhile, which must not see a later trim in place of
+    /// the one before it.
+    before_cuts: Vec<NewestTrims>,
+    since_cut: NewestTrims,
+}
 
 impl Trims {
     /// Records a trim of blocks `start..end`. `sequence` must rise from call to call.
     pub fn note(&mut self, branch: BranchId, sequence: Sequence, start: u64, end: u64) {
+        self.since_cut.note(branch, sequence, start, end);
+    }
+
+    /// Records that a snapshot was cut.
+    pub fn cut(&mut self) {
+        if !self.since_cut.0.is_empty() {
+            self.before_cuts.push(std::mem::take(&mut self.since_cut));
+        }
+    }
+
+    /// The trims later than `sequence` within `start..end` that a view may show: each with its
+    /// blocks.
+    pub fn after(
+        &self,
+        branch: BranchId,
+        sequence: Sequence,
+        start: u64,
+        end: u64,
+    ) -> Vec<(Sequence, u64, u64)> {
+        let all = self.before_cuts.iter().chain([&self.since_cut]);
+        all.flat_map(|trims| trims.after(branch, sequence, start, end)).collect()
+    }
+}
+
+/// The newest trim of each block.
+#[derive(Debug, Default)]
+struct NewestTrims(BTreeMap<(BranchId, u64), Sequence>);
+
+impl NewestTrims {
+    fn note(&mut self, branch: BranchId, sequence: Sequence, start: u64, end: u64) {
         let behind = self.at(branch, end);
         let within = self.0.range((branch, start)..=(branch, end));
         let within: Vec<_> = within.map(|(&key, _)| key).collect();
@@ -201,8 +238,7 @@ impl Trims {
         before.map_or(Sequence(0), |(_, &sequence)| sequence)
     }
 
-    /// The trims later than `sequence` within `start..end`: each with its blocks.
-    pub fn after(
+    fn after(
         &self,
         branch: BranchId,
         sequence: Sequence,

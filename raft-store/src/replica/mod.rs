@@ -9,6 +9,7 @@
 //! damaged blocks, and repairs them with bytes that the caller fetched.
 
 mod apply;
+mod base;
 mod condition;
 pub(crate) mod core;
 mod doubt;
@@ -22,6 +23,7 @@ pub(crate) mod resync;
 mod salvage;
 pub(crate) mod saved;
 mod scrub;
+mod snapshots;
 mod suspicion;
 pub(crate) mod sweep;
 mod torn;
@@ -38,20 +40,25 @@ use openraft::storage::IOFlushed;
 
 pub use condition::Condition;
 pub use lost::LostBlocks;
+pub use record::SnapshotV1;
 pub use resync::Resync;
 pub use salvage::Salvaged;
 pub use scrub::{Scrubbed, ScrubbedLog, Stretch, Written};
+pub use snapshots::{Snapshots, ViewChange};
 pub use transfer::Pin;
 pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
     ReadContent, ReadError, ReadPart, RepairError, Restored, ResyncBase, ResyncError,
 };
 
+pub use crate::map::DiffCursor;
+
 use crate::log::Log;
 use crate::map::RunContent;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
+use read::View;
 
 /// One group's copy on this pool. A cheap handle: clones share everything.
 pub struct Replica<E: Env> {
@@ -100,6 +107,11 @@ impl<E: Env> Replica<E> {
     /// has restored them. The log and the vote are intact.
     pub fn lost(&self) -> Option<LostBlocks> {
         self.inner.lost()
+    }
+
+    /// Whether no block is out of reach: the map has lost none, and a clone has its base.
+    pub fn can_read_all(&self) -> bool {
+        self.lost().is_none() && self.has_base()
     }
 
     /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log
@@ -268,21 +280,7 @@ impl<E: Env> Replica<E> {
     ) -> Result<Vec<ReadPart>, ReadError> {
         self.inner.check_readable()?;
         let _reading = self.inner.shared.note_read();
-        self.inner.read(branch, None, range).await
-    }
-
-    /// Reads `range` as it was on `branch` at `sequence`, which a pin or snapshot must hold.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
-    pub async fn read_at(
-        &self,
-        branch: BranchId,
-        sequence: Sequence,
-        range: BlockRange,
-    ) -> Result<Vec<ReadPart>, ReadError> {
-        self.inner.check_readable()?;
-        self.inner.read(branch, Some(sequence), range).await
+        self.inner.read(View::Head(branch), range).await
     }
 
     /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
@@ -320,16 +318,38 @@ impl<E: Env> Replica<E> {
         range: BlockRange,
     ) -> Result<Vec<(bool, u32)>, ReadError> {
         self.inner.check_readable()?;
-        let runs = self.inner.lookup(branch, None, range).await?;
-        let mut answer: Vec<(bool, u32)> = Vec::with_capacity(runs.len());
-        for run in runs {
-            let allocated = run.what != RunContent::Hole;
-            match answer.last_mut() {
-                Some((last, count)) if *last == allocated => *count += run.count,
-                _ => answer.push((allocated, run.count)),
-            }
+        self.inner.allocation(View::Head(branch), range).await
+    }
+
+    /// How many blocks of `range` an overwrite or a trim would free: those that this volume has
+    /// written and no snapshot holds.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn reclaimable(&self, branch: BranchId, range: BlockRange) -> Result<u64, ReadError> {
+        self.inner.check_readable()?;
+        let (runs, map) = (self.inner.lookup(branch, None, range).await?, self.inner.map());
+        let versions = runs.iter().flat_map(|run| match &run.what {
+            RunContent::Data { versions, .. } => &versions[..],
+            RunContent::Hole | RunContent::Inherited => &[],
+        });
+        Ok(versions.filter(|version| !map.is_held(version.sequence)).count() as u64)
+    }
+
+    /// The payload blocks of all versions in the map. At a quiet point, these are the replica's live
+    /// blocks. Reads every page.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub(crate) async fn held_blocks(&self) -> Result<u64, ReadError> {
+        let (map, mut from, mut blocks) = (self.inner.map(), 0, 0);
+        let failed = |error| self.inner.map_error(&error);
+        while let Some((next, runs)) = map.next_versions(from).await.map_err(failed)? {
+            let data = runs.iter().filter(|run| run.data.is_some());
+            blocks += data.map(|run| u64::from(run.count)).sum::<u64>();
+            from = next;
         }
-        Ok(answer)
+        Ok(blocks)
     }
 
     /// Retained (unpurged) log entries, in bytes on disk: an upper bound.

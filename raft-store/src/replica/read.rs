@@ -7,45 +7,117 @@
 //! the layer above fetches them from a peer. Payload above the durable watermark comes from memory
 //! (hazard **apply-before-flush**). Every disk read pins its segment against reuse.
 
+use std::rc::Rc;
+
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{BlockRange, BranchId, Payload, Sequence};
+use ballast_block::{BlockRange, BranchId, Payload, Sequence, SnapshotId};
 use ballast_env::Env;
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 
-use crate::map::{BlockVersion, MapError, Run, RunContent};
+use crate::map::{BlockVersion, MapError, ROOT_BRANCH, Run, RunContent};
 use crate::place::Place;
 use crate::pool::shared::count;
-use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};
 
 /// The indexes, within a payload, of the blocks that are unreadable or fail their checksum.
 type BadBlocks = Vec<usize>;
 
+/// What is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum View {
+    /// The newest versions of a branch.
+    Head(BranchId),
+    Snapshot(SnapshotId),
+}
+
 impl<E: Env> ReplicaInner<E> {
-    /// Reads `range` of `branch`, newest or at `sequence`.
-    pub async fn read(
-        &self,
-        branch: BranchId,
-        at: Option<Sequence>,
-        range: BlockRange,
-    ) -> Result<Vec<ReadPart>, ReadError> {
-        let runs = self.lookup(branch, at, range).await?;
-        let parts = join_all(runs.into_iter().map(|run| self.read_run(run))).await;
+    /// Reads `range` of a view.
+    pub async fn read(&self, view: View, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
+        let runs = self.runs(view, range).await?;
+        if runs.iter().any(|run| run.what == RunContent::Inherited) {
+            return Box::pin(self.read_with_base(runs)).await;
+        }
+        self.joined(join_all(runs.into_iter().map(|run| self.read_run(run))).await)
+    }
+
+    /// Reads the runs of a clone, its own and those of its base at the same time.
+    async fn read_with_base(&self, runs: Vec<Run>) -> Result<Vec<ReadPart>, ReadError> {
+        let order: Vec<bool> = runs.iter().map(|run| run.what == RunContent::Inherited).collect();
+        let (inherited, own): (Vec<_>, Vec<_>) =
+            runs.into_iter().partition(|run| run.what == RunContent::Inherited);
+        let own = join_all(own.into_iter().map(|run| self.read_run(run)));
+        let inherited =
+            inherited.iter().map(|it| self.read_base(BlockRange::new(it.start, it.count)));
+        let (own, inherited) = join(own, join_all(inherited)).await;
+        let (mut own, mut inherited) = (own.into_iter(), inherited.into_iter());
+        let mut parts = Vec::with_capacity(order.len());
+        for is_inherited in order {
+            match is_inherited.then(|| inherited.next().expect("one for each run")) {
+                None => parts.extend(own.next()),
+                Some(Ok(more)) => parts.extend(more.into_iter().map(Ok)),
+                Some(Err(error)) => parts.push(Err(error)),
+            }
+        }
+        self.joined(parts)
+    }
+
+    /// All parts, or else the damaged blocks of the first replica that has any.
+    fn joined(&self, parts: Vec<Result<ReadPart, ReadError>>) -> Result<Vec<ReadPart>, ReadError> {
         let mut answer = Vec::with_capacity(parts.len());
-        let mut damaged = Vec::new();
+        let mut damaged = None;
         for part in parts {
             match part {
                 Ok(part) => answer.push(part),
-                Err(ReadError::Damaged { blocks, .. }) => damaged.extend(blocks),
+                Err(ReadError::Damaged { replica, blocks }) => {
+                    let (first, all) = damaged.get_or_insert((replica, Vec::new()));
+                    all.extend(blocks.into_iter().filter(|_| replica == *first));
+                }
                 Err(other) => return Err(other),
             }
         }
-        if damaged.is_empty() {
-            return Ok(answer);
+        let Some((replica, blocks)) = damaged else { return Ok(answer) };
+        if replica == self.descriptor.replica {
+            count(&self.shared.counters.damaged_blocks, blocks.len() as u64);
         }
-        count(&self.shared.counters.damaged_blocks, damaged.len() as u64);
-        Err(ReadError::Damaged { replica: self.descriptor.replica, blocks: damaged })
+        Err(ReadError::Damaged { replica, blocks })
+    }
+
+    /// Runs of allocated (true) and unallocated blocks that cover `range` of a view.
+    pub async fn allocation(
+        &self,
+        view: View,
+        range: BlockRange,
+    ) -> Result<Vec<(bool, u32)>, ReadError> {
+        let mut answer: Vec<(bool, u32)> = Vec::new();
+        let mut push = |(allocated, more)| match answer.last_mut() {
+            Some((last, count)) if *last == allocated => *count += more,
+            _ => answer.push((allocated, more)),
+        };
+        for Run { start, count, what } in self.runs(view, range).await? {
+            match what {
+                RunContent::Inherited => {
+                    let inherited = self.base_allocation(BlockRange::new(start, count)).await?;
+                    inherited.into_iter().for_each(&mut push);
+                }
+                what => push((what != RunContent::Hole, count)),
+            }
+        }
+        Ok(answer)
+    }
+
+    async fn runs(&self, view: View, range: BlockRange) -> Result<Vec<Run>, ReadError> {
+        let snapshot = match view {
+            View::Head(branch) => return self.lookup(branch, None, range).await,
+            View::Snapshot(snapshot) => snapshot,
+        };
+        let missing = ReadError::NoSnapshot { replica: self.descriptor.replica, snapshot };
+        let (map, at) = (self.map(), self.snapshot_at(snapshot).ok_or(missing.clone())?);
+        let runs = self.lookup(ROOT_BRANCH, Some(at), range).await?;
+        // While a page was read, the snapshot may have been deleted and its versions freed.
+        let is_same = self.snapshot_at(snapshot).is_some() && Rc::ptr_eq(&map, &self.map());
+        is_same.then_some(runs).ok_or(missing)
     }
 
     pub(crate) async fn lookup(
@@ -55,21 +127,15 @@ impl<E: Env> ReplicaInner<E> {
         range: BlockRange,
     ) -> Result<Vec<Run>, ReadError> {
         self.knows(range.start, range.end())?;
-        let runs = self.look(branch, at, range).await?;
+        let (map, base_blocks) = (self.map(), self.base_blocks());
+        let runs = match (base_blocks == 0).then(|| map.try_lookup(branch, at, range)).flatten() {
+            Some(runs) => Ok(runs),
+            None => map.lookup_over_base(branch, at, range, base_blocks).await,
+        };
+        let runs = runs.map_err(|error| self.map_error(&error))?;
         // Check again: blocks lost during the look-up would read as a hole.
         self.knows(range.start, range.end())?;
         Ok(runs)
-    }
-
-    /// Looks up `range` even if it is lost. Lost blocks show only what has been restored so far.
-    pub(crate) async fn look(
-        &self,
-        branch: BranchId,
-        at: Option<Sequence>,
-        range: BlockRange,
-    ) -> Result<Vec<Run>, ReadError> {
-        let map = self.map();
-        lookup_in(&map, branch, at, range).await.map_err(|error| self.map_error(&error))
     }
 
     /// Fails unless the map can serve blocks `start..end`.
@@ -103,6 +169,7 @@ impl<E: Env> ReplicaInner<E> {
     /// Reads a run. Between the look-up and the pin taken here there is no await.
     async fn read_run(&self, run: Run) -> Result<ReadPart, ReadError> {
         let RunContent::Data { first, versions } = run.what else {
+            assert_eq!(run.what, RunContent::Hole, "inherited blocks are read from the base");
             let (content, crcs) = (ReadContent::Hole, Vec::new());
             return Ok(ReadPart { count: run.count, content, crcs });
         };
@@ -167,18 +234,6 @@ impl<E: Env> ReplicaInner<E> {
         }
         self.shared.check()?;
         Ok((whole.freeze(), bad))
-    }
-}
-
-async fn lookup_in<E: Env>(
-    map: &Map<E>,
-    branch: BranchId,
-    at: Option<Sequence>,
-    range: BlockRange,
-) -> Result<Vec<Run>, MapError> {
-    match map.try_lookup(branch, at, range) {
-        Some(runs) => Ok(runs),
-        None => map.lookup(branch, at, range).await,
     }
 }
 

@@ -3,13 +3,14 @@
 //! Entries are not here: their body is the entry header of [`crate::entry`].
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{BranchId, GroupId, ReplicaId, Sequence, VolumeId};
+use ballast_block::{BranchId, GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::entry::{DecodeEntryError, decode_membership, encode_membership};
 use crate::format::vote_slot::SlotNumber;
-use crate::pool::ReplicaDescriptor;
+use crate::pool::{Base, ReplicaDescriptor};
+use crate::replica::Snapshots;
 use crate::replica::saved::SuspectV1;
 use crate::types::{LogId, StoredMembership, Vote, log_id, term_of};
 
@@ -107,6 +108,54 @@ pub(crate) struct DescriptorV1 {
     pub bytes: Bytes,
     #[prost(uint32, tag = "5")]
     pub vote_slot: u32,
+    #[prost(message, optional, tag = "6")]
+    pub base: Option<BaseV1>,
+}
+
+/// A clone's base.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct BaseV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    volume: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    snapshot: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    blocks: u64,
+}
+
+impl BaseV1 {
+    fn new(base: Base) -> Self {
+        let (volume, snapshot) = (base.volume.as_bytes().into(), base.snapshot.as_bytes().into());
+        Self { volume, snapshot, blocks: base.blocks }
+    }
+
+    fn base(&self) -> Option<Base> {
+        let volume = VolumeId::from_bytes(self.volume[..].try_into().ok()?);
+        let snapshot = SnapshotId::from_bytes(self.snapshot[..].try_into().ok()?);
+        Some(Base { volume, snapshot, blocks: self.blocks })
+    }
+}
+
+/// A snapshot in a checkpoint, in an install record, and in the offer of a resync.
+#[derive(Clone, PartialEq, Message)]
+pub struct SnapshotV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    id: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    sequence: u64,
+}
+
+impl SnapshotV1 {
+    /// The encoded form of `snapshots`.
+    pub fn list(snapshots: &Snapshots) -> Vec<Self> {
+        snapshots.iter().map(|(id, at)| Self { id: id.as_bytes().into(), sequence: at.0 }).collect()
+    }
+
+    /// The reverse of [`Self::list`]; `None` if an id is not 16 bytes.
+    pub fn snapshots(list: &[Self]) -> Option<Snapshots> {
+        let id = |it: &Self| it.id[..].try_into().ok().map(SnapshotId::from_bytes);
+        list.iter().map(|it| Some((id(it)?, Sequence(it.sequence)))).collect()
+    }
 }
 
 impl DescriptorV1 {
@@ -117,6 +166,7 @@ impl DescriptorV1 {
             volume: Bytes::copy_from_slice(descriptor.volume.as_bytes()),
             bytes: descriptor.bytes.clone(),
             vote_slot: vote_slot.0.into(),
+            base: descriptor.base.map(BaseV1::new),
         }
     }
 
@@ -127,6 +177,7 @@ impl DescriptorV1 {
             group_id: GroupId(self.group_id),
             volume: VolumeId::from_bytes(self.volume.as_ref().try_into().ok()?),
             bytes: self.bytes.clone(),
+            base: self.base.as_ref().map_or(Some(None), |base| base.base().map(Some))?,
         };
         let slot = u16::try_from(self.vote_slot).ok()?;
         (usize::from(slot) < POOL_REPLICAS_MAX).then_some((descriptor, SlotNumber(slot)))
@@ -184,6 +235,9 @@ pub(crate) struct InstallV1 {
     pub state: Bytes,
     #[prost(uint64, tag = "6")]
     pub sequence: u64,
+    /// The snapshots of that state.
+    #[prost(message, repeated, tag = "7")]
+    pub snapshots: Vec<SnapshotV1>,
 }
 
 /// A membership and the entry that set it.

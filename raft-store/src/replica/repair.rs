@@ -21,7 +21,7 @@ use crate::types::LogId;
 
 impl<E: Env> ReplicaInner<E> {
     /// The place of exactly the block version `wanted`.
-    async fn place_of(&self, wanted: &DamagedBlock) -> Result<Option<Place>, ReadError> {
+    pub(super) async fn place_of(&self, wanted: &DamagedBlock) -> Result<Option<Place>, ReadError> {
         let range = BlockRange::new(wanted.block, 1);
         // Try the newest version, then the version as of the wanted sequence.
         for at in [None, Some(wanted.sequence)] {

@@ -12,22 +12,26 @@
 //! resync completes it.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::KEEPER_PERIOD_MS;
-use ballast_block::{BlockRange, BranchId, Payload, Sequence};
+use ballast_block::{AlignedBuf, BlockRange, BranchId, Payload, Sequence};
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use prost::Message;
 
-use crate::map::{ExtentMap, RunContent};
+use crate::map::{ExtentMap, Lacks, ROOT_BRANCH};
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
 use crate::replica::lost::{LostBlocks, Trims};
-use crate::replica::record::{InstallV1, MembershipV1, MovedV1};
-use crate::replica::{DiffChange, DiffRecord, InstallState, Replica, ResyncBase, ResyncError};
+use crate::replica::record::{InstallV1, MembershipV1, MovedV1, SnapshotV1};
+use crate::replica::{
+    DiffChange, DiffRecord, InstallState, Replica, ResyncBase, ResyncError, Snapshots,
+};
 use crate::stream::{AppendError, Appended, SpaceClass, StreamId, StreamPosition};
 
 /// A resync's changes.
@@ -58,6 +62,8 @@ pub(crate) struct ResyncState<E: Env> {
 pub struct Resync<E: Env> {
     replica: Replica<E>,
     state: Rc<ResyncState<E>>,
+    /// The snapshots and the sequence of the state that the changes come from.
+    expected: RefCell<(Snapshots, Sequence)>,
 }
 
 impl<E: Env> Resync<E> {
@@ -71,11 +77,27 @@ impl<E: Env> Resync<E> {
         self.state.in_place.get().is_some()
     }
 
-    /// For a resync in place: declares that the next changes come from a state at sequence `upto`.
-    /// That state must include everything the replica had applied when the resync began.
-    pub fn reach(&self, upto: Sequence) {
-        assert!(self.is_in_place() && upto >= self.state.since, "an older state lacks changes");
-        self.state.in_place.set(Some(upto));
+    /// Declares that the next changes come from a state at sequence `upto` with these snapshots.
+    /// Call it before the first change of each offer: a map frees what it takes for replaced
+    /// (hazard **resync-without-history**). In place, that state must include everything the replica
+    /// had applied when the resync began.
+    pub fn expect(&self, offered: &Snapshots, upto: Sequence) {
+        let (inner, mut expected) = (&self.replica.inner, self.expected.borrow_mut());
+        let is_late = inner.shared.streams.env().is_planted(PlantedBug::SnapshotsAfterVersions);
+        let mut snapshots = offered.clone();
+        if self.is_in_place() {
+            self.state.in_place.set(Some(upto));
+            inner.expect_in_place(offered, upto);
+        } else if !is_late {
+            // What an earlier offer brought lacks the versions of a snapshot that it did not have.
+            let map = &self.state.map;
+            snapshots.retain(|_, at| *at >= expected.1 || map.has_snapshot(*at));
+            let points: BTreeSet<Sequence> = snapshots.values().copied().collect();
+            let deleted = map.snapshots().into_iter().filter(|point| !points.contains(point));
+            deleted.for_each(|point| _ = map.remove_snapshot(ROOT_BRANCH, point));
+            points.into_iter().for_each(|point| map.add_snapshot(ROOT_BRANCH, point));
+        }
+        *expected = (snapshots, upto);
     }
 
     /// For a resync in place: marks the lost blocks below `block` as restored. Returns `false`
@@ -90,8 +112,8 @@ impl<E: Env> Resync<E> {
         counts
     }
 
-    /// Verifies and stores some changes. Returns when the pool can take more (back-pressure). Later
-    /// changes of a block replace earlier ones.
+    /// Verifies and stores some changes. Returns when the pool can take more (back-pressure).
+    /// Changes may come in any order.
     ///
     /// # Errors
     /// [`ResyncError`].
@@ -109,15 +131,9 @@ impl<E: Env> Resync<E> {
             inner.alive()?;
             let DiffRecord { branch, start, count, sequence, change } = record;
             self.mix(start, sequence)?;
-            match change {
-                DiffChange::Hole => self.map().mark_hole(branch, sequence, start, count),
-                DiffChange::Data { crcs, payload } => {
-                    let whole = payload.len() == crcs.len() * BLOCK_SIZE
-                        && count == crcs.len() as u64
-                        && block_crcs(&payload).eq(crcs.iter().copied());
-                    if !whole {
-                        return Err(ResyncError::WrongBytes { block: start });
-                    }
+            match checked(start, count, change)? {
+                None => self.map().mark_hole(branch, sequence, start, count),
+                Some((crcs, payload)) => {
                     let range = BlockRange::new(start, crcs.len() as u32);
                     let taken = self.put_data((branch, sequence), range, payload, &crcs).await;
                     end = taken.inspect_err(|error| self.note_out_of_space(error))?.or(end);
@@ -155,6 +171,7 @@ impl<E: Env> Resync<E> {
         // Damage found from here on is repaired from peers afterwards, because returning an error
         // would stop this member of the group.
         inner.shared.checkpoint().await?;
+        let (snapshots, _) = self.expected.take();
         let record = InstallV1 {
             resync: self.state.id,
             from_empty: self.state.from_empty,
@@ -162,17 +179,18 @@ impl<E: Env> Resync<E> {
             membership: Some(MembershipV1::new(&state.membership)),
             state: state.state.clone(),
             sequence: state.sequence.0,
+            snapshots: SnapshotV1::list(&snapshots),
         };
         let encoded = record.encode_to_vec();
         if inner.fits_record(&encoded) {
             let at = inner.append_install(&encoded).await?;
-            inner.switch(&state, &self.state);
+            inner.switch(&state, &snapshots, &self.state);
             let durable = inner.shared.streams.durable(StreamId::Hot, at).await;
             durable.map_err(PoolFailure::from)?;
         } else {
             // The state is too long for a record. A checkpoint holds it anyway, so use one as the
             // switch. Nothing is appended or acknowledged on the new state before this returns.
-            inner.switch(&state, &self.state);
+            inner.switch(&state, &snapshots, &self.state);
             inner.shared.checkpoint().await?;
         }
         match inner.drain().await {
@@ -213,7 +231,7 @@ impl<E: Env> Resync<E> {
     ) -> Result<Option<StreamPosition>, ResyncError> {
         let shared = &self.replica.inner.shared;
         let available = match self.is_in_place() {
-            true => match self.lacks(branch, sequence, range).await? {
+            true => match self.lacks(sequence, range).await? {
                 Lacks::Nothing => return Ok(None),
                 Lacks::Version => true,
                 Lacks::Block => !shared.is_overfull(),
@@ -235,25 +253,9 @@ impl<E: Env> Resync<E> {
     }
 
     /// How much of a write the replica's map lacks.
-    async fn lacks(
-        &self,
-        branch: BranchId,
-        sequence: Sequence,
-        range: BlockRange,
-    ) -> Result<Lacks, ResyncError> {
-        let mut lacks = Lacks::Nothing;
-        for run in self.replica.inner.look(branch, None, range).await? {
-            lacks = lacks.max(match run.what {
-                RunContent::Hole => Lacks::Block,
-                RunContent::Data { versions, .. } => {
-                    match versions.iter().all(|version| version.sequence >= sequence) {
-                        true => Lacks::Nothing,
-                        false => Lacks::Version,
-                    }
-                }
-            });
-        }
-        Ok(lacks)
+    async fn lacks(&self, sequence: Sequence, range: BlockRange) -> Result<Lacks, ResyncError> {
+        let inner = &self.replica.inner;
+        Ok(inner.map().lacks(sequence, range).await.map_err(|error| inner.map_error(&error))?)
     }
 
     /// Queues blocks, waiting for space as long as the keeper finds some.
@@ -294,15 +296,25 @@ impl<E: Env> Resync<E> {
     }
 }
 
-/// How much of a write a replica lacks, in ascending order of the space needed.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Lacks {
-    /// The replica has this version or a later one.
-    Nothing,
-    /// The replica has older versions, whose space the write frees.
-    Version,
-    /// At least one block is unmapped.
-    Block,
+/// The checksums of some blocks, and what is stored for them.
+type Blocks = (Rc<[u32]>, Payload);
+
+/// Verifies a change of `count` blocks from `start` on, and returns its blocks; `None` for a hole.
+fn checked(start: u64, count: u64, change: DiffChange) -> Result<Option<Blocks>, ResyncError> {
+    match change {
+        DiffChange::Hole => Ok(None),
+        DiffChange::Damaged { crc } if count == 1 => {
+            Ok(Some(([crc].into(), AlignedBuf::zeroed(BLOCK_SIZE).freeze())))
+        }
+        DiffChange::Data { crcs, payload }
+            if payload.len() == crcs.len() * BLOCK_SIZE
+                && count == crcs.len() as u64
+                && block_crcs(&payload).eq(crcs.iter().copied()) =>
+        {
+            Ok(Some((crcs, payload)))
+        }
+        _ => Err(ResyncError::WrongBytes { block: start }),
+    }
 }
 
 impl<E: Env> Drop for Resync<E> {
@@ -362,6 +374,6 @@ impl<E: Env> Replica<E> {
         };
         let state = Rc::new(state);
         *inner.resync.borrow_mut() = Some(state.clone());
-        Ok(Resync { replica: self.clone(), state })
+        Ok(Resync { replica: self.clone(), state, expected: RefCell::default() })
     }
 }

@@ -4,7 +4,7 @@
 //! fails.
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{BlockRange, Payload};
+use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
 use ballast_env::Env;
 
 use crate::map::{Certainty, ROOT_BRANCH, Run, RunContent};
@@ -35,11 +35,24 @@ impl<E: Env> Replica<E> {
 
     /// The newest version of `range`, at most 256 blocks that do not cross a multiple of 256.
     pub async fn salvage(&self, range: BlockRange) -> Vec<Salvaged> {
+        self.salvage_view(None, range).await
+    }
+
+    /// Like [`Self::salvage`], for a snapshot.
+    pub async fn salvage_snapshot(&self, id: SnapshotId, range: BlockRange) -> Vec<Salvaged> {
+        match self.inner.snapshot_at(id) {
+            Some(at) => self.salvage_view(Some(at), range).await,
+            None => vec![Salvaged::lost(range.count, "this replica does not have the snapshot")],
+        }
+    }
+
+    async fn salvage_view(&self, at: Option<Sequence>, range: BlockRange) -> Vec<Salvaged> {
         let map = self.inner.map();
         let gaps = self.inner.damage.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;
         let lost = self.inner.lost().map_or(0..0, |lost| lost.start..lost.end);
-        let (runs, problem) = map.salvage(&gaps, &lost, ROOT_BRANCH, sure, range).await;
+        let (view, base_blocks) = ((ROOT_BRANCH, at), self.inner.base_blocks());
+        let (runs, problem) = map.salvage(&gaps, &lost, view, sure, range, base_blocks).await;
         let mut parts = Vec::with_capacity(runs.len());
         for (certainty, run) in runs {
             let before = parts.len();
@@ -58,7 +71,19 @@ impl<E: Env> Replica<E> {
         parts
     }
 
+    async fn salvage_base(&self, range: BlockRange) -> Vec<Salvaged> {
+        match self.inner.base() {
+            Some((base, inner)) => {
+                Box::pin(Replica { inner }.salvage_snapshot(base.snapshot, range)).await
+            }
+            None => vec![Salvaged::lost(range.count, "the clone's base is not on this pool")],
+        }
+    }
+
     async fn salvage_run(&self, run: Run, parts: &mut Vec<Salvaged>) {
+        if run.what == RunContent::Inherited {
+            return parts.extend(self.salvage_base(BlockRange::new(run.start, run.count)).await);
+        }
         let whole = |content, count| Salvaged { content: Some(content), count, problem: None };
         let RunContent::Data { first, versions } = run.what else {
             parts.push(whole(ReadContent::Hole, run.count));

@@ -9,7 +9,7 @@ use thiserror::Error;
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
 use crate::place::Place;
-use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, VoteV1};
+use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
 use crate::types::{Entry, EntryPayload, LogId};
 
 /// All replicas of a pool.
@@ -80,6 +80,9 @@ pub(crate) struct ReplicaV1 {
     pub leaked_from: u64,
     #[prost(uint64, tag = "21")]
     pub leaked_end: u64,
+    /// The snapshots that the map has complete.
+    #[prost(message, repeated, tag = "22")]
+    pub snapshots: Vec<SnapshotV1>,
 }
 
 /// A suspect's state.

@@ -99,8 +99,8 @@ impl<E: Env> Replica<E> {
         Ok(stretch)
     }
 
-    /// Like [`Self::written`], but also verifies the blocks and their map pages on disk. Before
-    /// each read it waits up to `patience` for host I/O to finish.
+    /// Like [`Self::written`], but also verifies on disk the blocks, their versions in snapshots, and
+    /// their map pages. Before each read it waits up to `patience` for host I/O to finish.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -134,18 +134,15 @@ impl<E: Env> ReplicaInner<E> {
         let next = next.min(end);
         // Lost blocks would look like a hole.
         self.knows(from, next)?;
-        runs.retain(|run| run.start < next);
+        cut_runs(&mut runs, next);
         let installs = self.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get());
         let is_whole = !self.is_partly_resynced() && !installs;
         let applied = is_whole.then(|| self.applied.borrow().sequence);
-        let mut written = Vec::with_capacity(runs.len());
-        for DiffRun { start, count, branch, sequence, data } in &mut runs {
-            let data = data.as_mut().expect("holes are left out");
-            data.crcs.truncate(usize::try_from(next - *start).unwrap_or(usize::MAX));
-            *count = data.crcs.len() as u32;
-            let (branch, sequence, crcs) = (*branch, *sequence, data.crcs.clone());
-            written.push(Written { branch, start: *start, sequence, crcs });
-        }
+        let written = runs.iter().map(|&DiffRun { start, branch, sequence, ref data, .. }| {
+            let crcs = data.as_ref().expect("holes are left out").crcs.clone();
+            Written { branch, start, sequence, crcs }
+        });
+        let written = written.collect();
         Ok((Stretch { next, applied, written }, runs))
     }
 
@@ -162,17 +159,43 @@ impl<E: Env> ReplicaInner<E> {
                 problem: error.to_string(),
             })?;
         }
+        // A MiB with a long history is scrubbed piece by piece.
+        let (end, history) = self.history(from, end).await?;
+        let (mut bytes, mut damaged) = self.check_runs(&history, patience).await?;
         let (stretch, runs) = self.stretch(from, end).await?;
-        let (chunks, blocks) = chunks_of(&runs);
-        let bytes = pages.bytes + bytes_of(&chunks);
-        let bad = self.damaged_on_disk(chunks, patience).await?;
-        let damaged: Vec<_> = bad.into_iter().map(|(chunk, nth)| blocks[chunk][nth]).collect();
+        let (more_bytes, more) = self.check_runs(&runs, patience).await?;
+        bytes += pages.bytes + more_bytes;
+        damaged.extend(more);
         if !damaged.is_empty() {
             count(&self.shared.counters.damaged_blocks, damaged.len() as u64);
             tracing::error!(replica = %self.descriptor.replica, blocks = ?damaged,
                 "blocks are damaged that nobody had read");
         }
         Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
+    }
+
+    /// The next blocks from `from` on that only snapshots show, and the block up to which that is all.
+    async fn history(&self, from: u64, end: u64) -> Result<(u64, Vec<DiffRun>), ReadError> {
+        let map = self.map();
+        if !map.has_snapshots() {
+            return Ok((end, Vec::new()));
+        }
+        let found = map.next_history(from).await.map_err(|error| self.map_error(&error))?;
+        let (next, mut runs) = found.unwrap_or((end, Vec::new()));
+        cut_runs(&mut runs, end);
+        Ok((next.min(end), runs))
+    }
+
+    /// Reads runs that were just looked up. Returns the bytes read and the damaged blocks.
+    async fn check_runs(
+        &self,
+        runs: &[DiffRun],
+        patience: Duration,
+    ) -> Result<(u64, Vec<DamagedBlock>), ReadError> {
+        let (chunks, blocks) = chunks_of(runs);
+        let bytes = bytes_of(&chunks);
+        let bad = self.damaged_on_disk(chunks, patience).await?;
+        Ok((bytes, bad.into_iter().map(|(chunk, nth)| blocks[chunk][nth]).collect()))
     }
 
     /// Which blocks of which chunks fail their checksum on the disk, and do so again after a
@@ -242,6 +265,16 @@ impl<E: Env> ReplicaInner<E> {
             }
         }
         (entries, chunks, None)
+    }
+}
+
+/// Cuts runs of payload off at block `end`.
+fn cut_runs(runs: &mut Vec<DiffRun>, end: u64) {
+    runs.retain(|run| run.start < end);
+    for DiffRun { start, count, data, .. } in runs {
+        let data = data.as_mut().expect("holes are left out");
+        data.crcs.truncate(usize::try_from(end - *start).unwrap_or(usize::MAX));
+        *count = data.crcs.len() as u32;
     }
 }
 

@@ -93,7 +93,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Whether only the replica's own map can refer to its payload.
-    fn has_one_map(&self) -> bool {
+    pub(crate) fn has_one_map(&self) -> bool {
         self.resync.borrow().is_none()
             && self.damage.repairs.get() == 0
             && !self.dropped.get()

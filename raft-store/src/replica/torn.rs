@@ -24,18 +24,21 @@ impl<E: Env> ReplicaInner<E> {
         torn.extend(blocks.map(|(block, &crc)| DamagedBlock { branch, block, sequence, crc }));
     }
 
-    /// Whether that version is the block's newest, and damaged.
+    /// Whether that version is the block's newest or a snapshot may show it, and it is damaged.
     async fn is_torn(&self, block: DamagedBlock) -> Result<bool, ReadError> {
         let runs = self.lookup(block.branch, None, BlockRange::new(block.block, 1)).await?;
-        match runs.into_iter().next().map(|run| run.what) {
+        let place = match runs.into_iter().next().map(|run| run.what) {
             Some(RunContent::Data { first, versions })
                 if versions[0].sequence == block.sequence =>
             {
-                let (_, bad) = self.read_payload(first, &[block.crc]).await?;
-                Ok(!bad.is_empty())
+                Some(first)
             }
-            _ => Ok(false),
-        }
+            _ if self.map().is_held(block.sequence) => self.place_of(&block).await?,
+            _ => None,
+        };
+        let Some(place) = place else { return Ok(false) };
+        let (_, bad) = self.read_payload(place, &[block.crc]).await?;
+        Ok(!bad.is_empty())
     }
 }
 

@@ -6,13 +6,15 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::VIEW_GROWTH_ONE_IN;
 use ballast_block::{Payload, Sequence};
 use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
 use futures_util::future::join_all;
 
-use crate::map::{DiffRun, MapError, PinId, ROOT_BRANCH};
+use crate::map::{DiffData, DiffRun, MapError, PinId, ROOT_BRANCH};
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
-    DamagedBlock, DiffChange, DiffPage, DiffRecord, LostBlocks, ReadError, Replica,
+    DamagedBlock, DiffChange, DiffCursor, DiffPage, DiffRecord, LostBlocks, ReadError, Replica,
+    Snapshots,
 };
 use crate::types::LogId;
 
@@ -24,6 +26,8 @@ pub struct Pin<E: Env> {
     id: PinId,
     applied: Option<LogId>,
     sequence: Sequence,
+    /// The snapshots as of `applied`. The view holds them, even if they are deleted meanwhile.
+    snapshots: Rc<Snapshots>,
     /// The replica was not partly resynced, so the view reflects a single point in time.
     whole: bool,
     /// The map's lost blocks and its count of losses when the view was taken.
@@ -49,19 +53,32 @@ impl<E: Env> Pin<E> {
         self.sequence
     }
 
+    /// The snapshots whose versions a diff of this view has.
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
+    }
+
     /// An approximate upper bound on the payload bytes of a resync of `blocks` since `since`. Reads
     /// no page.
     pub fn resync_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
-        self.map.mapped_in_changed(since, blocks) * BLOCK_SIZE as u64
+        let points = self.map.snapshots().into_iter().filter(|point| *point > since);
+        let history: u64 = points.map(|point| self.map.charged_to(point)).sum();
+        // History is not counted by range: assume that it is spread evenly.
+        let end = self.map.end().max(1);
+        let share = u128::from(blocks.end.min(end).saturating_sub(blocks.start));
+        let history = (u128::from(history) * share / u128::from(end)) as u64;
+        (self.map.mapped_in_changed(since, blocks) + history) * BLOCK_SIZE as u64
     }
 
-    /// Whether the pool has filled up, perhaps with overwritten blocks that only this view keeps.
+    /// Whether the pool has filled up, perhaps with overwritten blocks or deleted snapshots that only
+    /// this view keeps.
     pub fn fills_pool(&self) -> bool {
         let shared = &self.replica.inner.shared;
         let grown = shared.settled_live().saturating_sub(self.live_blocks);
-        self.replica.applied_sequence() > self.sequence
-            && grown > shared.budget.capacity_blocks / VIEW_GROWTH_ONE_IN
-            && shared.is_full()
+        let has_grown = self.replica.applied_sequence() > self.sequence
+            && grown > shared.budget.capacity_blocks / VIEW_GROWTH_ONE_IN;
+        let holds_deleted = || self.snapshots.values().any(|at| !self.map.has_snapshot(*at));
+        (has_grown || holds_deleted()) && shared.is_full()
     }
 }
 
@@ -70,9 +87,8 @@ impl<E: Env> Drop for Pin<E> {
         self.map.unpin(self.id);
         let inner = &self.replica.inner;
         inner.note_delta();
-        // Without later writes the view kept nothing alive. Waking the keeper then would cause a
-        // loop: the keeper requests a log purge, and each purge takes a view for openraft.
-        if inner.applied.borrow().sequence > self.sequence {
+        // Without later writes or deletions the view kept nothing alive.
+        if inner.applied.borrow().sequence > self.sequence || !self.snapshots.is_empty() {
             inner.shared.untidy.set(true);
             inner.shared.work.notify_one();
         }
@@ -87,15 +103,29 @@ impl<E: Env> Replica<E> {
             (applied.id, applied.sequence)
         };
         let map = self.inner.map();
-        let id = map.pin(ROOT_BRANCH, sequence);
+        let (snapshots, env) =
+            (self.inner.snapshots.borrow().clone(), self.inner.shared.streams.env());
+        let is_held = |_: &Sequence| !env.is_planted(PlantedBug::OnlyNewestVersions);
+        let id = map.pin_with(ROOT_BRANCH, sequence, snapshots.values().copied().filter(is_held));
         let whole = !self.is_partly_resynced();
         let (lost, losses) = (self.lost(), self.inner.damage.losses.get());
         let live_blocks = self.inner.shared.settled_live();
-        Pin { replica: self.clone(), map, id, applied, sequence, whole, lost, losses, live_blocks }
+        Pin {
+            replica: self.clone(),
+            map,
+            id,
+            applied,
+            sequence,
+            snapshots,
+            whole,
+            lost,
+            losses,
+            live_blocks,
+        }
     }
 
-    /// Changes with a sequence above `since` that `pin` shows, from block `from_block`, at most
-    /// about `max_bytes` of payload.
+    /// The versions with a sequence above `since` that `pin` or one of its snapshots shows, from
+    /// `from` on, at most about `max_bytes` of payload.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -103,23 +133,39 @@ impl<E: Env> Replica<E> {
         &self,
         pin: &Pin<E>,
         since: Sequence,
-        from_block: u64,
+        from: impl Into<DiffCursor>,
         max_bytes: usize,
     ) -> Result<DiffPage, ReadError> {
-        let page = self.inner.diff_runs(pin, since, from_block, max_bytes).await?;
-        let next = page.next;
-        let read = page.runs.into_iter().map(|run| self.inner.read_diff_run(run));
+        self.diff_despite(pin, since, from.into(), max_bytes, &[]).await
+    }
+
+    /// Like [`Self::diff`], but the `hopeless` blocks, which no replica can read, go as
+    /// [`DiffChange::Damaged`]. One in an old snapshot would keep every new replica out for ever.
+    ///
+    /// # Errors
+    /// As [`Self::read`].
+    pub async fn diff_despite(
+        &self,
+        pin: &Pin<E>,
+        since: Sequence,
+        from: DiffCursor,
+        max_bytes: usize,
+        hopeless: &[DamagedBlock],
+    ) -> Result<DiffPage, ReadError> {
+        let page = self.inner.diff_runs(pin, since, from, max_bytes).await?;
+        let (next, partly) = (page.next, page.partly);
+        let read = page.runs.into_iter().map(|run| self.inner.read_diff_run(run, hopeless));
         let mut records = Vec::new();
         let mut damaged = Vec::new();
         for outcome in join_all(read).await {
             match outcome {
-                Ok(record) => records.push(record),
+                Ok(more) => records.extend(more),
                 Err(ReadError::Damaged { blocks, .. }) => damaged.extend(blocks),
                 Err(other) => return Err(other),
             }
         }
         if damaged.is_empty() {
-            return Ok(DiffPage { records, next });
+            return Ok(DiffPage { records, next, partly });
         }
         count(&self.inner.shared.counters.damaged_blocks, damaged.len() as u64);
         tracing::error!(replica = %self.id(), blocks = ?damaged, "blocks of a resync are damaged");
@@ -134,16 +180,16 @@ impl<E: Env> Replica<E> {
         &self,
         pin: &Pin<E>,
         since: Sequence,
-        from_block: u64,
+        from: impl Into<DiffCursor>,
         max_bytes: usize,
     ) -> Result<DiffPage, ReadError> {
-        let page = self.inner.diff_runs(pin, since, from_block, max_bytes).await?;
+        let page = self.inner.diff_runs(pin, since, from.into(), max_bytes).await?;
         let holes = page.runs.into_iter().filter(|run| run.data.is_none());
         let records = holes.map(|DiffRun { start, count, branch, sequence, .. }| {
             let (count, change) = (count.into(), DiffChange::Hole);
             DiffRecord { branch, start, count, sequence, change }
         });
-        Ok(DiffPage { records: records.collect(), next: page.next })
+        Ok(DiffPage { records: records.collect(), next: page.next, partly: page.partly })
     }
 }
 
@@ -152,7 +198,7 @@ impl<E: Env> ReplicaInner<E> {
         &self,
         pin: &Pin<E>,
         since: Sequence,
-        from_block: u64,
+        from: DiffCursor,
         max_bytes: usize,
     ) -> Result<crate::map::DiffPage, ReadError> {
         self.knows(0, 0)?;
@@ -161,7 +207,10 @@ impl<E: Env> ReplicaInner<E> {
             return Err(ReadError::PartlyResynced(id));
         }
         let max_blocks = (max_bytes / BLOCK_SIZE).max(1);
-        let page = pin.map.diff(pin.id, since, from_block, max_blocks).await;
+        let (planted, from_block) = (self.planted_view(pin), from.block);
+        let view = planted.unwrap_or(pin.id);
+        let page = pin.map.diff(view, since, from, max_blocks).await;
+        planted.into_iter().for_each(|view| pin.map.unpin(view));
         let mut page = page.map_err(|error| match error {
             MapError::DiffTooOld { floor, .. } => ReadError::DiffTooOld { since, floor },
             other => self.map_error(&other),
@@ -174,28 +223,64 @@ impl<E: Env> ReplicaInner<E> {
         if lost.touches(from_block, from_block + 1) {
             return Err(ReadError::MapLost(id));
         }
-        if lost.touches(from_block, page.next.unwrap_or(u64::MAX)) {
+        if lost.touches(
+            from_block,
+            page.next.map_or(u64::MAX, |next| next + u64::from(page.partly.is_some())),
+        ) {
             page.runs.retain(|run| run.start < lost.start);
-            page.next = Some(lost.start);
+            (page.next, page.partly) = (Some(lost.start), None);
         }
         Ok(page)
     }
 
-    async fn read_diff_run(&self, run: DiffRun) -> Result<DiffRecord, ReadError> {
-        let DiffRun { start, count, branch, sequence, data } = run;
-        let record = |change| DiffRecord { branch, start, count: count.into(), sequence, change };
-        let Some(data) = data else { return Ok(record(DiffChange::Hole)) };
-        let (payload, bad): (Payload, _) = self.read_payload(data.first, &data.crcs).await?;
-        if bad.is_empty() {
-            return Ok(record(DiffChange::Data { crcs: data.crcs.into(), payload }));
+    /// The wrong view that a planted bug reads a page from.
+    fn planted_view(&self, pin: &Pin<E>) -> Option<PinId> {
+        let env = self.shared.streams.env();
+        if env.is_planted(PlantedBug::VersionsBeyondView) {
+            let now = self.applied.borrow().sequence;
+            return Some(pin.map.pin_with(ROOT_BRANCH, now, pin.snapshots.values().copied()));
         }
+        let forgets = env.is_planted(PlantedBug::PinWithoutSnapshots);
+        forgets.then(|| pin.map.pin_with(ROOT_BRANCH, pin.sequence, pin.map.snapshots()))
+    }
+
+    async fn read_diff_run(
+        &self,
+        run: DiffRun,
+        hopeless: &[DamagedBlock],
+    ) -> Result<Vec<DiffRecord>, ReadError> {
+        let DiffRun { start, count, branch, sequence, data } = run;
+        let record = |from: usize, count: usize, change| DiffRecord {
+            branch,
+            start: start + from as u64,
+            count: count as u64,
+            sequence,
+            change,
+        };
+        let Some(DiffData { first, crcs }) = data else {
+            return Ok(vec![record(0, count as usize, DiffChange::Hole)]);
+        };
+        let (payload, bad): (Payload, _) = self.read_payload(first, &crcs).await?;
         let name = |&nth: &usize| DamagedBlock {
             branch,
             block: start + nth as u64,
             sequence,
-            crc: data.crcs[nth],
+            crc: crcs[nth],
         };
-        let blocks = bad.iter().map(name).collect();
-        Err(ReadError::Damaged { replica: self.descriptor.replica, blocks })
+        let blocks: Vec<_> = bad.iter().map(name).filter(|it| !hopeless.contains(it)).collect();
+        if !blocks.is_empty() {
+            return Err(ReadError::Damaged { replica: self.descriptor.replica, blocks });
+        }
+        let (mut records, mut from) = (Vec::with_capacity(1), 0);
+        for end in bad.into_iter().chain([crcs.len()]) {
+            if from < end {
+                let payload = payload.slice(from * BLOCK_SIZE..end * BLOCK_SIZE);
+                let change = DiffChange::Data { crcs: crcs[from..end].into(), payload };
+                records.push(record(from, end - from, change));
+            }
+            records.extend(crcs.get(end).map(|&crc| record(end, 1, DiffChange::Damaged { crc })));
+            from = end + 1;
+        }
+        Ok(records)
     }
 }

@@ -2,10 +2,11 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BranchId, Payload, ReplicaId, Sequence};
+use ballast_block::{BranchId, Payload, ReplicaId, Sequence, SnapshotId};
 use bytes::Bytes;
 use thiserror::Error;
 
+use crate::map::DiffCursor;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::types::{LogId, StoredMembership};
 
@@ -80,9 +81,9 @@ pub enum ReadError {
     /// `Replica::repair` and read again.
     #[error("{} blocks of {replica} are damaged on this disk", blocks.len())]
     Damaged {
-        /// The replica.
+        /// The replica that has the blocks: for a clone, it may be that of a base.
         replica: ReplicaId,
-        /// All damaged blocks in the range.
+        /// All of that replica's damaged blocks in the range.
         blocks: Vec<DamagedBlock>,
     },
     /// The disk returned an error that is not tied to a block.
@@ -102,6 +103,17 @@ pub enum ReadError {
     /// A resync in place has begun and is not complete.
     #[error("{0} is being resynced in place: its blocks are of different moments")]
     PartlyResynced(ReplicaId),
+    /// The replica has not applied the cut yet, or the snapshot is deleted.
+    #[error("{replica} does not have snapshot {snapshot}")]
+    NoSnapshot {
+        /// The replica.
+        replica: ReplicaId,
+        /// The snapshot.
+        snapshot: SnapshotId,
+    },
+    /// The snapshot that a clone reads through to is not on this pool, or not whole.
+    #[error("the base of {0} is not on its pool now: its source's replica must catch up first")]
+    BaseMissing(ReplicaId),
     /// The resync reaches too far back: the map no longer has all trims since then.
     #[error("no delta since {since} any more, only since {floor}: resync from nothing")]
     DiffTooOld {
@@ -197,15 +209,30 @@ pub enum DiffChange {
         /// The bytes, checked.
         payload: Payload,
     },
+    /// One block that no replica can read any more. It is stored as zeroes under its checksum, so
+    /// that reads of it fail on the receiver, too.
+    Damaged {
+        /// The checksum that its bytes must have.
+        crc: u32,
+    },
 }
 
-/// One page of a resync's changes, ordered by block.
+/// One page of a resync: the changes of consecutive blocks.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct DiffPage {
     /// The changes.
     pub records: Vec<DiffRecord>,
     /// The block to ask from next; `None` when this was the last page.
     pub next: Option<u64>,
+    /// See [`DiffCursor::partly`].
+    pub partly: Option<Sequence>,
+}
+
+impl DiffPage {
+    /// Where the next page begins; `None` when this was the last.
+    pub fn cursor(&self) -> Option<DiffCursor> {
+        self.next.map(|block| DiffCursor { block, partly: self.partly })
+    }
 }
 
 /// What a resync builds on.
@@ -216,9 +243,9 @@ pub enum ResyncBase {
     /// Nothing: everything is put.
     Empty,
     /// The replica's current state. Only the blocks that its map has lost are put, in place, as of
-    /// any moment from now on ([`Resync::reach`]), while apply continues. There is no install.
+    /// any moment from now on ([`Resync::expect`]), while apply continues. There is no install.
     ///
-    /// [`Resync::reach`]: crate::replica::Resync::reach
+    /// [`Resync::expect`]: crate::replica::Resync::expect
     Lost,
     /// Like `Applied`, but each change overwrites the old data at once, because the pool has no
     /// space for both. From the first change on, even across a crash, the replica is partly

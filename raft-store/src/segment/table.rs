@@ -338,6 +338,14 @@ impl SegmentTable {
         all.fold((0, 0), |(count, live), one| (count + 1, live + u64::from(one.live_blocks)))
     }
 
+    /// The live blocks of the hot and the cold stream.
+    pub fn live_payload(&self) -> u64 {
+        let inner = self.inner.borrow();
+        let meta = Some(SegmentUse::Stream(StreamId::Meta));
+        let others = inner.segments.iter().filter(|it| it.state.used_for() != meta);
+        others.map(|it| u64::from(it.live_blocks)).sum()
+    }
+
     /// The live blocks of a segment as runs, in order.
     pub fn live_runs(&self, segment: SegmentNumber) -> Vec<(Place, u32)> {
         let inner = self.inner.borrow();

@@ -52,6 +52,7 @@ pub async fn open<E: Env>(
 
 pub fn descriptor(id: u64) -> ReplicaDescriptor {
     ReplicaDescriptor {
+        base: None,
         replica: ReplicaId(id),
         group_id: GroupId(id + 100),
         volume: VolumeId::default(),

@@ -58,7 +58,7 @@ fn rejected(rejection: Rejection) -> Decision {
 }
 
 fn fresh() -> VolumeState {
-    VolumeState::new(&FoundingV1 { name: "v".into(), size: 1 << 20 })
+    VolumeState::new(&FoundingV1 { name: "v".into(), size: 1 << 20, content: None })
 }
 
 #[test]

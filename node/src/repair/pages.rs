@@ -1,0 +1,106 @@
+//! The sending side of a resync: the pages of a view that a peer pulls.
+//!
+//! Damaged blocks are repaired from other replicas first. One that no replica has any more travels
+//! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
+
+use ballast_block::{Feature, Sequence};
+use ballast_env::Env;
+use ballast_env::knobs::Knob;
+use ballast_raft_store::replica::{
+    DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
+};
+
+use super::Repair;
+use super::messages::ResyncPageAskV1;
+use super::progress::{self, Given};
+use crate::counter;
+use crate::groups::NoCopy;
+use crate::peers::calls::refused;
+use crate::peers::connection::PeerError;
+use crate::peers::wire::Frame;
+
+/// Payload of one resync page, in bytes. It must fit one frame together with its records.
+const PAGE_BYTES_MAX: usize = 1 << 20;
+
+/// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
+/// overwritten, so that no peer has the old version; the next view no longer includes it.
+const REPAIR_ROUNDS_MAX: u32 = 3;
+
+/// The refusal of a page whose view was dropped. Part of the wire format: the receiver matches on
+/// this text.
+pub(super) const VIEW_DROPPED: &str = "transfer is over";
+
+impl<E: Env> Repair<E> {
+    /// Returns one page of a view to a peer.
+    ///
+    /// A peer may keep pulling after this process has restarted and reused the transfer id for
+    /// another volume. So the view must belong to the replica that the call addresses.
+    pub(crate) async fn answer_page(
+        &self,
+        call: &Frame,
+        ask: ResyncPageAskV1,
+    ) -> Result<DiffPage, PeerError> {
+        let lent = || self.views.get(ask.transfer, self.env.now());
+        let pin = self.transfers.get(ask.transfer).or_else(lent);
+        let pin = pin.filter(|pin| pin.replica().id() == call.to);
+        let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
+        if !ask.history && !pin.snapshots().is_empty() {
+            return Err(refused("the volume has snapshots: upgrade the node that asks"));
+        }
+        let page = self.read_page(&pin, ask).await;
+        let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
+        let bytes = page_bytes(&page);
+        counter::add(&self.resync_sent, bytes);
+        progress::note(self, &pin, &Given { to: call.from, ask, bytes, next: page.next });
+        Ok(page)
+    }
+
+    async fn read_page(&self, pin: &Pin<E>, ask: ResyncPageAskV1) -> Result<DiffPage, ReadError> {
+        let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
+        let page_max = self.env.knob(Knob::ResyncPageBytes, PAGE_BYTES_MAX);
+        if ask.holes {
+            return replica.diff_holes(pin, since, from, page_max).await;
+        }
+        let takes_damaged = ask.history && self.pool.level().has(Feature::History);
+        let mut hopeless = Vec::new();
+        for _ in 0..REPAIR_ROUNDS_MAX {
+            let blocks = match replica.diff_despite(pin, since, from, page_max, &hopeless).await {
+                Err(ReadError::Damaged { blocks, .. }) => blocks,
+                page => return page,
+            };
+            for &block in &blocks {
+                match self.repair_block(replica, block).await {
+                    Ok(()) => {}
+                    Err(NoCopy::Anywhere) if takes_damaged => hopeless.push(block),
+                    Err(_) => return Err(ReadError::Damaged { replica: replica.id(), blocks }),
+                }
+            }
+        }
+        replica.diff_despite(pin, since, from, page_max, &hopeless).await
+    }
+
+    /// Replaces a damaged block with a peer's copy.
+    pub(super) async fn repair_block(
+        &self,
+        replica: &Replica<E>,
+        block: DamagedBlock,
+    ) -> Result<(), NoCopy> {
+        let found = self.groups.find_block(replica.group_id(), block).await;
+        let payload = found.inspect_err(|why| {
+            tracing::error!(replica = %replica.id(), ?block, ?why, "no replica has this block");
+        })?;
+        replica.repair(block, payload).await.map_err(|error| {
+            tracing::error!(replica = %replica.id(), ?block, %error, "can't repair block");
+            NoCopy::InReach
+        })
+    }
+}
+
+/// The payload of a page, in bytes.
+pub(super) fn page_bytes(page: &DiffPage) -> u64 {
+    let bytes = page.records.iter().map(|record| match &record.change {
+        DiffChange::Hole | DiffChange::Damaged { .. } => 0,
+        DiffChange::Data { payload, .. } => payload.len() as u64,
+    });
+    bytes.sum()
+}

@@ -1,0 +1,87 @@
+//! The keeper's background work on maps with history: in short steps, so that no host waits for it.
+//!
+//! It frees what deleted snapshots and dropped views held. It also merges the changes of a volume
+//! with snapshots once that is idle, because only a merge tells what its snapshots take.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::{KEEPER_PERIOD_MS, TIDY_RANGES};
+use ballast_env::Env;
+
+use crate::pool::CheckpointError;
+use crate::pool::cleaner::map_failed;
+use crate::pool::shared::Shared;
+use crate::replica::core::ReplicaInner;
+
+/// A step stops once it has dirtied this part of what a checkpoint may have to write.
+const STEP_DIRTY_ONE_IN: usize = 4;
+
+impl<E: Env> Shared<E> {
+    /// Whether so many map pages are dirty that a checkpoint must come before more work.
+    pub(crate) fn is_dirty_full(&self) -> bool {
+        let dirty: usize = self.replicas.borrow().values().map(|one| one.dirty_bytes()).sum();
+        dirty >= self.budget.dirty_bytes
+    }
+
+    /// Does a step for the next replica that needs one, in turn. Returns whether it did.
+    pub(crate) async fn tidy_some(&self) -> bool {
+        let (mut replicas, last) = (self.all(), self.tidied_last.get());
+        let first = replicas.partition_point(|one| one.descriptor.replica <= last);
+        replicas.rotate_left(first);
+        let needs_step = |one: &Rc<ReplicaInner<E>>| one.is_untidy() || one.rests_unmerged();
+        let Some(replica) = replicas.into_iter().find(needs_step) else { return false };
+        self.tidied_last.set(replica.descriptor.replica);
+        let done = match replica.is_untidy() {
+            true => replica.tidy().await,
+            false => replica.merge_at_rest().await,
+        };
+        done.inspect_err(|error| tracing::error!(%error, "a map can't be tidied")).is_ok()
+    }
+}
+
+impl<E: Env> ReplicaInner<E> {
+    pub(crate) fn is_untidy(&self) -> bool {
+        let resync = self.resync.borrow();
+        self.map.borrow().is_untidy()
+            || resync.as_ref().is_some_and(|it| !it.damaged.get() && it.map.is_untidy())
+    }
+
+    /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
+    fn rests_unmerged(&self) -> bool {
+        let map = self.map.borrow();
+        if map.delta_bytes() == 0 || !map.has_snapshots() {
+            return false;
+        }
+        let (sequence, now) = (self.applied.borrow().sequence, self.shared.streams.env().now());
+        let seen = self.seen_at.get().filter(|(seen, _)| *seen == sequence);
+        self.seen_at.set(seen.or(Some((sequence, now))));
+        seen.is_some_and(|(_, at)| now.since(at) >= Duration::from_millis(KEEPER_PERIOD_MS))
+    }
+
+    async fn merge_at_rest(&self) -> Result<(), CheckpointError> {
+        let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
+        let before = map.delta_bytes();
+        let merged = map.merge_step(TIDY_RANGES, dirty).await;
+        let merged = merged.inspect_err(|error| self.note_map_damage(error));
+        self.note_merged(before);
+        merged.map_err(|error| map_failed(self.descriptor.replica, &error))
+    }
+
+    /// One step of tidying, in the replica's map and in that of its resync.
+    pub(crate) async fn tidy(&self) -> Result<(), CheckpointError> {
+        let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
+        let before = map.delta_bytes();
+        let mut tidied = map.tidy(TIDY_RANGES, dirty).await;
+        if let Err(error) = &tidied {
+            self.note_map_damage(error);
+        }
+        let resync = self.resync.borrow().clone();
+        if let Some(resync) = resync.filter(|it| !it.damaged.get()) {
+            let aside = resync.map.tidy(TIDY_RANGES, dirty).await;
+            tidied = tidied.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));
+        }
+        self.note_merged(before);
+        tidied.map_err(|error| map_failed(self.descriptor.replica, &error))
+    }
+}

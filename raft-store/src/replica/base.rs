@@ -1,0 +1,135 @@
+//! A clone's base: the snapshot, in another replica of this pool, that has what the clone has not
+//! written (docs/decisions/0013-clones.md).
+//!
+//! The base is found by its id at each use, because its replica may be replaced, or filled later than
+//! the clone's. A base that is not here is never taken for an empty one (hazard **missing-base**).
+
+use std::rc::Rc;
+
+use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence};
+use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
+
+use crate::map::RANGE_BLOCKS;
+use crate::pool::Base;
+use crate::pool::shared::Shared;
+use crate::replica::core::ReplicaInner;
+use crate::replica::read::View;
+use crate::replica::{ReadContent, ReadError, ReadPart, Replica};
+
+impl<E: Env> Replica<E> {
+    /// Whether everything that this replica reads through to is here and whole. True without a base.
+    pub fn has_base(&self) -> bool {
+        self.inner.has_base()
+    }
+
+    /// The replica of this pool that a [`ReadError::Damaged`] of this one names: itself, or a base.
+    pub fn layer(&self, id: ReplicaId) -> Option<Replica<E>> {
+        self.inner.shared.replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
+    }
+
+    /// Whether a trim of `range` must leave tombstones to hide the base.
+    pub fn trim_hides_base(&self, range: BlockRange) -> bool {
+        !self.inner.over_base(range.start, range.end()).is_empty()
+    }
+}
+
+impl<E: Env> Shared<E> {
+    /// The replica here that has `base`. A replaced replica and its successor may both have it.
+    pub(crate) fn holder_of(&self, base: &Base) -> Option<Rc<ReplicaInner<E>>> {
+        let replicas = self.replicas.borrow();
+        let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
+        let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
+        holders.max_by_key(|it| it.lost().is_none()).cloned()
+    }
+}
+
+impl<E: Env> ReplicaInner<E> {
+    /// The blocks that a base may supply.
+    pub(crate) fn base_blocks(&self) -> u64 {
+        self.descriptor.base.map_or(0, |base| base.blocks)
+    }
+
+    /// The base, and the replica that has it.
+    pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner<E>>)> {
+        let base = self.descriptor.base?;
+        let is_whole =
+            |it: &Rc<Self>| it.snapshot_at(base.snapshot).is_some() && it.lost().is_none();
+        let last = self.last_holder.borrow().upgrade().filter(is_whole);
+        let holder = last.or_else(|| self.shared.holder_of(&base))?;
+        *self.last_holder.borrow_mut() = Rc::downgrade(&holder);
+        Some((base, holder))
+    }
+
+    pub(crate) fn has_base(&self) -> bool {
+        self.descriptor.base.is_none()
+            || self.base().is_some_and(|(_, it)| it.lost().is_none() && it.has_base())
+            || self.takes_base_for_empty()
+    }
+
+    fn takes_base_for_empty(&self) -> bool {
+        self.shared.streams.env().is_planted(PlantedBug::MissingBaseIsEmpty)
+    }
+
+    /// Reads blocks that the clone inherits.
+    pub(crate) async fn read_base(&self, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
+        match self.base() {
+            Some((base, holder)) => {
+                let read = Box::pin(holder.read(View::Snapshot(base.snapshot), range)).await;
+                read.map_err(|error| self.base_error(error))
+            }
+            None if self.takes_base_for_empty() => {
+                let (content, crcs) = (ReadContent::Hole, Vec::new());
+                Ok(vec![ReadPart { count: range.count, content, crcs }])
+            }
+            None => Err(ReadError::BaseMissing(self.descriptor.replica)),
+        }
+    }
+
+    /// Which of the blocks that the clone inherits are allocated.
+    pub(crate) async fn base_allocation(
+        &self,
+        range: BlockRange,
+    ) -> Result<Vec<(bool, u32)>, ReadError> {
+        let (base, holder) = self.base().ok_or(ReadError::BaseMissing(self.descriptor.replica))?;
+        let runs = Box::pin(holder.allocation(View::Snapshot(base.snapshot), range)).await;
+        runs.map_err(|error| self.base_error(error))
+    }
+
+    /// What an error of the base's replica means for the clone's.
+    fn base_error(&self, error: ReadError) -> ReadError {
+        match error {
+            ReadError::Damaged { .. } | ReadError::Disk { .. } | ReadError::Pool(_) => error,
+            _ => ReadError::BaseMissing(self.descriptor.replica),
+        }
+    }
+
+    /// Leaves tombstones where a trim hides the base. A trim of unmapped blocks leaves none.
+    pub(crate) fn hide_base(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
+        if self.shared.streams.env().is_planted(PlantedBug::TrimShowsBase) {
+            return;
+        }
+        for (start, end) in self.over_base(start, start.saturating_add(count)) {
+            self.map.borrow().mark_hole(branch, sequence, start, end - start);
+        }
+    }
+
+    /// The parts of `start..end`, MiB by MiB, in which a base may have data. Reads no page.
+    fn over_base(&self, start: u64, end: u64) -> Vec<(u64, u64)> {
+        let end = end.min(self.base_blocks());
+        let ranges =
+            if start < end { start / RANGE_BLOCKS..end.div_ceil(RANGE_BLOCKS) } else { 0..0 };
+        let parts =
+            ranges.map(|it| (start.max(it * RANGE_BLOCKS), end.min((it + 1) * RANGE_BLOCKS)));
+        parts.filter(|(start, _)| self.base_may_have(*start)).collect()
+    }
+
+    fn base_may_have(&self, block: u64) -> bool {
+        block < self.base_blocks()
+            && self.base().is_none_or(|(_, holder)| {
+                holder.lost().is_some()
+                    || holder.map.borrow().may_have_versions(block)
+                    || holder.base_may_have(block)
+            })
+    }
+}

@@ -1,0 +1,212 @@
+//! A replica's snapshots: which of them it has complete, and what its map must keep for them.
+//!
+//! The map holds a *point* (a sequence) for each snapshot, and the replica has the names. A point
+//! keeps versions only from the moment it is added, so it is never added below what the map may
+//! already have (hazard **resync-without-history**). A resync in place therefore adds the offered
+//! points first, and they have no name until the log or the install brings it.
+//!
+//! A snapshot that an offered state lacks, although it is older than that state, is deleted. The
+//! replica drops it at once, and does not take it up if its own log still cuts it. So a named
+//! snapshot is always complete, apart from blocks that the map has lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{BlockRange, Sequence, SnapshotId};
+use ballast_env::Env;
+
+use crate::map::{ExtentMap, ROOT_BRANCH};
+use crate::pool::CheckpointError;
+use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::read::View;
+use crate::replica::{ReadError, ReadPart, Replica};
+use crate::types::LogId;
+
+/// Snapshots, each with the sequence at which it was cut.
+pub type Snapshots = BTreeMap<SnapshotId, Sequence>;
+
+/// What one log entry does to a volume's views, in this order.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ViewChange {
+    /// New snapshots of what is applied.
+    pub cut: Vec<SnapshotId>,
+    /// Snapshots that go.
+    pub forget: Vec<SnapshotId>,
+    /// The volume is deleted and only its snapshots stay: everything is trimmed, under this
+    /// sequence.
+    pub end: Option<Sequence>,
+}
+
+impl<E: Env> Replica<E> {
+    /// Applies the entry at `id`, which cuts or forgets snapshots. Memory only.
+    pub fn apply_views(&self, id: LogId, change: &ViewChange) {
+        self.inner.apply_views(id, change);
+    }
+
+    /// The snapshots that this replica has.
+    pub fn snapshots(&self) -> Snapshots {
+        Snapshots::clone(&self.inner.snapshots.borrow())
+    }
+
+    /// Whether this replica can serve that snapshot, apart from blocks that its map has lost.
+    pub fn has_snapshot(&self, id: SnapshotId) -> bool {
+        self.inner.snapshot_at(id).is_some()
+    }
+
+    /// Reads `range` of a snapshot, checked. A snapshot never changes, so any replica may answer.
+    ///
+    /// # Errors
+    /// As [`Self::read`], and [`ReadError::NoSnapshot`].
+    pub async fn read_snapshot(
+        &self,
+        id: SnapshotId,
+        range: BlockRange,
+    ) -> Result<Vec<ReadPart>, ReadError> {
+        let _reading = self.inner.shared.note_read();
+        self.inner.read(View::Snapshot(id), range).await
+    }
+
+    /// Like [`Self::allocation`], for a snapshot.
+    ///
+    /// # Errors
+    /// As [`Self::read_snapshot`].
+    pub async fn snapshot_allocation(
+        &self,
+        id: SnapshotId,
+        range: BlockRange,
+    ) -> Result<Vec<(bool, u32)>, ReadError> {
+        self.inner.allocation(View::Snapshot(id), range).await
+    }
+
+    /// The bytes that each snapshot needs, and no newer one nor the head. Deleting the oldest frees
+    /// that much, and any other at most that much. Changes count once they are merged.
+    pub fn snapshot_bytes(&self) -> BTreeMap<SnapshotId, u64> {
+        let (map, mut charged) = (self.inner.map(), BTreeSet::new());
+        let bytes = |(&id, &at): (&SnapshotId, &Sequence)| {
+            // Snapshots without a write between them are one point, which is charged once.
+            let blocks = if charged.insert(at) { map.charged_to(at) } else { 0 };
+            (id, blocks * BLOCK_SIZE_U64)
+        };
+        self.inner.snapshots.borrow().iter().map(bytes).collect()
+    }
+
+    /// The sum of [`Self::snapshot_bytes`]: what deleting all snapshots would free.
+    pub fn history_bytes(&self) -> u64 {
+        self.inner.map().history_blocks() * BLOCK_SIZE_U64
+    }
+
+    /// Makes a checkpoint, unless the last one has that snapshot or the replica does not. After a
+    /// crash the snapshot is then there before any entry is applied (hazard **missing-base**).
+    ///
+    /// # Errors
+    /// [`CheckpointError`].
+    pub async fn save_snapshot(&self, id: SnapshotId) -> Result<(), CheckpointError> {
+        let is_saved = self.inner.checkpointed_snapshots.borrow().contains_key(&id);
+        match is_saved || !self.has_snapshot(id) {
+            true => Ok(()),
+            false => self.inner.shared.checkpoint().await,
+        }
+    }
+}
+
+impl<E: Env> ReplicaInner<E> {
+    /// The point of a snapshot that can be read here.
+    pub(crate) fn snapshot_at(&self, id: SnapshotId) -> Option<Sequence> {
+        let at = self.snapshots.borrow().get(&id).copied()?;
+        // Until an installed resync has moved into the map, that has only the older versions.
+        let resync = self.resync.borrow();
+        let draining = resync.as_ref().filter(|resync| resync.installed.get());
+        let is_there = draining.is_none_or(|resync| !resync.from_empty && at <= resync.since);
+        (is_there && !self.dropped.get()).then_some(at)
+    }
+
+    fn apply_views(&self, id: LogId, change: &ViewChange) {
+        let (map, at) = (self.map(), self.applied.borrow().sequence);
+        if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
+            map.add_snapshot(ROOT_BRANCH, at);
+            self.rename(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
+            if let Some(resync) = &*self.resync.borrow() {
+                resync.trims.borrow_mut().cut();
+            }
+        }
+        if !change.forget.is_empty() {
+            self.rename(|names| change.forget.iter().for_each(|id| _ = names.remove(id)));
+            self.drop_unnamed();
+        }
+        if let Some(sequence) = change.end {
+            self.unmap(ROOT_BRANCH, sequence, 0, u64::MAX);
+        }
+        self.advance(id, change.end);
+    }
+
+    fn rename(&self, change: impl FnOnce(&mut Snapshots)) {
+        change(Rc::make_mut(&mut self.snapshots.borrow_mut()));
+    }
+
+    /// The newest version that a resync in place has put into the map, or is about to.
+    fn newest_in_place(&self) -> Option<Sequence> {
+        let coming = self.resync.borrow().as_ref().and_then(|resync| resync.in_place.get());
+        coming.max(self.resynced_upto())
+    }
+
+    /// Drops the map's points that have no name and can't get one any more.
+    pub(crate) fn drop_unnamed(&self) {
+        let (map, at) = (self.map(), self.applied.borrow().sequence);
+        let named: BTreeSet<Sequence> = self.snapshots.borrow().values().copied().collect();
+        // The next entry may cut at `at`, and could not add that point again below newer versions.
+        let may_be_cut = |point| point > at || point == at && Some(at) < self.newest_in_place();
+        let unnamed = map.snapshots().into_iter().filter(|point| !named.contains(point));
+        let (kept, dropped): (Vec<_>, Vec<_>) = unnamed.partition(|point| may_be_cut(*point));
+        self.unnamed.set(kept.first().copied());
+        self.drop_points(&map, dropped);
+    }
+
+    fn drop_points(&self, map: &Map<E>, points: Vec<Sequence>) {
+        for point in points {
+            map.remove_snapshot(ROOT_BRANCH, point);
+            self.shared.untidy.set(true);
+            self.shared.work.notify_one();
+        }
+    }
+
+    /// Readies the replica's own map for versions from a state at `upto` that has `offered`.
+    pub(crate) fn expect_in_place(&self, offered: &Snapshots, upto: Sequence) {
+        self.rename(|names| names.retain(|id, at| *at >= upto || offered.contains_key(id)));
+        let (map, newest) = (self.map(), self.newest_in_map());
+        let points: BTreeSet<Sequence> = offered.values().copied().collect();
+        let mut deleted = map.snapshots();
+        deleted.retain(|point| *point < upto && !points.contains(point));
+        self.drop_points(&map, deleted);
+        points.range(newest..).for_each(|point| map.add_snapshot(ROOT_BRANCH, *point));
+        self.drop_unnamed();
+    }
+
+    fn newest_in_map(&self) -> Sequence {
+        let applied = self.applied.borrow().sequence;
+        self.resynced_upto().map_or(applied, |upto| upto.max(applied))
+    }
+
+    /// The part of an install's switch that concerns snapshots. Call it before the applied sequence
+    /// changes, and [`Self::drop_unnamed`] after.
+    pub(crate) fn switch_snapshots(&self, installed: &Snapshots, replacement: Option<&Map<E>>) {
+        let (own, newest) = (self.map(), self.newest_in_map());
+        let map = replacement.unwrap_or(&own);
+        let is_complete =
+            |at: &Sequence| replacement.is_some() || *at >= newest || own.has_snapshot(*at);
+        let mut names = installed.clone();
+        names.retain(|_, at| is_complete(at));
+        names.values().for_each(|at| map.add_snapshot(ROOT_BRANCH, *at));
+        *self.snapshots.borrow_mut() = Rc::new(names);
+    }
+
+    /// An empty map with the points of the present one, for a replica that has lost all its blocks.
+    pub(crate) fn empty_map(&self) -> Map<E> {
+        let map = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
+        let points = self.map().snapshots().into_iter();
+        for point in points.chain(self.snapshots.borrow().values().copied()) {
+            map.add_snapshot(ROOT_BRANCH, point);
+        }
+        map
+    }
+}

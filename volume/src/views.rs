@@ -1,0 +1,119 @@
+//! A volume's snapshots, as its own log has cut them: guarantee **point-in-time**.
+//!
+//! Pure, part of the replicated state. The cluster group decides which snapshots there are to be,
+//! and has their names. Its decisions arrive under a revision, so a leader that has not heard of a
+//! deletion can't cut that snapshot again.
+
+use std::collections::BTreeMap;
+
+use ballast_block::{Sequence, SnapshotId};
+use ballast_raft_store::replica::ViewChange;
+use prost::Message;
+
+use crate::command::{SetContentV1, SetViewsV1};
+use crate::content::Content;
+
+/// The volume as it was when a snapshot was cut.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Cut {
+    /// Its sequence: 0 if it had never been written, and 1 for a clone that had written nothing.
+    pub sequence: Sequence,
+    /// Its size in bytes.
+    pub size: u64,
+    /// What it held.
+    pub content: Content,
+}
+
+/// The snapshots that a volume's group has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Views {
+    revision: u64,
+    snapshots: BTreeMap<SnapshotId, Cut>,
+    has_ended: bool,
+}
+
+/// The views as stored in the volume's state.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ViewsV1 {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(message, repeated, tag = "2")]
+    snapshots: Vec<CutV1>,
+    #[prost(bool, tag = "3")]
+    has_ended: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct CutV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    id: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    sequence: u64,
+    #[prost(uint64, tag = "3")]
+    size: u64,
+    #[prost(message, required, tag = "4")]
+    content: SetContentV1,
+}
+
+fn id_of(bytes: &[u8]) -> Option<SnapshotId> {
+    bytes.try_into().ok().map(SnapshotId::from_bytes)
+}
+
+impl Views {
+    /// The cluster group's revision that these views reflect; 0 = there never was a snapshot.
+    pub fn revision(&self) -> u64 {
+        self.revision
+    }
+
+    /// Whether the volume is deleted, and only its snapshots are left.
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// One snapshot.
+    pub fn get(&self, id: SnapshotId) -> Option<&Cut> {
+        self.snapshots.get(&id)
+    }
+
+    /// All snapshots, by id.
+    pub fn iter(&self) -> impl Iterator<Item = (SnapshotId, &Cut)> {
+        self.snapshots.iter().map(|(&id, cut)| (id, cut))
+    }
+
+    /// Carries out a command on a volume that is as `now` says, whatever the command's revision.
+    /// Returns what has changed; `None` if an id is malformed, and then nothing has.
+    pub(crate) fn set(&mut self, command: &SetViewsV1, now: &Cut) -> Option<ViewChange> {
+        let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
+        let (mut cut, mut forget) = (ids(&command.cut)?, ids(&command.forget)?);
+        self.revision = self.revision.max(command.revision);
+        // After the end there is nothing left to cut: a snapshot would be empty.
+        cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
+        self.snapshots.extend(cut.iter().map(|&id| (id, now.clone())));
+        forget.retain(|id| self.snapshots.remove(id).is_some());
+        let ends = command.end && !std::mem::replace(&mut self.has_ended, true);
+        Some(ViewChange { cut, forget, end: ends.then_some(Sequence(now.sequence.0 + 1)) })
+    }
+
+    /// `None` if there never was a snapshot: older versions can read such a state.
+    pub(crate) fn to_state(&self) -> Option<ViewsV1> {
+        let stored = |(id, cut): (SnapshotId, &Cut)| CutV1 {
+            id: id.as_bytes().into(),
+            sequence: cut.sequence.0,
+            size: cut.size,
+            content: SetContentV1::of(&cut.content),
+        };
+        let (revision, has_ended) = (self.revision, self.has_ended);
+        let snapshots = self.iter().map(stored).collect();
+        (revision > 0).then_some(ViewsV1 { revision, snapshots, has_ended })
+    }
+
+    pub(crate) fn from_state(state: &ViewsV1) -> Option<Self> {
+        let cut = |stored: &CutV1| {
+            let content = Content::from_kind(stored.content.kind, &stored.content.fs_type)?;
+            let cut = Cut { sequence: Sequence(stored.sequence), size: stored.size, content };
+            Some((id_of(&stored.id)?, cut))
+        };
+        let snapshots = state.snapshots.iter().map(cut).collect::<Option<_>>()?;
+        Some(Self { revision: state.revision, snapshots, has_ended: state.has_ended })
+    }
+}
