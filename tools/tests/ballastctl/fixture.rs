@@ -44,7 +44,7 @@ impl Node {
         Self::serve(Fixture { makes_ready: false, ..Fixture::new() })
     }
 
-    fn serve(fixture: Fixture) -> Self {
+    pub fn serve(fixture: impl Admin) -> Self {
         let (stop, stopped) = oneshot::channel();
         let (address_known, address) = std::sync::mpsc::channel();
         let thread = std::thread::spawn(move || {
@@ -486,13 +486,6 @@ impl Admin for Fixture {
         let all = volumes.flat_map(|it| it.leases.iter().map(|held| lease(it, held)));
         let leases = all.filter(|it| host.is_empty() || it.host == host).collect();
         Ok(Response::new(v1::ListLeasesResponse { leases }))
-    }
-
-    async fn set_volume_content(
-        &self,
-        _: Request<v1::SetVolumeContentRequest>,
-    ) -> Answer<v1::SetVolumeContentResponse> {
-        Err(Status::unimplemented("ballastctl does not ask for that"))
     }
 
     async fn move_leader(

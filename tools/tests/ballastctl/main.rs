@@ -3,6 +3,7 @@
 mod failover;
 mod fixture;
 mod lease;
+mod snapshots;
 mod verified;
 
 use std::process::{Command, Output, Stdio};
@@ -67,7 +68,7 @@ fn a_volume_from_creation_to_deletion() {
     assert_eq!(by_id, done(&node, "volume show db"));
     assert_eq!(done(&node, "volume delete db --yes"), "deleted\n");
     let again = done(&node, "volume delete db --yes -o json");
-    assert_eq!(again, "{\n  \"deleted\": false\n}\n");
+    assert_eq!(again, "{\n  \"deleted\": false,\n  \"snapshots\": 0,\n  \"clones\": []\n}\n");
     assert_golden("list-deleting.txt", &done(&node, "volume list"));
 }
 

@@ -18,6 +18,8 @@ Examples:
   ballastctl volume map db
   ballastctl volume attach db --host host-1
   ballastctl lease list
+  ballastctl snapshot create db-monday --volume db
+  ballastctl volume create db-again --from-snapshot db-monday
   ballastctl volume delete db --yes
 
 Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` has more.";
@@ -77,6 +79,9 @@ pub enum Command {
     /// them, move their leaders
     #[command(subcommand)]
     Volume(VolumeCommand),
+    /// Take, list, show and delete snapshots of volumes, and let hosts read them
+    #[command(subcommand)]
+    Snapshot(crate::snapshots::SnapshotCommand),
     /// Say which host may use a volume, and in which way
     #[command(subcommand)]
     Lease(LeaseCommand),
@@ -134,8 +139,8 @@ pub enum ClusterCommand {
 /// `ballastctl volume ...`
 #[derive(Debug, Subcommand)]
 pub enum VolumeCommand {
-    /// Create a volume; the same name, size and replicas again is no change
-    #[command(after_help = "Example:\n  ballastctl volume create db --size 100GiB --wait")]
+    /// Create a volume, empty or as a clone; the same command again is no change
+    #[command(after_help = CREATE_HELP)]
     Create(CreateVolume),
     /// List all volumes
     #[command(visible_alias = "ls")]
@@ -146,7 +151,7 @@ pub enum VolumeCommand {
         /// Name or id
         volume: String,
     },
-    /// Delete a volume and its data, for good; one that is gone is no failure
+    /// Delete a volume, for good; its snapshots and clones stay, and one that is gone is no failure
     Delete {
         /// Name or id
         volume: String,
@@ -209,6 +214,15 @@ pub enum LeaseCommand {
         Example:\n  ballastctl lease release db --host host-1")]
     Release(ReleaseLease),
 }
+
+const CREATE_HELP: &str = "\
+A clone starts with the contents of its source, and nothing is copied. Its replicas are on the pools
+of its source. The source can be deleted, but its space stays in use until its clones are deleted.
+
+Examples:
+  ballastctl volume create db --size 100GiB --wait
+  ballastctl volume create db-again --from-snapshot db-monday --wait
+  ballastctl volume create db-test --from-volume db --size 200GiB --replicas 1";
 
 const VERIFY_HELP: &str = "\
 Hosts go on meanwhile. On a terminal it shows how far it is; --timeout is for each piece of about a
@@ -293,12 +307,24 @@ pub enum Mode {
 pub struct CreateVolume {
     /// 1 to 63 of a-z, 0-9 and '-'
     pub name: String,
-    /// Size, such as 512MiB or 1TiB
-    #[arg(long, value_parser = parse_size, allow_hyphen_values = true)]
-    pub size: u64,
-    /// Number of copies, on different nodes: 1, 3 or 5
-    #[arg(long, default_value_t = 3)]
-    pub replicas: u32,
+    /// Size, such as 512MiB or 1TiB; a clone has its source's, or more
+    #[arg(
+        long,
+        value_parser = parse_size,
+        allow_hyphen_values = true,
+        required_unless_present_any = ["from_snapshot", "from_volume"]
+    )]
+    pub size: Option<u64>,
+    /// Number of copies, on different nodes: 1, 3 or 5 [default: 3; a clone has as many as its
+    /// source, or fewer]
+    #[arg(long)]
+    pub replicas: Option<u32>,
+    /// Start with the contents of this snapshot, by name or id
+    #[arg(long, value_name = "SNAPSHOT", conflicts_with = "from_volume")]
+    pub from_snapshot: Option<String>,
+    /// Start with what this volume holds now, by name or id
+    #[arg(long, value_name = "VOLUME")]
+    pub from_volume: Option<String>,
     /// Nodes, by name or number, that are to have a copy if there is room there
     #[arg(long, value_name = "NODE[,NODE...]", value_delimiter = ',')]
     pub prefer: Vec<String>,
@@ -394,7 +420,7 @@ mod tests {
         let cli = parse("ballastctl --timeout 3 volume create a --size 1GiB").unwrap();
         assert_eq!(cli.timeout, Duration::from_secs(3));
         let Command::Volume(VolumeCommand::Create(create)) = cli.command else { panic!() };
-        assert_eq!((create.size, create.replicas, create.wait), (1 << 30, 3, false));
+        assert_eq!((create.size, create.replicas, create.wait), (Some(1 << 30), None, false));
     }
 
     #[test]
@@ -404,6 +430,12 @@ mod tests {
             ("ballastctl volume create a --size 1G", ErrorKind::ValueValidation),
             ("ballastctl volume create a --size -1GiB", ErrorKind::ValueValidation),
             ("ballastctl volume create a --size 1GiB --replicas x", ErrorKind::ValueValidation),
+            (
+                "ballastctl volume create a --from-volume b --from-snapshot c",
+                ErrorKind::ArgumentConflict,
+            ),
+            ("ballastctl snapshot create a", ErrorKind::MissingRequiredArgument),
+            ("ballastctl snapshot attach a", ErrorKind::MissingRequiredArgument),
             ("ballastctl volume list -o yaml", ErrorKind::InvalidValue),
             ("ballastctl volume list --timeout 0", ErrorKind::ValueValidation),
             ("ballastctl volume frobnicate", ErrorKind::InvalidSubcommand),

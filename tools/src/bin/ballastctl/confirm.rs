@@ -24,6 +24,19 @@ pub fn confirm_delete(volume: &str) -> io::Result<Answer> {
     ask(volume, &mut io::stdin().lock(), &mut io::stderr())
 }
 
+/// Asks whether to delete a snapshot, by having its name typed.
+///
+/// # Errors
+/// When the terminal can't be read or written.
+pub fn confirm_delete_snapshot(snapshot: &str) -> io::Result<Answer> {
+    if !io::stdin().is_terminal() {
+        return Ok(Answer::Nobody);
+    }
+    let mut output = io::stderr();
+    write!(output, "Snapshot {snapshot:?} will be lost. Type its name to delete it: ")?;
+    typed(snapshot, &mut io::stdin().lock(), &mut output)
+}
+
 /// Confirms abandoning a node's pool: the user must type the node's name as given.
 ///
 /// # Errors

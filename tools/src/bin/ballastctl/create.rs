@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
+use ballast_api::v1::volume_source::Source;
 use ballast_api::{Client, v1};
 use tonic::{Code, Status};
 
@@ -28,19 +29,8 @@ pub async fn volume(
     timeout: Duration,
     deadline: Instant,
 ) -> Result<Created, Failure> {
-    let CreateVolume { name, size, replicas, prefer, wait } = create;
-    if *replicas == 0 {
-        // On the wire 0 selects the default, which the user did not ask for.
-        let message = format!("0 replicas for volume {name:?} are not valid: use 1, 3 or 5");
-        return Err(Status::invalid_argument(message).into());
-    }
-    let request = v1::CreateVolumeRequest {
-        name: name.clone(),
-        size_bytes: *size,
-        replicas: *replicas,
-        preferred_nodes: prefer.clone(),
-        source: None,
-    };
+    let CreateVolume { name, wait, .. } = create;
+    let request = request(create)?;
     let v1::CreateVolumeResponse { volume, existed } = client.create_volume(request).await?;
     let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
     if !wait {
@@ -60,6 +50,29 @@ pub async fn volume(
         Err(Failure::NotReadyInTime { name, waited: timeout, missing })
     })?;
     Ok(Created { volume: settled(client, ready).await.into(), existed })
+}
+
+fn request(create: &CreateVolume) -> Result<v1::CreateVolumeRequest, Status> {
+    let CreateVolume { name, size, replicas, prefer, from_snapshot, from_volume, .. } = create;
+    let source = from_snapshot.clone().map(Source::Snapshot);
+    let source = source.or_else(|| from_volume.clone().map(Source::Volume));
+    // On the wire 0 selects the default, which the user did not ask for.
+    if *replicas == Some(0) {
+        let message = format!("0 replicas for volume {name:?} are not valid: use 1, 3 or 5");
+        return Err(Status::invalid_argument(message));
+    }
+    if *size == Some(0) && source.is_some() {
+        return Err(Status::invalid_argument(format!(
+            "a size of 0 for volume {name:?} is not valid: leave --size out for its source's size"
+        )));
+    }
+    Ok(v1::CreateVolumeRequest {
+        name: name.clone(),
+        size_bytes: size.unwrap_or_default(),
+        replicas: replicas.unwrap_or_default(),
+        preferred_nodes: prefer.clone(),
+        source: source.map(|source| v1::VolumeSource { source: Some(source) }),
+    })
 }
 
 /// Waits briefly for the last replica. A majority makes a volume ready, so it would otherwise be

@@ -66,7 +66,7 @@ pub async fn acquire(cli: &Cli, client: &Client, it: &AcquireLease) -> Result<St
 
 /// Returns a node's NBD address, preferring the responding node unless its version does not report
 /// one. Failure is no error: the lease is already granted and must be shown.
-async fn server(client: &Client) -> Option<Address> {
+pub async fn server(client: &Client) -> Option<Address> {
     let nodes = client.list_nodes(v1::ListNodesRequest {}).await.ok()?.nodes;
     let doubt =
         |node: &&v1::Node| (node.nbd_addresses.is_empty(), node.liveness() != v1::NodeLiveness::Up);
@@ -144,10 +144,10 @@ struct Granted {
     uri: Option<String>,
 }
 
-/// `ballastctl lease release`, `volume detach`.
+/// `ballastctl lease release`, `volume detach`, `snapshot detach`.
 #[derive(Debug, Serialize)]
-struct Released {
-    released: bool,
+pub struct Released {
+    pub released: bool,
 }
 
 impl From<v1::Lease> for Lease {

@@ -13,6 +13,7 @@ mod map;
 mod names;
 mod render;
 mod run;
+mod snapshots;
 mod table;
 mod time;
 mod verify;

@@ -9,6 +9,9 @@ use ballast_api::{Client, v1};
 /// How long a finished result waits for the names; it is useful without them.
 const NAMES_MAX: Duration = Duration::from_secs(3);
 
+/// The most names that a sentence lists.
+const NAMES_LISTED: usize = 5;
+
 /// Global, because each invocation talks to one cluster.
 static NODES: OnceLock<BTreeMap<u32, String>> = OnceLock::new();
 
@@ -31,4 +34,24 @@ pub fn natural_key(name: &str) -> Vec<(usize, Vec<u8>)> {
     let runs = name.as_bytes().chunk_by(|a, b| a.is_ascii_digit() == b.is_ascii_digit());
     let rank = |run: &[u8]| if run[0].is_ascii_digit() { run.len() } else { usize::MAX };
     runs.map(|run| (rank(run), run.to_vec())).collect()
+}
+
+/// The first few of `names`, and how many more there are.
+pub fn some_names(names: &[String]) -> String {
+    match names.split_at_checked(NAMES_LISTED) {
+        Some((first, more @ [_, ..])) => format!("{} and {} more", first.join(", "), more.len()),
+        _ => names.join(", "),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_long_list_of_names_is_cut_short() {
+        let names = |count: u32| (1..=count).map(|n| format!("v{n}")).collect::<Vec<_>>();
+        assert_eq!(some_names(&names(5)), "v1, v2, v3, v4, v5");
+        assert_eq!(some_names(&names(300)), "v1, v2, v3, v4, v5 and 295 more");
+    }
 }

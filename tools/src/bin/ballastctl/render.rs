@@ -4,7 +4,7 @@ use ballast_block::show::show_size;
 use serde::Serialize;
 
 use crate::leases::lease_table;
-use crate::names::{natural_key, node_name};
+use crate::names::{natural_key, node_name, some_names};
 use crate::table::{fields, table};
 use crate::time::show_time;
 use crate::view::{
@@ -79,19 +79,56 @@ impl Answer for Volumes {
                 or_dash(it.leader_node.map(node_name)),
                 it.id.clone(),
                 or_dash(it.used_bytes.map(show_size)),
+                it.snapshots.to_string(),
+                or_dash(it.snapshot_bytes.map(show_size)),
+                or_dash(it.shared_bytes.map(show_size)),
+                or_dash(it.source.as_ref().map(|it| it.snapshot.as_ref().unwrap_or(&it.volume))),
             ]
         };
-        let header = ["NAME", "SIZE", "REPLICAS", "PHASE", "HEALTH", "LEADER", "ID", "USED"];
+        let header = [
+            "NAME",
+            "SIZE",
+            "REPLICAS",
+            "PHASE",
+            "HEALTH",
+            "LEADER",
+            "ID",
+            "USED",
+            "SNAPSHOTS",
+            "HELD",
+            "SHARED",
+            "SOURCE",
+        ];
         let mut rows: Vec<_> = self.volumes.iter().map(row).collect();
         rows.sort_by_cached_key(|[name, ..]| natural_key(name));
+        if self.volumes.iter().any(|it| has_history(it) || it.source.is_some()) {
+            return table(header, &rows);
+        }
+        // The last four columns would say nothing.
+        let rows: Vec<_> = rows.into_iter().map(|[row @ .., _, _, _, _]| row).collect();
+        let [header @ .., _, _, _, _] = header;
         table(header, &rows)
     }
 }
 
 impl Answer for Deleted {
     fn text(&self) -> String {
-        let text = if self.deleted { "deleted" } else { "not there: nothing to delete" };
-        format!("{text}\n")
+        if !self.deleted {
+            return "not there: nothing to delete\n".to_owned();
+        }
+        let mut text = "deleted\n".to_owned();
+        if self.snapshots > 0 {
+            let count = self.snapshots;
+            text += &format!(
+                "Its snapshots stay, with their space: {count} (`ballastctl snapshot list`)\n"
+            );
+        }
+        if !self.clones.is_empty() {
+            let clones = some_names(&self.clones);
+            text +=
+                &format!("Its clones stay, and so does the space that they read from: {clones}\n");
+        }
+        text
     }
 }
 
@@ -237,8 +274,13 @@ fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
     rows
 }
 
+/// Whether a volume has snapshots, or deleted ones still hold space.
+fn has_history(volume: &Volume) -> bool {
+    volume.snapshots > 0 || volume.snapshot_bytes.is_some_and(|bytes| bytes > 0)
+}
+
 fn volume_fields(volume: &Volume) -> String {
-    fields(&[
+    let mut shown = vec![
         ("Name", volume.name.clone()),
         ("Id", volume.id.clone()),
         ("Size", format!("{} ({} bytes)", show_size(volume.size_bytes), volume.size_bytes)),
@@ -250,7 +292,17 @@ fn volume_fields(volume: &Volume) -> String {
         ("Family", volume.family.to_string()),
         ("Shard", volume.shard.to_string()),
         ("Created", show_time(volume.created_at_ms)),
-    ])
+    ];
+    if has_history(volume) {
+        shown.push(("Snapshots", volume.snapshots.to_string()));
+        shown.push(("Held", or_dash(volume.snapshot_bytes.map(show_size))));
+    }
+    if let Some(source) = &volume.source {
+        let of = source.snapshot.as_ref().map(|name| format!("snapshot {name} of "));
+        shown.push(("Source", format!("{}volume {}", of.unwrap_or_default(), source.volume)));
+        shown.push(("Shared", or_dash(volume.shared_bytes.map(show_size))));
+    }
+    fields(&shown)
 }
 
 fn replica_table(replicas: &[Replica]) -> String {
@@ -315,6 +367,9 @@ fn volume_counts(status: &Status) -> String {
             text.push_str(&format!(", {count} {what}"));
         }
     }
+    if counts.snapshots > 0 {
+        text.push_str(&format!("; snapshots: {}", counts.snapshots));
+    }
     text
 }
 
@@ -329,7 +384,8 @@ fn percent(used: u64, capacity: u64) -> String {
     }
 }
 
-fn or_dash<T: ToString>(value: Option<T>) -> String {
+/// The value, or a dash if it is unknown.
+pub fn or_dash<T: ToString>(value: Option<T>) -> String {
     value.map_or_else(|| "-".to_owned(), |value| value.to_string())
 }
 

@@ -12,6 +12,7 @@ use crate::cli::{
 };
 use crate::confirm::{self, confirm_delete};
 use crate::render::Answer;
+use crate::snapshots::{self, SnapshotCommand};
 use crate::{create, find, leases, names, verify, view};
 
 /// Why a command failed.
@@ -35,6 +36,12 @@ pub enum Failure {
     /// The user did not confirm the deletion.
     #[error("volume {0:?} was not deleted: its name was not typed")]
     NotConfirmed(String),
+    /// Deleting a snapshot needs confirmation, but there is no terminal.
+    #[error("snapshot {0:?} was not deleted: there is no terminal to ask on; give --yes")]
+    NobodyToAskForSnapshot(String),
+    /// The user did not confirm deleting the snapshot.
+    #[error("snapshot {0:?} was not deleted: its name was not typed")]
+    SnapshotNotConfirmed(String),
     /// Replacing a pool needs confirmation, but there is no terminal.
     #[error("the pool of {0} was not given up: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
@@ -95,6 +102,7 @@ impl Failure {
         match self {
             Failure::Endpoint(_)
             | Failure::NobodyToAsk(_)
+            | Failure::NobodyToAskForSnapshot(_)
             | Failure::NobodyToAskForPool(_)
             | Failure::NobodyToAskForForce(_) => 2,
             Failure::Degraded(_) => 3,
@@ -126,6 +134,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
     let client = client.with_deadline(deadline).with_reason(cli.why.as_deref().unwrap_or_default());
     match &cli.command {
         Command::Volume(command) => volume(cli, &client, deadline, command).await,
+        Command::Snapshot(command) => snapshots::run(cli, &client, command).await,
         Command::Lease(command) => leases::lease(cli, &client, command).await,
         Command::Node(NodeCommand::List) => {
             let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
@@ -198,8 +207,9 @@ async fn volume(
         }
         VolumeCommand::Delete { volume, .. } => {
             let request = v1::DeleteVolumeRequest { volume: volume.clone() };
-            let deleted = client.delete_volume(request).await?.deleted;
-            Ok(show(cli, &view::Deleted { deleted }))
+            let v1::DeleteVolumeResponse { deleted, snapshots, clones } =
+                client.delete_volume(request).await?;
+            Ok(show(cli, &view::Deleted { deleted, snapshots, clones }))
         }
         VolumeCommand::Resize { volume, size } => {
             let request = v1::ResizeVolumeRequest { volume: volume.clone(), size_bytes: *size };
@@ -223,6 +233,9 @@ async fn volume(
 fn confirm_first(command: &Command) -> Result<(), Failure> {
     match command {
         Command::Volume(VolumeCommand::Delete { volume, yes: false }) => confirm(volume),
+        Command::Snapshot(SnapshotCommand::Delete { snapshot, yes: false, .. }) => {
+            snapshots::confirm_delete(snapshot)
+        }
         Command::Pool(PoolCommand::Replace { node, yes: false, .. }) => confirm_pool(node),
         Command::Volume(VolumeCommand::Attach(it)) | Command::Lease(LeaseCommand::Acquire(it))
             if it.force && !it.yes =>

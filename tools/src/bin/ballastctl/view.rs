@@ -23,6 +23,23 @@ pub struct Volume {
     pub shard: u32,
     pub created_at_ms: u64,
     pub leases: Vec<Lease>,
+    pub snapshots: u32,
+    /// What only its snapshots and their clones still need.
+    pub snapshot_bytes: Option<u64>,
+    /// The most that a clone reads from its source.
+    pub shared_bytes: Option<u64>,
+    /// `null` unless it is a clone.
+    pub source: Option<Source>,
+}
+
+/// What a clone was made from. The snapshot is `null` if a volume was named.
+#[derive(Debug, Serialize)]
+pub struct Source {
+    pub snapshot: Option<String>,
+    pub snapshot_id: Option<String>,
+    pub volume: String,
+    pub volume_id: String,
+    pub depth: u32,
 }
 
 /// A replica. The fields from `role` on come from its last report, and are unknown without one.
@@ -137,6 +154,7 @@ pub struct Counts {
     pub capacity_bytes: u64,
     pub used_bytes: u64,
     pub promised_bytes: u64,
+    pub snapshots: u32,
 }
 
 /// `ballastctl volume create`.
@@ -181,6 +199,10 @@ pub struct Volumes {
 #[derive(Debug, Serialize)]
 pub struct Deleted {
     pub deleted: bool,
+    /// Its snapshots, which stay.
+    pub snapshots: u32,
+    /// Its clones, which stay.
+    pub clones: Vec<String>,
 }
 
 /// `ballastctl volume move-leader`.
@@ -248,6 +270,22 @@ impl From<v1::Volume> for Volume {
             shard: it.shard,
             created_at_ms: it.created_at_ms,
             leases: it.leases.into_iter().map(Lease::from).collect(),
+            snapshots: it.snapshots,
+            snapshot_bytes: it.snapshot_bytes,
+            shared_bytes: it.shared_bytes,
+            source: it.origin.map(Source::from),
+        }
+    }
+}
+
+impl From<v1::VolumeOrigin> for Source {
+    fn from(it: v1::VolumeOrigin) -> Self {
+        Self {
+            snapshot: known(it.snapshot),
+            snapshot_id: known(it.snapshot_id),
+            volume: it.volume,
+            volume_id: it.volume_id,
+            depth: it.depth,
         }
     }
 }
@@ -394,6 +432,7 @@ impl From<v1::GetStatusResponse> for Status {
                 capacity_bytes: counts.capacity_bytes,
                 used_bytes: counts.used_bytes,
                 promised_bytes: counts.promised_bytes,
+                snapshots: counts.snapshots,
             },
         }
     }
