@@ -9,7 +9,8 @@ use thiserror::Error;
 use crate::multi_conn::{SESSION_CONNECTIONS_MAX, SessionConnection};
 
 /// A parsed export name: `NAME` (empty for the only volume), optionally followed by `@` and
-/// comma-separated options: `ro`, `lease=EPOCH`, `session=HEX16,lane=K`, `hold`.
+/// comma-separated options: `ro`, `lease=EPOCH`, `snapshot=SNAPSHOT`, `session=HEX16,lane=K`,
+/// `hold`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ExportName {
     /// The volume's name; `None` means the only volume there is.
@@ -18,6 +19,9 @@ pub struct ExportName {
     pub access: Access,
     /// The epoch of the lease under which the client opens the volume.
     pub lease: Option<Epoch>,
+    /// The name or id of the volume's snapshot that is opened in place of the volume. The access is
+    /// then [`Access::ReadOnly`], and the lease is one of the snapshot's.
+    pub snapshot: Option<String>,
     /// The session and connection index, if a writing client uses several connections.
     pub conn: Option<SessionConnection>,
     /// Whether the client resends unanswered requests in a new session. If so, a request that hits
@@ -51,12 +55,20 @@ pub enum ExportNameError {
     /// A character that no volume's name has.
     #[error("volume name in the export name may hold only a-z, 0-9, '-' and '.'")]
     BadCharacter,
+    /// No snapshot can have this name or id.
+    #[error(
+        "snapshot in the export name must have 1 to {NAME_BYTES_MAX} bytes of a-z, 0-9, '-' and '.'"
+    )]
+    BadSnapshot,
+    /// A snapshot was named without `ro`.
+    #[error("a snapshot is read-only: open NAME@ro,snapshot=SNAPSHOT, or write to a clone of it")]
+    SnapshotForWriting,
     /// What follows the `@` is not known.
     #[error(
         "export name ends in an unknown \"@\" part; use NAME, NAME@ro to open it read-only, or \
-         NAME@lease=EPOCH or NAME@ro,lease=EPOCH to open it under a lease; further connections of a \
-         session that writes add session=16 HEX DIGITS,lane=0 to 15; a client that asks again what was \
-         not answered may add hold"
+         NAME@lease=EPOCH or NAME@ro,lease=EPOCH to open it under a lease; a reader may add \
+         snapshot=SNAPSHOT; further connections of a session that writes add session=16 HEX \
+         DIGITS,lane=0 to 15; a client that asks again what was not answered may add hold"
     )]
     UnknownSuffix,
 }
@@ -82,24 +94,34 @@ impl ExportName {
             return Err(ExportNameError::BadCharacter);
         }
         let volume = (!volume.is_empty()).then(|| volume.to_owned());
-        let Words { access, lease, conn, holds } = words;
-        Ok(Self { volume, access, lease, conn, holds })
+        let Words { access, lease, snapshot, conn, holds } = words;
+        if let Some(snapshot) = snapshot {
+            if !(1..=NAME_BYTES_MAX).contains(&snapshot.len()) || !snapshot.chars().all(known) {
+                return Err(ExportNameError::BadSnapshot);
+            }
+            if access != Access::ReadOnly {
+                return Err(ExportNameError::SnapshotForWriting);
+            }
+        }
+        Ok(Self { volume, access, lease, snapshot: snapshot.map(str::to_owned), conn, holds })
     }
 }
 
 /// The options after the `@`.
-struct Words {
+struct Words<'a> {
     access: Access,
     lease: Option<Epoch>,
+    snapshot: Option<&'a str>,
     conn: Option<SessionConnection>,
     holds: bool,
 }
 
 /// Each option may appear once, in the order that `ExportName` lists. Only a writer may name a
 /// session.
-fn parse_words(words: &str) -> Option<Words> {
+fn parse_words(words: &str) -> Option<Words<'_>> {
     if words.is_empty() {
-        return Some(Words { access: Access::ReadWrite, lease: None, conn: None, holds: false });
+        let access = Access::ReadWrite;
+        return Some(Words { access, lease: None, snapshot: None, conn: None, holds: false });
     }
     let mut words = words.split(',').peekable();
     let mut access = Access::ReadWrite;
@@ -107,7 +129,8 @@ fn parse_words(words: &str) -> Option<Words> {
         access = Access::ReadOnly;
     }
     let mut value = |name: &str| words.next_if(|word| word.starts_with(name))?.strip_prefix(name);
-    let (lease, session, conn) = (value("lease="), value("session="), value("lane="));
+    let (lease, snapshot) = (value("lease="), value("snapshot="));
+    let (session, conn) = (value("session="), value("lane="));
     let lease = match lease {
         Some(digits) => Some(Epoch::new(parse_number(digits)?)?),
         None => None,
@@ -121,7 +144,7 @@ fn parse_words(words: &str) -> Option<Words> {
         _ => return None,
     };
     let holds = words.next_if_eq(&"hold").is_some();
-    words.next().is_none().then_some(Words { access, lease, conn, holds })
+    words.next().is_none().then_some(Words { access, lease, snapshot, conn, holds })
 }
 
 /// Accepts only canonical decimal numbers, so that each export name has a single spelling.
@@ -186,6 +209,27 @@ pub enum OpenExportError {
         /// How many there are.
         volumes: usize,
     },
+    /// No such snapshot, or it is being deleted.
+    #[error("no snapshot {0}; `ballastctl snapshot list` shows which there are")]
+    SnapshotUnknown(String),
+    /// The snapshot exists, but not of the volume that the client named.
+    #[error("snapshot {snapshot} is of another volume; open {volume}@ro,snapshot={snapshot}")]
+    SnapshotForeign {
+        /// As the client named it.
+        snapshot: String,
+        /// The name of its volume.
+        volume: String,
+    },
+    /// The snapshot was asked for, but its volume's group has not made it yet.
+    #[error("snapshot {0} is not ready yet; open it again when `ballastctl snapshot show` says so")]
+    SnapshotNotReady(String),
+    /// The snapshot has no lease of the epoch that the client named, or the client named none and
+    /// this node requires one.
+    #[error(
+        "no such lease of snapshot {0} is in force; acquire one with `ballastctl snapshot attach` and \
+         open NAME@ro,lease=EPOCH,snapshot={0}"
+    )]
+    SnapshotNotLeased(String),
     /// Another client has attached the volume for writing.
     #[error(
         "volume is attached for writing by {holder}; detach it there first, or add @ro to the name \
@@ -263,6 +307,7 @@ mod tests {
             volume: volume.map(str::to_owned),
             access,
             lease: None,
+            snapshot: None,
             conn: None,
             holds: false,
         })
@@ -284,6 +329,27 @@ mod tests {
         assert_eq!(leased(b"db-0@ro,lease=71"), (Access::ReadOnly, Some(71)));
         let holds = |name: &[u8]| ExportName::parse(name).expect("a name").holds;
         assert!(holds(b"db@hold") && holds(b"db@ro,lease=7,hold") && !holds(b"hold"));
+    }
+
+    #[test]
+    fn snapshots() {
+        let parse = |words: &str| ExportName::parse(format!("db@{words}").as_bytes());
+        for words in ["ro,snapshot=a.1", "ro,lease=7,snapshot=a.1", "ro,lease=7,snapshot=a.1,hold"]
+        {
+            assert_eq!(parse(words).unwrap().snapshot.as_deref(), Some("a.1"), "{words}");
+        }
+        for words in ["snapshot=a", "lease=7,snapshot=a"] {
+            assert_eq!(parse(words), Err(ExportNameError::SnapshotForWriting), "{words}");
+        }
+        for snapshot in ["", "A", "a@b", &"a".repeat(NAME_BYTES_MAX + 1)] {
+            assert_eq!(
+                parse(&format!("ro,snapshot={snapshot}")),
+                Err(ExportNameError::BadSnapshot)
+            );
+        }
+        for words in ["snapshot=a,ro", "ro,snapshot=a,lease=7", "ro,snapshot=a,snapshot=b"] {
+            assert_eq!(parse(words), Err(ExportNameError::UnknownSuffix), "{words}");
+        }
     }
 
     #[test]

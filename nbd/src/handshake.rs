@@ -374,13 +374,16 @@ fn transmission_flags(export: &ExportInfo, structured: bool) -> u16 {
 
 fn reply_of(error: &OpenExportError) -> u32 {
     match error {
-        OpenExportError::Unknown | OpenExportError::NotTheOnlyVolume { .. } => {
-            option_reply::ERR_UNKNOWN
-        }
+        OpenExportError::Unknown
+        | OpenExportError::NotTheOnlyVolume { .. }
+        | OpenExportError::SnapshotUnknown(_)
+        | OpenExportError::SnapshotForeign { .. } => option_reply::ERR_UNKNOWN,
         OpenExportError::AlreadyAttached { .. }
         | OpenExportError::LeasedElsewhere { .. }
         | OpenExportError::LeaseNotInForce(_)
         | OpenExportError::LeaseNeeded
+        | OpenExportError::SnapshotNotReady(_)
+        | OpenExportError::SnapshotNotLeased(_)
         | OpenExportError::NoQuorum { .. }
         | OpenExportError::NotServedHere { .. }
         | OpenExportError::TooManyConnections { .. } => option_reply::ERR_POLICY,

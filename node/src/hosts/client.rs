@@ -6,6 +6,7 @@
 //! recognises it and does not write twice (guarantee **linearizable**).
 
 mod commands;
+mod snapshot;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,6 +14,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId};
+use ballast_cluster::Volume;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
@@ -21,9 +23,10 @@ use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use bytes::Bytes;
 use thiserror::Error;
 
+use self::snapshot::OpenSnapshot;
 use super::Hosts;
 use super::meters::VolumeMeter;
-use super::operate::{self, OperateReplyV1};
+use super::operate::{self, OperateReplyV1, OperateV1};
 use crate::counter;
 use crate::groups::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1, MovedV1};
 use crate::peers::calls::{Tag, decode};
@@ -66,7 +69,9 @@ pub enum AttachError {
 pub struct VolumeClient<E: Env> {
     hosts: Rc<Hosts<E>>,
     group_id: GroupId,
-
+    /// The snapshot that it reads in place of the volume.
+    snapshot: Option<OpenSnapshot>,
+    is_clone: bool,
     attachment: AttachmentId,
     /// `None` until the leader has answered, and for a reader without a lease, which does not ask.
     generation: Option<Generation>,
@@ -111,33 +116,14 @@ impl<E: Env> VolumeClient<E> {
         read_only: bool,
         epoch: Option<Epoch>,
     ) -> Result<Self, AttachError> {
-        let (group_id, size) = {
+        let mut client = {
             let state = hosts.cluster.state();
             let volume = state.volume_by_name(name);
             let volume = volume.ok_or_else(|| AttachError::VolumeUnknown(name.to_owned()))?;
-            (volume.group_id, volume.size_bytes)
-        };
-        let attachment = AttachmentId(hosts.env.random_u64() | 1);
-        let meter = hosts.meters.volume(group_id);
-        let mut client = Self {
-            hosts,
-            group_id,
-
-            attachment,
-            generation: None,
-            epoch,
-            size,
-            read_only,
-            next_request: Cell::new(1),
-            outstanding: RefCell::default(),
-            search: LeaderSearch::default(),
-            unreachable: Cell::new(None),
-            answered_elsewhere: Cell::new(0),
-            applied_here: Cell::new(0),
-            meter,
+            Self::new(hosts.clone(), volume, read_only, epoch)
         };
         if !read_only {
-            client.hosts.groups.hold_attachment(attachment, group_id);
+            client.hosts.groups.hold_attachment(client.attachment, client.group_id);
         }
         if !read_only || epoch.is_some() {
             client.attach().await?;
@@ -145,13 +131,39 @@ impl<E: Env> VolumeClient<E> {
         Ok(client)
     }
 
+    /// A client that has not asked the leader for anything yet.
+    fn new(hosts: Rc<Hosts<E>>, volume: &Volume, read_only: bool, epoch: Option<Epoch>) -> Self {
+        Self {
+            group_id: volume.group_id,
+            snapshot: None,
+            is_clone: volume.origin.is_some(),
+            attachment: AttachmentId(hosts.env.random_u64() | 1),
+            generation: None,
+            epoch,
+            size: volume.size_bytes,
+            read_only,
+            next_request: Cell::new(1),
+            outstanding: RefCell::default(),
+            search: LeaderSearch::default(),
+            unreachable: Cell::new(None),
+            answered_elsewhere: Cell::new(0),
+            applied_here: Cell::new(0),
+            meter: hosts.meters.volume(volume.group_id),
+            hosts,
+        }
+    }
+
     /// The volume's size in bytes when it was opened.
     pub fn size(&self) -> u64 {
         self.size
     }
 
-    /// The size in bytes that the volume has by now, as far as this node knows.
+    /// The size in bytes that the volume has by now, as far as this node knows. A snapshot keeps
+    /// its size.
     pub fn size_now(&self) -> u64 {
+        if self.snapshot.is_some() {
+            return self.size;
+        }
         let state = self.hosts.cluster.state();
         let known = state.volume_of_group(self.group_id).map_or(self.size, |it| it.size_bytes);
         known.max(self.size_told())
@@ -310,7 +322,8 @@ impl<E: Env> VolumeClient<E> {
         if *self.hosts.stopping.borrow() {
             return Err(IoError::ShuttingDown);
         }
-        if self.hosts.cluster.state().volume_of_group(self.group_id).is_none() {
+        let is_gone = |volume: &Volume| volume.headless && self.snapshot.is_none();
+        if self.hosts.cluster.state().volume_of_group(self.group_id).is_none_or(is_gone) {
             return Err(IoError::ShuttingDown);
         }
         if self.hosts.env.now().since(start) > OPERATION_MAX {
@@ -367,7 +380,18 @@ impl<E: Env> VolumeClient<E> {
             return member.execute(origin, operation.clone()).await;
         }
         let (message, payload) = operate::encode(&origin, operation);
-        let frame = Frame { payload, ..self.frame(Tag::Operate.message(&message)) };
+        self.forward(target, operation, &message, payload).await
+    }
+
+    /// Sends the encoded `operation` to another node, and checks its reply.
+    async fn forward(
+        &self,
+        target: NodeId,
+        operation: &Operation,
+        message: &OperateV1,
+        payload: Vec<Bytes>,
+    ) -> Result<OperationReply, ExecuteError> {
+        let frame = Frame { payload, ..self.frame(Tag::Operate.message(message)) };
         let reply = self.hosts.links.call(target, Lane::Data, frame, ATTEMPT_MAX).await;
         let reply = reply.map_err(|_| ExecuteError::Stopped)?;
         let message: OperateReplyV1 = decode(reply.body).map_err(|_| ExecuteError::Stopped)?;

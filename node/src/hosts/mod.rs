@@ -10,6 +10,7 @@ mod meters;
 mod nbd_exports;
 mod nbd_sessions;
 mod nbd_sizes;
+mod nbd_snapshots;
 mod nbd_socket;
 mod nbd_target;
 mod operate;
@@ -18,11 +19,12 @@ use std::cell::{Cell, RefCell};
 use std::future::Future;
 use std::rc::Rc;
 
-use ballast_block::ShardId;
 use ballast_block::buffer::BufferPool;
+use ballast_block::{GroupId, ShardId, SnapshotId};
 use ballast_env::Env;
 use ballast_env::network::{Address, Listener};
 use ballast_nbd::RequestMemory;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use prost::Message;
 use tokio::sync::{Notify, watch};
 
@@ -39,7 +41,7 @@ pub(crate) use self::meters::KINDS;
 use self::meters::Meters;
 use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
-use self::operate::OperateV1;
+use self::operate::{Look, OperateV1};
 
 /// The hosts that one shard serves.
 pub(crate) struct Hosts<E: Env> {
@@ -113,15 +115,33 @@ impl<E: Env> Hosts<E> {
         &self.request_memory
     }
 
-    /// Runs an operation that another node routed here, if this node leads the volume.
+    /// Runs an operation that another node routed here, if this node leads the volume or has the
+    /// snapshot.
     pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
-        let (origin, operation) = operate::decode(&ask, &frame.payload)?;
-        let member = self.groups.volume_group(frame.group_id);
-        let result = match member {
-            Some(member) => member.execute(origin, operation).await,
-            None => Err(ballast_volume::volume_group::ExecuteError::Stopped),
+        let result = if let Some((snapshot, look)) = operate::decode_look(&ask)? {
+            self.look_here(frame.group_id, snapshot, look).await
+        } else {
+            let (origin, operation) = operate::decode(&ask, &frame.payload)?;
+            match self.groups.volume_group(frame.group_id) {
+                Some(member) => member.execute(origin, operation).await,
+                None => Err(ExecuteError::Stopped),
+            }
         };
         let (reply, payload) = operate::encode_reply(result);
         Ok((reply.encode_to_vec().into(), payload))
+    }
+
+    /// Asks this node's replica about a snapshot.
+    async fn look_here(
+        &self,
+        group_id: GroupId,
+        snapshot: SnapshotId,
+        look: Look,
+    ) -> Result<OperationReply, ExecuteError> {
+        let member = self.groups.volume_group(group_id).ok_or(ExecuteError::Stopped)?;
+        match look {
+            Look::Read(range) => member.read_snapshot(snapshot, range).await,
+            Look::Status(range) => member.snapshot_status(snapshot, range).await,
+        }
     }
 }

@@ -1,12 +1,13 @@
-//! Volumes as NBD exports: lists them, and attaches a client to the one that it opens.
+//! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
+//! opens.
 //!
 //! Never touches a socket: `node/src/hosts/nbd_target.rs` owns the connection.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::NodeId;
 use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -15,6 +16,7 @@ use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportEr
 use super::Hosts;
 use super::client::{AttachError, VolumeClient};
 use super::nbd_sessions::{self, SessionMember};
+use super::nbd_snapshots;
 use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
 use crate::shards::HandOverError;
@@ -57,12 +59,24 @@ impl<E: Env> Exports<'_, E> {
             return Err(ListExportsError::ShuttingDown);
         }
         let state = self.hosts.cluster.state();
-        let ready = state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
+        let ready = state.volumes().filter(|it| it.phase == VolumePhase::Ready && !it.headless);
         Ok(ready.map(|volume| volume.name.clone()).collect())
     }
 
+    /// The shard that serves an export.
+    pub(crate) fn shard_of(&self, open: &OpenExport) -> Option<ShardId> {
+        let Some(wanted) = &open.name.snapshot else {
+            return self.volume_of(open).ok().map(|volume| volume.shard);
+        };
+        let state = self.hosts.cluster.state();
+        let volume = state.find_snapshot(wanted).map(|(volume, _)| volume);
+        // This node may not have heard of the snapshot yet.
+        let volume = volume.or_else(|| state.find_volume(open.name.volume.as_ref()?));
+        volume.map(|volume| volume.shard)
+    }
+
     /// The volume that a client's export name refers to.
-    pub(crate) fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
+    fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
         let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
         let name = match (&open.name.volume, names.len()) {
             (Some(name), _) => name.clone(),
@@ -79,6 +93,9 @@ impl<E: Env> Exports<'_, E> {
         open: &OpenExport,
         handed_over: bool,
     ) -> Result<Opened<E>, OpenExportError> {
+        if let Some(wanted) = &open.name.snapshot {
+            return self.open_snapshot(open, wanted).await;
+        }
         let opening = async {
             if handed_over {
                 self.hear_of(open).await;
@@ -87,6 +104,48 @@ impl<E: Env> Exports<'_, E> {
         };
         let opened = timeout(&self.hosts.env, open_max(&self.hosts.config), opening).await;
         opened.unwrap_or_else(|| Err(self.no_leader(open)))
+    }
+
+    /// Opens a snapshot. Before refusing it waits briefly: the snapshot or its lease may have been
+    /// made through another node a moment ago.
+    async fn open_snapshot(
+        &self,
+        open: &OpenExport,
+        wanted: &str,
+    ) -> Result<Opened<E>, OpenExportError> {
+        let (hosts, policy) = (self.hosts, self.hosts.config.leases);
+        let may_open =
+            || nbd_snapshots::admit(&hosts.cluster.state(), open, wanted, policy).is_ok();
+        let heard = async {
+            let mut changes = hosts.cluster.changes();
+            while !may_open() && changes.next().await {}
+        };
+        timeout(&hosts.env, COPY_LAG_MAX, heard).await;
+        if *hosts.stopping.borrow() {
+            return Err(OpenExportError::ShuttingDown);
+        }
+        let state = hosts.cluster.state();
+        let (volume, snapshot) = nbd_snapshots::admit(&state, open, wanted, policy)?;
+        let description = snapshot.id.to_string();
+        let info = ExportInfo { description, ..export_info(volume, snapshot.size_bytes, open) };
+        if open.purpose == Purpose::Describe {
+            return Ok(Opened { info, attached: Attached::No });
+        }
+        self.check_shard(volume)?;
+        let client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, open.name.lease);
+        let (from, volume, snapshot) = (self.from, &volume.name, &snapshot.name);
+        tracing::info!(from, volume, snapshot, "NBD client attached");
+        Ok(Opened { info, attached: Attached::Alone(Rc::new(client)) })
+    }
+
+    /// Refuses a volume of another shard: the connection could not be handed over.
+    fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
+        if volume.shard == self.hosts.shard {
+            return Ok(());
+        }
+        let error = self.hosts.channels.reserve(volume.shard).err();
+        let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
+        Err(OpenExportError::NotServedHere { why: error.to_string() })
     }
 
     /// Waits briefly for the volume to appear: the shard that handed the client over may have a
@@ -127,11 +186,7 @@ impl<E: Env> Exports<'_, E> {
             let info = export_info(&volume, volume.size_bytes, open);
             return Ok(Opened { info, attached: Attached::No });
         }
-        if volume.shard != self.hosts.shard {
-            let error = self.hosts.channels.reserve(volume.shard).err();
-            let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
-            return Err(OpenExportError::NotServedHere { why: error.to_string() });
-        }
+        self.check_shard(&volume)?;
         let epoch = open.name.lease;
         if epoch.is_none() && self.hosts.config.leases == LeasePolicy::Required {
             return Err(OpenExportError::LeaseNeeded);

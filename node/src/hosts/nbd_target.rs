@@ -294,7 +294,7 @@ impl<E: Env> Connection<E> {
     /// The shard to hand this connection to, if the export belongs to another shard that can accept
     /// it.
     fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
-        let shard = self.exports().volume_of(open).ok()?.shard;
+        let shard = self.exports().shard_of(open)?;
         let elsewhere = open.purpose == Purpose::Attach && shard != self.hosts.shard;
         (elsewhere && self.hosts.channels.reserve(shard).is_ok()).then_some(shard)
     }

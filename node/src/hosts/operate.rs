@@ -8,7 +8,9 @@
 
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, BlockRange, ByteRange, Epoch, Generation, IoError, NodeId};
+use ballast_block::{
+    AttachmentId, BlockRange, ByteRange, Epoch, Generation, IoError, NodeId, SnapshotId,
+};
 use ballast_raft_store::entry::Origin;
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
@@ -22,6 +24,9 @@ const WRITE: u32 = 2;
 const ZERO: u32 = 3;
 const TRIM: u32 = 4;
 const STATUS: u32 = 5;
+// Codes of their own: a version without snapshots would ignore the field and answer from the head.
+const SNAPSHOT_READ: u32 = 6;
+const SNAPSHOT_STATUS: u32 = 7;
 
 const DONE: u32 = 0;
 const NOT_LEADER: u32 = 1;
@@ -42,7 +47,7 @@ const OTHER_ERROR: u32 = 31;
 /// An operation of a host; data travels as the frame's payload.
 #[derive(Clone, PartialEq, Message)]
 pub struct OperateV1 {
-    /// 1 read, 2 write, 3 zero, 4 trim, 5 status.
+    /// 1 read, 2 write, 3 zero, 4 trim, 5 status, 6 read of a snapshot, 7 status of a snapshot.
     #[prost(uint32, tag = "1")]
     pub operation: u32,
     /// First byte, or first block for trim and status.
@@ -72,6 +77,27 @@ pub struct OperateV1 {
     /// For a write: one CRC-32 per block, over the part that is written. Older versions send none.
     #[prost(fixed32, repeated, tag = "10")]
     pub crcs: Vec<u32>,
+    /// The snapshot's id, for operations 6 and 7.
+    #[prost(bytes = "vec", tag = "11")]
+    pub snapshot: Vec<u8>,
+}
+
+/// What a host asks of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Look {
+    /// Read bytes.
+    Read(ByteRange),
+    /// Which parts hold data.
+    Status(BlockRange),
+}
+
+impl From<Look> for Operation {
+    fn from(look: Look) -> Self {
+        match look {
+            Look::Read(range) => Operation::Read(range),
+            Look::Status(range) => Operation::Status(range),
+        }
+    }
 }
 
 /// The reply to an operation; data travels as the frame's payload.
@@ -129,8 +155,42 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
         holder: origin.holder.0,
         epoch: Epoch::encode(origin.epoch),
         crcs: checksums,
+        snapshot: Vec::new(),
     };
     (message, payload)
+}
+
+/// A look at a snapshot as a message. Its reply is that of the same operation on a volume.
+pub fn encode_look(snapshot: SnapshotId, look: Look) -> OperateV1 {
+    let (operation, start, length) = match look {
+        Look::Read(range) => (SNAPSHOT_READ, range.offset, range.length),
+        Look::Status(range) => (SNAPSHOT_STATUS, range.start, u64::from(range.count)),
+    };
+    let snapshot = snapshot.as_bytes().to_vec();
+    OperateV1 { operation, start, length, snapshot, ..OperateV1::default() }
+}
+
+/// The reverse of [`encode_look`]; `None` for any other operation.
+///
+/// # Errors
+/// [`PeerError::Refused`] for a malformed look.
+pub fn decode_look(message: &OperateV1) -> Result<Option<(SnapshotId, Look)>, PeerError> {
+    let look = match message.operation {
+        SNAPSHOT_READ => Look::Read(ByteRange::new(message.start, message.length)),
+        SNAPSHOT_STATUS => Look::Status(blocks_of(message)?),
+        _ => return Ok(None),
+    };
+    let id = message.snapshot[..].try_into().map_err(|_| invalid("snapshot"))?;
+    Ok(Some((SnapshotId::from_bytes(id), look)))
+}
+
+fn blocks_of(message: &OperateV1) -> Result<BlockRange, PeerError> {
+    let count = u32::try_from(message.length).map_err(|_| invalid("length"))?;
+    Ok(BlockRange::new(message.start, count))
+}
+
+fn invalid(what: &str) -> PeerError {
+    PeerError::Refused(format!("operation has invalid {what}"))
 }
 
 /// The reverse of [`encode`].
@@ -139,7 +199,6 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
 /// [`PeerError::Refused`] for an operation that this version does not know, and for data damaged in
 /// transit.
 pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operation), PeerError> {
-    let invalid = |what: &str| PeerError::Refused(format!("operation has invalid {what}"));
     let (start, length) = (message.start, message.length);
     let operation = match message.operation {
         READ => Operation::Read(ByteRange::new(start, length)),
@@ -160,10 +219,7 @@ pub fn decode(message: &OperateV1, payload: &[Bytes]) -> Result<(Origin, Operati
         }
         ZERO => Operation::Zero(ByteRange::new(start, length)),
         TRIM => Operation::Trim { start, count: length },
-        STATUS => {
-            let count = u32::try_from(length).map_err(|_| invalid("length"))?;
-            Operation::Status(BlockRange::new(start, count))
-        }
+        STATUS => Operation::Status(blocks_of(message)?),
         _ => return Err(invalid("kind")),
     };
     let origin = Origin {
@@ -314,6 +370,20 @@ mod tests {
         let short = OperateV1 { operation: WRITE, length: 1, ..OperateV1::default() };
         assert!(decode(&short, &[]).is_err());
         assert!(decode(&OperateV1::default(), &[]).is_err());
+    }
+
+    #[test]
+    fn a_look_at_a_snapshot_is_never_taken_for_one_at_the_head() {
+        let id = SnapshotId::from_bytes([7; 16]);
+        for look in [Look::Read(ByteRange::new(5, 6)), Look::Status(BlockRange::new(9, 10))] {
+            let mut message = encode_look(id, look);
+            assert_eq!(decode_look(&message).unwrap(), Some((id, look)));
+            assert!(decode(&message, &[]).is_err());
+            message.snapshot.pop();
+            assert!(decode_look(&message).is_err());
+            let (of_head, _) = encode(&Origin::default(), &look.into());
+            assert_eq!(decode_look(&of_head).unwrap(), None);
+        }
     }
 
     #[test]

@@ -1,11 +1,12 @@
 //! Cuts a host's command into operations that each fit one log entry, and joins their replies.
 //!
 //! Reads and writes come from `node/src/hosts/nbd_target.rs`. Each operation continues in
-//! [`VolumeClient::run_at_leader`] (`node/src/hosts/client.rs`).
+//! [`VolumeClient::run_at_leader`] (`node/src/hosts/client.rs`), or for a snapshot in
+//! `node/src/hosts/client/snapshot.rs`.
 
 use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::STATUS_BYTES_MAX;
+use ballast_block::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
 use ballast_env::Env;
 use ballast_volume::split::{self, Operation};
@@ -15,6 +16,7 @@ use futures_util::future::join_all;
 
 use super::VolumeClient;
 use crate::hosts::meters;
+use crate::hosts::operate::Look;
 
 impl<E: Env> VolumeClient<E> {
     /// Runs a host's command to its end.
@@ -45,7 +47,9 @@ impl<E: Env> VolumeClient<E> {
             IoCommand::BlockStatus { range } => self.status(range).await,
             IoCommand::Write { range, data } => self.write(range, data.freeze()).await,
             IoCommand::Trim { range } | IoCommand::WriteZeroes { range, .. } => {
-                self.run_all(split::trim(range)).await
+                let operations = split::trim(range);
+                self.run_all(if self.is_clone { shorten_trims(operations) } else { operations })
+                    .await
             }
         }
     }
@@ -57,14 +61,14 @@ impl<E: Env> VolumeClient<E> {
 
     async fn read(&self, range: ByteRange) -> Result<IoReply, IoError> {
         if split::is_one_piece(range, self.level()) {
-            let reply = self.run_at_leader(Operation::Read(range)).await?;
+            let reply = self.look(Look::Read(range)).await?;
             let OperationReply::Data(parts, _) = reply else {
                 unreachable!("a read is answered with data");
             };
             return Ok(IoReply::Data(parts));
         }
-        let operations = split::pieces(range, self.level())
-            .map(|piece| self.run_at_leader(Operation::Read(piece)));
+        let operations =
+            split::pieces(range, self.level()).map(|piece| self.look(Look::Read(piece)));
         let mut parts: Vec<ReadPart> = Vec::new();
         for reply in join_all(operations).await {
             let OperationReply::Data(mut more, _) = reply? else {
@@ -101,7 +105,7 @@ impl<E: Env> VolumeClient<E> {
         // A larger request gets the first part, and the client asks again for the rest.
         let range = ByteRange { length: range.length.min(STATUS_BYTES_MAX), ..range };
         let blocks = range.covering_blocks();
-        let reply = self.run_at_leader(Operation::Status(blocks)).await?;
+        let reply = self.look(Look::Status(blocks)).await?;
         let OperationReply::Status(runs) = reply else {
             unreachable!("a status is answered with runs");
         };
@@ -118,5 +122,39 @@ impl<E: Env> VolumeClient<E> {
             }
         }
         Ok(IoReply::Status(extents))
+    }
+}
+
+/// Cuts trims into entries that a clone can apply quickly.
+fn shorten_trims(operations: Vec<Operation>) -> Vec<Operation> {
+    let mut short = Vec::with_capacity(operations.len());
+    for operation in operations {
+        let Operation::Trim { start, count } = operation else {
+            short.push(operation);
+            continue;
+        };
+        let offsets = (0..count.div_ceil(CLONE_TRIM_BLOCKS_MAX)).map(|n| n * CLONE_TRIM_BLOCKS_MAX);
+        short.extend(offsets.map(|offset| Operation::Trim {
+            start: start + offset,
+            count: CLONE_TRIM_BLOCKS_MAX.min(count - offset),
+        }));
+    }
+    short
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_clones_trim_is_cut_only_where_it_is_too_long() {
+        const MOST: u64 = CLONE_TRIM_BLOCKS_MAX;
+        let trim = |start, count| Operation::Trim { start, count };
+        assert_eq!(shorten_trims(vec![trim(3, MOST)]), [trim(3, MOST)]);
+        let edge = Operation::Zero(ByteRange::new(4000, 96));
+        assert_eq!(
+            shorten_trims(vec![edge.clone(), trim(1, 2 * MOST + 5)]),
+            [edge, trim(1, MOST), trim(1 + MOST, MOST), trim(1 + 2 * MOST, 5)]
+        );
     }
 }
