@@ -169,6 +169,28 @@ impl Asking {
         Ok(there.then_some((volume, answer.replicas)))
     }
 
+    /// A snapshot by its id, ready or not. Sees every earlier commit.
+    ///
+    /// # Errors
+    /// NOT_FOUND, also for a deleted snapshot and for a name.
+    pub async fn snapshot(&self, id: &str) -> Result<api::Snapshot, Refusal> {
+        let unknown = || Refusal::SnapshotUnknown(id.to_owned());
+        if !names::is_volume_id(id) {
+            return Err(unknown());
+        }
+        let request =
+            api::GetSnapshotRequest { snapshot: id.to_owned(), fresh: true, with_space: false };
+        let get = |client: Client| {
+            let request = request.clone();
+            async move { client.get_snapshot(request).await }
+        };
+        match self.ask(get).await {
+            Ok(answer) => answer.snapshot.ok_or(Refusal::AnswerIncomplete("snapshot")),
+            Err(refusal) if refusal.code() == Code::NotFound => Err(unknown()),
+            Err(refusal) => Err(refusal.or_nodes_old()),
+        }
+    }
+
     /// Waits until a volume can be used.
     ///
     /// # Errors

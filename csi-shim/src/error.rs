@@ -30,6 +30,9 @@ pub enum Refusal {
     /// A StorageClass parameter that this driver does not have.
     #[error("parameter {0:?} is unknown: use replicas, placement or fsType")]
     ParameterUnknown(String),
+    /// A VolumeSnapshotClass parameter.
+    #[error("parameter {0:?} is unknown: remove it, a snapshot has no parameters")]
+    SnapshotParameterUnknown(String),
     /// A parameter with a value that it can't have.
     #[error("parameter {name} can't be {value:?}: use {allowed}")]
     ParameterInvalid {
@@ -177,9 +180,26 @@ pub enum Refusal {
     /// A bug of ours.
     #[error("{0} ended without an answer: report this bug; try again")]
     CallBroken(&'static str),
-    /// Snapshots and clones as sources of new volumes.
-    #[error("a volume from a {0} is not supported yet: create it without a content source")]
-    ContentSourceUnsupported(&'static str),
+    /// The asked node runs a version without snapshots and clones.
+    #[error(
+        "a storage node does not know snapshots and clones: update all nodes, then see \
+         `ballastctl cluster level`"
+    )]
+    NodesOld,
+    /// No such snapshot.
+    #[error("there is no snapshot {0:?}: see `ballastctl snapshot list`")]
+    SnapshotUnknown(String),
+    /// The cluster may have recorded the snapshot, and then takes it as soon as it can.
+    #[error("snapshot {name:?} may still be taken, so ask for it again: {seen}")]
+    SnapshotUndecided {
+        /// Its name.
+        name: String,
+        /// Why there is no answer.
+        seen: Box<Refusal>,
+    },
+    /// Another call for the same snapshot runs.
+    #[error("another call for snapshot {0:?} is running: try again when it has ended")]
+    SnapshotCallRunning(String),
     /// A call of the specification that is not served.
     #[error("{0} is not supported yet: the driver does not advertise it")]
     CallUnsupported(&'static str),
@@ -257,6 +277,11 @@ impl Refusal {
         !passing.contains(&self.code())
     }
 
+    /// Explains the cluster's UNIMPLEMENTED, which an orchestrator would blame on the driver.
+    pub fn or_nodes_old(self) -> Refusal {
+        if self.code() == Code::Unimplemented { Refusal::NodesOld } else { self }
+    }
+
     /// The code that the specification names.
     pub fn code(&self) -> Code {
         match self {
@@ -266,7 +291,7 @@ impl Refusal {
             | Refusal::ParameterInvalid { .. }
             | Refusal::ParameterMutable(_)
             | Refusal::CapabilityUnsupported(_)
-            | Refusal::ContentSourceUnsupported(_)
+            | Refusal::SnapshotParameterUnknown(_)
             | Refusal::ContextInvalid(_)
             | Refusal::EntriesInvalid(_)
             | Refusal::PathInvalid { .. }
@@ -278,10 +303,12 @@ impl Refusal {
             | Refusal::StagedDiffers(_)
             | Refusal::PublishedDiffers { .. } => Code::AlreadyExists,
             Refusal::VolumeUnknown(_)
+            | Refusal::SnapshotUnknown(_)
             | Refusal::HostUnknown(_)
             | Refusal::HostImpossible { .. }
             | Refusal::NotAt { .. } => Code::NotFound,
             Refusal::AddressMissing
+            | Refusal::NodesOld
             | Refusal::LeaseOld { .. }
             | Refusal::NotStaged(_)
             | Refusal::PublishedStill { .. }
@@ -290,10 +317,13 @@ impl Refusal {
             | Refusal::FileSystemDead { .. }
             | Refusal::CheckFailed { .. }
             | Refusal::ContentUnusable { .. } => Code::FailedPrecondition,
-            Refusal::VolumeNotReady { .. } | Refusal::DeviceHeld { .. } => Code::Unavailable,
-            Refusal::TokenInvalid(_) | Refusal::CallRunning(_) | Refusal::LeasesChanged(_) => {
-                Code::Aborted
-            }
+            Refusal::VolumeNotReady { .. }
+            | Refusal::DeviceHeld { .. }
+            | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
+            Refusal::TokenInvalid(_)
+            | Refusal::CallRunning(_)
+            | Refusal::SnapshotCallRunning(_)
+            | Refusal::LeasesChanged(_) => Code::Aborted,
             Refusal::AnswerIncomplete(_) | Refusal::CallBroken(_) => Code::Internal,
             Refusal::Host(error) => match **error {
                 HostError::Slow { .. } => Code::Unavailable,

@@ -14,7 +14,7 @@ const MARK: &str = "-x";
 /// Hexadecimal digits of 128 bits.
 const HASH_DIGITS: usize = 32;
 
-/// The Ballast name for a CSI name.
+/// The Ballast name for the CSI name of a volume or snapshot.
 pub fn volume_name(csi: &str) -> String {
     if is_label(csi) && !is_mapped(csi) && Uuid::try_parse(csi).is_err() {
         return csi.to_owned();
@@ -69,7 +69,7 @@ fn is_word(text: &str, inner: &str) -> bool {
         && text.chars().all(|c| plain(c) || inner.contains(c))
 }
 
-/// Whether a text is a volume's id: that is a UUID in its usual form, and nothing else.
+/// Whether a text can be a volume's or snapshot's id: a UUID in its usual form, and nothing else.
 pub fn is_volume_id(text: &str) -> bool {
     Uuid::try_parse(text).is_ok_and(|id| id.hyphenated().to_string() == text)
 }

@@ -1,4 +1,4 @@
-//! The parameters of a StorageClass.
+//! The parameters of a StorageClass, and of a VolumeSnapshotClass.
 //!
 //! An unknown parameter is refused by name, so that a typo can't silently create a volume with
 //! unintended properties.
@@ -25,6 +25,13 @@ const ABOUT_THE_CLAIM: [&str; 3] = [
     "csi.storage.k8s.io/pvc/name",
     "csi.storage.k8s.io/pvc/namespace",
     "csi.storage.k8s.io/pv/name",
+];
+
+/// The same for external-snapshotter.
+const ABOUT_THE_SNAPSHOT: [&str; 3] = [
+    "csi.storage.k8s.io/volumesnapshot/name",
+    "csi.storage.k8s.io/volumesnapshot/namespace",
+    "csi.storage.k8s.io/volumesnapshotcontent/name",
 ];
 
 /// Where the first replica goes.
@@ -114,6 +121,17 @@ impl Parameters {
     pub fn volume_context(&self) -> BTreeMap<String, String> {
         let said = !self.fs_type.is_empty();
         said.then(|| (FS_TYPE.to_owned(), self.fs_type.clone())).into_iter().collect()
+    }
+}
+
+/// Checks what a VolumeSnapshotClass says. A snapshot has no parameters of its own.
+///
+/// # Errors
+/// INVALID_ARGUMENT, with the name of the first that is not the sidecar's metadata.
+pub fn check_for_snapshot(given: &BTreeMap<String, String>) -> Result<(), Refusal> {
+    match given.keys().find(|name| !ABOUT_THE_SNAPSHOT.contains(&name.as_str())) {
+        None => Ok(()),
+        Some(name) => Err(Refusal::SnapshotParameterUnknown(name.clone())),
     }
 }
 

@@ -82,6 +82,23 @@ impl Wanted {
         Ok(size)
     }
 
+    /// The size of a new volume that starts with a source of `source` bytes, and has at least
+    /// `least`. Without a required size it is as small as that allows.
+    ///
+    /// # Errors
+    /// As [`Wanted::size`]; also OUT_OF_RANGE when the source is larger than what is asked for.
+    pub fn size_of_copy(&self, source: u64, least: u64) -> Result<u64, Refusal> {
+        let fitting = self.limit.map_or(source, |limit| limit.min(source));
+        let required = self.required.unwrap_or(fitting / BLOCK_SIZE as u64 * BLOCK_SIZE as u64);
+        let size = Wanted { required: Some(required.max(least)), ..*self }.size()?;
+        if size < source {
+            return Err(Refusal::CapacityOutOfRange(format!(
+                "a volume of {size} bytes is smaller than its source: ask for at least {source}"
+            )));
+        }
+        Ok(size)
+    }
+
     /// Why a volume of this size is not what was asked for; `None` when it is.
     pub fn problem_with(&self, size: u64) -> Option<String> {
         match (self.required, self.limit) {

@@ -28,6 +28,10 @@ pub enum Call {
     ControllerExpand,
     /// NodeExpandVolume, of a volume that is published.
     NodeExpand,
+    /// CreateSnapshot.
+    CreateSnapshot,
+    /// DeleteSnapshot.
+    DeleteSnapshot,
     /// NodeUnpublishVolume.
     Unpublish,
     /// NodeUnstageVolume.
@@ -118,6 +122,12 @@ steps! {
         GrowthStarted,
         /// The file system has the new size.
         FileSystemGrown,;
+    CreateSnapshot:
+        /// The cluster has the snapshot, and it is ready.
+        SnapshotCreated,;
+    DeleteSnapshot:
+        /// The snapshot is deleted.
+        SnapshotDeleted,;
     Unpublish:
         /// The target shows the volume no longer.
         Unbound,

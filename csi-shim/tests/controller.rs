@@ -2,6 +2,7 @@
 //! capability.
 
 mod fake;
+mod snapshots;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -563,7 +564,7 @@ async fn every_advertised_capability_has_a_working_call() {
                 let it = ControllerGetVolumeRequest { volume_id };
                 controller.controller_get_volume(request(it)).await.is_ok()
             }
-            other => panic!("{other:?} is advertised and not tried here"),
+            other => snapshots::works(&controller, other, &volume).await,
         };
         assert!(works, "{capability:?}");
     }
@@ -572,14 +573,6 @@ async fn every_advertised_capability_has_a_working_call() {
 #[tokio::test]
 async fn unadvertised_calls_return_unimplemented() {
     let (_fake, controller) = controller().await;
-    let codes = [
-        controller.create_snapshot(request(Default::default())).await.map(drop),
-        controller.delete_snapshot(request(Default::default())).await.map(drop),
-        controller.list_snapshots(request(Default::default())).await.map(drop),
-        controller.get_snapshot(request(Default::default())).await.map(drop),
-        controller.controller_modify_volume(request(Default::default())).await.map(drop),
-    ];
-    for answer in codes {
-        assert_eq!(answer.expect_err("not supported").code(), Code::Unimplemented);
-    }
+    let answer = controller.controller_modify_volume(request(Default::default())).await;
+    assert_eq!(answer.expect_err("not supported").code(), Code::Unimplemented);
 }

@@ -97,36 +97,22 @@ fn what_the_driver_does_not_advertise_it_refuses() {
     assert_eq!(stats.expect("statistics").volume_condition, None);
     csi.finish(&used);
 
-    // Snapshots, changes of parameters; group snapshots and changed blocks are services of their
-    // own.
-    let codes =
-        [
-            code(csi.controller(async |mut it| {
-                it.create_snapshot(CreateSnapshotRequest::default()).await
-            })),
-            code(csi.controller(async |mut it| {
-                it.delete_snapshot(DeleteSnapshotRequest::default()).await
-            })),
-            code(csi.controller(async |mut it| {
-                it.list_snapshots(ListSnapshotsRequest::default()).await
-            })),
-            code(
-                csi.controller(async |mut it| it.get_snapshot(GetSnapshotRequest::default()).await),
-            ),
-            code(csi.controller(async |mut it| {
-                it.controller_modify_volume(ControllerModifyVolumeRequest::default()).await
-            })),
-            code(csi.through(async |channel| {
-                let mut it = group_controller_client::GroupControllerClient::new(channel);
-                let request = GroupControllerGetCapabilitiesRequest::default();
-                it.group_controller_get_capabilities(request).await.map(drop)
-            })),
-            code(csi.through(async |channel| {
-                let mut it = snapshot_metadata_client::SnapshotMetadataClient::new(channel);
-                it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
-            })),
-        ];
-    assert_eq!(codes, [Code::Unimplemented; 7]);
+    // Changes of parameters; group snapshots and changed blocks are services of their own.
+    let codes = [
+        code(csi.controller(async |mut it| {
+            it.controller_modify_volume(ControllerModifyVolumeRequest::default()).await
+        })),
+        code(csi.through(async |channel| {
+            let mut it = group_controller_client::GroupControllerClient::new(channel);
+            let request = GroupControllerGetCapabilitiesRequest::default();
+            it.group_controller_get_capabilities(request).await.map(drop)
+        })),
+        code(csi.through(async |channel| {
+            let mut it = snapshot_metadata_client::SnapshotMetadataClient::new(channel);
+            it.get_metadata_allocated(GetMetadataAllocatedRequest::default()).await.map(drop)
+        })),
+    ];
+    assert_eq!(codes, [Code::Unimplemented; 3]);
     csi.assert_nothing_left();
 }
 

@@ -117,6 +117,9 @@ impl Life {
             Call::Unstage => csi.unstage(used),
             Call::ControllerUnpublish => csi.release(used),
             Call::Delete => csi.delete(used),
+            Call::CreateSnapshot | Call::DeleteSnapshot => {
+                unreachable!("csi_snapshots.rs interrupts these")
+            }
         }
     }
 }

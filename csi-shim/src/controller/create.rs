@@ -1,14 +1,14 @@
-//! CreateVolume.
+//! CreateVolume: an empty volume, or a clone of a snapshot or of another volume.
 
 use ballast_api::{Client, v1 as api};
 
 use super::ControllerService;
+use super::source::Source;
 use crate::cluster::Asking;
 use crate::error::{Refusal, required};
 use crate::parameters::{self, Parameters, Placement};
 use crate::size::{Wanted, to_wire};
 use crate::steps::{self, Step};
-use crate::v1::volume_content_source::Type as Source;
 use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, TopologyRequirement, Volume};
 use crate::{NODE_TOPOLOGY_KEY, modes, names};
 
@@ -23,39 +23,11 @@ impl ControllerService {
         let uses = modes::parse_all(&request.volume_capabilities)?;
         let parameters = Parameters::parse(&request.parameters)?;
         parameters::refuse_mutable(&request.mutable_parameters)?;
-        if let Some(source) = &request.volume_content_source {
-            return Err(Refusal::ContentSourceUnsupported(match source.r#type {
-                Some(Source::Volume(_)) => "volume",
-                _ => "snapshot",
-            }));
-        }
+        let source = request.volume_content_source.as_ref().map(Source::parse).transpose()?;
         let wanted = Wanted::parse(request.capacity_range.as_ref())?;
         let _held = self.locks.hold(&name)?;
-        let mut found = asking.find(&name).await?;
-        if let Some((volume, replicas)) = &found
-            && is_stranded(volume, replicas)
-        {
-            // This daemon's view may be stale.
-            let id = volume.id.clone();
-            let now = match asking.volume_now(&id).await {
-                Err(Refusal::VolumeUnknown(_)) => None,
-                now => Some(now?),
-            };
-            found = match now {
-                Some((volume, replicas)) if is_stranded(&volume, &replicas) => {
-                    tracing::warn!(
-                        volume = name,
-                        id,
-                        "was never ready, and lacks a disk for good: made anew"
-                    );
-                    self.delete(asking, &id).await?;
-                    None
-                }
-                now => now,
-            };
-        }
-        let volume = match found {
-            Some((volume, _)) => same(volume, &wanted, &parameters)?,
+        let volume = match self.existing(asking, &name).await? {
+            Some(volume) => same(volume, &wanted, &parameters, source.as_ref())?,
             None => {
                 let preferred = match parameters.placement {
                     Placement::Spread => None,
@@ -63,18 +35,23 @@ impl ControllerService {
                         preferred_node(asking, request.accessibility_requirements.as_ref()).await?
                     }
                 };
+                let least = parameters.bytes_min(&uses);
+                let size_bytes = match &source {
+                    None => wanted.at_least(least).size()?,
+                    Some(source) => wanted.size_of_copy(source.size(asking).await?, least)?,
+                };
                 let request = api::CreateVolumeRequest {
                     name,
-                    size_bytes: wanted.at_least(parameters.bytes_min(&uses)).size()?,
+                    size_bytes,
                     replicas: parameters.replicas,
                     preferred_nodes: preferred.into_iter().collect(),
-                    source: None,
+                    source: source.map(Source::into_api),
                 };
                 let create = |client: Client| {
                     let request = request.clone();
                     async move { client.create_volume(request).await }
                 };
-                let volume = asking.ask(create).await?.volume;
+                let volume = asking.ask(create).await.map_err(Refusal::or_nodes_old)?.volume;
                 steps::reached(Step::VolumeCreated);
                 volume.ok_or(Refusal::AnswerIncomplete("volume"))?
             }
@@ -83,13 +60,35 @@ impl ControllerService {
         let volume = Volume { volume_context: parameters.volume_context(), ..to_csi(&volume) };
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
+
+    /// The volume that an earlier call made. Deletes one that is stranded.
+    async fn existing(&self, asking: &Asking, name: &str) -> Result<Option<api::Volume>, Refusal> {
+        let Some((volume, replicas)) = asking.find(name).await? else { return Ok(None) };
+        if !is_stranded(&volume, &replicas) {
+            return Ok(Some(volume));
+        }
+        // This daemon's view may be stale.
+        let id = volume.id;
+        let (volume, replicas) = match asking.volume_now(&id).await {
+            Err(Refusal::VolumeUnknown(_)) => return Ok(None),
+            now => now?,
+        };
+        if !is_stranded(&volume, &replicas) {
+            return Ok(Some(volume));
+        }
+        tracing::warn!(volume = name, id, "was never ready, and lacks a disk for good: made anew");
+        self.delete(asking, &id).await?;
+        Ok(None)
+    }
 }
 
 /// Whether a volume lost a replica's disk before it became ready. Such a volume was never used, and
-/// usually would never become ready.
+/// usually would never become ready. A clone never counts: it needs only a majority, and may be all
+/// that is left of its source.
 fn is_stranded(volume: &api::Volume, replicas: &[api::Replica]) -> bool {
     let is_lost = |replica: &api::Replica| replica.state() == api::ReplicaState::Lost;
-    volume.phase() == api::VolumePhase::Creating && replicas.iter().any(is_lost)
+    let is_empty = volume.origin.is_none();
+    is_empty && volume.phase() == api::VolumePhase::Creating && replicas.iter().any(is_lost)
 }
 
 /// A volume as the orchestrator sees it. Every host reaches it, so it names no topology.
@@ -97,6 +96,7 @@ pub(super) fn to_csi(volume: &api::Volume) -> Volume {
     Volume {
         capacity_bytes: to_wire(volume.size_bytes),
         volume_id: volume.id.clone(),
+        content_source: Source::of(volume).map(Source::into_csi),
         ..Volume::default()
     }
 }
@@ -105,11 +105,17 @@ fn same(
     volume: api::Volume,
     wanted: &Wanted,
     parameters: &Parameters,
+    source: Option<&Source>,
 ) -> Result<api::Volume, Refusal> {
+    let origin = Source::of(&volume);
+    let source = (origin.as_ref() != source).then(|| {
+        let name = |it: Option<&Source>| it.map_or("none".to_owned(), Source::to_string);
+        format!("its source is {}, and {} is wanted", name(origin.as_ref()), name(source))
+    });
     let replicas = (volume.replicas != parameters.replicas).then(|| {
         format!("it has {} replicas, and {} are wanted", volume.replicas, parameters.replicas)
     });
-    match wanted.problem_with(volume.size_bytes).or(replicas) {
+    match source.or(wanted.problem_with(volume.size_bytes)).or(replicas) {
         None => Ok(volume),
         Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
     }

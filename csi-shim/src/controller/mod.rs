@@ -1,4 +1,4 @@
-//! The Controller service: volumes and leases of the cluster.
+//! The Controller service: volumes, snapshots and leases of the cluster.
 //!
 //! Stateless: every answer comes from the cluster. Calls for one volume run one at a time, and
 //! mutating calls run to completion even if their caller has gone.
@@ -8,6 +8,8 @@ mod create;
 mod expand;
 mod list;
 pub(crate) mod publish;
+mod snapshots;
+mod source;
 
 use std::collections::BTreeSet;
 
@@ -23,7 +25,7 @@ use crate::v1::*;
 use crate::{modes, parameters};
 
 /// The advertised capabilities. Each has a working call and a test for it.
-pub const CAPABILITIES: [rpc::Type; 9] = [
+pub const CAPABILITIES: [rpc::Type; 13] = [
     rpc::Type::CreateDeleteVolume,
     rpc::Type::PublishUnpublishVolume,
     rpc::Type::ListVolumes,
@@ -33,6 +35,10 @@ pub const CAPABILITIES: [rpc::Type; 9] = [
     rpc::Type::ListVolumesPublishedNodes,
     rpc::Type::GetVolume,
     rpc::Type::SingleNodeMultiWriter,
+    rpc::Type::CreateDeleteSnapshot,
+    rpc::Type::ListSnapshots,
+    rpc::Type::GetSnapshot,
+    rpc::Type::CloneVolume,
 ];
 
 /// Which hosts volumes may be published to.
@@ -258,30 +264,42 @@ impl Controller for ControllerService {
 
     async fn create_snapshot(
         &self,
-        _: Request<CreateSnapshotRequest>,
+        request: Request<CreateSnapshotRequest>,
     ) -> Result<Response<CreateSnapshotResponse>, Status> {
-        Err(Refusal::CallUnsupported("CreateSnapshot").into())
+        let about = request.get_ref().name.clone();
+        self.work("CreateSnapshot", request, about, |it, asking, request| async move {
+            it.snapshot(&asking, &request).await
+        })
+        .await
     }
 
     async fn delete_snapshot(
         &self,
-        _: Request<DeleteSnapshotRequest>,
+        request: Request<DeleteSnapshotRequest>,
     ) -> Result<Response<DeleteSnapshotResponse>, Status> {
-        Err(Refusal::CallUnsupported("DeleteSnapshot").into())
+        let about = request.get_ref().snapshot_id.clone();
+        self.work("DeleteSnapshot", request, about, |it, asking, request| async move {
+            it.forget_snapshot(&asking, &request.snapshot_id).await
+        })
+        .await
     }
 
     async fn list_snapshots(
         &self,
-        _: Request<ListSnapshotsRequest>,
+        request: Request<ListSnapshotsRequest>,
     ) -> Result<Response<ListSnapshotsResponse>, Status> {
-        Err(Refusal::CallUnsupported("ListSnapshots").into())
+        let asking = self.cluster.asked_by(&request);
+        let request = request.into_inner();
+        answer("ListSnapshots", &request.snapshot_id, snapshots::list(&asking, &request).await)
     }
 
     async fn get_snapshot(
         &self,
-        _: Request<GetSnapshotRequest>,
+        request: Request<GetSnapshotRequest>,
     ) -> Result<Response<GetSnapshotResponse>, Status> {
-        Err(Refusal::CallUnsupported("GetSnapshot").into())
+        let asking = self.cluster.asked_by(&request);
+        let id = request.into_inner().snapshot_id;
+        answer("GetSnapshot", &id, snapshots::get(&asking, &id).await)
     }
 
     async fn controller_modify_volume(

@@ -83,8 +83,9 @@ fn refuse_unread(record: &Record, device: &Path) -> Result<(), Refusal> {
         false => Ok(()),
         true => Err(unusable(
             record,
-            "its last host ended without an unmount, and what it confirmed may be in the journal \
-             only, which can't be replayed for reading only: mount it once for writing",
+            "its last host ended without an unmount, or it was copied while it was mounted, so \
+             confirmed writes may be in the journal only, which can't be replayed for reading \
+             only: mount it once for writing",
         )),
     }
 }

@@ -1,4 +1,5 @@
-//! Grows a file system to fill a device that has grown since the last mount.
+//! Grows a file system to fill a device that has grown since the last mount, or that is
+//! larger than the snapshot it was restored from.
 //!
 //! The orchestrator requests expansion after mounting, and the pod does not start while that fails.
 //! Growing during staging leaves that call nothing to do. If the host may not grow a mounted ext4

@@ -51,7 +51,7 @@ impl Worker {
         let record = self.begin(record)?;
         steps::reached(Step::RecordWritten);
         let done = match self.is_used(&record)? {
-            true => self.revive(asking, &record, None),
+            true => self.revive(asking, &record, None).and_then(|()| self.resume_fill(&record)),
             false => self.bring(asking, &record),
         };
         if let Err(refusal) = done {
@@ -154,21 +154,19 @@ impl Worker {
         content::ensure(asking, record, device)?;
         steps::reached(Step::Checked);
         files::make_folder(&record.staging)?;
-        let mut options = record.flags.clone();
-        if record.fs_type == "xfs" && !options.iter().any(|option| option == "nouuid") {
-            // A copy of a volume has the same file system UUID, and both may be on this host.
-            options.push("nouuid".to_owned());
-        }
-        if record.read_only {
-            options.push("ro".to_owned());
-            // A read-only device can't replay its journal. No other host is writing either.
-            let unread = if record.fs_type == "xfs" { "norecovery" } else { "noload" };
-            options.push(unread.to_owned());
-        }
-        let mount = || mounts::mount_device(device, &record.staging, &record.fs_type, &options);
-        mount()?;
+        mount_staged(record, device)?;
         steps::reached(Step::Mounted);
-        fill::fill(record, device, mount)
+        fill::fill(record, device, || mount_staged(record, device))
+    }
+
+    /// Grows a file system that an interrupted call left mounted. Nobody asks to expand a volume
+    /// that was restored at a larger size. One that a pod uses is left alone.
+    fn resume_fill(&self, record: &Record) -> Result<(), Refusal> {
+        if record.block || self.is_published(record)?.is_some() {
+            return Ok(());
+        }
+        let device = self.device(record)?;
+        fill::fill(record, &device, || mount_staged(record, &device))
     }
 
     /// The device of a staged volume.
@@ -178,6 +176,21 @@ impl Worker {
             State::None | State::Broken => Err(Refusal::NotStaged(record.volume_id.clone())),
         }
     }
+}
+
+fn mount_staged(record: &Record, device: &Path) -> Result<(), HostError> {
+    let mut options = record.flags.clone();
+    if record.fs_type == "xfs" && !options.iter().any(|option| option == "nouuid") {
+        // A copy of a volume has the same file system UUID, and both may be on this host.
+        options.push("nouuid".to_owned());
+    }
+    if record.read_only {
+        options.push("ro".to_owned());
+        // A read-only device can't replay its journal. No other host is writing either.
+        let unread = if record.fs_type == "xfs" { "norecovery" } else { "noload" };
+        options.push(unread.to_owned());
+    }
+    mounts::mount_device(device, &record.staging, &record.fs_type, &options)
 }
 
 /// Reports a lost lease or deleted volume as the cause of a tool's failure, since the tool itself

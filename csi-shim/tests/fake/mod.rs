@@ -1,6 +1,8 @@
 //! A cluster in memory, behind the real administration interface: volumes, leases, contents, by the
 //! rules that the interface states. It can be told to have no quorum for a while.
 
+mod snapshots;
+
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -19,6 +21,7 @@ struct State {
     volumes: BTreeMap<String, api::Volume>,
     contents: BTreeMap<String, (api::VolumeContent, String)>,
     epochs: BTreeMap<String, u64>,
+    snapshots: snapshots::Snapshots,
     numbers: u64,
     /// Requests still to be answered with UNAVAILABLE.
     no_quorum: u32,
@@ -183,8 +186,10 @@ impl Admin for Fake {
                 existed: true,
             }));
         }
+        let origin = request.source.as_ref().map(|source| state.origin(source)).transpose()?;
         state.numbers += 1;
         let volume = api::Volume {
+            origin,
             id: format!("00000000-0000-4000-8000-{:012x}", state.numbers),
             name: request.name.clone(),
             size_bytes: request.size_bytes,
@@ -196,6 +201,44 @@ impl Admin for Fake {
         state.created.push(request);
         state.volumes.insert(volume.name.clone(), volume.clone());
         Ok(Response::new(api::CreateVolumeResponse { volume: Some(volume), existed: false }))
+    }
+
+    async fn clone_volume(
+        &self,
+        request: Request<api::CreateVolumeRequest>,
+    ) -> Answer<api::CreateVolumeResponse> {
+        self.create_volume(request).await
+    }
+
+    async fn create_snapshot(
+        &self,
+        request: Request<api::CreateSnapshotRequest>,
+    ) -> Answer<api::CreateSnapshotResponse> {
+        let snapshot = Some(self.ask()?.cut(request.into_inner())?);
+        Ok(Response::new(api::CreateSnapshotResponse { snapshot, ..Default::default() }))
+    }
+
+    async fn get_snapshot(
+        &self,
+        request: Request<api::GetSnapshotRequest>,
+    ) -> Answer<api::GetSnapshotResponse> {
+        let snapshot = Some(self.ask()?.snapshots.get(request.get_ref())?);
+        Ok(Response::new(api::GetSnapshotResponse { snapshot }))
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<api::ListSnapshotsRequest>,
+    ) -> Answer<api::ListSnapshotsResponse> {
+        self.ask()?.page(request.get_ref()).map(Response::new)
+    }
+
+    async fn delete_snapshot(
+        &self,
+        request: Request<api::DeleteSnapshotRequest>,
+    ) -> Answer<api::DeleteSnapshotResponse> {
+        let deleted = self.ask()?.snapshots.delete(request.get_ref())?;
+        Ok(Response::new(api::DeleteSnapshotResponse { deleted, ..Default::default() }))
     }
 
     /// A new volume becomes ready after its first lookup.

@@ -1,0 +1,168 @@
+//! CreateSnapshot, DeleteSnapshot, ListSnapshots and GetSnapshot.
+//!
+//! Lookups use the cluster's latest state: external-snapshotter asks by id whether a snapshot is
+//! ready, and treats "not there" as an error. Only ids match, never names.
+
+use ballast_api::{Client, v1 as api};
+use tonic::Code;
+
+use super::ControllerService;
+use crate::cluster::Asking;
+use crate::error::{Refusal, required};
+use crate::locks::Held;
+use crate::size::to_wire;
+use crate::steps::{self, Step};
+use crate::v1::{
+    CreateSnapshotRequest, CreateSnapshotResponse, DeleteSnapshotResponse, GetSnapshotResponse,
+    ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, list_snapshots_response,
+};
+use crate::{names, parameters};
+
+/// The codes with which the cluster says that it has recorded no snapshot.
+const NOTHING_RECORDED: [Code; 5] = [
+    Code::InvalidArgument,
+    Code::NotFound,
+    Code::AlreadyExists,
+    Code::FailedPrecondition,
+    Code::ResourceExhausted,
+];
+
+impl ControllerService {
+    /// Takes the snapshot, or finds it, and returns once it is ready.
+    pub(super) async fn snapshot(
+        &self,
+        asking: &Asking,
+        request: &CreateSnapshotRequest,
+    ) -> Result<CreateSnapshotResponse, Refusal> {
+        let name = names::volume_name(required("name", &request.name)?);
+        let volume = required("source_volume_id", &request.source_volume_id)?;
+        parameters::check_for_snapshot(&request.parameters)?;
+        if !names::is_volume_id(volume) {
+            return Err(Refusal::VolumeUnknown(volume.to_owned()));
+        }
+        let _held = self.hold_snapshot(&name)?;
+        let request = api::CreateSnapshotRequest { volume: volume.to_owned(), name: name.clone() };
+        let create = |client: Client| {
+            let request = request.clone();
+            async move { client.create_snapshot(request).await }
+        };
+        let created = asking.ask(create).await.map_err(Refusal::or_nodes_old);
+        let snapshot = created
+            .and_then(|answer| answer.snapshot.ok_or(Refusal::AnswerIncomplete("snapshot")))
+            .map_err(|refusal| undecided_unless_refused(name, refusal))?;
+        steps::reached(Step::SnapshotCreated);
+        Ok(CreateSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
+    }
+
+    /// Deletes a snapshot, if there is one. The cluster keeps what its clones still read.
+    pub(super) async fn forget_snapshot(
+        &self,
+        asking: &Asking,
+        id: &str,
+    ) -> Result<DeleteSnapshotResponse, Refusal> {
+        let id = required("snapshot_id", id)?;
+        if names::is_volume_id(id) {
+            let _held = self.hold_snapshot(id)?;
+            let request = api::DeleteSnapshotRequest { snapshot: id.to_owned(), force: false };
+            let delete = |client: Client| {
+                let request = request.clone();
+                async move { client.delete_snapshot(request).await }
+            };
+            asking.ask(delete).await.map_err(Refusal::or_nodes_old)?;
+            steps::reached(Step::SnapshotDeleted);
+        }
+        Ok(DeleteSnapshotResponse {})
+    }
+
+    /// Snapshots and volumes may have the same name, and no volume's name has a slash.
+    fn hold_snapshot(&self, snapshot: &str) -> Result<Held, Refusal> {
+        let held = self.locks.hold(&format!("snapshot/{snapshot}"));
+        held.map_err(|_| Refusal::SnapshotCallRunning(snapshot.to_owned()))
+    }
+}
+
+/// After a final code the orchestrator forgets the snapshot, and one that is still taken would stay
+/// for ever. So every failure that leaves the outcome open asks for a retry.
+fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
+    match NOTHING_RECORDED.contains(&refusal.code()) {
+        true => refusal,
+        false => Refusal::SnapshotUndecided { name, seen: Box::new(refusal) },
+    }
+}
+
+/// One snapshot, ready or not.
+pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse, Refusal> {
+    let snapshot = asking.snapshot(required("snapshot_id", id)?).await?;
+    Ok(GetSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
+}
+
+/// One page; all snapshots when no length is given. An unknown id matches nothing.
+pub(super) async fn list(
+    asking: &Asking,
+    request: &ListSnapshotsRequest,
+) -> Result<ListSnapshotsResponse, Refusal> {
+    let wanted = usize::try_from(request.max_entries)
+        .map_err(|_| Refusal::EntriesInvalid(request.max_entries))?;
+    let volume = request.source_volume_id.as_str();
+    if !volume.is_empty() && !names::is_volume_id(volume) {
+        return Ok(ListSnapshotsResponse::default());
+    }
+    let found = match request.snapshot_id.as_str() {
+        "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
+        id => asking.snapshot(id).await.map(|snapshot| (vec![snapshot], String::new())),
+    };
+    let (snapshots, next_token) = match found {
+        Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
+        found => found?,
+    };
+    let of_volume = snapshots.iter().filter(|it| volume.is_empty() || it.volume_id == volume);
+    let entry = |snapshot| list_snapshots_response::Entry { snapshot: Some(to_csi(snapshot)) };
+    Ok(ListSnapshotsResponse { entries: of_volume.map(entry).collect(), next_token })
+}
+
+/// Joins the cluster's pages until they hold `wanted` snapshots (0: all), and returns the next token.
+async fn pages(
+    asking: &Asking,
+    volume: &str,
+    wanted: usize,
+    mut token: String,
+) -> Result<(Vec<api::Snapshot>, String), Refusal> {
+    let mut snapshots = Vec::new();
+    loop {
+        let page = api::ListSnapshotsRequest {
+            volume: volume.to_owned(),
+            page_size: u32::try_from(wanted.saturating_sub(snapshots.len())).unwrap_or(0),
+            page_token: token.clone(),
+            fresh: true,
+            ..Default::default()
+        };
+        let list = |client: Client| {
+            let page = page.clone();
+            async move { client.list_snapshots(page).await }
+        };
+        let page = match asking.ask(list).await {
+            Err(refusal) if refusal.code() == Code::InvalidArgument => {
+                return Err(Refusal::TokenInvalid(token));
+            }
+            page => page.map_err(Refusal::or_nodes_old)?,
+        };
+        snapshots.extend(page.snapshots);
+        let full = wanted != 0 && snapshots.len() >= wanted;
+        if full || page.next_page_token.is_empty() || page.next_page_token == token {
+            return Ok((snapshots, page.next_page_token));
+        }
+        token = page.next_page_token;
+    }
+}
+
+fn to_csi(snapshot: &api::Snapshot) -> Snapshot {
+    let since_epoch = std::time::Duration::from_millis(snapshot.created_at_ms);
+    Snapshot {
+        size_bytes: to_wire(snapshot.size_bytes),
+        snapshot_id: snapshot.id.clone(),
+        source_volume_id: snapshot.volume_id.clone(),
+        creation_time: Some((std::time::UNIX_EPOCH + since_epoch).into()),
+        ready_to_use: snapshot.phase() == api::SnapshotPhase::Ready,
+        group_snapshot_id: String::new(),
+    }
+}

@@ -1,0 +1,284 @@
+//! Snapshots, restores and clones through the controller: codes, idempotence and lists.
+
+use ballast_csi_shim::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
+use tonic::Status;
+
+use super::*;
+
+/// A well-formed id that nothing has.
+const UNKNOWN: &str = "7e0ec0a1-47d5-4f0e-9a4b-7b4b1d1f8a55";
+
+fn code<T>(answer: Result<T, Status>) -> Code {
+    answer.map_or_else(|status| status.code(), |_| Code::Ok)
+}
+
+fn asked(volume: &str, name: &str) -> CreateSnapshotRequest {
+    let (source_volume_id, name) = (volume.to_owned(), name.to_owned());
+    CreateSnapshotRequest { source_volume_id, name, ..Default::default() }
+}
+
+async fn take(it: &ControllerService, asked: CreateSnapshotRequest) -> Result<Snapshot, Status> {
+    let mut asked = Request::new(asked);
+    asked.set_timeout(Duration::from_secs(1));
+    Ok(it.create_snapshot(asked).await?.into_inner().snapshot.expect("a snapshot"))
+}
+
+async fn snapshot(it: &ControllerService, volume: &Volume, name: &str) -> Snapshot {
+    take(it, asked(&volume.volume_id, name)).await.expect("it is taken")
+}
+
+async fn get(it: &ControllerService, id: &str) -> Result<Snapshot, Status> {
+    let get = GetSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() };
+    Ok(it.get_snapshot(request(get)).await?.into_inner().snapshot.expect("a snapshot"))
+}
+
+async fn forget(it: &ControllerService, id: &str) -> Result<(), Status> {
+    let delete = DeleteSnapshotRequest { snapshot_id: id.to_owned(), ..Default::default() };
+    it.delete_snapshot(request(delete)).await.map(drop)
+}
+
+async fn delete(it: &ControllerService, volume: &Volume) {
+    let delete = DeleteVolumeRequest { volume_id: volume.volume_id.clone(), ..Default::default() };
+    it.delete_volume(request(delete)).await.expect("it is deleted");
+}
+
+async fn page(it: &ControllerService, list: ListSnapshotsRequest) -> (Vec<Snapshot>, String) {
+    let page = it.list_snapshots(request(list)).await.expect("a list").into_inner();
+    (page.entries.into_iter().filter_map(|entry| entry.snapshot).collect(), page.next_token)
+}
+
+async fn listed(it: &ControllerService, volume: &str, snapshot: &str) -> Vec<Snapshot> {
+    let (source_volume_id, snapshot_id) = (volume.to_owned(), snapshot.to_owned());
+    page(it, ListSnapshotsRequest { source_volume_id, snapshot_id, ..Default::default() }).await.0
+}
+
+fn of_snapshot(id: &str) -> Option<VolumeContentSource> {
+    let source = Type::Snapshot(SnapshotSource { snapshot_id: id.to_owned() });
+    Some(VolumeContentSource { r#type: Some(source) })
+}
+
+fn of_volume(id: &str) -> Option<VolumeContentSource> {
+    let source = Type::Volume(VolumeSource { volume_id: id.to_owned() });
+    Some(VolumeContentSource { r#type: Some(source) })
+}
+
+/// Creates a volume from a source, with a required size and a limit in MiB.
+async fn copy(
+    it: &ControllerService,
+    name: &str,
+    source: &Option<VolumeContentSource>,
+    (required, limit): (i64, i64),
+) -> Result<Volume, Status> {
+    let range = CapacityRange { required_bytes: required * MIB, limit_bytes: limit * MIB };
+    let (volume_content_source, capacity_range) = (source.clone(), Some(range));
+    let create = CreateVolumeRequest { volume_content_source, capacity_range, ..wanted(name) };
+    Ok(it.create_volume(request(create)).await?.into_inner().volume.expect("a volume"))
+}
+
+/// Whether the call behind a capability of this topic works.
+pub async fn works(it: &ControllerService, capability: Capability, volume: &Volume) -> bool {
+    let taken = snapshot(it, volume, &format!("{capability:?}")).await;
+    match capability {
+        Capability::CreateDeleteSnapshot => forget(it, &taken.snapshot_id).await.is_ok(),
+        Capability::ListSnapshots => listed(it, &volume.volume_id, "").await == [taken],
+        Capability::GetSnapshot => get(it, &taken.snapshot_id).await.ok() == Some(taken),
+        Capability::CloneVolume => {
+            copy(it, "copy", &of_volume(&volume.volume_id), (0, 0)).await.is_ok()
+        }
+        other => panic!("{other:?} is advertised and not tried here"),
+    }
+}
+
+#[tokio::test]
+async fn a_snapshot_is_taken_once_and_outlives_its_volume() {
+    let (fake, it) = controller().await;
+    let (volume, other) = (create(&it, "same").await, create(&it, "other").await);
+    let taken = snapshot(&it, &volume, "same").await;
+    assert!(taken.ready_to_use && taken.source_volume_id == volume.volume_id);
+    assert_eq!(taken.size_bytes, 64 * MIB);
+    let time = taken.creation_time.expect("a time");
+    assert_eq!((time.seconds, time.nanos), (1_700_000_000, 250_000_000));
+    assert_eq!(code(take(&it, asked(&other.volume_id, "same")).await), Code::AlreadyExists);
+    assert_ne!(snapshot(&it, &volume, &"S".repeat(128)).await.snapshot_id, taken.snapshot_id);
+    delete(&it, &volume).await;
+    assert_eq!(snapshot(&it, &volume, "same").await, taken);
+    assert_eq!(get(&it, &taken.snapshot_id).await.expect("it stays"), taken);
+    assert_eq!(listed(&it, &volume.volume_id, "").await.len(), 2);
+    for _ in 0..2 {
+        forget(&it, &taken.snapshot_id).await.expect("it is deleted");
+    }
+    assert_eq!(code(get(&it, &taken.snapshot_id).await), Code::NotFound);
+    assert_eq!(fake.snapshot_names().len(), 1);
+}
+
+#[tokio::test]
+async fn invalid_snapshots_are_refused_and_the_sidecars_metadata_is_accepted() {
+    let (fake, it) = controller().await;
+    let id = create(&it, "data").await.volume_id;
+    let long = "n".repeat(129);
+    for (volume, name, expected) in [
+        (&*id, "", Code::InvalidArgument),
+        (&id, &long, Code::InvalidArgument),
+        ("", "s", Code::InvalidArgument),
+        ("data", "s", Code::NotFound),
+        (UNKNOWN, "s", Code::NotFound),
+    ] {
+        assert_eq!(code(take(&it, asked(volume, name)).await), expected, "{volume} {name}");
+    }
+    let mut with = asked(&id, "s");
+    for key in ["volumesnapshot/name", "volumesnapshot/namespace", "volumesnapshotcontent/name"] {
+        with.parameters.insert(format!("csi.storage.k8s.io/{key}"), "x".to_owned());
+    }
+    let mut wrong = with.clone();
+    wrong.parameters.insert("replicas".to_owned(), "3".to_owned());
+    let refused = take(&it, wrong).await.expect_err("a snapshot has no parameters");
+    assert!(refused.code() == Code::InvalidArgument && refused.message().contains("replicas"));
+    assert!(fake.snapshot_names().is_empty());
+    take(&it, with).await.expect("it is taken");
+    assert_eq!(code(get(&it, "").await), Code::InvalidArgument);
+    assert_eq!(code(forget(&it, "").await), Code::InvalidArgument);
+}
+
+#[tokio::test]
+async fn a_snapshot_that_may_still_be_taken_never_gets_a_final_code() {
+    let (fake, it) = controller().await;
+    let volume = create(&it, "data").await;
+    for failure in [Code::Unavailable, Code::Internal, Code::Unknown] {
+        fake.hold_cuts(Some(failure));
+        let failed = take(&it, asked(&volume.volume_id, "s")).await;
+        assert_eq!(code(failed), Code::Unavailable, "{failure:?}");
+    }
+    let cutting = listed(&it, "", "").await.remove(0);
+    assert!(!cutting.ready_to_use);
+    assert_eq!(get(&it, &cutting.snapshot_id).await.expect("it is known"), cutting);
+    fake.hold_cuts(None);
+    let taken = snapshot(&it, &volume, "s").await;
+    assert_eq!(taken, Snapshot { ready_to_use: true, ..cutting });
+    assert_eq!(listed(&it, "", &taken.snapshot_id).await, [taken]);
+}
+
+#[tokio::test]
+async fn a_cluster_that_refuses_snapshots_or_does_not_know_them_says_so() {
+    let (fake, it) = controller().await;
+    let volume = create(&it, "data").await;
+    for (refusal, expected, words) in [
+        (Code::FailedPrecondition, Code::FailedPrecondition, "the cluster's words"),
+        (Code::ResourceExhausted, Code::ResourceExhausted, "the cluster's words"),
+        (Code::Unimplemented, Code::FailedPrecondition, "update all nodes"),
+    ] {
+        fake.refuse_snapshots(Some(refusal));
+        let answers = [
+            take(&it, asked(&volume.volume_id, "s")).await.map(drop),
+            get(&it, UNKNOWN).await.map(drop),
+            forget(&it, UNKNOWN).await,
+            it.list_snapshots(request(Default::default())).await.map(drop),
+            copy(&it, "copy", &of_volume(&volume.volume_id), (64, 0)).await.map(drop),
+        ];
+        for answer in answers {
+            let status = answer.expect_err("it is refused");
+            assert!(status.code() == expected && status.message().contains(words), "{status:?}");
+        }
+    }
+    assert_eq!(fake.names(), ["data"], "no empty volume stands in for the clone");
+}
+
+#[tokio::test]
+async fn a_snapshot_is_deleted_by_its_id_only_and_not_under_a_reader() {
+    let (fake, it) = controller().await;
+    let taken = snapshot(&it, &create(&it, "data").await, "s").await;
+    for id in ["s", UNKNOWN] {
+        forget(&it, id).await.expect("there is nothing to delete");
+        assert_eq!(code(get(&it, id).await), Code::NotFound);
+    }
+    fake.read_snapshot(&taken.snapshot_id, "backup");
+    let refused = forget(&it, &taken.snapshot_id).await.expect_err("it is read");
+    assert!(refused.code() == Code::FailedPrecondition && refused.message().contains("backup"));
+    assert_eq!(fake.snapshot_names(), ["s"]);
+}
+
+#[tokio::test]
+async fn snapshots_are_listed_by_id_by_source_and_in_pages() {
+    let (_fake, it) = controller().await;
+    let volumes = [create(&it, "a").await, create(&it, "b").await];
+    let mut all = Vec::new();
+    for number in 0..7 {
+        all.push(snapshot(&it, &volumes[number / 5], &format!("s{number}")).await);
+    }
+    let (a, b, first) = (&volumes[0].volume_id, &volumes[1].volume_id, &all[0].snapshot_id);
+    assert_eq!(listed(&it, "", "").await, all);
+    assert_eq!(listed(&it, a, "").await, all[..5]);
+    assert_eq!(listed(&it, a, first).await, all[..1]);
+    for (volume, id) in [(&**b, &**first), ("a", ""), (UNKNOWN, ""), ("", "s0"), ("", UNKNOWN)] {
+        assert_eq!(listed(&it, volume, id).await, [], "{volume} {id}");
+    }
+    let from = |starting_token, max_entries| ListSnapshotsRequest {
+        starting_token,
+        max_entries,
+        ..Default::default()
+    };
+    let (three, token) = page(&it, from(String::new(), 3)).await;
+    assert_eq!(three, all[..3]);
+    forget(&it, &all[2].snapshot_id).await.expect("it is deleted");
+    assert_eq!(page(&it, from(token, 0)).await, (all[3..].to_vec(), String::new()));
+    for (token, entries, expected) in [("odd", 0, Code::Aborted), ("", -1, Code::InvalidArgument)] {
+        let answer = it.list_snapshots(request(from(token.to_owned(), entries))).await;
+        assert_eq!(code(answer), expected);
+    }
+}
+
+#[tokio::test]
+async fn a_copy_names_its_source_and_is_found_again_when_that_is_gone() {
+    let (_fake, it) = controller().await;
+    let volume = create(&it, "data").await;
+    let taken = snapshot(&it, &volume, "s").await;
+    let sources = [of_snapshot(&taken.snapshot_id), of_volume(&volume.volume_id), None];
+    let mut copies = Vec::new();
+    for (number, source) in sources.iter().enumerate() {
+        let name = format!("copy-{number}");
+        let made = copy(&it, &name, source, (96, 0)).await.expect("it is made");
+        assert_eq!((&made.content_source, made.capacity_bytes), (source, 96 * MIB));
+        for other in sources.iter().filter(|other| *other != source) {
+            assert_eq!(code(copy(&it, &name, other, (96, 0)).await), Code::AlreadyExists);
+        }
+        copies.push(made);
+    }
+    forget(&it, &taken.snapshot_id).await.expect("it is deleted");
+    delete(&it, &volume).await;
+    for (number, made) in copies.iter().enumerate() {
+        let again = copy(&it, &format!("copy-{number}"), &made.content_source, (96, 0)).await;
+        assert_eq!(&again.expect("it is found"), made);
+        let get = ControllerGetVolumeRequest { volume_id: made.volume_id.clone() };
+        let got = it.controller_get_volume(request(get)).await.expect("it is there");
+        assert_eq!(got.into_inner().volume.as_ref(), Some(made));
+    }
+    let list = it.list_volumes(request(Default::default())).await.expect("a list").into_inner();
+    assert_eq!(list.entries.into_iter().filter_map(|it| it.volume).collect::<Vec<_>>(), copies);
+}
+
+#[tokio::test]
+async fn a_copy_needs_a_source_and_is_no_smaller_than_it() {
+    let (fake, it) = controller().await;
+    let volume = create(&it, "data").await;
+    let taken = snapshot(&it, &volume, "s").await;
+    for (source, expected) in [
+        (of_snapshot(""), Code::InvalidArgument),
+        (of_volume(""), Code::InvalidArgument),
+        (of_snapshot("s"), Code::NotFound),
+        (of_volume("data"), Code::NotFound),
+        (of_snapshot(&volume.volume_id), Code::NotFound),
+        (of_volume(&taken.snapshot_id), Code::NotFound),
+    ] {
+        assert_eq!(code(copy(&it, "copy", &source, (64, 0)).await), expected, "{source:?}");
+    }
+    for source in [of_snapshot(&taken.snapshot_id), of_volume(&volume.volume_id)] {
+        for range in [(63, 0), (63, 63), (0, 63)] {
+            assert_eq!(code(copy(&it, "copy", &source, range).await), Code::OutOfRange);
+        }
+        assert_eq!(fake.names(), ["data"]);
+        for (range, mib) in [((0, 0), 64), ((0, 4096), 64), ((64, 64), 64), ((65, 0), 65)] {
+            let made = copy(&it, "copy", &source, range).await.expect("it is made");
+            assert_eq!(made.capacity_bytes, mib * MIB, "{range:?}");
+            delete(&it, &made).await;
+        }
+    }
+}
