@@ -18,11 +18,13 @@ import (
 	"io"
 	"os"
 
+	snapshot "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumesnapshot/v1"
 	apps "k8s.io/api/apps/v1"
 	core "k8s.io/api/core/v1"
 	policy "k8s.io/api/policy/v1"
 	rbac "k8s.io/api/rbac/v1"
 	storage "k8s.io/api/storage/v1"
+	extensions "k8s.io/apiextensions-apiserver/pkg/apis/apiextensions/v1"
 	"k8s.io/apimachinery/pkg/util/yaml"
 	strictjson "sigs.k8s.io/json"
 	strictyaml "sigs.k8s.io/yaml"
@@ -60,11 +62,15 @@ var types = map[string]func() any{
 	"storage.k8s.io/v1 StorageClass": func() any {
 		return new(storage.StorageClass)
 	},
-	"rbac.authorization.k8s.io/v1 ClusterRole":        func() any { return new(rbac.ClusterRole) },
-	"rbac.authorization.k8s.io/v1 ClusterRoleBinding": func() any { return new(rbac.ClusterRoleBinding) },
-	"rbac.authorization.k8s.io/v1 Role":               func() any { return new(rbac.Role) },
-	"rbac.authorization.k8s.io/v1 RoleBinding":        func() any { return new(rbac.RoleBinding) },
-	"kustomize.config.k8s.io/v1beta1 Kustomization":   func() any { return new(kustomization) },
+	"rbac.authorization.k8s.io/v1 ClusterRole":         func() any { return new(rbac.ClusterRole) },
+	"rbac.authorization.k8s.io/v1 ClusterRoleBinding":  func() any { return new(rbac.ClusterRoleBinding) },
+	"rbac.authorization.k8s.io/v1 Role":                func() any { return new(rbac.Role) },
+	"rbac.authorization.k8s.io/v1 RoleBinding":         func() any { return new(rbac.RoleBinding) },
+	"kustomize.config.k8s.io/v1beta1 Kustomization":    func() any { return new(kustomization) },
+	"apiextensions.k8s.io/v1 CustomResourceDefinition": func() any { return new(extensions.CustomResourceDefinition) },
+	"snapshot.storage.k8s.io/v1 VolumeSnapshot":        func() any { return new(snapshot.VolumeSnapshot) },
+	"snapshot.storage.k8s.io/v1 VolumeSnapshotClass":   func() any { return new(snapshot.VolumeSnapshotClass) },
+	"snapshot.storage.k8s.io/v1 VolumeSnapshotContent": func() any { return new(snapshot.VolumeSnapshotContent) },
 }
 
 func main() {
@@ -134,7 +140,11 @@ func check(file string, document []byte) error {
 	if !known {
 		return fmt.Errorf("apiVersion %q, kind %q: add its type to deploy/check/main.go", named.APIVersion, named.Kind)
 	}
-	problems, err := strictjson.UnmarshalStrict(text, make())
+	object := make()
+	problems, err := strictjson.UnmarshalStrict(text, object)
+	if definition, is := object.(*extensions.CustomResourceDefinition); is {
+		problems = append(problems, checkDefinition(definition)...)
+	}
 	return errors.Join(append(problems, err)...)
 }
 

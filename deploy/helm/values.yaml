@@ -40,6 +40,10 @@ sidecars: registry.k8s.io/sig-storage
 # Whether pools are files below /var/lib/ballast instead of disks: ballastd needs no privileged container then.
 filePools: false
 
+# Whether VolumeSnapshots are served, with the VolumeSnapshotClass ballast. The cluster needs the snapshot API first: its
+# distribution's, or deploy/snapshot-controller. The chart never installs or removes that API.
+snapshots: false
+
 # In place of what manifests/ballastd.yaml gives ballastd; 512Mi more for each further pool.
 resources: {}
 

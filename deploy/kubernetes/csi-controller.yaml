@@ -76,8 +76,6 @@ spec:
             # Makes CSIStorageCapacity objects, owned by the Deployment: two levels above this pod.
             - --enable-capacity
             - --capacity-ownerref-level=2
-            # The driver has no snapshots: no watch, and no rights, for them.
-            - --snapshot-orphan-sweep-interval=0
             - --timeout=60s
           env:
             - name: NAMESPACE

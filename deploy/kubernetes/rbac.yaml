@@ -10,7 +10,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumes]
     verbs: [get, list, watch, create, patch, delete]
-  # The claims; it writes annotations to them.
+  # The claims; it writes annotations to them, and guards the source of a clone with a finalizer.
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, update]

@@ -26,6 +26,7 @@ logLevel: debug
 image: {name: 'another.example:5000/ballast', tag: next, pullSecrets: [registry]}
 sidecars: another.example/sidecars
 filePools: true
+snapshots: true
 resources: {limits: {memory: 4Gi}}
 defaultStorageClass: ballast
 ";
@@ -68,10 +69,17 @@ fn said(data: &Value) -> BTreeMap<&String, Vec<&str>> {
 #[test]
 fn the_chart_renders_the_same_objects_as_the_manifests() {
     let scratch = Scratch::new("chart");
-    let mut made = made(&scratch, EXAMPLE);
+    assert_same(made(&scratch, EXAMPLE), &["deploy/kubernetes/"]);
+    let with_snapshots = made(&scratch, &format!("{EXAMPLE}\nsnapshots: true"));
+    assert_same(with_snapshots, &["deploy/kubernetes/", "deploy/snapshots/"]);
+}
+
+#[track_caller]
+fn assert_same(mut made: Objects, folders: &[&str]) {
     let manifests = whole_objects().into_iter().filter_map(|(file, object)| {
         // The chart leaves the namespace to the user who installs it.
-        let is_ours = file.starts_with("deploy/kubernetes/") && object["kind"] != "Namespace";
+        let is_ours =
+            folders.iter().any(|it| file.starts_with(it)) && object["kind"] != "Namespace";
         // Substitute the image as kustomization.yaml does.
         let whole = object
             .to_string()
@@ -119,7 +127,9 @@ fn the_chart_applies_its_values() {
     assert!(all.contains("/var/lib/ballast") && !all.contains("\"/dev\""), "{all}");
     let controller = find("Deployment", "ballast-csi-controller").to_string();
     assert!(controller.contains("another.example/sidecars/csi-provisioner:"), "{controller}");
-    assert!(!controller.contains("registry.k8s.io"), "{controller}");
+    let all = objects.values().map(Value::to_string).collect::<String>();
+    assert!(all.contains("another.example/sidecars/csi-snapshotter:"), "{all}");
+    assert!(!all.contains("registry.k8s.io"), "{all}");
     let is_default = |class: &str| {
         let of_class = &find("StorageClass", class)["metadata"]["annotations"];
         of_class["storageclass.kubernetes.io/is-default-class"] == "true"

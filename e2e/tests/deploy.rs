@@ -14,7 +14,14 @@ use ballast_e2e::process::{output, run};
 use ballast_e2e::scratch::{self, Scratch};
 use serde_json::Value;
 
-const FOLDERS: [&str; 3] = ["deploy/kubernetes", "deploy/file-pools", "deploy/examples"];
+/// The first three have a Kustomization.
+const FOLDERS: [&str; 5] = [
+    "deploy/kubernetes",
+    "deploy/file-pools",
+    "deploy/snapshots",
+    "deploy/snapshot-controller",
+    "deploy/examples",
+];
 
 /// The repository's root.
 pub fn repository() -> PathBuf {
@@ -108,7 +115,7 @@ fn containers(pod: &Value) -> impl Iterator<Item = &Value> {
 fn every_field_is_known_to_the_api_that_the_manifest_names() {
     let objects = objects();
     assert!(objects.len() > 25, "only {} objects", objects.len());
-    for folder in &FOLDERS[..2] {
+    for folder in &FOLDERS[..3] {
         let file = format!("{folder}/kustomization.yaml");
         let (_, list_of) = objects.iter().find(|(path, _)| *path == file).expect("it is there");
         let resources = texts(&list_of["resources"]);
@@ -137,7 +144,16 @@ fn the_manifest_checker_names_invalid_fields() {
         String::from_utf8_lossy(&output.stderr).into_owned()
     };
     let daemon = "deploy/kubernetes/ballastd.yaml";
+    let definitions = "deploy/snapshot-controller/crds.yaml";
     for (manifest, from, to, says) in [
+        (definitions, "snapshotHandle:", "snapshotId:", "spec.source lacks snapshotHandle"),
+        (
+            definitions,
+            "readyToUse: {type: boolean",
+            "readyToUse: {type: string",
+            "readyToUse has type",
+        ),
+        ("deploy/examples/snapshot.yaml", "source:", "from:", "spec.from"),
         (daemon, "hostNetwork:", "hostNetwrok:", "hostNetwrok"),
         (daemon, "hostNetwork:", "hostnetwork:", "hostnetwork"),
         (daemon, "readOnlyRootFilesystem", "readOnlyRootFileSystem", "readOnlyRootFileSystem"),
@@ -295,6 +311,14 @@ fn objects_fit_together() {
                 let given = given.iter().map(|(key, value)| (key.clone(), text(value))).collect();
                 Parameters::parse(&given).unwrap_or_else(|refused| panic!("{file}: {refused}"));
             }
+            "VolumeSnapshotClass" => {
+                assert!(is_there("CSIDriver", &object["driver"]), "{file}");
+                assert!(object["parameters"].is_null(), "{file}: the driver refuses any");
+            }
+            "VolumeSnapshot" => {
+                let class = &object["spec"]["volumeSnapshotClassName"];
+                assert!(is_there("VolumeSnapshotClass", class), "{file}: {class}");
+            }
             "CSIDriver" => assert_eq!(object["metadata"]["name"], DRIVER_NAME),
             "PodDisruptionBudget" => {
                 let chosen =
@@ -306,6 +330,24 @@ fn objects_fit_together() {
             _ => {}
         }
     }
+}
+
+/// A cluster may lack the snapshot API, or its distribution may manage it.
+#[test]
+fn only_the_opt_in_folders_touch_the_snapshot_api() {
+    let objects = objects();
+    for (file, object) in &objects {
+        let is_definition = object["kind"] == "CustomResourceDefinition";
+        assert_eq!(is_definition, file == "deploy/snapshot-controller/crds.yaml", "{file}");
+        if FOLDERS[..2].iter().any(|folder| file.starts_with(&format!("{folder}/"))) {
+            assert!(!object.to_string().contains("snapshot"), "{file}: {object}");
+        }
+    }
+    let images = |folder: &str| {
+        let file = format!("{folder}/kustomization.yaml");
+        &objects.iter().find(|(path, _)| *path == file).expect("it is there").1["images"]
+    };
+    assert_eq!(images("deploy/snapshots"), images("deploy/kubernetes"));
 }
 
 /// Lines of a page that are commands, each with the heading and the paragraph that it follows.

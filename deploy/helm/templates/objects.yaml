@@ -1,6 +1,13 @@
 {{- /* The objects of the manifests, which describe them for both ways to install. */ -}}
-{{- range $file := list "rbac" "ballastd" "csidriver" "csi-controller" "csi-node" "storageclasses" }}
-{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get (printf "manifests/%s.yaml" $file)) -1 }}
+{{- $files := list }}
+{{- range list "rbac" "ballastd" "csidriver" "csi-controller" "csi-node" "storageclasses" }}
+{{- $files = append $files (printf "manifests/%s.yaml" .) }}
+{{- end }}
+{{- if .Values.snapshots }}
+{{- $files = concat $files (list "snapshots/rbac.yaml" "snapshots/csi-snapshotter.yaml" "snapshots/snapshotclass.yaml") }}
+{{- end }}
+{{- range $file := $files }}
+{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get $file) -1 }}
 {{- $object := fromYaml $text }}
 {{- include "ballast.adapt" (dict "object" $object "root" $) }}
 ---

@@ -1,0 +1,28 @@
+# A copy of the claim in first-volume.yaml, and a pod that uses it. This needs no snapshot API.
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: copy
+spec:
+  storageClassName: ballast
+  accessModes: [ReadWriteOncePod]
+  # In the same namespace. It may be in use.
+  dataSource: {kind: PersistentVolumeClaim, name: first}
+  # At least the size of the source.
+  resources: {requests: {storage: 10Gi}}
+---
+apiVersion: v1
+kind: Pod
+metadata:
+  name: copy
+spec:
+  # `sleep` as a container's first process does not hear that it is to end.
+  terminationGracePeriodSeconds: 1
+  containers:
+    - name: shell
+      image: docker.io/library/debian:bookworm-slim
+      command: [sleep, infinity]
+      volumeMounts: [{name: data, mountPath: /data}]
+  volumes:
+    - name: data
+      persistentVolumeClaim: {claimName: copy}

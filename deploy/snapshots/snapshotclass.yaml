@@ -1,0 +1,9 @@
+# A snapshot has no parameters: the driver refuses any by its name.
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: ballast
+  # Each driver has a default of its own, so this one applies to Ballast's claims only.
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: csi.ballast.storage
+deletionPolicy: Delete
