@@ -13,9 +13,7 @@ use tonic::{Code, Status};
 
 /// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
 /// not advertise, and two tests that need information a driver does not report.
-const NOT_ADVERTISED: [&str; 7] = [
-    "napshot",
-    "source volume",
+const NOT_ADVERTISED: [&str; 5] = [
     "volume attribute class",
     "ModifyVolume",
     "GroupController",

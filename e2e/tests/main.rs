@@ -17,6 +17,7 @@ mod csi_hosts;
 mod csi_kills;
 mod csi_life;
 mod csi_modes;
+mod csi_snapshots;
 mod csi_unstage;
 mod damage;
 mod deploy;

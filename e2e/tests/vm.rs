@@ -2,6 +2,7 @@
 //! service runs in a Debian guest (`ballast_e2e::vm`); three nodes and the controller run on this
 //! host.
 
+use crate::csi_driver::snapshots::{from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, Way, Writer};
 use ballast_csi_shim::steps::{OF_KERNEL, Step};
@@ -52,6 +53,35 @@ fn a_file_system_is_staged_published_written_grown_and_unstaged() {
         }
         host.end();
     }
+}
+
+#[test]
+fn a_larger_restore_and_a_clone_are_mounted_beside_their_source() {
+    let host = InGuest::start("vm-copies");
+    for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
+        let capability = mounted(Mode::SingleNodeWriter, fs_type);
+        let source = host.create(fs_type, mib, capability.clone());
+        host.stage(&source).expect("it is staged");
+        let write = |text: &str| {
+            host.run(&format!("echo {text} | dd of={}/file conv=fsync", source.staging));
+        };
+        write("first");
+        let snapshot = host.snapshot(&source, fs_type).expect("it is taken");
+        write("second");
+        let clone = host.copy("clone", mib, &capability, &from_volume(&source));
+        write("third");
+        let restored = host.copy("restored", mib + 64, &capability, &from_snapshot(&snapshot));
+        let all = [(&source, "third"), (&clone, "second"), (&restored, "first")];
+        let bytes = all.map(|(used, text)| {
+            host.stage(used).expect("it is staged");
+            assert_eq!(host.run(&format!("cat {}/file", used.staging)).trim(), text);
+            bytes_of(&host.stats(used, &used.staging))
+        });
+        assert!(bytes[2] - bytes[0] > 50 * MIB, "{fs_type}: {bytes:?}");
+        host.delete_snapshot(&snapshot).expect("it is deleted");
+        all.iter().for_each(|(used, _)| host.finish(used));
+    }
+    host.end();
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! `ballast-csi` beside a development cluster, and calls to it as an orchestrator makes them.
 
 pub mod left;
+pub mod snapshots;
 
 use std::ops::Deref;
 use std::path::{Path, PathBuf};

@@ -106,6 +106,7 @@ pub fn nothing_left(space: &Space) {
             said[format!("{kind}s")].as_array().expect("a list").is_empty()
         });
     }
+    crate::snapshots::assert_none_left(space.cluster);
     for name in NODES {
         let node = space.cluster.node(name);
         let ours = "kubernetes.io[/~]csi|ballast-csi/";

@@ -8,6 +8,7 @@
 mod database;
 mod faults;
 mod installation;
+mod snapshots;
 mod space;
 mod uses;
 
@@ -35,6 +36,7 @@ const TOGETHER: &[Test] = &[
     ("raw-device", uses::raw_device),
     ("shared-device", uses::shared_device),
     ("readers", uses::readers),
+    ("clone", snapshots::clone),
     ("retained", uses::retained),
     ("without-root", uses::without_root),
     ("too-large", uses::too_large),
@@ -46,6 +48,7 @@ const TOGETHER: &[Test] = &[
 /// thread that started it.
 const ALONE: &[Test] = &[
     ("at-rest", installation::at_rest),
+    ("restore", snapshots::restore),
     ("drain", faults::drain),
     ("kubelet-gone", faults::kubelet_gone),
     ("all-killed", faults::all_killed),
