@@ -135,6 +135,12 @@ pub enum Command {
     },
     /// A volume's leader reports what its group has cut and forgotten.
     ViewsTaken(ViewsTaken),
+    /// A volume's leader has found its group at an older views revision than was reported: the group
+    /// alone was recovered. Has it report all its snapshots. A no-op if that is due already.
+    DoubtViews {
+        /// The volume.
+        volume: VolumeId,
+    },
     /// Let a host read a snapshot. Returns the existing lease if the host has one.
     AcquireSnapshotLease {
         /// The snapshot.
@@ -308,6 +314,7 @@ impl Command {
             Command::CreateSnapshot(_) => "create-snapshot",
             Command::DeleteSnapshot { .. } => "delete-snapshot",
             Command::ViewsTaken(_) => "views-taken",
+            Command::DoubtViews { .. } => "doubt-views",
             Command::AcquireSnapshotLease { .. } => "acquire-snapshot-lease",
             Command::ReleaseSnapshotLease { .. } => "release-snapshot-lease",
             Command::CloneVolume(_) => "clone-volume",
@@ -327,7 +334,8 @@ impl Command {
             }
             Command::CreateSnapshot(_)
             | Command::DeleteSnapshot { .. }
-            | Command::ViewsTaken(_) => Feature::History.since().reader_version(),
+            | Command::ViewsTaken(_)
+            | Command::DoubtViews { .. } => Feature::History.since().reader_version(),
             Command::Recover { .. } | Command::ReplicasLeft { .. } => 7,
             Command::AcquireLease(it) if it.unique_epoch || it.seen_revision.is_some() => 6,
             Command::ReleaseLease { seen_revision: Some(_), .. } => 6,

@@ -65,6 +65,9 @@ impl From<&Command> for CommandKind {
             Command::CreateSnapshot(it) => CommandKind::CreateSnapshot(it.into()),
             Command::DeleteSnapshot { snapshot, force } => delete_snapshot_kind(snapshot, force),
             Command::ViewsTaken(it) => CommandKind::ViewsTaken(it.into()),
+            Command::DoubtViews { volume } => {
+                CommandKind::DoubtViews(snapshots::DoubtViews { volume: volume.as_bytes().into() })
+            }
             Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
                 acquire_reader_kind(snapshot, host, at_ms)
             }
@@ -120,19 +123,18 @@ impl TryFrom<CommandKind> for Command {
                 Command::ReplicaReady { replica: ReplicaId(it.replica) }
             }
             CommandKind::GroupFormed(it) => Command::GroupFormed { group_id: GroupId(it.group_id) },
-            CommandKind::ResizeVolume(it) => Command::ResizeVolume {
-                volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
-                size_bytes: it.size_bytes,
-            },
+            CommandKind::ResizeVolume(it) => {
+                Command::ResizeVolume { volume: volume_id(&it.volume)?, size_bytes: it.size_bytes }
+            }
             CommandKind::DeleteVolume(it) => {
-                Command::DeleteVolume { volume: VolumeId::from_bytes(id_bytes(&it.volume)?) }
+                Command::DeleteVolume { volume: volume_id(&it.volume)? }
             }
             CommandKind::ReplicaRemoved(it) => {
                 Command::ReplicaRemoved { replica: ReplicaId(it.replica) }
             }
             CommandKind::AcquireLease(it) => Command::AcquireLease(it.try_into()?),
             CommandKind::ReleaseLease(it) => Command::ReleaseLease {
-                volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
+                volume: volume_id(&it.volume)?,
                 host: it.host,
                 epoch: Epoch::new(it.epoch),
                 seen_revision: it.seen_revision,
@@ -153,6 +155,7 @@ impl TryFrom<CommandKind> for Command {
                 Command::DeleteSnapshot { snapshot: snapshot_id(&it.snapshot)?, force: it.force }
             }
             CommandKind::ViewsTaken(it) => Command::ViewsTaken(it.try_into().map_err(bad_id)?),
+            CommandKind::DoubtViews(it) => Command::DoubtViews { volume: volume_id(&it.volume)? },
             CommandKind::AcquireSnapshotLease(it) => acquire_reader(it)?,
             CommandKind::ReleaseSnapshotLease(it) => release_reader(it)?,
             CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into().map_err(bad_id)?),
@@ -271,7 +274,7 @@ impl TryFrom<wire::CreateVolume> for CreateVolume {
 
     fn try_from(it: wire::CreateVolume) -> Result<Self, CommandError> {
         Ok(Self {
-            volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
+            volume: volume_id(&it.volume)?,
             name: it.name,
             size_bytes: it.size_bytes,
             replicas: it.replicas,
@@ -304,7 +307,7 @@ impl TryFrom<wire::AcquireLease> for AcquireLease {
     fn try_from(it: wire::AcquireLease) -> Result<Self, CommandError> {
         let mode = LeaseMode::try_from(it.mode());
         Ok(Self {
-            volume: VolumeId::from_bytes(id_bytes(&it.volume)?),
+            volume: volume_id(&it.volume)?,
             mode: mode.map_err(|_| CommandError::Malformed("its lease mode is unknown"))?,
             host: it.host,
             read_only: it.read_only,
@@ -319,6 +322,10 @@ impl TryFrom<wire::AcquireLease> for AcquireLease {
 
 fn id_bytes(bytes: &[u8]) -> Result<[u8; 16], CommandError> {
     crate::codec::id_bytes(bytes).map_err(bad_id)
+}
+
+fn volume_id(bytes: &[u8]) -> Result<VolumeId, CommandError> {
+    id_bytes(bytes).map(VolumeId::from_bytes)
 }
 
 fn snapshot_id(bytes: &[u8]) -> Result<SnapshotId, CommandError> {

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::{Feature, GroupId, PoolId, ReplicaId};
+use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
 use crate::placement;
 use crate::state::{ClusterState, Outcome};
@@ -56,6 +56,16 @@ impl ClusterState {
         for volume in self.volumes.values_mut() {
             volume.views_revision += SKIPPED;
         }
+    }
+
+    /// Like [`Self::doubt_views`], for one volume whose group has lost the tail of its own log.
+    pub(crate) fn doubt_views_of(&mut self, id: VolumeId) -> Outcome {
+        let is_trusted = |it: &&mut Volume| it.views_reported > 0 && !it.has_views_in_doubt();
+        let Some(volume) = self.volumes.get_mut(&id).filter(is_trusted) else {
+            return Outcome::done(false);
+        };
+        volume.views_revision += SKIPPED;
+        Outcome::done(true)
     }
 
     /// A volume's leases that predate a recovery, if its group (at `lease_revision`) has not seen

@@ -145,6 +145,7 @@ impl ClusterState {
             Command::CreateSnapshot(it) => self.create_snapshot(it),
             Command::DeleteSnapshot { snapshot, force } => self.delete_snapshot(snapshot, force),
             Command::ViewsTaken(it) => Ok(self.views_taken(it)),
+            Command::DoubtViews { volume } => Ok(self.doubt_views_of(volume)),
             Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
                 self.acquire_snapshot_lease(snapshot, host, at_ms)
             }

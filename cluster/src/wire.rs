@@ -15,7 +15,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -66,6 +66,8 @@ pub enum CommandKind {
     ReleaseSnapshotLease(snapshots::ReleaseSnapshotLease),
     #[prost(message, tag = "37")]
     CloneVolume(snapshots::CloneVolume),
+    #[prost(message, tag = "38")]
+    DoubtViews(snapshots::DoubtViews),
 }
 
 #[derive(Clone, PartialEq, Message)]

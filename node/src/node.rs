@@ -111,6 +111,7 @@ impl<E: Env> Node<E> {
     fn run_background(&self) {
         let Rooms { admin, repair, groups, space, cluster, context, .. } = &*self.rooms;
         self.spawn(groups.clone().run_reconcile());
+        self.spawn(groups.clone().run_views());
         self.spawn(space.clone().run_reports());
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());

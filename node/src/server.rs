@@ -148,6 +148,7 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
         }
         Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
         Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
+        Tag::SnapshotBytes => message(&groups.snapshot_bytes_here(id)?),
         Tag::Forgotten | Tag::LogEnd => {
             message(&answer_about_log(&group()?, tag, decode(body)?).await?)
         }

@@ -151,6 +151,10 @@ impl ClusterState {
         }
         let deleted =
             Snapshot { listing: Listing::Deleted, leases: Vec::new(), ..snapshot.clone() };
+        if deleted.clones > 0 {
+            // The group has nothing to do yet, but every deletion has a revision.
+            self.volumes.get_mut(&deleted.volume).expect("it was found").views_revision += 1;
+        }
         self.keep_if_needed(deleted);
         Ok(Outcome::done(true))
     }

@@ -41,6 +41,12 @@ pub struct ViewsTaken {
 }
 
 #[derive(Clone, PartialEq, Message)]
+pub struct DoubtViews {
+    #[prost(bytes = "vec", tag = "1")]
+    pub volume: Vec<u8>,
+}
+
+#[derive(Clone, PartialEq, Message)]
 pub struct CutRecord {
     #[prost(bytes = "vec", tag = "1")]
     pub snapshot: Vec<u8>,

@@ -2,8 +2,10 @@
 //!
 //! The `cluster` crate decides each request, and the volume's leader carries it out
 //! (`node/src/groups/views.rs`). These functions only wait for the result in the cluster's state, so
-//! they work on any shard unless they say otherwise.
+//! they work on any shard unless they say otherwise. On the volume's shard they also call its leader,
+//! which hands over sooner if it is cut off from the cluster group.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_block::{Epoch, Feature, NodeId, SnapshotId, VolumeId};
@@ -204,15 +206,48 @@ impl<E: Env> Admin<E> {
         self.until_ready(&clone, end).await
     }
 
+    /// The bytes that each snapshot of a volume needs, and no newer snapshot nor the volume itself.
+    /// Deleting the oldest frees that much, and any other at most that much. The volume may be
+    /// headless, and this node need not have a replica. Call it on the volume's shard.
+    ///
+    /// # Errors
+    /// [`AdminError::VolumeUnknown`]; [`AdminError::NotRead`] if no whole replica answers.
+    pub async fn snapshot_bytes(
+        &self,
+        volume: VolumeId,
+    ) -> Result<BTreeMap<SnapshotId, u64>, AdminError> {
+        let known = self.cluster_state().volume(volume).cloned();
+        let known = known.ok_or_else(|| AdminError::VolumeUnknown(volume.to_string()))?;
+        if known.snapshots.is_empty() {
+            return Ok(BTreeMap::new());
+        }
+        let bytes = self.groups.snapshot_bytes(known.group_id).await;
+        bytes.map_err(|reasons| AdminError::NotRead(known.name, reasons))
+    }
+
     /// Waits until the cluster's state is `such`, which takes a report of the volume's leader, for at
     /// most `limit`. Returns whether it is.
     async fn until_views(
         &self,
-        _volume: VolumeId,
+        volume: VolumeId,
         limit: Duration,
         such: impl Fn(&ClusterState) -> bool,
     ) -> bool {
-        self.cluster.until(&self.env, limit, such).await
+        let ask = async {
+            // The leader also acts on its own copy of the state, so only time is lost without this.
+            let known = self.cluster_state().volume(volume).cloned();
+            if let Some(volume) = known.filter(|it| it.shard == self.links.identity().shard)
+                && let Err(error) = self.groups.ask_for_views(&volume).await
+            {
+                tracing::debug!(%error, "no leader was asked for the volume's views");
+            }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            is_such = self.cluster.until(&self.env, limit, such) => is_such,
+            never = ask => never,
+        }
     }
 
     /// Runs `look` on the cluster's state. If that fails, catches up with the cluster group and

@@ -3,12 +3,13 @@
 //! A volume's replica set is fixed until the volume is ready, so each replica writes the same first
 //! entry itself. Any majority can then elect a leader, and no single node is essential. To avoid an
 //! election time-out, the replica with the lowest id campaigns as soon as all exist. A replica
-//! created later joins like a follower that has been away.
+//! created later joins like a follower that has been away. A clone's first replica leaves the
+//! election to the others while it lacks its base.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -54,7 +55,8 @@ pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
         return;
     };
     let answers = |node| node == groups.config.node || groups.links.peer(node).is_some();
-    if can_form(&all, own, answers) {
+    let first = first_former(&all, answers);
+    if first == Some(own.id) && group.replica().has_base() {
         if group.replica().last().is_some() {
             group.campaign_first().await;
         } else if group.initialize(members(&all)).await.is_err() {
@@ -63,28 +65,32 @@ pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
         }
         let mut applied = group.applied();
         timeout(&groups.env, ELECTION_MAX, applied.wait_for(Option::is_some)).await;
-    } else if group.uptime() < STRAGGLER_MAX {
-        return;
+    } else {
+        let is_clone = group.replica().descriptor().base.is_some();
+        let leads_instead = is_clone && first.is_some() && group.leading_term().is_some();
+        if !leads_instead && group.uptime() < STRAGGLER_MAX {
+            return;
+        }
     }
     if group.applied_id().is_some() {
         let _ = groups.cluster.propose(&Command::GroupFormed { group_id }).await;
     }
 }
 
-/// Whether `own` should form the group of these replicas now. `answers` returns whether a node is
-/// reachable.
-fn can_form(all: &[Replica], own: &Replica, answers: impl Fn(NodeId) -> bool) -> bool {
+/// The replica that should form the group of these replicas, if it is time for that. `answers`
+/// returns whether a node is reachable.
+fn first_former(all: &[Replica], answers: impl Fn(NodeId) -> bool) -> Option<ReplicaId> {
     let all_but_away = all.iter().filter(|it| answers(it.node));
     let (there, others): (Vec<&Replica>, Vec<&Replica>) =
         all_but_away.partition(|it| it.state == ReplicaState::Ready);
     let is_awaited = others.iter().any(|it| it.state == ReplicaState::Creating);
     let first = there.iter().map(|it| it.id).min();
-    there.len() * 2 > all.len() && !is_awaited && first == Some(own.id)
+    first.filter(|_| there.len() * 2 > all.len() && !is_awaited)
 }
 
 #[cfg(test)]
 mod tests {
-    use ballast_block::{PoolId, ReplicaId};
+    use ballast_block::PoolId;
 
     use super::*;
 
@@ -99,7 +105,7 @@ mod tests {
         });
         let formers = |all: &[Replica], away: &[u32]| -> Vec<u32> {
             let answers = |node: NodeId| !away.contains(&node.0);
-            let formers = all.iter().filter(|own| can_form(all, own, answers));
+            let formers = all.iter().filter(|own| first_former(all, answers) == Some(own.id));
             formers.map(|replica| replica.node.0).collect()
         };
         let none: [u32; 0] = [];

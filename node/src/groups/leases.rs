@@ -99,6 +99,17 @@ impl<E: Env> Groups<E> {
         let _ = self.commit_leases_at(leader, group_id, ask).await;
     }
 
+    /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
+    /// and begin at once with the snapshots that are open there (`node/src/groups/views.rs`).
+    pub(crate) async fn ask_for_views(&self, volume: &Volume) -> Result<(), LeaseError> {
+        let cluster_revision = self.cluster.state().revision();
+        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        at_leader(self, volume, async |target| {
+            self.commit_leases_at(target, volume.group_id, ask).await.map(drop)
+        })
+        .await
+    }
+
     async fn commit_leases_at(
         &self,
         target: NodeId,
@@ -113,7 +124,8 @@ impl<E: Env> Groups<E> {
         )
     }
 
-    /// The leader's side of [`Self::commit_leases`] and [`Self::probe_leader`].
+    /// The leader's side of [`Self::commit_leases`], [`Self::probe_leader`] and
+    /// [`Self::ask_for_views`].
     pub(crate) async fn commit_leases_here(
         &self,
         group_id: GroupId,
@@ -124,6 +136,9 @@ impl<E: Env> Groups<E> {
             return Err(Redirect::NotLeader(member.group().leader_node()));
         }
         catch_up_or_hand_over(self, &member, ask).await?;
+        if ask.cluster_revision > 0 {
+            self.views_asked.notify_one();
+        }
         commit_leases_and_size(self, &member).await?;
         let lease = Epoch::new(ask.epoch);
         if lease.is_some() {

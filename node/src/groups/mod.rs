@@ -6,6 +6,7 @@
 mod ask_leader;
 mod attach;
 mod attach_messages;
+mod birth;
 mod content;
 mod doubt;
 mod fetch;
@@ -20,8 +21,10 @@ mod reconcile;
 mod renewal;
 mod report;
 mod report_messages;
+mod snapshot_bytes;
 mod standing;
 mod successor;
+mod views;
 mod volume_groups;
 
 use std::cell::{Cell, RefCell};
@@ -38,7 +41,7 @@ use ballast_raft_store::pool::Pool;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
@@ -77,6 +80,10 @@ pub(crate) struct Groups<E: Env> {
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
+    /// Volume groups led here whose views a task is committing right now.
+    taking_views: RefCell<BTreeSet<GroupId>>,
+    /// Starts a round of `views` before its time.
+    views_asked: Notify,
     /// Attachments that a client of this node holds now.
     attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
     /// Whether the cluster has accepted this start of the pool.
@@ -110,6 +117,8 @@ impl<E: Env> Groups<E> {
             volume_groups: RefCell::default(),
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
+            taking_views: RefCell::default(),
+            views_asked: Notify::new(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),

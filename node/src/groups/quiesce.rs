@@ -74,6 +74,13 @@ async fn put_to_sleep<E: Env>(
         let nodes = metrics.membership_config.membership().nodes();
         nodes.map(|(&id, member)| (ReplicaId(id), member.node)).collect()
     };
+    // A base arrives without an entry of this group, so a sleeping leader would not learn of it.
+    if member.group().replica().descriptor().base.is_some() {
+        let caught_up = member.group().caught_up();
+        if !members.iter().all(|(id, _)| caught_up.contains(id)) {
+            return;
+        }
+    }
     for (to, node) in members.into_iter().filter(|&(id, _)| id != own) {
         let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&ask));
         let frame = Frame { group_id: member.group().replica().group_id(), from: own, to, ..plain };

@@ -4,18 +4,18 @@
 //! crash between any two steps. A replica is created only while the cluster lists it as "creating",
 //! so a pool that lost one never recreates it under the same id (hazard **amnesia**).
 
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId, SnapshotId};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
-use ballast_volume::state::FoundingV1;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::standing::{self, announce, space};
-use super::{Groups, forming, leases, successor};
+use super::{Groups, birth, forming, leases, successor};
 use crate::cluster_group::cluster_replica;
 
 /// How long a round waits for a change of the cluster's state before it looks anyway.
@@ -70,7 +70,7 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
     for replica in groups.pool.replicas() {
         let group_id = replica.group_id();
         let is_running = groups.volume_groups.borrow().contains_key(&group_id);
-        if group_id == ballast_block::GroupId::CLUSTER || is_running {
+        if group_id == GroupId::CLUSTER || is_running {
             continue;
         }
         // A member starts only once its creation is confirmed, which the local state may not show
@@ -111,11 +111,18 @@ async fn form_cluster<E: Env>(groups: &Rc<Groups<E>>) {
 async fn round<E: Env>(groups: &Rc<Groups<E>>) {
     let own = {
         let (node, shard) = (groups.config.node, groups.shard);
-        own_replicas(&groups.cluster.state(), node, shard, groups.pool.id())
+        let replaced = groups_with_predecessors(groups);
+        let is_done = |replica: &Replica, volume: &Volume| {
+            !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
+        };
+        own_replicas(&groups.cluster.state(), node, shard, groups.pool.id(), is_done)
     };
+    let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
         match (replica.state, volume) {
-            (ReplicaState::Creating, Some(volume)) => create(groups, &replica, &volume).await,
+            (ReplicaState::Creating, Some(volume)) if !volume.awaits_cut() => {
+                create(groups, &replica, &volume, &mut awaited).await
+            }
             (ReplicaState::Ready, Some(volume)) => {
                 reconcile_replica(groups, &replica, &volume).await
             }
@@ -127,21 +134,41 @@ async fn round<E: Env>(groups: &Rc<Groups<E>>) {
     report_pool(groups).await;
 }
 
-/// The replicas that the cluster state places on this pool. Those on the shard's earlier pools must
-/// not be created here.
+/// The groups that have several replicas on this pool.
+fn groups_with_predecessors<E: Env>(groups: &Groups<E>) -> BTreeSet<GroupId> {
+    let mut ids: Vec<GroupId> = groups.pool.replicas().iter().map(|it| it.group_id()).collect();
+    ids.sort_unstable();
+    ids.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
+}
+
+/// Whether the replica runs, with the volume's size and leases. A round follows every change of the
+/// cluster's state, so it must spend next to nothing on such replicas.
+fn is_in_line<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) -> bool {
+    let has_all = |member: &VolumeGroup<E>| {
+        let state = member.state();
+        member.group().replica().id() == replica.id
+            && state.size() >= volume.size_bytes
+            && state.leases().revision() >= volume.lease_revision
+    };
+    (replica.state, volume.phase) == (ReplicaState::Ready, VolumePhase::Ready)
+        && groups.volume_groups.borrow().get(&replica.group_id).is_some_and(has_all)
+}
+
+/// The replicas that the cluster state places on this pool, unless `is_done` with them. Those on the
+/// shard's earlier pools must not be created here.
 fn own_replicas(
     state: &ClusterState,
     node: NodeId,
     shard: ShardId,
     pool: PoolId,
+    is_done: impl Fn(&Replica, &Volume) -> bool,
 ) -> Vec<(Replica, Option<Volume>)> {
     let on_shard = state.replicas_on_shard(node, shard);
-    let own = on_shard.filter(|replica| replica.pool == pool).cloned();
-    own.map(|replica| {
-        let volume = state.volume_of_group(replica.group_id).cloned();
-        (replica, volume)
-    })
-    .collect()
+    let own = on_shard.filter(|replica| replica.pool == pool);
+    own.map(|replica| (replica, state.volume_of_group(replica.group_id)))
+        .filter(|(replica, volume)| !volume.is_some_and(|volume| is_done(replica, volume)))
+        .map(|(replica, volume)| (*replica, volume.cloned()))
+        .collect()
 }
 
 async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
@@ -156,13 +183,16 @@ async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
     }
 }
 
-async fn create<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
+async fn create<E: Env>(
+    groups: &Rc<Groups<E>>,
+    replica: &Replica,
+    volume: &Volume,
+    awaited: &mut BTreeSet<SnapshotId>,
+) {
     // Stop this replica's predecessor, but keep its data for now.
     stop_others(groups, replica).await;
-    let founding =
-        FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes, content: None };
     let made = async {
-        groups.make_replica(replica.id, replica.group_id, volume.id, founding).await?;
+        birth::make_replica(groups, replica, volume, awaited).await?;
         forming::begin_log(groups, replica).await.map_err(|error| error.to_string())
     };
     match made.await {
@@ -252,6 +282,10 @@ mod tests {
         PoolId::from_bytes([number; 16])
     }
 
+    fn on_pool(state: &ClusterState, number: u8) -> Vec<(Replica, Option<Volume>)> {
+        own_replicas(state, NODE, ShardId(1), pool(number), |_, _| false)
+    }
+
     /// Reports a start of a node with a pool on shard 1. `start` is (boot counter, incarnation).
     fn boots(state: &mut ClusterState, node: NodeId, number: u8, start: (u64, u64)) {
         let (boot_counter, incarnation) = start;
@@ -297,7 +331,7 @@ mod tests {
             absent: Vec::new(),
         };
         state.apply(Command::CreateVolume(create));
-        let wanted = own_replicas(&state, NODE, ShardId(1), pool(1));
+        let wanted = on_pool(&state, 1);
         let creating = |(it, volume): &(Replica, Option<Volume>)| {
             it.state == ReplicaState::Creating && volume.is_some()
         };
@@ -320,9 +354,9 @@ mod tests {
     #[test]
     fn a_stale_cluster_state_creates_no_replica_on_a_replacement_pool() {
         let mut state = older();
-        let before = own_replicas(&state, NODE, ShardId(1), pool(1))[0].0;
+        let before = on_pool(&state, 1)[0].0;
         assert!(!knows(&state, pool(9), (1, 200)));
-        assert!(own_replicas(&state, NODE, ShardId(1), pool(9)).is_empty());
+        assert!(on_pool(&state, 9).is_empty());
         let made: Vec<ReplicaId> = state.replicas_of(before.group_id).map(|it| it.id).collect();
         for replica in made {
             state.apply(Command::ReplicaReady { replica });
@@ -332,7 +366,7 @@ mod tests {
         assert_eq!(state.apply(replace), Reply::GivenUp);
         boots(&mut state, NODE, 9, (1, 200));
         assert!(knows(&state, pool(9), (1, 200)));
-        let wanted = own_replicas(&state, NODE, ShardId(1), pool(9));
+        let wanted = on_pool(&state, 9);
         assert_eq!(wanted.len(), 1);
         assert_ne!(wanted[0].0.id, before.id, "an id is made once");
     }

@@ -160,8 +160,8 @@ fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
         asleep: group.is_asleep(),
         used_bytes: Some(store.used_bytes()),
         rebuilds: Vec::new(),
-        history_bytes: 0,
-        base_missing: false,
+        history_bytes: store.history_bytes(),
+        base_missing: !store.has_base(),
     }
 }
 

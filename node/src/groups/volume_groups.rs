@@ -1,15 +1,12 @@
-//! Creates, starts and stops this node's volume groups, as the cluster group directs.
+//! Starts, stops and removes this node's volume groups, as the cluster group directs.
 
 use std::rc::Rc;
 
-use ballast_block::{GroupId, NodeId, Payload, ReplicaId, VolumeId};
+use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_env::Env;
-use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
-use ballast_volume::state::FoundingV1;
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
-use prost::Message;
 
 use super::{Groups, doubt};
 use crate::context::checkpoint_of;
@@ -56,26 +53,6 @@ impl<E: Env> NodeServices for Services<E> {
 }
 
 impl<E: Env> Groups<E> {
-    /// Creates a volume's replica on this node's pool, unless it exists.
-    ///
-    /// # Errors
-    /// The pool's error, as text.
-    pub(super) async fn make_replica(
-        &self,
-        replica: ReplicaId,
-        group_id: GroupId,
-        volume: VolumeId,
-        founding: FoundingV1,
-    ) -> Result<(), String> {
-        if self.pool.replica(replica).is_some() {
-            return Ok(());
-        }
-        let bytes = founding.encode_to_vec().into();
-        let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes, base: None };
-        let made = self.pool.create_replica(descriptor).await;
-        made.map(|_| ()).map_err(|error| error.to_string())
-    }
-
     /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
     /// caller must retry.
     pub(super) async fn start_group(self: &Rc<Self>, replica: Replica<E>) {

@@ -65,6 +65,8 @@ pub enum Tag {
     /// Asks a leader whether its group can do without a replica: see
     /// `node/src/groups/successor.rs`.
     Retire = 26,
+    /// The bytes that each snapshot of a volume takes on the receiver's replica.
+    SnapshotBytes = 27,
 }
 
 impl Tag {
@@ -98,6 +100,7 @@ impl Tag {
             Stretch,
             LogEnd,
             Retire,
+            SnapshotBytes,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)

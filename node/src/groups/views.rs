@@ -1,0 +1,204 @@
+//! Has each volume's group cut and forget the snapshots that the cluster group asks for.
+//!
+//! The volume's leader proposes all that is open in one entry, under the cluster's views revision,
+//! and reports the result to the cluster group. Both are idempotent, so the next leader goes on
+//! where one has stopped. Each group has its own task: one without a majority delays no other.
+//! Never decides which snapshots there are to be.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{GroupId, SnapshotId};
+use ballast_cluster::{
+    Command, CutReport, Listing, Snapshot, SnapshotContent, SnapshotPhase, ViewsTaken, Volume,
+    VolumePhase,
+};
+use ballast_env::Env;
+use ballast_env::clock::{Instant, timeout};
+use ballast_env::planted::PlantedBug;
+use ballast_volume::command::{SetViewsV1, VolumeCommand};
+use ballast_volume::content::Content;
+use ballast_volume::views::{Cut, Views};
+use ballast_volume::volume_group::VolumeGroup;
+
+use super::{Groups, leases};
+use crate::peers::redirect::Redirect;
+
+/// How long a round waits for a change of the cluster's state before it looks anyway.
+const ROUND_MAX: Duration = Duration::from_secs(1);
+
+/// The same while a volume here has open views: this node may become its leader at any time.
+const BUSY_ROUND_MAX: Duration = Duration::from_millis(100);
+
+/// Longest wait for a volume's entry and the report of it. A later round begins again.
+const STEP_MAX: Duration = Duration::from_secs(15);
+
+/// Time between a follower's probes of a leader that reports nothing. That leader may be cut off
+/// from the cluster group, and then hands over.
+const PROBE_AFTER: Duration = Duration::from_secs(5);
+
+impl<E: Env> Groups<E> {
+    pub(crate) async fn run_views(self: Rc<Self>) {
+        let mut changes = self.cluster.changes();
+        let mut open = BTreeMap::new();
+        loop {
+            changes.seen();
+            open = round(&self, &open);
+            let pause = if open.is_empty() { ROUND_MAX } else { BUSY_ROUND_MAX };
+            tokio::select! {
+                biased;
+                going_on = changes.next() => if !going_on { return },
+                () = self.views_asked.notified() => {}
+                () = self.env.sleep(pause) => {}
+            }
+        }
+    }
+}
+
+/// Starts a task for each group led here that has open views. Returns all groups here that have
+/// some, each with its next probe; `before` is the last round's result.
+fn round<E: Env>(
+    groups: &Rc<Groups<E>>,
+    before: &BTreeMap<GroupId, Instant>,
+) -> BTreeMap<GroupId, Instant> {
+    let (now, state) = (groups.env.now(), groups.cluster.state());
+    let mut open = BTreeMap::new();
+    for volume in state.volumes().filter(|it| it.views_revision > 0 && it.shard == groups.shard) {
+        let Some(member) = groups.volume_group(volume.group_id) else { continue };
+        if !is_due(volume, member.state().views()) {
+            continue;
+        }
+        let id = volume.group_id;
+        let mut probe = before.get(&id).copied().unwrap_or(now.after(PROBE_AFTER));
+        if member.group().leading_term().is_some() {
+            if groups.taking_views.borrow_mut().insert(id) {
+                groups.env.spawn(take_all(groups.clone(), member));
+            }
+        } else if volume.views_reported == volume.views_revision {
+            // This follower only lags.
+            continue;
+        } else if let Some(leader) = member.group().leader_node().filter(|_| now >= probe) {
+            probe = now.after(PROBE_AFTER);
+            let asker = groups.clone();
+            groups.env.spawn(async move { asker.probe_leader(leader, id).await });
+        }
+        open.insert(id, probe);
+    }
+    open
+}
+
+/// Whether the group has not taken the cluster's revision, or the cluster does not know that it has.
+fn is_due(volume: &Volume, views: &Views) -> bool {
+    volume.phase == VolumePhase::Ready
+        && volume.views_reported.min(views.revision()) < volume.views_revision
+}
+
+/// Takes steps until the cluster asks for nothing newer, or one fails.
+async fn take_all<E: Env>(groups: Rc<Groups<E>>, member: VolumeGroup<E>) {
+    let id = member.group().replica().group_id();
+    let mut stopping = groups.stopping.subscribe();
+    let steps = async {
+        let mut done = 0;
+        loop {
+            let known = groups.cluster.state().volume_of_group(id).cloned();
+            let Some(volume) = known.filter(|it| it.views_revision > done) else { return };
+            match timeout(&groups.env, STEP_MAX, step(&groups, &member, &volume)).await {
+                Some(Ok(())) => done = volume.views_revision,
+                outcome => {
+                    tracing::debug!(volume = volume.name, ?outcome, "views are not taken yet");
+                    // Keeps a change of the cluster's state from starting the next attempt at once.
+                    return groups.env.sleep(BUSY_ROUND_MAX).await;
+                }
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|&stop| stop) => {}
+        () = steps => {}
+    }
+    groups.taking_views.borrow_mut().remove(&id);
+}
+
+/// Commits the views of `volume`, a copy of the cluster's record, and reports the result.
+async fn step<E: Env>(
+    groups: &Groups<E>,
+    member: &VolumeGroup<E>,
+    volume: &Volume,
+) -> Result<(), Redirect> {
+    if !is_due(volume, member.state().views()) {
+        return Ok(());
+    }
+    // From here on this replica has applied all that earlier leaders have committed.
+    member.group().wake_and_pass_gate().await?;
+    let taken = member.state().views().revision();
+    if taken < volume.views_reported && !volume.has_views_in_doubt() {
+        // The next entry would hide this, so the cluster must know it first.
+        tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
+        return tell(groups, &Command::DoubtViews { volume: volume.id }).await;
+    }
+    if member.state().size() < volume.size_bytes {
+        leases::commit_leases_and_size(groups, member).await?;
+    }
+    // Before the entry, which frees the data of a headless volume.
+    let data_bytes = member.group().replica().used_bytes();
+    if taken < volume.views_revision || groups.env.is_planted(PlantedBug::StaleCut) {
+        member.control(VolumeCommand::SetViews(open_views(groups, volume))).await?;
+    }
+    let report = report(volume, member.state().views(), data_bytes, groups.env.wall_ms());
+    // Without a report, the group is ahead of this node's copy of the cluster's state.
+    tell(groups, &Command::ViewsTaken(report.ok_or(Redirect::Unavailable)?)).await
+}
+
+async fn tell<E: Env>(groups: &Groups<E>, command: &Command) -> Result<(), Redirect> {
+    groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
+}
+
+fn open_views<E: Env>(groups: &Groups<E>, volume: &Volume) -> SetViewsV1 {
+    let ids = |phase| -> Vec<SnapshotId> {
+        volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
+    };
+    let (cut, mut forget) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
+    if groups.env.is_planted(PlantedBug::BaseForgotten) {
+        let deleted = volume.snapshots.iter().filter(|it| it.listing == Listing::Deleted);
+        forget.extend(deleted.map(|it| it.id));
+    }
+    SetViewsV1::new(volume.views_revision, &cut, &forget, volume.headless)
+}
+
+/// How the group's `views` differ from `volume`; `None` unless both are of one revision. Only after
+/// a recovery can more than the open snapshots differ.
+fn report(volume: &Volume, views: &Views, data_bytes: u64, at_ms: u64) -> Option<ViewsTaken> {
+    if views.revision() != volume.views_revision {
+        return None;
+    }
+    let cut = |(snapshot, cut): (SnapshotId, &Cut)| CutReport {
+        snapshot,
+        sequence: cut.sequence,
+        size_bytes: cut.size,
+        content: content_at_cut(&cut.content),
+        data_bytes,
+    };
+    let cutting = volume.snapshots.open().filter(|it| it.phase == SnapshotPhase::Cutting);
+    let mut cuts: Vec<CutReport> =
+        cutting.filter_map(|it| Some((it.id, views.get(it.id)?))).map(cut).collect();
+    let absent = |it: &Snapshot| views.get(it.id).is_none().then_some(it.id);
+    let absent = if volume.has_views_in_doubt() {
+        cuts.extend(views.iter().filter(|(id, _)| volume.snapshots.get(*id).is_none()).map(cut));
+        volume.snapshots.iter().filter_map(absent).collect()
+    } else {
+        volume.snapshots.open().filter_map(absent).collect()
+    };
+    let (revision, ended) = (views.revision(), views.has_ended());
+    Some(ViewsTaken { volume: volume.id, revision, cuts, absent, ended, at_ms })
+}
+
+/// Nobody can finish a format that a cut has interrupted, so that is data of an unknown kind.
+fn content_at_cut(content: &Content) -> SnapshotContent {
+    match content {
+        Content::Blank => SnapshotContent::Blank,
+        Content::Filesystem(fs_type) => SnapshotContent::Filesystem(fs_type.clone()),
+        Content::Formatting(_) | Content::Raw => SnapshotContent::Raw,
+    }
+}
