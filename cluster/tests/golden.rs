@@ -3,14 +3,19 @@
 
 use std::collections::BTreeMap;
 
+use crate::common::snapshots::{
+    all_taken, asked, clone_of, cut, delete, delete_volume, read, ready_clone, ready_snapshot,
+    snapshot_of, volume, with_volume,
+};
 use crate::common::{
     acquire, booted, booted_with, cluster_of, cluster_of_shards, create, forced, of_volume,
     on_shard, pool_id, preferring, ready_volume, register, release, report, seen, volume_id,
 };
-use ballast_block::{GroupId, Level, NodeId, ReplicaId};
+use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, SnapshotId};
 use ballast_cluster::{
-    AcquireLease, ClusterState, Command, CommandError, LeaseMode, NodeBooted, PoolStart, PoolState,
-    Refusal, RefusalCode, Reply, StateError,
+    AcquireLease, CloneVolume, ClusterState, Command, CommandError, CutReport, LeaseMode,
+    NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply, SnapshotContent,
+    Source, StateError, ViewsTaken,
 };
 
 const COMMANDS: &str = include_str!("golden/commands-v1.txt");
@@ -20,14 +25,19 @@ const COMMANDS_4: &str = include_str!("golden/commands-v4.txt");
 const COMMANDS_5: &str = include_str!("golden/commands-v5.txt");
 const COMMANDS_6: &str = include_str!("golden/commands-v6.txt");
 const COMMANDS_7: &str = include_str!("golden/commands-v7.txt");
+const COMMANDS_8: &str = include_str!("golden/commands-v8.txt");
+const COMMANDS_9: &str = include_str!("golden/commands-v9.txt");
+const COMMANDS_10: &str = include_str!("golden/commands-v10.txt");
 const REPLIES: &str = include_str!("golden/replies-v1.txt");
 const REPLIES_2: &str = include_str!("golden/replies-v2.txt");
 const REPLIES_4: &str = include_str!("golden/replies-v4.txt");
+const REPLIES_10: &str = include_str!("golden/replies-v10.txt");
 const STATE: &str = include_str!("golden/state-v1.txt");
 const STATE_3: &str = include_str!("golden/state-v3.txt");
 const STATE_4: &str = include_str!("golden/state-v4.txt");
 const STATE_6: &str = include_str!("golden/state-v6.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
+const STATE_10: &str = include_str!("golden/state-v10.txt");
 
 fn one_of_each() -> Vec<Command> {
     vec![
@@ -175,6 +185,98 @@ fn commands_v7() {
     compare_commands(COMMANDS_7, vec![risen(), start, recover, left]);
 }
 
+const SNAPSHOT: SnapshotId = SnapshotId(uuid::Uuid::from_bytes([7; 16]));
+
+/// Reader version 8 (level 3): snapshots, and the reports of their groups.
+#[test]
+fn commands_v8() {
+    let holding = |content| CutReport { content, ..cut(SNAPSHOT, 9, 1 << 30) };
+    let cuts = vec![
+        cut(SNAPSHOT, 9, 1 << 30),
+        holding(SnapshotContent::Raw),
+        holding(SnapshotContent::Blank),
+    ];
+    let (volume, absent) = (volume_id(3), vec![SNAPSHOT]);
+    let commands = vec![
+        snapshot_of(volume, "nightly"),
+        Command::DeleteSnapshot { snapshot: SNAPSHOT, force: true },
+        Command::ViewsTaken(ViewsTaken {
+            volume,
+            revision: 4,
+            cuts,
+            absent,
+            ended: true,
+            at_ms: 5,
+        }),
+        Command::DoubtViews { volume },
+    ];
+    assert!(commands.iter().all(|command| command.min_reader() == 8));
+    compare_commands(COMMANDS_8, commands);
+}
+
+/// Reader version 9 (level 4): readers of snapshots.
+#[test]
+fn commands_v9() {
+    let (host, epoch) = ("n1".to_owned(), Epoch::new(9));
+    let release = Command::ReleaseSnapshotLease { snapshot: SNAPSHOT, host, epoch };
+    let commands = vec![read(SNAPSHOT, "n1"), release];
+    assert!(commands.iter().all(|command| command.min_reader() == 9));
+    compare_commands(COMMANDS_9, commands);
+}
+
+/// Reader version 10 (level 5): clones.
+#[test]
+fn commands_v10() {
+    let full = CloneVolume {
+        size_bytes: Some(1 << 30),
+        replicas: Some(1),
+        preferred: vec![NodeId(2)],
+        absent: vec![NodeId(3)],
+        ..clone_of(Source::Volume(volume_id(3)), 4)
+    };
+    let commands = [clone_of(Source::Snapshot(SNAPSHOT), 4), full].map(Command::CloneVolume);
+    assert!(commands.iter().all(|command| command.min_reader() == 10));
+    compare_commands(COMMANDS_10, commands.into());
+}
+
+/// Snapshots in every phase and listing, a reader, clones with each start, a headless volume.
+fn one_of_each_snapshot() -> ClusterState {
+    let mut state = with_volume(3);
+    let [blank, base, leased, lost] = [("blank", 0), ("base", 7), ("leased", 8), ("lost", 9)]
+        .map(|(name, sequence)| ready_snapshot(&mut state, 1, name, sequence));
+    let report = ViewsTaken { absent: vec![lost], ..all_taken(&volume(&state, 1), 0) };
+    ready_clone(&mut state, blank, 2);
+    ready_clone(&mut state, base, 3);
+    let awaiting = Command::CloneVolume(clone_of(Source::Volume(volume_id(3)), 4));
+    let rest = [read(leased, "n1"), delete(blank), delete(base), delete_volume(1), awaiting];
+    for command in [Command::ViewsTaken(report)].into_iter().chain(rest) {
+        assert!(!matches!(state.apply(command), Reply::Refused(_)));
+    }
+    state
+}
+
+#[test]
+fn state_v10() {
+    let state = one_of_each_snapshot();
+    let golden: String = STATE_10.lines().collect();
+    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
+}
+
+#[test]
+fn replies_v10() {
+    let mut state = one_of_each_snapshot();
+    let leased = asked(state.apply(snapshot_of(volume_id(1), "leased")));
+    let refusal = Refusal::Forwarded { code: RefusalCode::OutOfRange, message: "small".to_owned() };
+    let replies =
+        [Reply::Snapshot(leased), Reply::Volume(volume(&state, 4)), Reply::Refused(refusal)];
+    let now: String = replies.iter().map(|reply| hex(&reply.encode()) + "\n").collect();
+    assert_eq!(REPLIES_10, now);
+    for (line, reply) in REPLIES_10.lines().zip(replies) {
+        assert_eq!(Reply::decode(&unhex(line)), Ok(reply));
+    }
+}
+
 #[test]
 fn replies_v1() {
     let mut state = cluster_of(3);
@@ -297,9 +399,10 @@ fn damage_is_found() {
 
 #[test]
 fn a_command_that_is_too_new_is_not_skipped() {
-    // min_reader (field 1) = 8, and a kind (field 99) that nobody knows.
-    let newer = [0x08, 8, 0x9a, 0x06, 0];
-    assert_eq!(Command::decode(&newer), Err(CommandError::TooNew { needs: 8 }));
+    // min_reader (field 1) is too high, and nobody knows the kind (field 99).
+    let needs = READER_VERSION + 1;
+    let newer = [0x08, needs as u8, 0x9a, 0x06, 0];
+    assert_eq!(Command::decode(&newer), Err(CommandError::TooNew { needs }));
     let unknown_kind = [0x08, 1, 0x9a, 0x06, 0];
     assert!(matches!(Command::decode(&unknown_kind), Err(CommandError::Malformed(_))));
     assert!(matches!(Command::decode(&[]), Err(CommandError::Malformed(_))));

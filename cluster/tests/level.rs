@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 use crate::common::{booted, booted_with, cluster_of, pool_id, refused, register, report};
 use ballast_block::{Level, NodeId, PoolId};
 use ballast_cluster::{
-    ClusterState, Command, InTheWay, NodeBooted, NodeLevel, PoolStart, PoolState, Refusal, Reply,
+    ClusterState, Command, Founding, InTheWay, NodeBooted, NodeLevel, PoolStart, PoolState,
+    Refusal, Reply,
 };
 
 const NEXT: Level = Level(2);
@@ -107,4 +108,30 @@ fn the_first_level_matches_versions_without_levels() {
     let raise = Command::RaiseLevel { to: NEXT, starts: BTreeMap::new() };
     assert_eq!(state.check_level(&raise), Ok(()));
     assert_eq!(state.check_level(&booted(1, 2, 2, 1 << 30)), Ok(()));
+}
+
+#[test]
+fn a_cluster_is_new_only_while_no_pool_has_served_before() {
+    let new = |state: &ClusterState| {
+        let mut said = well(state);
+        said.values_mut().flatten().for_each(|node| node.is_new = true);
+        said
+    };
+    let mut state = cluster_of(3);
+    assert_eq!(state.founding(&new(&state)), Founding::Complete);
+    let with_third = |change: fn(&mut Option<NodeLevel>)| {
+        let mut said = new(&state);
+        change(said.get_mut(&NodeId(3)).expect("it has reported"));
+        state.founding(&said)
+    };
+    assert_eq!(with_third(|it| *it = None), Founding::Incomplete);
+    assert_eq!(with_third(|it| *it = Some(NodeLevel::of_old_program())), Founding::Over);
+    assert_eq!(with_third(|it| it.as_mut().unwrap().is_new = false), Founding::Over);
+    let unannounced = |it: &mut Option<NodeLevel>| {
+        let start = PoolStart { boot_counter: 1, incarnation: 3 };
+        it.as_mut().unwrap().starts.insert(pool_id(33), start);
+    };
+    assert_eq!(with_third(unannounced), Founding::Incomplete);
+    state.apply(Command::ReplacePool { node: NodeId(1), pool: pool_id(1), guarded: true });
+    assert_eq!(state.founding(&new(&state)), Founding::Over, "all pools may be replacements");
 }

@@ -2,6 +2,7 @@
 //!
 //! They form one binary, because each further one would build and link the tested code again.
 
+mod clones;
 mod common;
 mod golden;
 mod leases;
@@ -12,4 +13,6 @@ mod properties;
 mod recovery;
 mod replies;
 mod shards;
+mod snapshot_properties;
+mod snapshots;
 mod volumes;

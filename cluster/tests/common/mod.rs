@@ -1,5 +1,7 @@
 //! Small clusters for the tests.
 
+pub mod snapshots;
+
 use std::collections::BTreeMap;
 
 use ballast_block::{ClusterId, Epoch, Level, NodeId, PoolId, ShardId, VolumeId};

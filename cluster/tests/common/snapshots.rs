@@ -1,0 +1,141 @@
+//! Commands about snapshots and clones, and the reports that a volume's leader would send.
+
+use ballast_block::{Level, ReplicaId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::{
+    CloneVolume, ClusterState, Command, CreateSnapshot, CutReport, PoolStart, Reply, Snapshot,
+    SnapshotContent, SnapshotPhase, Source, ViewsTaken, Volume,
+};
+
+use super::{CREATED_AT_MS, MIB, cluster_of, created, ready_volume, refused, volume_id};
+
+pub fn rise(state: &mut ClusterState, to: Level) {
+    let start = |pool: &ballast_cluster::Pool| {
+        (pool.id, PoolStart { boot_counter: pool.boot_counter, incarnation: pool.incarnation })
+    };
+    let starts = state.pools().map(start).collect();
+    assert_eq!(state.apply(Command::RaiseLevel { to, starts }), Reply::Done);
+}
+
+/// A cluster at the level of clones, in which "data" is volume 1 and has three replicas.
+pub fn with_volume(nodes: u32) -> ClusterState {
+    let mut state = cluster_of(nodes);
+    rise(&mut state, Level(5));
+    ready_volume(&mut state, "data", 1, 3);
+    state
+}
+
+/// Applies a command, and checks the invariants and the encoded form afterwards.
+pub fn checked(state: &mut ClusterState, command: Command) -> Reply {
+    let reply = state.apply(command);
+    assert_eq!(ClusterState::decode(&state.encode()).as_ref(), Ok(&*state));
+    reply
+}
+
+/// The words of a refusal, which must change nothing.
+pub fn refusal_of(state: &mut ClusterState, command: Command) -> String {
+    let before = state.clone();
+    let refusal = refused(state.apply(command));
+    assert_eq!(*state, before);
+    format!("{:?}: {refusal}", refusal.code())
+}
+
+pub fn snapshot_of(volume: VolumeId, name: &str) -> Command {
+    let (name, random) = (name.to_owned(), SnapshotId::from_bytes([0x55; 16]));
+    Command::CreateSnapshot(CreateSnapshot { volume, name, random, created_at_ms: CREATED_AT_MS })
+}
+
+pub fn asked(reply: Reply) -> Snapshot {
+    match reply {
+        Reply::Snapshot(snapshot) => snapshot,
+        other => panic!("not a snapshot: {other:?}"),
+    }
+}
+
+pub fn cut(snapshot: SnapshotId, sequence: u64, size_bytes: u64) -> CutReport {
+    let content = SnapshotContent::Filesystem("ext4".to_owned());
+    CutReport { snapshot, sequence: Sequence(sequence), size_bytes, content, data_bytes: MIB }
+}
+
+/// The report of a group that has done all that is open, at `sequence`.
+pub fn all_taken(volume: &Volume, sequence: u64) -> ViewsTaken {
+    let open = |phase| volume.snapshots.open().filter(move |it| it.phase == phase);
+    let cuts = open(SnapshotPhase::Cutting).map(|it| cut(it.id, sequence, volume.size_bytes));
+    ViewsTaken {
+        volume: volume.id,
+        revision: volume.views_revision,
+        cuts: cuts.collect(),
+        absent: open(SnapshotPhase::Deleting).map(|it| it.id).collect(),
+        ended: volume.headless,
+        at_ms: CREATED_AT_MS,
+    }
+}
+
+pub fn volume(state: &ClusterState, id: u8) -> Volume {
+    state.volume(volume_id(id)).expect("the volume is on record").clone()
+}
+
+/// Has the group of volume `id` do all that is open, at `sequence`.
+pub fn take(state: &mut ClusterState, id: u8, sequence: u64) {
+    let report = all_taken(&volume(state, id), sequence);
+    assert_eq!(checked(state, Command::ViewsTaken(report)), Reply::Done);
+}
+
+pub fn ready_snapshot(state: &mut ClusterState, id: u8, name: &str, sequence: u64) -> SnapshotId {
+    let snapshot = asked(checked(state, snapshot_of(volume_id(id), name))).id;
+    take(state, id, sequence);
+    snapshot
+}
+
+pub fn phase(state: &ClusterState, id: SnapshotId) -> Option<SnapshotPhase> {
+    state.snapshot(id).map(|(_, snapshot)| snapshot.phase)
+}
+
+pub fn delete(snapshot: SnapshotId) -> Command {
+    Command::DeleteSnapshot { snapshot, force: false }
+}
+
+pub fn delete_volume(id: u8) -> Command {
+    Command::DeleteVolume { volume: volume_id(id) }
+}
+
+pub fn read(snapshot: SnapshotId, host: &str) -> Command {
+    Command::AcquireSnapshotLease { snapshot, host: host.to_owned(), at_ms: CREATED_AT_MS }
+}
+
+/// A clone named after its number, with the size and replicas of its source.
+pub fn clone_of(source: Source, id: u8) -> CloneVolume {
+    CloneVolume {
+        volume: volume_id(id),
+        name: format!("clone-{id}"),
+        source,
+        random: SnapshotId::from_bytes([0x66; 16]),
+        size_bytes: None,
+        replicas: None,
+        created_at_ms: CREATED_AT_MS,
+        preferred: Vec::new(),
+        absent: Vec::new(),
+    }
+}
+
+/// Makes the replicas of volume `id` that can be made, and forms its group.
+pub fn form(state: &mut ClusterState, id: u8) -> Volume {
+    let new = volume(state, id);
+    for replica in new.replicas {
+        checked(state, Command::ReplicaReady { replica });
+    }
+    checked(state, Command::GroupFormed { group_id: new.group_id });
+    volume(state, id)
+}
+
+pub fn ready_clone(state: &mut ClusterState, snapshot: SnapshotId, id: u8) -> Volume {
+    created(checked(state, Command::CloneVolume(clone_of(Source::Snapshot(snapshot), id))));
+    form(state, id)
+}
+
+/// Has all pools confirm the removal of volume `id`.
+pub fn remove(state: &mut ClusterState, id: u8) {
+    let replicas: Vec<ReplicaId> = volume(state, id).replicas;
+    for replica in replicas {
+        assert_eq!(checked(state, Command::ReplicaRemoved { replica }), Reply::Done);
+    }
+}

@@ -1,0 +1,256 @@
+//! Random histories of snapshots and clones, against a model of the volumes' groups whose reports
+//! arrive late, twice or never.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_block::{Level, SnapshotId, VolumeId};
+use ballast_cluster::{
+    CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
+    SnapshotPhase, Source, ViewsTaken, Volume, VolumePhase,
+};
+use proptest::prelude::*;
+use proptest::sample::Index;
+
+use crate::common::snapshots::{clone_of, cut, delete, read, snapshot_of, with_volume};
+use crate::common::{CREATED_AT_MS, MIB, booted_with, create, pool_id};
+
+#[derive(Clone, Copy, Debug)]
+enum Step {
+    Create,
+    Snapshot,
+    CloneSnapshot,
+    CloneVolume,
+    Write,
+    Resize,
+    Read,
+    DeleteSnapshot,
+    DeleteVolume,
+    /// A leader commits what is open. Its report is sent, and may arrive at any time.
+    Commit,
+    Deliver,
+    CommitAndDeliver,
+    /// The pools make or remove a volume's replicas.
+    Reconcile,
+    LosePool,
+    StartPool,
+    ReplicasLeft,
+}
+
+fn step() -> impl Strategy<Value = Step> {
+    use Step::*;
+    let weights = [
+        (Create, 1),
+        (Snapshot, 6),
+        (CloneSnapshot, 4),
+        (CloneVolume, 4),
+        (Write, 5),
+        (Resize, 1),
+        (Read, 1),
+        (DeleteSnapshot, 3),
+        (DeleteVolume, 2),
+        (Commit, 3),
+        (Deliver, 4),
+        (CommitAndDeliver, 8),
+        (Reconcile, 8),
+        (LosePool, 1),
+        (StartPool, 1),
+        (ReplicasLeft, 1),
+    ];
+    let steps = weights.into_iter().flat_map(|(step, weight)| std::iter::repeat_n(step, weight));
+    prop::sample::select(steps.collect::<Vec<_>>())
+}
+
+/// What a volume's log has.
+#[derive(Default)]
+struct Group {
+    writes: u64,
+    revision: u64,
+    cuts: BTreeMap<SnapshotId, CutReport>,
+}
+
+struct World {
+    state: ClusterState,
+    groups: BTreeMap<VolumeId, Group>,
+    reports: Vec<ViewsTaken>,
+    ever_cut: BTreeSet<SnapshotId>,
+    /// The number of the last volume or pool.
+    number: u8,
+}
+
+impl World {
+    fn apply(&mut self, command: Command) -> Reply {
+        assert_eq!(Command::decode(&command.encode()).as_ref(), Ok(&command));
+        let before = self.state.clone();
+        let reply = self.state.apply(command.clone());
+        let state = &self.state;
+        assert_eq!(state.revision(), before.revision() + u64::from(*state != before), "{command}");
+        assert!(!matches!(reply, Reply::Refused(_)) || *state == before, "{command}");
+        let mut twice = state.clone();
+        twice.apply(command.clone());
+        assert_eq!(twice, *state, "a repetition of {command} changed something");
+        assert_eq!(state.check(), Ok(()), "{command:?}");
+        let bytes = state.encode();
+        assert!(bytes.len() <= state.length_at_most());
+        assert_eq!(ClusterState::decode(&bytes).as_ref(), Ok(state));
+        reply
+    }
+
+    /// What the cluster calls ready, every base among it, is in its group as it was cut.
+    fn check_groups(&self) {
+        for (volume, snapshot) in self.state.snapshots() {
+            assert_ne!(snapshot.phase, SnapshotPhase::Lost);
+            if snapshot.phase == SnapshotPhase::Ready {
+                assert_eq!(self.groups[&volume.id].cuts[&snapshot.id].sequence, snapshot.sequence);
+            }
+        }
+        for volume in self.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
+            let mut cuts = self.groups.get(&volume.id).into_iter().flat_map(|it| it.cuts.keys());
+            assert!(cuts.all(|id| volume.snapshots.get(*id).is_some()), "nobody would delete it");
+        }
+    }
+
+    fn commit(&mut self, volume: &Volume) -> Option<ViewsTaken> {
+        let group = self.groups.entry(volume.id).or_default();
+        let sequence = group.writes + u64::from(volume.base().is_some());
+        if volume.phase != VolumePhase::Ready {
+            return None;
+        }
+        let (mut cuts, mut absent) = (Vec::new(), Vec::new());
+        let is_newer = group.revision < volume.views_revision;
+        group.revision = volume.views_revision;
+        for open in volume.snapshots.open() {
+            if open.phase == SnapshotPhase::Deleting {
+                group.cuts.remove(&open.id);
+                absent.push(open.id);
+                continue;
+            }
+            if is_newer && !group.cuts.contains_key(&open.id) {
+                assert!(self.ever_cut.insert(open.id), "{} is cut twice", open.id);
+                group.cuts.insert(open.id, cut(open.id, sequence, volume.size_bytes));
+            }
+            cuts.push(group.cuts[&open.id].clone());
+        }
+        let (revision, ended) = (group.revision, volume.headless);
+        Some(ViewsTaken { volume: volume.id, revision, cuts, absent, ended, at_ms: CREATED_AT_MS })
+    }
+
+    fn reconcile(&mut self, volume: &Volume) {
+        let replicas: Vec<_> = self.state.replicas_of(volume.group_id).copied().collect();
+        for ballast_cluster::Replica { id: replica, state, .. } in replicas {
+            match state {
+                ReplicaState::Creating if !volume.awaits_cut() => {
+                    self.apply(Command::ReplicaReady { replica })
+                }
+                ReplicaState::Removing => self.apply(Command::ReplicaRemoved { replica }),
+                _ => continue,
+            };
+        }
+        self.apply(Command::GroupFormed { group_id: volume.group_id });
+    }
+
+    /// Loses a pool, or with `restart` also starts another in its place.
+    fn replace_pool(&mut self, pick: Index, restart: bool) {
+        let pools: Vec<_> = self.state.pools().copied().collect();
+        let lost = pools.iter().find(|pool| pool.state == PoolState::Lost).filter(|_| restart);
+        let old = *lost.unwrap_or(pick.get(&pools));
+        let replace = Command::ReplacePool { node: old.node, pool: old.id, guarded: false };
+        if let (Reply::Replacing { member }, true) = (self.apply(replace), restart) {
+            let Command::NodeBooted(it) = booted_with(old.node.0, 0, 1, 1, 1 << 30) else { return };
+            let (pool, member) = (pool_id(self.number), Some(member));
+            self.apply(Command::NodeBooted(NodeBooted { pool, member, level: Level(5), ..it }));
+        }
+    }
+
+    /// The command of a step that is one, about the volume or snapshot that `pick` chooses.
+    fn command(&self, step: Step, volume: &Volume, pick: Index) -> Option<Command> {
+        let snapshots: Vec<SnapshotId> = self.state.snapshots().map(|(_, it)| it.id).collect();
+        let snapshot = (!snapshots.is_empty()).then(|| *pick.get(&snapshots));
+        let replicas = self.number.is_multiple_of(4).then_some(1);
+        let clone = |source| CloneVolume { replicas, ..clone_of(source, self.number) };
+        Some(match step {
+            Step::Snapshot => snapshot_of(volume.id, &format!("s-{}", self.number % 8)),
+            Step::CloneSnapshot => Command::CloneVolume(clone(Source::Snapshot(snapshot?))),
+            Step::CloneVolume => Command::CloneVolume(clone(Source::Volume(volume.id))),
+            Step::Resize => {
+                Command::ResizeVolume { volume: volume.id, size_bytes: volume.size_bytes + MIB }
+            }
+            Step::Read => read(snapshot?, "h"),
+            Step::DeleteSnapshot => delete(snapshot?),
+            Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
+            Step::Deliver if !self.reports.is_empty() => {
+                Command::ViewsTaken(pick.get(&self.reports).clone())
+            }
+            Step::ReplicasLeft => {
+                let left =
+                    self.state.replicas_of(volume.group_id).filter(|it| it.state.may_serve());
+                let members = left.map(|it| it.id).collect();
+                Command::ReplicasLeft { group_id: volume.group_id, members }
+            }
+            _ => return None,
+        })
+    }
+
+    fn take(&mut self, step: Step, pick: Index) {
+        self.number += 1;
+        let volumes: Vec<Volume> = self.state.volumes().cloned().collect();
+        if volumes.is_empty() || matches!(step, Step::Create) {
+            self.apply(create(&format!("v-{}", self.number % 3), self.number, 3));
+            return;
+        }
+        let volume = pick.get(&volumes);
+        match step {
+            Step::Write => self.groups.entry(volume.id).or_default().writes += 1,
+            Step::Commit | Step::CommitAndDeliver => {
+                let Some(report) = self.commit(volume) else { return };
+                self.reports.push(report.clone());
+                if matches!(step, Step::CommitAndDeliver) {
+                    self.apply(Command::ViewsTaken(report));
+                }
+            }
+            Step::Reconcile => self.reconcile(volume),
+            Step::LosePool => self.replace_pool(pick, false),
+            Step::StartPool => self.replace_pool(pick, true),
+            _ => _ = self.command(step, volume, pick).map(|command| self.apply(command)),
+        }
+        self.check_groups();
+    }
+
+    /// Deletes all that users see. No group reports: it may have lost its majority.
+    fn delete_all(&mut self, snapshots_first: bool) {
+        let force = |(_, it): (_, &ballast_cluster::Snapshot)| Command::DeleteSnapshot {
+            snapshot: it.id,
+            force: true,
+        };
+        let volumes = self.state.volumes().map(|it| Command::DeleteVolume { volume: it.id });
+        let mut commands: Vec<Command> = volumes.chain(self.state.snapshots().map(force)).collect();
+        if snapshots_first {
+            commands.reverse();
+        }
+        for command in commands {
+            assert_eq!(self.apply(command), Reply::Done);
+        }
+        loop {
+            let deleting = self.state.volumes().find(|it| it.phase == VolumePhase::Deleting);
+            let Some(volume) = deleting.cloned() else { return };
+            self.reconcile(&volume);
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..Default::default() })]
+
+    #[test]
+    fn bases_stay_while_needed_and_nothing_stays_after(
+        steps in prop::collection::vec((step(), any::<Index>()), 1..120),
+        nodes in prop::sample::select(vec![3, 5]),
+    ) {
+        let (groups, reports, ever_cut) = Default::default();
+        let mut world = World { state: with_volume(nodes), groups, reports, ever_cut, number: 10 };
+        for &(step, pick) in &steps {
+            world.take(step, pick);
+        }
+        world.delete_all(steps.len().is_multiple_of(2));
+        prop_assert_eq!(world.state.volumes().count() + world.state.replicas().count(), 0);
+    }
+}
