@@ -41,11 +41,11 @@ const STORE: Floors = &[
 
 const ADMIN: Floors = &[
     &["service"],
-    &["pools"],
+    &["pools", "snapshots"],
     &["leases", "verify", "volumes"],
     &["status"],
     &["picture", "promise"],
-    &["access", "change", "errors"],
+    &["access", "change", "errors", "lineage"],
 ];
 
 /// The first names of the paths in `text`, which is a path or a group in braces.

@@ -15,6 +15,11 @@ pub fn volume_unknown(volume: &str) -> Status {
     Status::not_found(format!("there is no volume {volume:?}: see `ballastctl volume list`"))
 }
 
+/// No snapshot of that name or id.
+pub fn snapshot_unknown(snapshot: &str) -> Status {
+    status(AdminError::SnapshotUnknown(snapshot.to_owned()))
+}
+
 /// The status of a refusal.
 pub fn status(error: AdminError) -> Status {
     let code = match &error {

@@ -16,6 +16,7 @@ use tonic::Status;
 
 use super::access::Access;
 use super::errors::node_unknown;
+use super::lineage::{api_origin, listed, shared_bytes};
 use crate::shard::{Condition, LinuxNode, ShardEnded};
 
 /// Timeout for the reports of each shard other than 0, so that a hung shard can't hide the rest.
@@ -179,6 +180,7 @@ impl Picture {
             VolumePhase::Ready => api::VolumePhase::Ready,
             VolumePhase::Deleting => api::VolumePhase::Deleting,
         };
+        let counted = self.counted_by(volume);
         api::Volume {
             id: volume.id.to_string(),
             name: volume.name.clone(),
@@ -192,17 +194,22 @@ impl Picture {
             shard: volume.shard.0,
             leases: volume.leases.iter().map(|lease| api_lease(volume, lease)).collect(),
             lease_revision: Some(volume.lease_revision),
-            used_bytes: self.used_by(volume),
-            ..Default::default()
+            used_bytes: counted.and_then(|report| report.used_bytes),
+            origin: api_origin(&self.state, volume),
+            snapshots: count(listed(volume)),
+            snapshot_bytes: counted.map(|report| report.history_bytes),
+            shared_bytes: shared_bytes(&self.state, volume),
         }
     }
 
-    /// A volume's used bytes, from its leader or else from the replica that has applied the most.
-    fn used_by(&self, volume: &Volume) -> Option<u64> {
-        self.leader(volume.group_id).and_then(|(_, leader)| leader.used_bytes).or_else(|| {
+    /// The report with a volume's space: its leader's, or else that of the replica that has applied
+    /// the most.
+    fn counted_by(&self, volume: &Volume) -> Option<&ReplicaReportV1> {
+        let has_counted = |report: &&ReplicaReportV1| report.used_bytes.is_some();
+        let leader = self.leader(volume.group_id).map(|(_, leader)| leader);
+        leader.filter(has_counted).or_else(|| {
             let reports = self.state.replicas_of(volume.group_id).filter_map(|it| self.report(it));
-            let counted = reports.filter_map(|it| Some((it.applied_index, it.used_bytes?)));
-            counted.max().map(|(_, used_bytes)| used_bytes)
+            reports.filter(has_counted).max_by_key(|it| (it.applied_index, it.used_bytes))
         })
     }
 
@@ -353,6 +360,12 @@ impl Picture {
     /// Bytes that volumes can still take.
     pub fn free_bytes(&self, pool: &Pool) -> u64 {
         self.live_pool(pool).map_or(pool.space.free_bytes(), |report| report.pool_free)
+    }
+
+    /// Bytes of a pool that only snapshots need; 0 if its node does not answer.
+    pub fn snapshot_bytes(&self, pool: &Pool) -> u64 {
+        let replicas = self.live_pool(pool).into_iter().flat_map(|report| &report.replicas);
+        replicas.map(|replica| replica.history_bytes).sum()
     }
 
     /// Whether a pool's node answers, and its shard does not.

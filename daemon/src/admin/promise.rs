@@ -1,7 +1,7 @@
 //! Provisioned volume size against pool capacity. Volumes are thin, so pools can be overcommitted.
 
 use ballast_block::show::show_size;
-use ballast_node::cluster::{ClusterState, PoolState, VolumePhase};
+use ballast_node::cluster::{ClusterState, PoolState};
 use tonic::Status;
 
 /// Provisioned bytes and capacity.
@@ -16,7 +16,7 @@ pub struct Promise {
 impl Promise {
     /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
-        let volumes = state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
+        let volumes = state.volumes().filter(|volume| volume.is_live());
         let promised = volumes.map(|it| times(it.size_bytes, it.replica_count));
         let pools = state.pools().filter(|pool| pool.state != PoolState::Lost);
         Self {

@@ -3,17 +3,19 @@
 use std::future::Future;
 
 use ballast_api::v1::admin_server::Admin;
+use ballast_api::v1::volume_source::Source;
 use ballast_api::{timeout_of, v1 as api};
 use ballast_block::show::show_size;
-use ballast_node::cluster::Volume;
+use ballast_node::cluster::{ClusterState, Volume};
 use tonic::{Request, Response, Status};
 
 use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
+use super::lineage::find_also_deleted;
 use super::picture::{Picture, find_node};
 use super::status::{Onsets, status};
-use super::{leases, pools, verify, volumes};
+use super::{leases, pools, snapshots, verify, volumes};
 use crate::shard::{LinuxNode, Shard, ShardEnded};
 
 /// The administration service of one node.
@@ -50,6 +52,24 @@ impl Service {
         Ok((volume, shard))
     }
 
+    /// Asks the shard of the volume that `find` finds, which can call that volume's leader at once.
+    /// Any other shard gives the same answer later, so shard 0 stands in for one that does not serve.
+    async fn ask_near<T, F, Fut>(
+        &self,
+        find: impl for<'a> FnOnce(&'a ClusterState) -> Option<&'a Volume> + Send + 'static,
+        question: F,
+    ) -> Result<T, Status>
+    where
+        T: Send + 'static,
+        F: FnOnce(LinuxNode) -> Fut + Send + 'static,
+        Fut: Future<Output = Result<T, Status>> + 'static,
+    {
+        let shard = async move |node: LinuxNode| Some(find(&node.admin().cluster_state())?.shard);
+        let shard = self.ask(shard).await?.and_then(|it| self.access.shards.get(it.0 as usize));
+        let shard = shard.filter(|shard| shard.is_serving()).unwrap_or(self.access.first());
+        shard.ask(question).await.map_err(unavailable)?
+    }
+
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
         let picture = self.picture().await?;
@@ -70,6 +90,13 @@ fn unavailable(ended: ShardEnded) -> Status {
     Status::unavailable(format!("{ended}: try another node"))
 }
 
+fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Volume> {
+    match source {
+        Source::Snapshot(name) => state.find_snapshot(name).map(|(volume, _)| volume),
+        Source::Volume(name) => state.find_volume(name),
+    }
+}
+
 fn list_replicas(
     picture: &Picture,
     request: &api::ListReplicasRequest,
@@ -81,7 +108,7 @@ fn list_replicas(
     let group_id = match request.volume.as_str() {
         "" => None,
         name => {
-            let volume = picture.state.find_volume(name);
+            let volume = find_also_deleted(&picture.state, name);
             Some(volume.ok_or_else(|| volume_unknown(name))?.group_id)
         }
     };
@@ -100,7 +127,14 @@ impl Admin for Service {
         request: Request<api::CreateVolumeRequest>,
     ) -> Result<Response<api::CreateVolumeResponse>, Status> {
         let timeout = timeout_of(&request);
-        let change = Change::asked(&request, "create volume", &request.get_ref().name);
+        let api::CreateVolumeRequest { name, source, .. } = request.get_ref();
+        let source = source.clone().and_then(|source| source.source);
+        let change = match &source {
+            None => Change::asked(&request, "create volume", name),
+            Some(Source::Snapshot(it) | Source::Volume(it)) => {
+                Change::asked(&request, "create clone", &format!("{name} of {it}"))
+            }
+        };
         let request = request.into_inner();
         let limits = (timeout, self.access.overcommit_percent);
         let create = async move |node: LinuxNode| {
@@ -108,10 +142,20 @@ impl Admin for Service {
             let volume = volumes::create(node, request, limits).await?;
             Ok((before == Ok(volume.id), volume))
         };
-        let created = self.ask(create).await;
-        let (existed, volume) = change.came_to_if(created.flatten(), |(existed, _)| !existed)?;
+        let created = self.ask_near(move |state| source_volume(state, &source?), create).await;
+        let (existed, volume) = change.came_to_if(created, |(existed, _)| !existed)?;
         let volume = Some(self.picture().await?.volume(&volume));
         Ok(Response::new(api::CreateVolumeResponse { volume, existed }))
+    }
+
+    async fn clone_volume(
+        &self,
+        request: Request<api::CreateVolumeRequest>,
+    ) -> Result<Response<api::CreateVolumeResponse>, Status> {
+        match request.get_ref().source {
+            Some(_) => self.create_volume(request).await,
+            None => Err(volumes::source_missing(&request.get_ref().name)),
+        }
     }
 
     async fn get_volume(
@@ -175,6 +219,76 @@ impl Admin for Service {
         let volume = change.came_to(grown)?;
         let volume = Some(self.picture().await?.volume(&volume));
         Ok(Response::new(api::ResizeVolumeResponse { volume }))
+    }
+
+    async fn create_snapshot(
+        &self,
+        request: Request<api::CreateSnapshotRequest>,
+    ) -> Result<Response<api::CreateSnapshotResponse>, Status> {
+        let api::CreateSnapshotRequest { volume, name } = request.get_ref().clone();
+        let change = Change::asked(&request, "create snapshot", &format!("{name} of {volume}"));
+        let (timeout, request) = (timeout_of(&request), request.into_inner());
+        let create = move |node| snapshots::create(node, request, timeout);
+        let created = self.ask_near(move |state| state.find_volume(&volume), create).await;
+        change.came_to_if(created, |it| !it.existed).map(Response::new)
+    }
+
+    async fn get_snapshot(
+        &self,
+        request: Request<api::GetSnapshotRequest>,
+    ) -> Result<Response<api::GetSnapshotResponse>, Status> {
+        let (with_space, request) = (request.get_ref().with_space, request.into_inner());
+        let (mut snapshot, owners) = self.ask(|node| snapshots::get(node, request)).await??;
+        if with_space {
+            snapshots::add_space(&self.access, owners, std::slice::from_mut(&mut snapshot)).await;
+        }
+        Ok(Response::new(api::GetSnapshotResponse { snapshot: Some(snapshot) }))
+    }
+
+    async fn list_snapshots(
+        &self,
+        request: Request<api::ListSnapshotsRequest>,
+    ) -> Result<Response<api::ListSnapshotsResponse>, Status> {
+        let (with_space, request) = (request.get_ref().with_space, request.into_inner());
+        let (mut page, owners) = self.ask(|node| snapshots::list(node, request)).await??;
+        if with_space {
+            snapshots::add_space(&self.access, owners, &mut page.snapshots).await;
+        }
+        Ok(Response::new(page))
+    }
+
+    async fn delete_snapshot(
+        &self,
+        request: Request<api::DeleteSnapshotRequest>,
+    ) -> Result<Response<api::DeleteSnapshotResponse>, Status> {
+        let api::DeleteSnapshotRequest { snapshot, force } = request.get_ref().clone();
+        let what = if force { "delete snapshot by force" } else { "delete snapshot" };
+        let change = Change::asked(&request, what, &snapshot);
+        let delete = |node| snapshots::delete(node, request.into_inner());
+        let deleted = self.ask_near(move |state| Some(state.find_snapshot(&snapshot)?.0), delete);
+        change.came_to_if(deleted.await, |it| it.deleted).map(Response::new)
+    }
+
+    async fn acquire_snapshot_lease(
+        &self,
+        request: Request<api::AcquireSnapshotLeaseRequest>,
+    ) -> Result<Response<api::AcquireSnapshotLeaseResponse>, Status> {
+        let api::AcquireSnapshotLeaseRequest { snapshot, host } = request.get_ref();
+        let of = format!("{snapshot} for {host}");
+        let change = Change::asked(&request, "grant lease of snapshot", &of);
+        let granted = self.ask(|node| snapshots::acquire(node, request.into_inner())).await;
+        change.came_to(granted.flatten()).map(Response::new)
+    }
+
+    async fn release_snapshot_lease(
+        &self,
+        request: Request<api::ReleaseSnapshotLeaseRequest>,
+    ) -> Result<Response<api::ReleaseSnapshotLeaseResponse>, Status> {
+        let api::ReleaseSnapshotLeaseRequest { snapshot, host, .. } = request.get_ref();
+        let of = format!("{snapshot} for {host}");
+        let change = Change::asked(&request, "end lease of snapshot", &of);
+        let released = self.ask(|node| snapshots::release(node, request.into_inner())).await;
+        change.came_to_if(released.flatten(), |it| it.released).map(Response::new)
     }
 
     async fn acquire_lease(

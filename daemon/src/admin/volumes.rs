@@ -3,13 +3,15 @@
 use std::time::Duration;
 
 use ballast_api::v1 as api;
+use ballast_api::v1::volume_source::Source;
 use ballast_block::NodeId;
-use ballast_node::admin::{AdminError, READY_MAX};
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX};
 use ballast_node::cluster::{ClusterState, Volume};
 use tonic::Status;
 
-use super::errors::{node_unknown, status};
-use super::picture::Picture;
+use super::errors::{node_unknown, snapshot_unknown, status, volume_unknown};
+use super::lineage::{Clones, listed};
+use super::picture::{Picture, count};
 use super::promise;
 use crate::shard::LinuxNode;
 
@@ -22,8 +24,13 @@ const PAGE_LEASES_MAX: usize = 4000;
 /// How long a node that has just started may take to establish its peer link.
 const LINK_MAX: Duration = Duration::from_secs(2);
 
-/// Creates a volume, on shard 0, and waits until it is ready. Waits at most half the caller's
-/// timeout, so that the caller still gets a reply if the volume is not ready.
+/// How long to wait until something new is ready: at most half the caller's timeout, so that the
+/// caller still gets a reply if it is not.
+pub fn ready_max(timeout: Option<Duration>) -> Duration {
+    timeout.map_or(READY_MAX, |timeout| READY_MAX.min(timeout / 2))
+}
+
+/// Creates a volume or a clone, and waits until it is ready.
 ///
 /// # Errors
 /// As `admin.proto` says.
@@ -32,24 +39,77 @@ pub async fn create(
     request: api::CreateVolumeRequest,
     (timeout, overcommit_percent): (Option<Duration>, Option<u64>),
 ) -> Result<Volume, Status> {
-    let ready_max = timeout.map_or(READY_MAX, |timeout| READY_MAX.min(timeout / 2));
-    let replicas = if request.replicas == 0 { REPLICAS_DEFAULT } else { request.replicas };
+    let (admin, name, source) = (node.admin(), &request.name, source(&request)?);
+    let size_bytes = Some(request.size_bytes).filter(|&bytes| bytes != 0);
+    let replicas = Some(request.replicas).filter(|&count| count != 0);
     let preferred = surely(&node, |state| preferred(state, &request.preferred_nodes)).await?;
-    let (name, size_bytes) = (&request.name, request.size_bytes);
-    let promised = (size_bytes, replicas);
-    let may = |state: &ClusterState| promise::check_new(state, overcommit_percent, name, promised);
+    let may = |state: &ClusterState| {
+        let default = match &source {
+            None => (0, REPLICAS_DEFAULT),
+            // A repeated request needs no source.
+            Some(_) if state.volume_by_name(name).is_some() => return Ok(()),
+            Some(source) => measure(state, source)?,
+        };
+        let promised = (size_bytes.unwrap_or(default.0), replicas.unwrap_or(default.1));
+        promise::check_new(state, overcommit_percent, name, promised)
+    };
     surely(&node, may).await?;
-    match node.admin().create_volume_near(name, size_bytes, replicas, preferred, ready_max).await {
+    let created = match source {
+        Some(source) => {
+            let ask = CloneAsk { name: name.clone(), source, size_bytes, replicas, preferred };
+            admin.clone_volume(ask, ready_max(timeout)).await
+        }
+        None => {
+            let (bytes, replicas) = (request.size_bytes, replicas.unwrap_or(REPLICAS_DEFAULT));
+            admin.create_volume_near(name, bytes, replicas, preferred, ready_max(timeout)).await
+        }
+    };
+    match created {
         Ok(volume) => Ok(volume),
         // The volume is placed; its phase shows that it is not ready yet.
-        Err(AdminError::NotReady(name)) => node.admin().find_volume(&name).map_err(status),
+        Err(AdminError::NotReady(name)) => admin.find_volume(&name).map_err(status),
         Err(error) => Err(status(error)),
+    }
+}
+
+/// The source that a request names. One of an unknown kind must not give an empty volume.
+fn source(request: &api::CreateVolumeRequest) -> Result<Option<CloneSource>, Status> {
+    match request.source.clone().map(|source| source.source) {
+        None => Ok(None),
+        Some(Some(Source::Snapshot(snapshot))) => Ok(Some(CloneSource::Snapshot(snapshot))),
+        Some(Some(Source::Volume(volume))) => Ok(Some(CloneSource::Volume(volume))),
+        Some(None) => Err(source_missing(&request.name)),
+    }
+}
+
+/// The refusal of a clone without a source.
+pub fn source_missing(name: &str) -> Status {
+    Status::invalid_argument(format!(
+        "clone {name:?} has no source that this node knows the kind of: give a snapshot or a volume"
+    ))
+}
+
+/// A source's size in bytes, and its number of replicas.
+fn measure(state: &ClusterState, source: &CloneSource) -> Result<(u64, u32), Status> {
+    match source {
+        CloneSource::Snapshot(name) => {
+            let (volume, snapshot) =
+                state.find_snapshot(name).ok_or_else(|| snapshot_unknown(name))?;
+            Ok((snapshot.size_bytes, volume.replica_count))
+        }
+        CloneSource::Volume(name) => {
+            let volume = state.find_volume(name).ok_or_else(|| volume_unknown(name))?;
+            Ok((volume.size_bytes, volume.replica_count))
+        }
     }
 }
 
 /// Runs `look` on the cluster state. If it fails, catches up with the cluster group and tries
 /// again, since the local state may be stale.
-async fn surely<T>(
+///
+/// # Errors
+/// Those of `look`, or `UNAVAILABLE`.
+pub async fn surely<T>(
     node: &LinuxNode,
     look: impl Fn(&ClusterState) -> Result<T, Status>,
 ) -> Result<T, Status> {
@@ -82,8 +142,18 @@ pub async fn delete(
     node: LinuxNode,
     request: api::DeleteVolumeRequest,
 ) -> Result<api::DeleteVolumeResponse, Status> {
-    let deleted = node.admin().delete_volume(&request.volume).await.map_err(status)?;
-    Ok(api::DeleteVolumeResponse { deleted, ..Default::default() })
+    let admin = node.admin();
+    let id = match admin.find_volume_surely(&request.volume).await {
+        Ok(volume) => volume.id,
+        Err(AdminError::VolumeUnknown(_)) => return Ok(Default::default()),
+        Err(error) => return Err(status(error)),
+    };
+    let deleted = admin.delete_volume(&id.to_string()).await.map_err(status)?;
+    let state = admin.cluster_state();
+    let stays = state.volume(id);
+    let snapshots = count(stays.map_or(0, listed));
+    let clones = Clones::of(&state, stays.iter().flat_map(|it| it.snapshots.iter())).all();
+    Ok(api::DeleteVolumeResponse { deleted, snapshots, clones })
 }
 
 /// Grows a volume, on the volume's shard.
@@ -135,7 +205,7 @@ pub fn list(
     request: &api::ListVolumesRequest,
 ) -> Result<api::ListVolumesResponse, Status> {
     let key = |volume: &Volume| (volume.name.clone(), volume.id.to_string());
-    let mut volumes: Vec<&Volume> = picture.state.volumes().collect();
+    let mut volumes: Vec<&Volume> = picture.state.volumes().filter(|it| !it.headless).collect();
     volumes.sort_by_key(|volume| key(volume));
     if !request.page_token.is_empty() {
         let (name, id) = request.page_token.split_once('/').ok_or_else(|| {
@@ -168,9 +238,10 @@ pub fn list(
 pub(super) mod tests {
     use std::collections::BTreeMap;
 
-    use ballast_block::{ClusterId, Level, PoolId, ShardId, VolumeId};
+    use ballast_block::{ClusterId, Level, PoolId, ShardId, SnapshotId, VolumeId};
     use ballast_node::cluster::{
-        AcquireLease, Command, CreateVolume, LeaseMode, NodeBooted, PoolSpace, RegisterNode, Reply,
+        AcquireLease, Command, CreateSnapshot, CreateVolume, LeaseMode, NodeBooted, PoolSpace,
+        PoolStart, RegisterNode, Reply,
     };
 
     use super::*;
@@ -228,6 +299,24 @@ pub(super) mod tests {
                     seen_revision: None,
                 };
                 assert!(matches!(state.apply(Command::AcquireLease(lease)), Reply::Volume(_)));
+            }
+        }
+        state
+    }
+
+    /// A state at the newest level. Each volume `v-NNN` has the snapshots `v-NNN-0` and on, not cut.
+    pub fn with_snapshots(volumes: u32, each: u64) -> ClusterState {
+        let mut state = leased(volumes, 0);
+        let start = PoolStart { boot_counter: 1, incarnation: 1 };
+        let starts = [(PoolId::from_bytes([1; 16]), start)].into();
+        state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
+        let volumes: Vec<_> = state.volumes().map(|it| (it.id, it.name.clone())).collect();
+        for night in 0..each {
+            for (volume, name) in &volumes {
+                let random = SnapshotId::from_bytes([(night * 37 % 251) as u8; 16]);
+                let (volume, name) = (*volume, format!("{name}-{night}"));
+                let create = CreateSnapshot { volume, name, random, created_at_ms: night };
+                assert!(matches!(state.apply(Command::CreateSnapshot(create)), Reply::Snapshot(_)));
             }
         }
         state

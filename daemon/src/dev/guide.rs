@@ -50,6 +50,13 @@ pub fn text(folder: &Folder, description: &Description) -> String {
              {ballastctl} --endpoint {grpc} volume create more --size 1GiB --replicas {}\n",
             description.nodes.len().min(3)
         ));
+        if let Some(volume) = description.volumes.first() {
+            text.push_str(&format!(
+                "  {ballastctl} --endpoint {grpc} snapshot create first --volume {}\n  \
+                 {ballastctl} --endpoint {grpc} volume create copy --from-snapshot first\n",
+                volume.name
+            ));
+        }
     }
     let last = description.nodes.last().map_or(1, |node| node.id);
     text.push_str(&format!(

@@ -3,6 +3,8 @@
 //! Gauges and most counters are sampled on request ([`Admin::collect_metrics`]), so the write path
 //! pays only for its histograms. Never decides anything.
 
+use std::cmp::Reverse;
+
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_raft_store::replica::Health;
@@ -17,6 +19,9 @@ use crate::peers::links::Lane;
 
 /// The label of the cluster group, which replicates no volume.
 const CLUSTER_GROUP: &str = "(cluster group)";
+
+/// Snapshots of a pool that get a series of their own: a cluster may have tens of thousands.
+const SNAPSHOT_SERIES_MAX: usize = 20;
 
 const HISTOGRAMS: [(&str, &str); 2] = [
     ("ballast_command_seconds", "From a host's command to its answer, on the serving node."),
@@ -51,9 +56,15 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 52] = [
+const GAUGES: [(&str, &str); 58] = [
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
+    ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
+    ("ballast_volume_snapshot_bytes", "What only snapshots need, in this node's replica."),
+    ("ballast_volume_shared_bytes", "What a clone's source had written when it was cloned."),
+    ("ballast_snapshot_held_bytes", "What this snapshot needs and no newer one; the largest only."),
+    ("ballast_pool_snapshot_bytes", "What only snapshots need, all volumes."),
+    ("ballast_raft_base_missing", "Whether this clone's replica waits for that of its source."),
     ("ballast_rebuild_done_bytes", "On the leader: what the replica on the peer has pulled."),
     ("ballast_rebuild_left_bytes", "On the leader: what it has yet to pull; an estimate."),
     (
@@ -155,6 +166,7 @@ impl<E: Env> Admin<E> {
         }
         let volume_groups = self.groups.volume_groups();
         gauge!("ballast_replicas").set(volume_groups.len() as f64);
+        snapshots(self, &volume_groups);
         for member in volume_groups {
             let id = member.group().replica().group_id();
             let volume = volume_name(self, id);
@@ -166,9 +178,42 @@ impl<E: Env> Admin<E> {
 
 fn volume_name<E: Env>(admin: &Admin<E>, group_id: GroupId) -> String {
     let state = admin.cluster.state();
-    state
-        .volume_of_group(group_id)
-        .map_or_else(|| group_id.to_string(), |volume| volume.name.clone())
+    match state.volume_of_group(group_id) {
+        None => group_id.to_string(),
+        // Its name may be another volume's by now.
+        Some(volume) if volume.headless => volume.id.to_string(),
+        Some(volume) => volume.name.clone(),
+    }
+}
+
+/// Sets what snapshots hold and clones share. Volumes that have neither get no series.
+fn snapshots<E: Env>(admin: &Admin<E>, members: &[VolumeGroup<E>]) {
+    let state = admin.cluster.state();
+    let (mut held, mut total) = (Vec::new(), 0);
+    for replica in members.iter().map(|member| member.group().replica()) {
+        let Some(volume) = state.volume_of_group(replica.group_id()) else { continue };
+        let labels = [("volume", volume_name(admin, volume.group_id))];
+        if let Some((_, base)) = volume.base().and_then(|base| state.snapshot(base.snapshot)) {
+            gauge!("ballast_volume_shared_bytes", &labels).set(base.data_bytes as f64);
+            gauge!("ballast_raft_base_missing", &labels).set(flag(!replica.has_base()));
+        }
+        let history_bytes = replica.history_bytes();
+        total += history_bytes;
+        if history_bytes > 0 || !volume.snapshots.is_empty() {
+            let listed = volume.snapshots.iter().filter(|it| it.is_listed()).count();
+            gauge!("ballast_volume_snapshots", &labels).set(listed as f64);
+            gauge!("ballast_volume_snapshot_bytes", &labels).set(history_bytes as f64);
+            held.extend(replica.snapshot_bytes().into_iter().filter(|(_, bytes)| *bytes > 0));
+        }
+    }
+    gauge!("ballast_pool_snapshot_bytes").set(total as f64);
+    held.sort_unstable_by_key(|&(id, bytes)| (Reverse(bytes), id));
+    for (id, bytes) in held.into_iter().take(SNAPSHOT_SERIES_MAX) {
+        let Some((volume, snapshot)) = state.snapshot(id) else { continue };
+        let name = if snapshot.is_listed() { snapshot.name.clone() } else { id.to_string() };
+        let labels = [("volume", volume_name(admin, volume.group_id)), ("snapshot", name)];
+        gauge!("ballast_snapshot_held_bytes", &labels).set(bytes as f64);
+    }
 }
 
 fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
@@ -180,8 +225,10 @@ fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
 fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
     let replica = member.group().replica();
     let labels = [("volume", volume.to_owned())];
-    gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);
-    gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
+    if !member.state().views().has_ended() {
+        gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);
+        gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
+    }
     for rebuild in admin.repair.rebuilds_of(replica.group_id()) {
         let node = admin.cluster.state().replica(ReplicaId(rebuild.replica)).map(|it| it.node);
         let Some(node) = node else { continue };

@@ -4,13 +4,15 @@ mod nodes;
 mod notes;
 mod onsets;
 mod pools;
+mod snapshots;
 mod volumes;
 
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
-use ballast_node::cluster::{PoolState, ReplicaState, VolumePhase};
+use ballast_node::cluster::{PoolState, ReplicaState};
 use ballast_node::config::Founder;
 
+use super::lineage::listed;
 use super::picture::{Picture, count};
 use super::promise::Promise;
 pub use onsets::Onsets;
@@ -30,6 +32,7 @@ pub fn status(picture: &Picture) -> api::GetStatusResponse {
             pools::pool(picture, pool, &mut reasons);
         }
         pools::promised(picture, &mut reasons);
+        snapshots::all(picture, &mut reasons);
         volumes::all(picture, &mut reasons);
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
@@ -84,7 +87,8 @@ fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 
 fn counts(picture: &Picture) -> api::Counts {
     let state = &picture.state;
-    let living = || state.volumes().filter(|volume| volume.phase != VolumePhase::Deleting);
+    let shown = state.volumes().filter(|volume| !volume.headless).count();
+    let living = || state.volumes().filter(|volume| volume.is_live());
     let health = |wanted: api::VolumeHealth| {
         count(living().filter(|volume| picture.health(volume) == wanted).count())
     };
@@ -99,16 +103,16 @@ fn counts(picture: &Picture) -> api::Counts {
         nodes_up: count(up),
         pools: count(known),
         pools_ok: count(working().filter(|it| picture.node_report(it.node).is_some()).count()),
-        volumes: count(state.volumes().count()),
+        volumes: count(shown),
         volumes_ok: health(api::VolumeHealth::Ok),
         volumes_degraded: health(api::VolumeHealth::Degraded),
         volumes_unavailable: health(api::VolumeHealth::Unavailable),
-        volumes_deleting: count(state.volumes().count() - living().count()),
+        volumes_deleting: count(shown - living().count()),
         replicas: count(kept.count()),
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
         used_bytes: working().map(|pool| picture.used_bytes(pool)).sum(),
         promised_bytes: Promise::of(state).promised,
-        ..Default::default()
+        snapshots: count(state.volumes().map(listed).sum()),
     }
 }
 

@@ -102,17 +102,25 @@ pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>
         _ => {}
     }
     let free = picture.free_bytes(pool);
+    let held = match picture.snapshot_bytes(pool) {
+        0 => String::new(),
+        bytes => format!(
+            "; snapshots hold {} of it, and keep what is overwritten or trimmed: delete the oldest (HELD in \
+             `ballastctl snapshot list --all`)",
+            show_size(bytes)
+        ),
+    };
     if free == 0 {
         add(
             "pool-full",
             format!(
                 "pool {id} of {on} is full: writes that add blocks to its volumes wait (pods wait on, \
-                 other clients may be refused in the end); delete or trim"
+                 other clients may be refused in the end); delete or trim{held}"
             ),
         );
     } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
-        add("pool-nearly-full", format!("pool {id} of {on} has {free} left: {remedy}"));
+        add("pool-nearly-full", format!("pool {id} of {on} has {free} left: {remedy}{held}"));
     }
 }
 

@@ -14,7 +14,7 @@ const WAITS_MIN: Duration = Duration::from_secs(5);
 /// Adds the status reasons for every volume.
 pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     for volume in picture.state.volumes() {
-        let name = &volume.name;
+        let (name, first) = (&volume.name, reasons.len());
         match picture.health(volume) {
             api::VolumeHealth::Unavailable => reasons.push(reason(
                 api::ClusterHealth::Unavailable,
@@ -32,6 +32,14 @@ pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
         }
         waiting(picture, volume, reasons);
         scrubbed(picture, volume, reasons);
+        if volume.headless {
+            for reason in &mut reasons[first..] {
+                // Its name may be another volume's by now.
+                reason.object = volume.id.to_string();
+                reason.message +=
+                    " (the volume is deleted, and stays for its snapshots and clones)";
+            }
+        }
     }
 }
 
@@ -44,6 +52,9 @@ fn degraded(picture: &Picture, volume: &Volume) -> String {
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
             (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
             (None, Some(_)) if picture.report(replica).is_none() => "does not run".to_owned(),
+            _ if picture.report(replica).is_some_and(|it| it.base_missing) => {
+                "waits for the replica of its source there".to_owned()
+            }
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
         format!("its replica on {} {how}", picture.name_of(replica.node))

@@ -16,7 +16,7 @@ use crate::view::{
 const REASONS_ALIKE: usize = 3;
 
 /// Code prefixes of the reasons that cause other reasons.
-const CAUSES: [&str; 4] = ["node-", "link-", "shard-", "pool-"];
+const CAUSES: [&str; 5] = ["node-", "link-", "shard-", "pool-", "base-"];
 
 /// A command's result. `Serialize` defines its JSON form.
 pub trait Answer: Serialize {
@@ -82,7 +82,9 @@ impl Answer for Volumes {
                 it.snapshots.to_string(),
                 or_dash(it.snapshot_bytes.map(show_size)),
                 or_dash(it.shared_bytes.map(show_size)),
-                or_dash(it.source.as_ref().map(|it| it.snapshot.as_ref().unwrap_or(&it.volume))),
+                or_dash(
+                    it.source.as_ref().and_then(|it| it.snapshot.as_ref().or(it.volume.as_ref())),
+                ),
             ]
         };
         let header = [
@@ -298,8 +300,9 @@ fn volume_fields(volume: &Volume) -> String {
         shown.push(("Held", or_dash(volume.snapshot_bytes.map(show_size))));
     }
     if let Some(source) = &volume.source {
-        let of = source.snapshot.as_ref().map(|name| format!("snapshot {name} of "));
-        shown.push(("Source", format!("{}volume {}", of.unwrap_or_default(), source.volume)));
+        let snapshot = source.snapshot.iter().map(|name| format!("snapshot {name}"));
+        let parts = snapshot.chain(source.volume.iter().map(|name| format!("volume {name}")));
+        shown.push(("Source", parts.collect::<Vec<_>>().join(" of ")));
         shown.push(("Shared", or_dash(volume.shared_bytes.map(show_size))));
     }
     fields(&shown)

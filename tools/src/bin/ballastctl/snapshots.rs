@@ -303,7 +303,7 @@ impl Answer for Snapshots {
     fn text(&self) -> String {
         let row = |it: &Snapshot| {
             [
-                it.name.clone(),
+                or_dash(Some(&it.name).filter(|name| !name.is_empty())),
                 it.volume(),
                 show_size(it.size_bytes),
                 or_dash(it.held_bytes.map(show_size)),

@@ -26,7 +26,7 @@ pub struct Volume {
     pub snapshots: u32,
     /// What only its snapshots and their clones still need.
     pub snapshot_bytes: Option<u64>,
-    /// The most that a clone reads from its source.
+    /// What a clone's source had written.
     pub shared_bytes: Option<u64>,
     /// `null` unless it is a clone.
     pub source: Option<Source>,
@@ -37,8 +37,8 @@ pub struct Volume {
 pub struct Source {
     pub snapshot: Option<String>,
     pub snapshot_id: Option<String>,
-    pub volume: String,
-    pub volume_id: String,
+    pub volume: Option<String>,
+    pub volume_id: Option<String>,
     pub depth: u32,
 }
 
@@ -283,8 +283,8 @@ impl From<v1::VolumeOrigin> for Source {
         Self {
             snapshot: known(it.snapshot),
             snapshot_id: known(it.snapshot_id),
-            volume: it.volume,
-            volume_id: it.volume_id,
+            volume: known(it.volume),
+            volume_id: known(it.volume_id),
             depth: it.depth,
         }
     }

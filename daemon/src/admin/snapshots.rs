@@ -1,0 +1,259 @@
+//! Snapshot operations. None takes a picture of the cluster, so their time does not grow with it.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+use ballast_block::{Epoch, ShardId, VolumeId};
+use ballast_node::admin::AdminError;
+use ballast_node::cluster::{ClusterState, Snapshot, Volume};
+use futures_util::future::join_all;
+use tonic::Status;
+use uuid::Uuid;
+
+use super::access::Access;
+use super::errors::{snapshot_unknown, status, volume_unknown};
+use super::lineage::{Clones, api_reader, find_also_deleted};
+use super::volumes::{ready_max, surely};
+use crate::shard::LinuxNode;
+
+/// The most snapshots in one page, and the most clones and leases before its last snapshot. Keeps a
+/// reply well under 4 MiB, the message limit of most clients.
+const PAGE_MAX: usize = 1000;
+const PAGE_NAMES_MAX: usize = 4000;
+/// Longest wait for the space of a volume's snapshots. The answer is useful without it.
+const SPACE_MAX: Duration = Duration::from_secs(3);
+
+/// A snapshot's place in the list: its volume's name and id, its time and its id.
+type Place<'a> = (&'a str, Uuid, u64, Uuid);
+
+/// The volumes whose snapshots are in an answer, with their shards.
+pub type Owners = BTreeMap<VolumeId, ShardId>;
+
+fn shown(state: &ClusterState, snapshot: &Snapshot) -> Result<api::Snapshot, Status> {
+    let volume = state.volume(snapshot.volume).ok_or_else(|| snapshot_unknown(&snapshot.name))?;
+    Ok(Clones::of(state, [snapshot].into_iter()).snapshot(volume, snapshot))
+}
+
+/// Takes a snapshot and waits until it is ready. Quickest on the volume's shard.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn create(
+    node: LinuxNode,
+    request: api::CreateSnapshotRequest,
+    timeout: Option<Duration>,
+) -> Result<api::CreateSnapshotResponse, Status> {
+    let (admin, api::CreateSnapshotRequest { volume, name }) = (node.admin(), request);
+    let before = admin.find_snapshot(&name).map(|snapshot| snapshot.id);
+    let snapshot =
+        admin.create_snapshot(&volume, &name, ready_max(timeout)).await.map_err(status)?;
+    let existed = before == Ok(snapshot.id);
+    let snapshot = Some(shown(&admin.cluster_state(), &snapshot)?);
+    Ok(api::CreateSnapshotResponse { snapshot, existed })
+}
+
+/// One snapshot, without its space.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn get(
+    node: LinuxNode,
+    request: api::GetSnapshotRequest,
+) -> Result<(api::Snapshot, Owners), Status> {
+    if request.fresh {
+        node.admin().hear_all().await.map_err(status)?;
+    }
+    let look = |state: &ClusterState| {
+        let found = state.find_snapshot(&request.snapshot);
+        let (volume, snapshot) = found.ok_or_else(|| snapshot_unknown(&request.snapshot))?;
+        Ok((shown(state, snapshot)?, [(volume.id, volume.shard)].into()))
+    };
+    surely(&node, look).await
+}
+
+/// One page of the list of snapshots, without their space.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn list(
+    node: LinuxNode,
+    request: api::ListSnapshotsRequest,
+) -> Result<(api::ListSnapshotsResponse, Owners), Status> {
+    if request.fresh {
+        node.admin().hear_all().await.map_err(status)?;
+    }
+    surely(&node, |state| page(state, &request)).await
+}
+
+fn place<'a>(volume: &'a Volume, snapshot: &Snapshot) -> Place<'a> {
+    (&volume.name, volume.id.0, snapshot.created_at_ms, snapshot.id.0)
+}
+
+fn parse_token(token: &str) -> Option<Place<'_>> {
+    let [name, volume, at_ms, id] = token.split('/').collect::<Vec<_>>()[..] else { return None };
+    Some((name, volume.parse().ok()?, at_ms.parse().ok()?, id.parse().ok()?))
+}
+
+fn page(
+    state: &ClusterState,
+    request: &api::ListSnapshotsRequest,
+) -> Result<(api::ListSnapshotsResponse, Owners), Status> {
+    let after = match request.page_token.as_str() {
+        "" => Place::default(),
+        token => parse_token(token).ok_or_else(|| {
+            Status::invalid_argument(format!("page token {token:?} is none of this server"))
+        })?,
+    };
+    let mut volumes: Vec<&Volume> = match request.volume.as_str() {
+        "" => state.volumes().collect(),
+        name => vec![find_also_deleted(state, name).ok_or_else(|| volume_unknown(name))?],
+    };
+    volumes.retain(|it| !it.snapshots.is_empty() && (&*it.name, it.id.0) >= (after.0, after.1));
+    volumes.sort_by_key(|volume| (&volume.name, volume.id));
+    let mut rest = volumes.into_iter().flat_map(|volume| {
+        let is_wanted = |it: &&Snapshot| request.with_deleted || it.is_listed();
+        let wanted = volume.snapshots.iter().filter(is_wanted);
+        let mut snapshots: Vec<_> = wanted.filter(|it| place(volume, it) > after).collect();
+        snapshots.sort_by_key(|snapshot| place(volume, snapshot));
+        snapshots.into_iter().map(move |snapshot| (volume, snapshot))
+    });
+    let wanted = match request.page_size as usize {
+        0 => PAGE_MAX,
+        size => size.min(PAGE_MAX),
+    };
+    let (mut page, mut names) = (Vec::new(), 0);
+    while page.len() < wanted
+        && names < PAGE_NAMES_MAX
+        && let Some((volume, snapshot)) = rest.next()
+    {
+        names += snapshot.clones as usize + snapshot.leases.len();
+        page.push((volume, snapshot));
+    }
+    let last = rest.next().and(page.last()).map(|(volume, snapshot)| place(volume, snapshot));
+    let token = last.map(|(name, volume, at_ms, id)| format!("{name}/{volume}/{at_ms}/{id}"));
+    let clones = Clones::of(state, page.iter().map(|(_, snapshot)| *snapshot));
+    let answer = api::ListSnapshotsResponse {
+        snapshots: page.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
+        next_page_token: token.unwrap_or_default(),
+    };
+    Ok((answer, page.iter().map(|(volume, _)| (volume.id, volume.shard)).collect()))
+}
+
+/// Fills in `held_bytes`, as far as this node has the volumes' shards and a replica answers.
+pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Snapshot]) {
+    let of_volume = async |(volume, shard): (VolumeId, ShardId)| {
+        let ask = async move |node: LinuxNode| node.admin().snapshot_bytes(volume).await.ok();
+        let asked = access.shards.get(shard.0 as usize)?.ask(ask);
+        tokio::time::timeout(SPACE_MAX, asked).await.ok()?.ok()?
+    };
+    let answers = join_all(owners.into_iter().map(of_volume)).await;
+    let held = answers.into_iter().flatten().flatten();
+    let held: BTreeMap<String, u64> = held.map(|(id, bytes)| (id.to_string(), bytes)).collect();
+    for snapshot in snapshots {
+        snapshot.held_bytes = held.get(&snapshot.id).copied();
+    }
+}
+
+/// Deletes a snapshot. Quickest on its volume's shard.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn delete(
+    node: LinuxNode,
+    request: api::DeleteSnapshotRequest,
+) -> Result<api::DeleteSnapshotResponse, Status> {
+    let admin = node.admin();
+    let id = match admin.find_snapshot_surely(&request.snapshot).await {
+        Ok(snapshot) => snapshot.id,
+        Err(AdminError::SnapshotUnknown(_)) => return Ok(Default::default()),
+        Err(error) => return Err(status(error)),
+    };
+    let deleted = admin.delete_snapshot(&id.to_string(), request.force).await.map_err(status)?;
+    let state = admin.cluster_state();
+    let stays = state.snapshot(id).map(|(_, snapshot)| snapshot);
+    Ok(api::DeleteSnapshotResponse { deleted, clones: Clones::of(&state, stays.into_iter()).all() })
+}
+
+/// Lets a host read a snapshot.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn acquire(
+    node: LinuxNode,
+    request: api::AcquireSnapshotLeaseRequest,
+) -> Result<api::AcquireSnapshotLeaseResponse, Status> {
+    let granted = node.admin().acquire_snapshot_lease(&request.snapshot, &request.host).await;
+    let (snapshot, lease) = granted.map_err(status)?;
+    let snapshot = Some(shown(&node.admin().cluster_state(), &snapshot)?);
+    Ok(api::AcquireSnapshotLeaseResponse { lease: Some(api_reader(&lease)), snapshot })
+}
+
+/// Ends a host's lease of a snapshot.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn release(
+    node: LinuxNode,
+    request: api::ReleaseSnapshotLeaseRequest,
+) -> Result<api::ReleaseSnapshotLeaseResponse, Status> {
+    let api::ReleaseSnapshotLeaseRequest { snapshot, host, epoch } = request;
+    let released = node.admin().release_snapshot_lease(&snapshot, &host, Epoch::new(epoch)).await;
+    Ok(api::ReleaseSnapshotLeaseResponse { released: released.map_err(status)? })
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_node::cluster::Command;
+
+    use super::*;
+    use crate::admin::volumes::tests::with_snapshots;
+
+    fn names(state: &ClusterState, request: &mut api::ListSnapshotsRequest) -> Vec<String> {
+        let (page, _) = page(state, request).unwrap();
+        request.page_token = page.next_page_token;
+        page.snapshots.into_iter().map(|snapshot| snapshot.name).collect()
+    }
+
+    #[test]
+    fn pages_go_by_volume_and_age_and_survive_deletions() {
+        let mut state = with_snapshots(2, 3);
+        let mut request = api::ListSnapshotsRequest { page_size: 2, ..Default::default() };
+        assert_eq!(names(&state, &mut request), ["v-000-0", "v-000-1"]);
+        for name in ["v-000-1", "v-001-0"] {
+            let snapshot = state.snapshot_by_name(name).unwrap().1.id;
+            state.apply(Command::DeleteSnapshot { snapshot, force: false });
+        }
+        assert_eq!(names(&state, &mut request), ["v-000-2", "v-001-1"]);
+        assert_eq!(names(&state, &mut request), ["v-001-2"]);
+        assert_eq!(request.page_token, "");
+        (request.volume, request.with_deleted, request.page_size) = ("v-001".into(), true, 3);
+        assert_eq!(names(&state, &mut request), ["v-001-0", "v-001-1", "v-001-2"]);
+        assert_eq!(request.page_token, "", "a full last page has no successor");
+    }
+
+    #[test]
+    fn a_page_is_bounded_and_bad_requests_are_refused() {
+        let state = with_snapshots(3, 400);
+        let mut request = api::ListSnapshotsRequest { page_size: u32::MAX, ..Default::default() };
+        assert_eq!([(); 2].map(|()| names(&state, &mut request).len()), [1000, 200]);
+        for token in ["7", "a/b/c/d", "v-000/"] {
+            request.page_token = token.to_owned();
+            assert_eq!(page(&state, &request).unwrap_err().code(), tonic::Code::InvalidArgument);
+        }
+        request = api::ListSnapshotsRequest { volume: "nothing".into(), ..Default::default() };
+        assert_eq!(page(&state, &request).unwrap_err().code(), tonic::Code::NotFound);
+    }
+
+    #[test]
+    fn a_deleted_volume_is_found_by_its_id_only() {
+        let mut state = with_snapshots(1, 1);
+        let volume = state.volumes().next().unwrap().id;
+        state.apply(Command::DeleteVolume { volume });
+        let of = |volume: String| {
+            page(&state, &api::ListSnapshotsRequest { volume, ..Default::default() })
+        };
+        assert!(of("v-000".to_owned()).is_err());
+        assert!(of(volume.to_string()).unwrap().0.snapshots[0].volume_deleted);
+    }
+}
