@@ -27,3 +27,4 @@ mod rot;
 mod runs;
 mod scrub;
 mod shards;
+mod snapshot_control;
