@@ -402,9 +402,9 @@ pub const SNAPSHOT_POOL_PERCENT_MAX: u64 = 85;
 /// in which the base has data, and apply must not take long.
 pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
-/// Size of the cluster state at which no more volumes are created, in bytes: some 14,000 volumes. A
-/// member that was away for long gets the whole state in one peer frame; the rest of the frame is
-/// left for leases and nodes.
+/// Size of the cluster state at which no more volumes or snapshots are created, in bytes: some
+/// 14,000 volumes, or 28,000 snapshots. A member that was away for long gets the whole state in one
+/// peer frame; the rest of the frame is left for leases and nodes.
 pub const CLUSTER_STATE_BYTES_MAX: usize = 3 << 20;
 
 /// Groups with a replica on one pool: slots in the pool's vote table.

@@ -107,7 +107,27 @@ impl From<UnknownNumber> for StateProblem {
 impl ClusterState {
     /// The whole state as bytes. Equal states give equal bytes.
     pub fn encode(&self) -> Vec<u8> {
-        let record = StateRecord {
+        let volumes = self.volumes.values().map(with_snapshots).collect();
+        let body = StateRecord { volumes, ..self.without_volumes() }.encode_to_vec();
+        let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
+        bytes.extend_from_slice(&MAGIC);
+        bytes.extend_from_slice(&crc32(&body).to_le_bytes());
+        bytes.extend_from_slice(&body);
+        bytes
+    }
+
+    /// The length of [`ClusterState::encode`]. Looks at no snapshot: their lists know their lengths.
+    pub(crate) fn encoded_length(&self) -> usize {
+        let with_tag = |volume: &Volume| {
+            let bytes = VolumeRecord::from(volume).encoded_len() + volume.snapshots.encoded_bytes();
+            1 + prost::length_delimiter_len(bytes) + bytes
+        };
+        let volumes: usize = self.volumes.values().map(with_tag).sum();
+        HEADER_BYTES + self.without_volumes().encoded_len() + volumes
+    }
+
+    fn without_volumes(&self) -> StateRecord {
+        StateRecord {
             min_reader: self.min_reader(),
             cluster: self.cluster.as_bytes().to_vec(),
             generation: self.generation,
@@ -116,16 +136,10 @@ impl ClusterState {
             next_replica: self.next_replica,
             nodes: self.nodes.values().map(NodeRecord::from).collect(),
             pools: self.pools.values().map(PoolRecord::from).collect(),
-            volumes: self.volumes.values().map(with_snapshots).collect(),
+            volumes: Vec::new(),
             replicas: self.replicas.values().map(ReplicaRecord::from).collect(),
             level: self.level.number(),
-        };
-        let body = record.encode_to_vec();
-        let mut bytes = Vec::with_capacity(HEADER_BYTES + body.len());
-        bytes.extend_from_slice(&MAGIC);
-        bytes.extend_from_slice(&crc32(&body).to_le_bytes());
-        bytes.extend_from_slice(&body);
-        bytes
+        }
     }
 
     /// The oldest reader version that can load this state without dropping any of it.

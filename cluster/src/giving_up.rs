@@ -6,6 +6,7 @@
 use ballast_block::ShardId;
 
 use crate::error::Refusal;
+use crate::snapshots::SnapshotRefusal;
 use crate::state::ClusterState;
 use crate::view::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 
@@ -25,6 +26,10 @@ impl ClusterState {
             let replicas = volume.replicas.len();
             if left * 2 <= replicas {
                 let name = volume.name.clone();
+                if volume.headless {
+                    let (pool, volume) = (pool.id, name);
+                    return Err(SnapshotRefusal::PoolHoldsSnapshots { pool, volume }.into());
+                }
                 return Err(Refusal::PoolHoldsMajority { pool: pool.id, name, left, replicas });
             }
         }

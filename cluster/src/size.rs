@@ -1,4 +1,4 @@
-//! Whether the encoded state has reached a length, mostly without encoding it.
+//! Whether the encoded state has reached a length, without encoding it.
 
 use crate::state::ClusterState;
 use crate::view::{Node, Volume};
@@ -16,14 +16,13 @@ const ORIGIN_BYTES: usize = 256;
 const REPLICA_BYTES: usize = 64;
 
 impl ClusterState {
-    /// The length of [`ClusterState::encode`], if it is `limit` bytes or more. Encodes the state
-    /// only when that is close.
+    /// The length of [`ClusterState::encode`], if it is `limit` bytes or more. Counts exactly only
+    /// when that is close, and never looks at a snapshot.
     pub fn length_from(&self, limit: usize) -> Option<usize> {
-        (self.length_at_most() >= limit).then(|| self.encode().len()).filter(|&it| it >= limit)
+        (self.length_at_most() >= limit).then(|| self.encoded_length()).filter(|&it| it >= limit)
     }
 
-    /// An upper bound of the length of [`ClusterState::encode`]. Its cost does not grow with the
-    /// number of snapshots.
+    /// An upper bound of the length of [`ClusterState::encode`]. It allocates nothing.
     pub fn length_at_most(&self) -> usize {
         STATE_BYTES
             + self.nodes().map(node_bytes).sum::<usize>()

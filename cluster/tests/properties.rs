@@ -165,7 +165,7 @@ proptest! {
             prop_assert_eq!(state.check(), Ok(()));
             history.look(&state);
             let bytes = state.encode();
-            prop_assert!(bytes.len() <= state.length_at_most());
+            prop_assert_eq!(state.length_from(bytes.len()), Some(bytes.len()));
             let decoded = ClusterState::decode(&bytes);
             prop_assert_eq!(decoded.as_ref(), Ok(&state));
             // A replica restored from a checkpoint behaves like one that applied every command.

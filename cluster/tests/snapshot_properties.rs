@@ -90,7 +90,7 @@ impl World {
         assert_eq!(twice, *state, "a repetition of {command} changed something");
         assert_eq!(state.check(), Ok(()), "{command:?}");
         let bytes = state.encode();
-        assert!(bytes.len() <= state.length_at_most());
+        assert_eq!(state.length_from(bytes.len()), Some(bytes.len()));
         assert_eq!(ClusterState::decode(&bytes).as_ref(), Ok(state));
         reply
     }

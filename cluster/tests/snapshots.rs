@@ -1,7 +1,7 @@
 //! Snapshots: names, phases, readers, limits, headless volumes, and what a recovery leaves.
 
 use ballast_block::limits::{CLUSTER_STATE_BYTES_MAX, LEASES_PER_VOLUME_MAX, VOLUME_SNAPSHOTS_MAX};
-use ballast_block::{Level, Sequence, SnapshotId, VolumeId};
+use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
 use ballast_cluster::{
     ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply, SnapshotPhase::*, Source,
     ViewsTaken, VolumePhase,
@@ -9,7 +9,7 @@ use ballast_cluster::{
 
 use crate::common::snapshots::*;
 use crate::common::{
-    MIB, acquire, cluster_of, create, created, ready_volume, refused, report, volume_id,
+    MIB, acquire, cluster_of, create, created, pool_id, ready_volume, refused, report, volume_id,
 };
 
 const KUBERNETES: &str = "snapshot-7f1e0a3c-0000-4000-8000-000000000000";
@@ -174,6 +174,16 @@ fn a_deleted_volume_stays_headless_for_its_snapshots() {
     assert_eq!(volume(&state, 1).phase, VolumePhase::Deleting, "without a word from its group");
     remove(&mut state, 1);
     assert_eq!(state.find_volume("data").map(|it| it.id), Some(volume_id(2)));
+}
+
+#[test]
+fn snapshots_of_a_deleted_volume_keep_a_pool_from_being_given_up() {
+    let mut state = with_volume(5);
+    ready_snapshot(&mut state, 1, "s", 7);
+    checked(&mut state, delete_volume(1));
+    checked(&mut state, report(1, PoolState::Lost, 1 << 30, 0));
+    let replace = Command::ReplacePool { node: NodeId(2), pool: pool_id(2), guarded: true };
+    assert!(refusal_of(&mut state, replace).contains("snapshots of the deleted volume \"data\""));
 }
 
 #[test]

@@ -66,6 +66,14 @@ pub enum SnapshotRefusal {
         Feature::Clones.since()
     )]
     VolumeHasSnapshots { volume: String },
+    /// See the message.
+    #[error(
+        "pool {pool} can't be given up: the snapshots of the deleted volume {volume:?} would be left \
+         without a majority of their replicas; bring back their other nodes first, delete them and \
+         their clones (`ballastctl snapshot list --all`), or take their loss by force \
+         (docs/guide/recover.md)"
+    )]
+    PoolHoldsSnapshots { pool: PoolId, volume: String },
     /// A volume of that name exists, and was not made from the source that was asked for.
     #[error("volume {name:?} exists and has another source: {made}; use another name")]
     SourceDiffers { name: String, made: String },
@@ -113,6 +121,7 @@ impl SnapshotRefusal {
             | Self::Lost { .. }
             | Self::Leased { .. }
             | Self::VolumeHasSnapshots { .. }
+            | Self::PoolHoldsSnapshots { .. }
             | Self::CloneTooDeep { .. }
             | Self::TooFewBases { .. } => RefusalCode::FailedPrecondition,
             Self::TooMany { .. }
