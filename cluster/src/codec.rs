@@ -89,11 +89,12 @@ pub enum StateProblem {
     /// A volume's leases are incompatible, or one has an epoch that was never issued.
     #[error("a volume's leases contradict each other")]
     LeaseMismatch,
-    /// A snapshot stays that nothing needs, one that is needed is being deleted, or a volume's phase
-    /// or views revision does not fit its snapshots.
+    /// A snapshot stays that nothing needs, one that is needed is being deleted, or a volume's
+    /// phase or views revision does not fit its snapshots.
     #[error("a volume and its snapshots disagree")]
     SnapshotMismatch,
-    /// A clone's base is gone, differs from the clone's record of it, or is not on the clone's pools.
+    /// A clone's base is gone, differs from the clone's record of it, or is not on the clone's
+    /// pools.
     #[error("a clone and its base disagree")]
     BaseMismatch,
 }
@@ -116,7 +117,8 @@ impl ClusterState {
         bytes
     }
 
-    /// The length of [`ClusterState::encode`]. Looks at no snapshot: their lists know their lengths.
+    /// The length of [`ClusterState::encode`]. Looks at no snapshot: their lists know their
+    /// lengths.
     pub(crate) fn encoded_length(&self) -> usize {
         let with_tag = |volume: &Volume| {
             let bytes = VolumeRecord::from(volume).encoded_len() + volume.snapshots.encoded_bytes();

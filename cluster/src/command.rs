@@ -135,8 +135,8 @@ pub enum Command {
     },
     /// A volume's leader reports what its group has cut and forgotten.
     ViewsTaken(ViewsTaken),
-    /// A volume's leader has found its group at an older views revision than was reported: the group
-    /// alone was recovered. Has it report all its snapshots. A no-op if that is due already.
+    /// A volume's leader has found its group at an older views revision than was reported: the
+    /// group alone was recovered. Has it report all its snapshots. A no-op if that is due already.
     DoubtViews {
         /// The volume.
         volume: VolumeId,

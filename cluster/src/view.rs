@@ -133,7 +133,8 @@ pub struct Volume {
     pub lease_revision: u64,
     /// Its snapshots.
     pub snapshots: Snapshots,
-    /// Raised by every snapshot that is asked for, deleted or no longer needed, and when it becomes headless.
+    /// Raised by every snapshot that is asked for, deleted or no longer needed, and when it becomes
+    /// headless.
     pub views_revision: u64,
     /// The newest views revision that its group has reported as applied.
     pub views_reported: u64,

@@ -152,8 +152,8 @@ impl ClusterState {
         self.remove_if_unneeded(id);
     }
 
-    /// Begins to remove a headless volume once all its snapshots are being deleted. It does not wait
-    /// for their group, which may have lost its majority for good.
+    /// Begins to remove a headless volume once all its snapshots are being deleted. It does not
+    /// wait for their group, which may have lost its majority for good.
     pub(crate) fn remove_if_unneeded(&mut self, id: VolumeId) {
         let volume = &self.volumes[&id];
         if volume.headless && !volume.is_needed() {

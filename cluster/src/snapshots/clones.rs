@@ -61,8 +61,8 @@ impl ClusterState {
         Ok(Outcome { reply: Reply::Volume(volume), changed: true })
     }
 
-    /// Chooses among the pools of `parent`'s replicas, the best first. If lost pools are needed, the
-    /// clone begins with lost replicas there, which are replaced together with the parent's.
+    /// Chooses among the pools of `parent`'s replicas, the best first. If lost pools are needed,
+    /// the clone begins with lost replicas there, which are replaced together with the parent's.
     fn choose_beside(
         &self,
         parent: &Volume,

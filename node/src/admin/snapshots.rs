@@ -1,9 +1,9 @@
 //! Creates, finds, leases and deletes snapshots, and clones them and volumes.
 //!
 //! The `cluster` crate decides each request, and the volume's leader carries it out
-//! (`node/src/groups/views.rs`). These functions only wait for the result in the cluster's state, so
-//! they work on any shard unless they say otherwise. On the volume's shard they also call its leader,
-//! which hands over sooner if it is cut off from the cluster group.
+//! (`node/src/groups/views.rs`). These functions only wait for the result in the cluster's state,
+//! so they work on any shard unless they say otherwise. On the volume's shard they also call its
+//! leader, which hands over sooner if it is cut off from the cluster group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -225,8 +225,8 @@ impl<E: Env> Admin<E> {
         bytes.map_err(|reasons| AdminError::NotRead(known.name, reasons))
     }
 
-    /// Waits until the cluster's state is `such`, which takes a report of the volume's leader, for at
-    /// most `limit`. Returns whether it is.
+    /// Waits until the cluster's state is `such`, which takes a report of the volume's leader, for
+    /// at most `limit`. Returns whether it is.
     async fn until_views(
         &self,
         volume: VolumeId,
@@ -292,16 +292,16 @@ fn names(asked: &str, name: &str, id: impl ToString) -> bool {
     asked == name || asked.eq_ignore_ascii_case(&id.to_string())
 }
 
-/// The volume that a request for the snapshot `name` means. A deleted one counts only if it has that
-/// snapshot already.
+/// The volume that a request for the snapshot `name` means. A deleted one counts only if it has
+/// that snapshot already.
 fn volume_to_cut(state: &ClusterState, volume: &str, name: &str) -> Result<VolumeId, AdminError> {
     let owner = state.snapshot_by_name(name).map(|(owner, _)| owner);
     let found = state.find_volume(volume).or(owner.filter(|it| names(volume, &it.name, it.id)));
     found.map(|it| it.id).ok_or_else(|| AdminError::VolumeUnknown(volume.to_owned()))
 }
 
-/// The source that a request for the clone `name` means. A deleted one counts only if that clone was
-/// made from it.
+/// The source that a request for the clone `name` means. A deleted one counts only if that clone
+/// was made from it.
 fn source_to_clone(
     state: &ClusterState,
     asked: &CloneSource,

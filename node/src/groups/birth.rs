@@ -3,8 +3,8 @@
 //!
 //! Where the base is here, a checkpoint has it before the clone's replica is made, so that a crash
 //! leaves no clone without it (hazard **missing-base**). Where the replica of the base's volume
-//! still fills, the clone's is made at once: it votes and acknowledges, and serves once the base has
-//! arrived.
+//! still fills, the clone's is made at once: it votes and acknowledges, and serves once the base
+//! has arrived.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

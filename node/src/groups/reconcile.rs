@@ -154,8 +154,8 @@ fn is_in_line<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) ->
         && groups.volume_groups.borrow().get(&replica.group_id).is_some_and(has_all)
 }
 
-/// The replicas that the cluster state places on this pool, unless `is_done` with them. Those on the
-/// shard's earlier pools must not be created here.
+/// The replicas that the cluster state places on this pool, unless `is_done` with them. Those on
+/// the shard's earlier pools must not be created here.
 fn own_replicas(
     state: &ClusterState,
     node: NodeId,

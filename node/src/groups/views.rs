@@ -88,7 +88,8 @@ fn round<E: Env>(
     open
 }
 
-/// Whether the group has not taken the cluster's revision, or the cluster does not know that it has.
+/// Whether the group has not taken the cluster's revision, or the cluster does not know that it
+/// has.
 fn is_due(volume: &Volume, views: &Views) -> bool {
     volume.phase == VolumePhase::Ready
         && volume.views_reported.min(views.revision()) < volume.views_revision
