@@ -19,6 +19,8 @@ pub const WRITE: u16 = 1;
 pub const DISCONNECT: u16 = 2;
 /// `FLUSH`.
 pub const FLUSH: u16 = 3;
+/// `TRIM`.
+pub const TRIM: u16 = 4;
 
 /// The export can be used over several connections.
 pub const CAN_MULTI_CONN: u16 = 1 << 8;

@@ -40,6 +40,7 @@ mod postgres;
 mod recover;
 mod sessions;
 mod shards;
+mod snapshots;
 mod space;
 mod stored;
 mod upgrade;

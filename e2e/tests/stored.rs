@@ -13,6 +13,8 @@ use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::process::run;
 use ballast_e2e::scratch::Scratch;
 
+use crate::snapshots::attach;
+
 /// One line per stored volume: name, size, and lease holder or, if unleased, the checksum of all
 /// its replicas.
 fn stored_in(cluster: &Cluster) -> String {
@@ -28,10 +30,28 @@ fn stored_in(cluster: &Cluster) -> String {
     volumes.iter().map(line).collect()
 }
 
-fn opens_whole_and_goes_on(name: &str, expected: &str) {
-    let scratch = Scratch::new(name);
+/// The checksum of a snapshot, which must be the same through every node.
+pub fn sum_of_snapshot(cluster: &Cluster, name: &str) -> String {
+    let export = attach(cluster, name);
+    let sums = [1, 2, 3].map(|node| {
+        let read = format!("nbdcopy '{}' - | sha256sum", cluster.uri_of(node, &export));
+        let sum = run("bash", &["-o", "pipefail", "-c", &read]);
+        sum.split(' ').next().unwrap_or_default().to_owned()
+    });
+    assert!(sums.iter().all(|sum| *sum == sums[0]), "replicas of {name} differ: {sums:?}");
+    sums[0].clone()
+}
+
+/// Unpacks a stored cluster into a folder for `test`.
+pub fn unpack(name: &str, test: &str) -> Scratch {
+    let scratch = Scratch::new(test);
     let archive = format!("{}/tests/stored/{name}.tar.xz", env!("CARGO_MANIFEST_DIR"));
     run("tar", &["-C", &scratch.file(""), "-xJf", &archive]);
+    scratch
+}
+
+fn opens_whole_and_goes_on(name: &str, expected: &str) {
+    let scratch = unpack(name, name);
     // Starting creates `demo`, which shows that new volumes find space too.
     let options = Options { volume_mib: 4, ..Options::default() };
     let mut cluster = Cluster::on(scratch, &options);

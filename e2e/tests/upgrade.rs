@@ -73,7 +73,7 @@ fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
     }
     update(&mut cluster, &mut load, &new);
     let level = cluster.ballastctl(2, &["cluster", "level", "--raise"]);
-    assert_eq!(level, "level 2, the newest\n");
+    assert_eq!(level, "level 5, the newest\n");
     load.progress(BETWEEN, 60);
 
     cluster.replace_program(3, &old);
