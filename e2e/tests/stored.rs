@@ -7,6 +7,9 @@
 //! - `v1-*`: commit 45525cc, the first of disk format 1.
 //! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB at a 512-byte
 //!   boundary of `two`, is one entry of 257 blocks that no checkpoint covers.
+//! - `level5-killed`: at feature level 5, with snapshots, one of them leased, one of a deleted volume
+//!   and one that no checkpoint covers; a trimmed clone of a deleted snapshot; and a larger clone of
+//!   that clone. Its checksums are those of plain files that got the same writes.
 
 use ballast_api::v1 as api;
 use ballast_e2e::cluster::{Cluster, Options};
@@ -16,7 +19,7 @@ use ballast_e2e::scratch::Scratch;
 use crate::snapshots::attach;
 
 /// One line per stored volume: name, size, and lease holder or, if unleased, the checksum of all
-/// its replicas.
+/// its replicas. Then one per snapshot, with its checksum and stored leases.
 fn stored_in(cluster: &Cluster) -> String {
     let list = cluster.ask(1, async |it| it.list_volumes(api::ListVolumesRequest::default()).await);
     let mut volumes = list.expect("node 1 answers").expect("with a list").into_inner().volumes;
@@ -27,7 +30,16 @@ fn stored_in(cluster: &Cluster) -> String {
         let content = holder.unwrap_or_else(|| cluster.sum_of(&volume.name));
         format!("{} {} {content}\n", volume.name, volume.size_bytes)
     };
-    volumes.iter().map(line).collect()
+    let request = api::ListSnapshotsRequest::default();
+    let list = cluster.ask(1, async |it| it.list_snapshots(request).await);
+    let snapshots = list.expect("node 1 answers").expect("with a list").into_inner().snapshots;
+    let snapshot_line = |it: &api::Snapshot| {
+        let stored = it.leases.iter().filter(|lease| lease.host != "reader");
+        let holders: String = stored.map(|it| format!(" {}:{}", it.host, it.epoch)).collect();
+        let sum = sum_of_snapshot(cluster, &it.name);
+        format!("{}@{} {} {sum}{holders}\n", it.volume, it.name, it.size_bytes)
+    };
+    volumes.iter().map(line).chain(snapshots.iter().map(snapshot_line)).collect()
 }
 
 /// The checksum of a snapshot, which must be the same through every node.
@@ -68,6 +80,11 @@ fn opens_whole_and_goes_on(name: &str, expected: &str) {
     assert_eq!(cluster.interrupt(), 0, "{}", cluster.log());
     cluster.start_again(&options);
     assert_eq!(stored_in(&cluster), written, "what was written on it");
+    for line in
+        expected.lines().filter(|line| !line.starts_with("one ") && !line.starts_with("three "))
+    {
+        assert!(written.contains(line), "writes to other volumes changed {line}");
+    }
 }
 
 #[test]
@@ -83,4 +100,9 @@ fn a_cluster_of_format_1_that_was_killed_under_use() {
 #[test]
 fn a_cluster_of_level_2_that_was_killed_with_a_longest_entry_in_its_log() {
     opens_whole_and_goes_on("level2-killed", include_str!("stored/level2-killed.expected"));
+}
+
+#[test]
+fn a_cluster_of_level_5_that_was_killed_with_snapshots_and_clones() {
+    opens_whole_and_goes_on("level5-killed", include_str!("stored/level5-killed.expected"));
 }

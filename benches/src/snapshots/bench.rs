@@ -82,7 +82,7 @@ impl Nodes {
     /// held at `most`, or at `end`.
     pub fn print_space(&self, what: &str, (before, most): (u64, u64), end: Instant) {
         let mut last = (u64::MAX, Instant::now());
-        let has_settled = self.wait(end.max(Instant::now() + 2 * SETTLED), || {
+        let has_settled = self.wait(overtime(end), || {
             let now = self.used();
             if now != last.0 {
                 last = (now, Instant::now());
@@ -148,6 +148,11 @@ pub fn in_parallel<T: Sync>(items: &[T], end: Instant, work: impl Fn(&T) + Sync)
         }
     });
     next.into_inner().min(items.len())
+}
+
+/// `end`, or a little later than now: for a part's last steps. The following parts give up the time.
+pub fn overtime(end: Instant) -> Instant {
+    end.max(Instant::now() + Duration::from_secs(15))
 }
 
 /// The moment at which `percent` of the time until `end` has passed.

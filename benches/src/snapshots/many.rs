@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ballast_e2e::cluster::MIB;
 use ballast_e2e::nbd::{READ, WRITE};
 
-use crate::bench::{Nodes, in_parallel, share};
+use crate::bench::{Nodes, in_parallel, overtime, share};
 use crate::disk::{DEPTH, Disk, Random};
 use crate::{Wanted, compare, median, timed};
 
@@ -60,7 +60,7 @@ pub fn chain(wanted: &Wanted, end: Instant) {
     heads(&format!("under {} snapshots", names.len()), [&mut volume, &mut twin], wanted.turns);
     let most = nodes.used();
     Random::new().shuffle(&mut names);
-    in_parallel(&names, end, |name| nodes.admin.delete_snapshot(name));
+    in_parallel(&names, overtime(end), |name| nodes.admin.delete_snapshot(name));
     nodes.print_space(&what, (before, most), end);
 }
 
@@ -87,7 +87,7 @@ pub fn clones(wanted: &Wanted, end: Instant) {
     let most = nodes.used();
     names.extend(["image".to_owned(), "golden".to_owned()]);
     Random::new().shuffle(&mut names);
-    in_parallel(&names, end, |name| match name.as_str() {
+    in_parallel(&names, overtime(end), |name| match name.as_str() {
         "golden" => nodes.admin.delete_snapshot(name),
         _ => nodes.admin.delete_volume(name),
     });

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ballast_e2e::cluster::MIB;
 use ballast_e2e::nbd::WRITE;
 
-use crate::bench::{Nodes, in_parallel, share};
+use crate::bench::{Nodes, in_parallel, overtime, share};
 use crate::disk::{BLOCK, Disk, Random};
 use crate::{Wanted, compare, median, timed};
 
@@ -131,9 +131,11 @@ impl Nightly {
         };
         let metric = |nodes: &Nodes, name| nodes.cluster.metric(1, name);
         measure("purges of the logs", &mut || {
-            // A checkpoint purges the logs that it covers. After the next, all that is over.
-            let goal = metric(&self.nodes, "ballast_checkpoints_total") + 2;
-            self.churn(share(end, 30), |nodes| metric(nodes, "ballast_checkpoints_total") >= goal)
+            // Twice what the pool retains can't be written without purges.
+            let written = |nodes: &Nodes| metric(nodes, "ballast_log_written_bytes_total");
+            let limit = metric(&self.nodes, "ballast_retention_limit_bytes");
+            let goal = written(&self.nodes) + 2 * limit;
+            self.churn(share(end, 30), |nodes| written(nodes) >= goal)
         });
         measure("the cleaner's passes", &mut || {
             let goal = metric(&self.nodes, "ballast_cleaner_segments_total") + 8;
@@ -149,9 +151,9 @@ impl Nightly {
         Random::new().shuffle(&mut self.snapshots);
         measure("the deletion of all snapshots", &mut || {
             let Nightly { nodes, snapshots, .. } = &self;
-            in_parallel(snapshots, end, |name| nodes.admin.delete_snapshot(name));
+            in_parallel(snapshots, overtime(end), |name| nodes.admin.delete_snapshot(name));
             std::thread::sleep(Duration::from_secs(2));
-            nodes.wait(end, || metric(nodes, "ballast_volume_snapshot_bytes") == 0)
+            nodes.wait(overtime(end), || metric(nodes, "ballast_pool_snapshot_bytes") == 0)
         });
         stalls
     }

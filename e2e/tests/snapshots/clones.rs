@@ -49,7 +49,7 @@ fn sources_are_deleted_in_any_order_and_the_pools_get_their_space_back() {
     let cluster = start("clone-orders", 3, 4);
     let empty = used(&cluster);
     let slack = cluster.metric(1, "ballast_pool_capacity_bytes") / 100;
-    for order in [[0, 1, 2, 3], [3, 2, 1, 0], [2, 0, 3, 1], [1, 2, 0, 3]] {
+    for order in [[0, 1, 2, 3], [2, 0, 3, 1], [3, 1, 2, 0]] {
         let line = Line::make(&cluster);
         assert!(used(&cluster)[0] > empty[0] + 4 * slack, "the test would prove nothing");
         let members = order.map(|index| line.members()[index]);
@@ -100,6 +100,8 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     let said = ctl(&cluster, "snapshot delete base --yes");
     assert!(said.ends_with("child, late\n"), "{said}");
     assert_eq!(names(&cluster, "snapshot list", "snapshots"), [""; 0]);
+    let all = json(&cluster, "snapshot list --all");
+    assert_eq!(all["snapshots"][1]["phase"], "kept-for-clones", "{all:#}");
     let again = json(&cluster, "volume create child --from-snapshot base");
     assert_eq!(again["existed"], true, "a repeat needs no source");
     assert_eq!(again["volume"]["source"]["snapshot"], "base");

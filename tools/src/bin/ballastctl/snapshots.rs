@@ -231,6 +231,7 @@ impl From<v1::Snapshot> for Snapshot {
             v1::SnapshotPhase::Unspecified => "unknown",
             v1::SnapshotPhase::Cutting => "cutting",
             v1::SnapshotPhase::Ready => "ready",
+            v1::SnapshotPhase::Deleting if !it.clones.is_empty() => "kept-for-clones",
             v1::SnapshotPhase::Deleting => "deleting",
             v1::SnapshotPhase::Lost => "lost",
         };
