@@ -3,8 +3,8 @@
 #
 #   benches/snapshots.sh [--only chain,clones,large,nightly,cluster] [--programs FOLDER] [...]
 #
-# `benches/snapshots.sh --help` lists all options. Needs 7 GB of disk below target, and at most eight
-# minutes after the build.
+# `benches/snapshots.sh --help` lists all options. Needs 7 GB of disk below target, and at most
+# eight minutes after the build.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 cargo build --release --locked -p ballast-daemon -p ballast-benches

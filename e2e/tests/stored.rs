@@ -7,9 +7,9 @@
 //! - `v1-*`: commit 45525cc, the first of disk format 1.
 //! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB at a 512-byte
 //!   boundary of `two`, is one entry of 257 blocks that no checkpoint covers.
-//! - `level5-killed`: at feature level 5, with snapshots, one of them leased, one of a deleted volume
-//!   and one that no checkpoint covers; a trimmed clone of a deleted snapshot; and a larger clone of
-//!   that clone. Its checksums are those of plain files that got the same writes.
+//! - `level5-killed`: at feature level 5, with snapshots, one of them leased, one of a deleted
+//!   volume and one that no checkpoint covers; a trimmed clone of a deleted snapshot; and a larger
+//!   clone of that. Its checksums are those of plain files that got the same writes.
 
 use ballast_api::v1 as api;
 use ballast_e2e::cluster::{Cluster, Options};

@@ -133,7 +133,7 @@ impl Admin {
     }
 }
 
-/// Works on the items from several threads, until `end`. Returns how many were done: the first ones.
+/// Works on the items from several threads, until `end`. Returns how many of the first are done.
 pub fn in_parallel<T: Sync>(items: &[T], end: Instant, work: impl Fn(&T) + Sync) -> usize {
     let next = AtomicUsize::new(0);
     std::thread::scope(|scope| {
@@ -150,7 +150,7 @@ pub fn in_parallel<T: Sync>(items: &[T], end: Instant, work: impl Fn(&T) + Sync)
     next.into_inner().min(items.len())
 }
 
-/// `end`, or a little later than now: for a part's last steps. The following parts give up the time.
+/// `end`, or a little later than now: for a part's last steps. Later parts give up the time.
 pub fn overtime(end: Instant) -> Instant {
     end.max(Instant::now() + Duration::from_secs(15))
 }

@@ -1,4 +1,4 @@
-//! Many snapshots or clones: the last against the first, the head's speed, and the space afterwards.
+//! Many snapshots or clones: the last against the first, the head's speed, and the space left.
 
 use std::time::{Duration, Instant};
 

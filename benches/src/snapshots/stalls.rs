@@ -1,4 +1,4 @@
-//! How long a host's write waits while snapshots are taken, and while pools with history are tidied.
+//! How long a host's write waits while snapshots are taken, or pools with history are tidied.
 
 use std::time::{Duration, Instant};
 

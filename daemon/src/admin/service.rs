@@ -53,7 +53,7 @@ impl Service {
     }
 
     /// Asks the shard of the volume that `find` finds, which can call that volume's leader at once.
-    /// Any other shard gives the same answer later, so shard 0 stands in for one that does not serve.
+    /// Any other gives the same answer later, so shard 0 stands in for one that does not serve.
     async fn ask_near<T, F, Fut>(
         &self,
         find: impl for<'a> FnOnce(&'a ClusterState) -> Option<&'a Volume> + Send + 'static,

@@ -304,7 +304,7 @@ pub(super) mod tests {
         state
     }
 
-    /// A state at the newest level. Each volume `v-NNN` has the snapshots `v-NNN-0` and on, not cut.
+    /// A state at the newest level. Each volume `v-NNN` has uncut snapshots, `v-NNN-0` and on.
     pub fn with_snapshots(volumes: u32, each: u64) -> ClusterState {
         let mut state = leased(volumes, 0);
         let start = PoolStart { boot_counter: 1, incarnation: 1 };

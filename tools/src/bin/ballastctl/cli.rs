@@ -123,8 +123,8 @@ Example, in a script that goes on when all is well:
 /// `ballastctl cluster ...`
 #[derive(Debug, Subcommand)]
 pub enum ClusterCommand {
-    /// Show the feature level, which rises by itself: at once in a new cluster, else a day after the
-    /// last node was updated
+    /// Show the feature level, which rises by itself: at once in a new cluster, else a day after
+    /// the last node was updated
     #[command(
         after_help = "What the next level brings is used from then on, and no node can go back to a \
         program that does not know it.\n\n\
