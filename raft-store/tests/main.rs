@@ -3,6 +3,7 @@
 //! A single test binary, because each additional one would compile and link the tested code again.
 
 mod cleaner;
+mod clones;
 mod crash;
 mod damage;
 mod discard;
@@ -11,6 +12,7 @@ mod forced;
 mod format;
 mod full;
 mod golden;
+mod history_space;
 mod in_place;
 mod lives;
 mod lost;
@@ -21,6 +23,7 @@ mod replicas;
 mod rot;
 mod salvage;
 mod scrub;
+mod snapshots;
 mod store;
 mod streams;
 mod support;

@@ -131,12 +131,18 @@ impl<E: Env> Groups<E> {
             sequence: ballast_block::Sequence(ask.sequence),
             crc: ask.crc,
         };
-        let payload = match group.replica().read_record(wanted).await {
-            // A refusal would say that it may be here after all.
-            Err(ReadError::Damaged { .. } | ReadError::MapLost(_)) => None,
-            read => read.map_err(refused)?,
-        };
-        Ok((Bytes::new(), payload.into_iter().collect()))
+        // A predecessor that is still on this pool may have the last good copy.
+        let mut copies = self.pool.replicas();
+        copies.retain(|it| it.group_id() == frame.group_id && it.id() <= group.replica().id());
+        for replica in copies.iter().rev() {
+            match replica.read_record(wanted).await {
+                Ok(Some(payload)) => return Ok((Bytes::new(), vec![payload])),
+                Ok(None) | Err(ReadError::Damaged { .. } | ReadError::MapLost(_)) => {}
+                // A refusal says that the block may be here after all.
+                Err(error) => return Err(refused(error)),
+            }
+        }
+        Ok((Bytes::new(), Vec::new()))
     }
 
     /// Asks a member about an entry.

@@ -3,6 +3,7 @@
 pub mod life;
 pub mod model;
 pub mod node;
+pub mod views;
 
 use std::cell::RefCell;
 use std::io;
@@ -103,9 +104,6 @@ impl State {
     }
 
     fn decode(bytes: &[u8]) -> Self {
-        if bytes.is_empty() {
-            return Self::default();
-        }
         let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().unwrap());
         Self { sequence: number(0), digest: number(8) }
     }
@@ -121,7 +119,9 @@ impl State {
 impl<E: Env> Machine<E> {
     pub fn new(pool: Pool<E>, replica: Replica<E>) -> Self {
         let restored = replica.restored();
-        let state = Rc::new(RefCell::new(State::decode(&restored.state)));
+        let born = State { sequence: replica.descriptor().first_sequence().0, digest: 0 };
+        let state = if restored.state.is_empty() { born } else { State::decode(&restored.state) };
+        let state = Rc::new(RefCell::new(state));
         assert_eq!(state.borrow().sequence, restored.sequence.0);
         let source = state.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
@@ -151,7 +151,10 @@ impl<E: Env> Machine<E> {
                     let sequence = Sequence(state.sequence);
                     self.replica.apply_trim(id, ROOT_BRANCH, sequence, start, count);
                 }
-                Body::Control(_) => self.replica.apply_other(id, None, None),
+                Body::Control(bytes) => match views::change_of(&bytes) {
+                    Some(change) => self.replica.apply_views(id, &change),
+                    None => self.replica.apply_other(id, None, None),
+                },
             },
         }
         ApplyReply::Applied(Sequence(state.sequence))

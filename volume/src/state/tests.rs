@@ -1,6 +1,7 @@
 //! What apply decides on each command, and the state's stored form.
 
-use ballast_block::AlignedBuf;
+use ballast_block::{AlignedBuf, SnapshotId, VolumeId};
+use ballast_raft_store::pool::Base;
 
 use super::*;
 use crate::command::GrantV1;
@@ -42,7 +43,10 @@ fn is_written(decision: Decision) -> bool {
 
 fn control(state: &mut VolumeState, command: VolumeCommand) -> ControlReply {
     match state.decide(&Command::control(command.to_log())) {
-        Decision::Nothing(ApplyReply::Control(bytes)) => ControlReply::decode(bytes).unwrap(),
+        Decision::Nothing(ApplyReply::Control(bytes))
+        | Decision::Views { reply: ApplyReply::Control(bytes), .. } => {
+            ControlReply::decode(bytes).unwrap()
+        }
         other => panic!("{other:?}"),
     }
 }
@@ -303,5 +307,74 @@ fn an_unknown_command_or_content_halts_and_changes_nothing() {
         let mut state = fresh();
         assert!(matches!(state.decide(&Command::control(command)), Decision::Halt(_)));
         assert_eq!(state.encode(), fresh().encode());
+    }
+}
+
+fn snapshot(number: u8) -> SnapshotId {
+    SnapshotId::from_bytes([number; 16])
+}
+
+fn set_views(state: &mut VolumeState, revision: u64, ids: [&[u8]; 2], end: bool) -> ViewChange {
+    let [cut, forget] = ids.map(|all| all.iter().copied().map(snapshot).collect::<Vec<_>>());
+    let command = VolumeCommand::SetViews(SetViewsV1::new(revision, &cut, &forget, end));
+    match state.decide(&Command::control(command.to_log())) {
+        Decision::Views { change, .. } => change,
+        other => panic!("{other:?}"),
+    }
+}
+
+#[test]
+fn a_snapshot_is_cut_once_and_never_again_by_an_older_revision() {
+    let mut state = fresh();
+    attach(&mut state, 7, 0);
+    write(&mut state, 7, 1, 1);
+    assert_eq!(set_views(&mut state, 1, [&[1], &[]], false).cut, [snapshot(1)]);
+    write(&mut state, 7, 1, 2);
+    assert_eq!(set_views(&mut state, 2, [&[1, 2], &[]], false).cut, [snapshot(2)]);
+    let cuts: Vec<_> = state.views().iter().map(|(_, cut)| cut.sequence.0).collect();
+    assert_eq!(cuts, [1, 2]);
+    assert_eq!(set_views(&mut state, 4, [&[], &[1, 9]], false).forget, [snapshot(1)]);
+    assert_eq!(set_views(&mut state, 3, [&[1], &[]], false), ViewChange::default());
+    assert_eq!((state.views().revision(), state.views().get(snapshot(1))), (4, None));
+}
+
+#[test]
+fn the_end_comes_after_the_cuts_of_its_entry_and_fences_every_writer() {
+    let mut state = fresh();
+    attach(&mut state, 7, 0);
+    write(&mut state, 7, 1, 1);
+    let change = set_views(&mut state, 2, [&[1], &[]], true);
+    assert_eq!((change.cut, change.end), (vec![snapshot(1)], Some(Sequence(2))));
+    assert_eq!(write(&mut state, 7, 1, 2), rejected(Rejection::StaleGeneration));
+    assert!(attach(&mut state, 8, 1).refusal().is_some());
+    assert_eq!(set_views(&mut state, 3, [&[2], &[]], true), ViewChange::default());
+
+    let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(hex, include_str!("../golden/state-v4.txt").trim());
+    let mut again = fresh();
+    again.restore(&state.encode()).unwrap();
+    assert_eq!(again.views(), state.views());
+}
+
+#[test]
+fn a_clone_is_born_written_with_its_content_and_is_never_formatted() {
+    let (volume, snapshot) = (VolumeId::default(), snapshot(1));
+    let base = Some(Base { volume, snapshot, blocks: 1 });
+    let ext4 = || "ext4".to_owned();
+    for (base, held, born) in [
+        (base, Content::Filesystem(ext4()), (Content::Filesystem(ext4()), true)),
+        (base, Content::Formatting(ext4()), (Content::Raw, true)),
+        (base, Content::Blank, (Content::Blank, true)),
+        (None, Content::Formatting(ext4()), (Content::Blank, false)),
+    ] {
+        let content = Some(SetContentV1::of(&held));
+        let bytes = FoundingV1 { name: "v".into(), size: 4096, content }.encode_to_vec().into();
+        let (replica, group_id) = Default::default();
+        let descriptor = ReplicaDescriptor { replica, group_id, volume, bytes, base };
+        let (_, mut state) = VolumeState::of(&descriptor).unwrap();
+        state.restore(&[]).unwrap();
+        assert_eq!(state.content(), (&born.0, born.1));
+        let formats = state.set_content(Content::Formatting(ext4()), Author::Administrator);
+        assert_eq!(formats.is_ok(), base.is_none(), "{held:?}");
     }
 }

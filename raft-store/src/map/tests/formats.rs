@@ -216,12 +216,15 @@ fn leaves_are_split() {
     let mut ranges = vec![directory::Range::default(); directory::LEAF_RANGES];
     for (i, range) in ranges.iter_mut().enumerate() {
         let page = || Page::chunk(i as u32, &[version(1, 2, 3, 4)]);
-        range.slots =
-            directory::Slots::from_vec((0..30).map(|_| directory::Slot::fresh(page())).collect());
+        range.slots = directory::Slots::from_vec(
+            (0..30)
+                .map(|_| directory::Slot::fresh(page(), crate::map::label::Label::ANY))
+                .collect(),
+        );
         range.newest = i as u64;
     }
     let at = crate::map::PageAddress { offset: 1 << 50, length: 51 };
-    let pages = directory::encode_leaf(9, &ranges, 0, |_| at);
+    let pages = directory::encode_leaf(9, &ranges, 0, false, |_| at);
     assert_eq!(pages.len(), 4);
     let mut again = vec![directory::Range::default(); directory::LEAF_RANGES];
     for page in pages {
@@ -286,7 +289,7 @@ fn a_page_that_is_replaced_while_it_is_read() {
 /// Checks the memory per mapped MiB that docs/decisions/0002-extent-map.md states.
 #[test]
 fn memory_of_a_range() {
-    assert_eq!(size_of::<directory::Range>() + size_of::<Option<Box<u8>>>(), 64);
+    assert_eq!(size_of::<directory::Range>() + size_of::<Option<Box<u8>>>(), 72);
 }
 
 #[test]

@@ -6,3 +6,4 @@ mod model;
 mod random;
 mod reread;
 mod resync;
+mod tidying;

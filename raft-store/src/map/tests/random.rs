@@ -228,7 +228,7 @@ impl Volume {
 
     /// Checks that, once the map is idle, the disk holds exactly the root's pages.
     async fn settle_pages(&mut self) {
-        self.map.merge(0).await.unwrap();
+        self.map.settle().await.unwrap();
         for _ in 0..4 {
             self.checkpoint().await;
         }
@@ -352,6 +352,7 @@ impl Volume {
                     RunContent::Hole => {
                         assert_eq!(expected.and_then(|version| version.2), None, "block {block}");
                     }
+                    RunContent::Inherited => panic!("block {block} has no base"),
                     RunContent::Data { first, versions } => {
                         let version = versions[i as usize];
                         let data = Data { place: first.0 + i, crc: version.crc };
@@ -383,13 +384,18 @@ impl Volume {
 
     /// Checks that, after a full merge, the live places are exactly those that some view shows.
     async fn account(&mut self) {
-        self.map.merge(0).await.unwrap();
+        self.map.settle().await.unwrap();
         assert_eq!(self.map.delta_bytes(), 0);
         let needed = self.model.needed(&self.blocks);
         let live = &self.disk.accounts.borrow().live;
         let lost: Vec<_> = needed.difference(live).collect();
         let leaked: Vec<_> = live.difference(&needed).collect();
         assert!(lost.is_empty() && leaked.is_empty(), "lost {lost:?}, leaked {leaked:?}");
+        if !self.many_branches && self.pins.is_empty() {
+            let head =
+                self.blocks.iter().filter_map(|&it| self.model.visible(1, self.sequence, it)?.2);
+            assert_eq!(self.map.history_blocks() as usize, needed.len() - head.count());
+        }
     }
 
     /// Checks that applying a diff to the view at its `since` yields the pinned view.
@@ -476,6 +482,7 @@ impl Volume {
             880..920 => {
                 let target = self.dice.roll(3000) as usize;
                 self.map.merge(target).await.unwrap();
+                self.map.tidy(self.dice.roll(4) as usize, usize::MAX).await.unwrap();
             }
             920..970 => self.checkpoint().await,
             970..980 => self.crash().await,

@@ -7,8 +7,9 @@ use std::io::{self, IsTerminal, Write};
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use ballast_block::BlockRange;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
+use ballast_block::{BlockRange, GroupId, SnapshotId};
+use ballast_cluster::ClusterState;
 use ballast_env::linux::{LinuxEnv, LinuxShard};
 use ballast_env::overlay::Overlay;
 use ballast_raft_store::pool::OpenPoolError;
@@ -39,6 +40,7 @@ const DEPTH: usize = 8;
 #[command(after_help = "Examples:\n  ballast-inspect export /var/lib/ballast/pool            \
                         (lists the volumes)\n  \
                         ballast-inspect export /var/lib/ballast/pool db db.raw\n  \
+                        ballast-inspect export /var/lib/ballast/pool db monday.raw --snapshot monday\n  \
                         ballast-inspect export /dev/nvme1n1 db - | nbdcopy - nbd://node-1/new-db")]
 pub struct Export {
     /// The pool: a file, partition or disk of a node that does not run
@@ -48,6 +50,9 @@ pub struct Export {
     volume: Option<String>,
     /// The image to write, sparse and as long as the volume; - for standard output
     file: Option<PathBuf>,
+    /// Write this snapshot of the volume, by its name or id in the list
+    #[arg(long, requires = "volume")]
+    snapshot: Option<String>,
     /// Replace the file if it exists
     #[arg(long)]
     force: bool,
@@ -61,6 +66,17 @@ pub struct Copy {
     pub replica: Replica<Overlay<LinuxEnv>>,
     /// The volume's state, or why it could not be loaded.
     pub volume: Result<OfflineVolume, String>,
+    /// Its snapshots, oldest first.
+    pub snapshots: Vec<Kept>,
+}
+
+/// A snapshot that a replica has.
+pub struct Kept {
+    pub id: SnapshotId,
+    /// `None` if the pool's copy of the cluster's state does not have it.
+    pub name: Option<String>,
+    /// Its size in bytes.
+    pub size: u64,
 }
 
 impl Copy {
@@ -70,6 +86,22 @@ impl Copy {
 
     pub fn id(&self) -> String {
         self.replica.descriptor().volume.to_string()
+    }
+
+    /// The snapshot of that name or id; `None` for the volume itself.
+    fn view(&self, snapshot: Option<&str>) -> Result<Option<&Kept>, String> {
+        let is = |kept: &&Kept| {
+            kept.name.as_deref() == snapshot || Some(&*kept.id.to_string()) == snapshot
+        };
+        let problem = match snapshot {
+            None if !self.volume.as_ref().is_ok_and(|it| it.views.has_ended()) => return Ok(None),
+            None => "was deleted; give --snapshot with one of its snapshots".to_owned(),
+            Some(wanted) => match self.snapshots.iter().find(is) {
+                Some(kept) => return Ok(Some(kept)),
+                None => format!("has no snapshot {wanted:?} here"),
+            },
+        };
+        Err(format!("volume {:?} {problem}\n{}", self.name(), list([self], "table")))
     }
 
     fn is(&self, wanted: &str) -> bool {
@@ -96,13 +128,7 @@ pub fn run(asked: Export) -> ExitCode {
 
 async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
     let pool = SalvagedPool::open(env, &asked.pool).await.map_err(|error| explained(&error))?;
-    let mut copies = Vec::new();
-    for replica in pool.replicas() {
-        if replica.group_id() != ballast_block::GroupId::CLUSTER {
-            let volume = replay_log(&replica).await.map_err(|error| error.to_string());
-            copies.push(Copy { replica, volume });
-        }
-    }
+    let copies = copies_of(&pool).await;
     let (Some(wanted), Some(path)) = (&asked.volume, &asked.file) else {
         print!("{}", list(&copies, &asked.output));
         return Ok(ExitCode::SUCCESS);
@@ -117,14 +143,41 @@ async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
         return Err(format!("{problem}\n{shown}"));
     };
     let volume = copy.volume.as_ref().map_err(Clone::clone)?;
+    let snapshot = copy.view(asked.snapshot.as_deref())?;
+    let volume =
+        &OfflineVolume { size: snapshot.map_or(volume.size, |it| it.size), ..volume.clone() };
+    let snapshot = snapshot.map(|kept| kept.id);
     let mut image = Image::create(path, volume.size, asked.force, &asked.pool)?;
-    let mut report = Report::new(&pool, copy, volume);
-    let written = write(copy, volume.size, &mut image, &mut report).await;
+    let mut report = Report::new(&pool, copy, volume, snapshot);
+    let written = write(copy, snapshot, volume.size, &mut image, &mut report).await;
     written
         .and_then(|()| image.finish())
         .map_err(|error| format!("{}: {error}; what was written is not whole", path.display()))?;
     report.print(path, &asked.output);
     Ok(if report.is_complete() { ExitCode::SUCCESS } else { ExitCode::from(INCOMPLETE) })
+}
+
+/// Applies the logs of all volumes, because a clone reads through to a snapshot of another one.
+async fn copies_of(pool: &SalvagedPool<LinuxEnv>) -> Vec<Copy> {
+    let (cluster, volumes): (Vec<_>, Vec<_>) =
+        pool.replicas().into_iter().partition(|replica| replica.group_id() == GroupId::CLUSTER);
+    // Only the cluster's state has the names of snapshots, and here as of the last checkpoint.
+    let cluster = cluster.last().and_then(|it| ClusterState::decode(&it.applied_state()).ok());
+    let name = |id| {
+        let (_, snapshot) = cluster.as_ref()?.snapshot(id)?;
+        snapshot.is_listed().then(|| snapshot.name.clone())
+    };
+    let mut copies = Vec::new();
+    for replica in volumes {
+        let volume = replay_log(&replica).await.map_err(|error| error.to_string());
+        let mut cuts: Vec<_> = volume.iter().flat_map(|volume| volume.views.iter()).collect();
+        cuts.retain(|(id, _)| replica.has_snapshot(*id));
+        cuts.sort_by_key(|(_, cut)| cut.sequence);
+        let kept = cuts.into_iter().map(|(id, cut)| Kept { id, name: name(id), size: cut.size });
+        let snapshots = kept.collect();
+        copies.push(Copy { replica, volume, snapshots });
+    }
+    copies
 }
 
 /// What to do about a pool that can't be opened.
@@ -145,13 +198,24 @@ fn explained(error: &OpenPoolError) -> String {
     }
 }
 
-async fn write(copy: &Copy, size: u64, image: &mut Image, report: &mut Report) -> io::Result<()> {
+async fn write(
+    copy: &Copy,
+    snapshot: Option<SnapshotId>,
+    size: u64,
+    image: &mut Image,
+    report: &mut Report,
+) -> io::Result<()> {
     let blocks = size.div_ceil(BLOCK_SIZE_U64);
     let ranges = (0..blocks).step_by(STEP as usize).map(|start| {
         let count = (blocks - start).min(u64::from(STEP));
         BlockRange::new(start, count as u32)
     });
-    let read = |range: BlockRange| async move { (range, copy.replica.salvage(range).await) };
+    let read = |range: BlockRange| async move {
+        match snapshot {
+            Some(id) => (range, copy.replica.salvage_snapshot(id, range).await),
+            None => (range, copy.replica.salvage(range).await),
+        }
+    };
     let mut parts = stream::iter(ranges).map(read).buffered(DEPTH);
     let mut progress = Progress::new(blocks);
     while let Some((range, parts)) = parts.next().await {

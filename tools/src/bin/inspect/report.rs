@@ -3,6 +3,7 @@
 use std::fmt::Write;
 use std::path::Path;
 
+use ballast_block::SnapshotId;
 use ballast_env::Env;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::salvage::SalvagedPool;
@@ -28,20 +29,26 @@ pub struct Report {
     replica: String,
     id: String,
     volume: OfflineVolume,
+    snapshot: Option<SnapshotId>,
     /// What may be wrong with the copy as a whole.
     doubts: Vec<String>,
     gaps: Vec<Gap>,
 }
 
 impl Report {
-    pub fn new<E: Env>(pool: &SalvagedPool<E>, copy: &Copy, volume: &OfflineVolume) -> Self {
+    pub fn new<E: Env>(
+        pool: &SalvagedPool<E>,
+        copy: &Copy,
+        volume: &OfflineVolume,
+        snapshot: Option<SnapshotId>,
+    ) -> Self {
         let mut doubts = copy.replica.map_problems();
         if copy.replica.health() != Health::Good {
             let lost = pool.findings().iter().any(|it| matches!(it, Finding::BatchesLost { .. }));
             let why = if lost { "records of its log are damaged" } else { "it was damaged before" };
             doubts.push(format!("later entries may be missing: {why}"));
         }
-        if copy.replica.is_partly_resynced() {
+        if copy.replica.is_partly_resynced() && snapshot.is_none() {
             doubts.push("it was catching up: blocks are of different moments".into());
         }
         doubts.extend(volume.stopped.iter().map(|why| format!("its log ends early: {why}")));
@@ -50,6 +57,7 @@ impl Report {
             replica: copy.replica.id().to_string(),
             id: copy.id(),
             volume: volume.clone(),
+            snapshot,
             doubts,
             gaps: Vec::new(),
         }
@@ -94,6 +102,7 @@ impl Report {
             "replica": self.replica, "file": file.display().to_string(),
             "last_entry": entry(&volume.last), "known_on_majority": entry(&volume.committed),
             "voted_in_term": volume.voted, "complete": self.is_complete(),
+            "snapshot": self.snapshot.map(|id| id.to_string()),
             "doubts": self.doubts, "missing": self.gaps.iter().map(gap).collect::<Vec<_>>(),
         })
     }
@@ -104,6 +113,7 @@ impl Report {
         let mut line = |head: &str, rest: String| {
             writeln!(text, "{head:8} {rest}").expect("a string takes everything");
         };
+        self.snapshot.iter().for_each(|id| line("snapshot", id.to_string()));
         line("copy", format!("{} of {}", self.replica, self.node));
         line("has", format!("everything up to log entry {}", entry(last)));
         let behind = index(last) - index(committed).min(index(last));
@@ -152,6 +162,10 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             json!({
                 "volume": copy.name(), "id": copy.id(), "replica": copy.replica.id().to_string(),
                 "size": volume.ok().map(|it| it.size), "problem": volume.err(),
+                "deleted": volume.is_ok_and(|it| it.views.has_ended()),
+                "snapshots": copy.snapshots.iter().map(
+                    |it| json!({"id": it.id.to_string(), "name": it.name, "size": it.size})
+                ).collect::<Vec<_>>(),
                 "last_entry": volume.ok().and_then(|it| it.last).map(
                     |id| json!({"term": term_of(&id), "index": id.index})
                 ),
@@ -169,7 +183,13 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             Err(problem) => ("?".into(), problem.clone()),
         };
         let replica = copy.replica.id().to_string();
+        let is_deleted = copy.volume.as_ref().is_ok_and(|it| it.views.has_ended());
+        let last = if is_deleted { last + ", deleted" } else { last };
         text += &row(copy.name(), &copy.id(), &replica, &size, &last);
+        for kept in &copy.snapshots {
+            let name = format!("  {}", kept.name.as_deref().unwrap_or("?"));
+            text += &row(&name, &kept.id.to_string(), "", &kept.size.to_string(), "snapshot");
+        }
     }
     text
 }

@@ -1,0 +1,93 @@
+//! What snapshots cost a pool: shared blocks for small pages, and space that comes back by itself.
+
+use std::time::Duration;
+
+use ballast_block::{BLOCK_SIZE, BlockRange, Feature, Level};
+use ballast_env::clock::Clock;
+use ballast_raft_store::map::ROOT_BRANCH;
+
+use crate::store::node::{Node, trim};
+use crate::store::views::{cut, forget, snapshot, words};
+use crate::store::{blocks, write};
+use crate::support::run;
+
+const RANGES: u64 = 200;
+
+/// Writes one block in each range, cuts, and overwrites them all.
+async fn with_history(level: Level) -> Node {
+    let node = Node::new().await;
+    node.pool.raise_level(level).await.unwrap();
+    for index in 0..=2 * RANGES {
+        let entry = match index {
+            RANGES => cut(index, 1),
+            _ => write(index, index % (RANGES + 1) * 256, blocks(1, index + 1)),
+        };
+        node.replica().wait_for_map_memory().await.unwrap();
+        node.take(&[entry]).await;
+    }
+    node
+}
+
+/// The live blocks that are no payload, once all pages are written.
+async fn map_blocks(node: &Node) -> u64 {
+    node.pool.quiesce_maps().await.unwrap();
+    node.pool.checkpoint().await.unwrap();
+    node.pool.segments().counts().live_blocks - node.pool.segments().live_payload()
+}
+
+#[test]
+fn small_pages_share_blocks_from_their_level_on_and_the_last_one_frees_its_block() {
+    run(async {
+        let padded = map_blocks(&with_history(Feature::History.since()).await).await;
+        assert!(padded >= 2 * RANGES, "below the level each page has its block: {padded}");
+        let node = with_history(Feature::PackedPages.since()).await;
+        let packed = map_blocks(&node).await;
+        assert!(packed * 10 < padded, "{packed} blocks against {padded}");
+
+        let node = node.crash().await;
+        assert_eq!(map_blocks(&node).await, packed, "an open pool counts as many");
+        // Frees every other page, then overwrites whatever the pool took for free.
+        let mut index = 2 * RANGES + 1;
+        node.take(&[forget(index, 1)]).await;
+        for range in (0..RANGES).step_by(2) {
+            index += 1;
+            node.replica().wait_for_map_memory().await.unwrap();
+            node.take(&[write(index, range * 256, blocks(1, index + 1))]).await;
+        }
+        let counted = map_blocks(&node).await;
+        let node = node.crash().await;
+        assert_eq!(map_blocks(&node).await, counted, "no block was freed with a page left in it");
+        let read = words(node.replica(), None, BlockRange::new(256, 1)).await.unwrap();
+        assert_eq!(read, [(RANGES + 3) << 16]);
+    });
+}
+
+#[test]
+fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes() {
+    run(async {
+        let node = with_history(Level::NEWEST).await;
+        let rest = async || node.env.sleep(Duration::from_secs(4)).await;
+        let reclaimable =
+            async || node.replica().reclaimable(ROOT_BRANCH, BlockRange::new(0, 2)).await.unwrap();
+        rest().await;
+        assert_eq!(node.replica().history_bytes(), RANGES * BLOCK_SIZE as u64);
+        assert_eq!(reclaimable().await, 1);
+
+        let index = 2 * RANGES;
+        node.take(&[cut(index + 1, 2)]).await;
+        assert_eq!(reclaimable().await, 0, "an overwrite frees nothing that a snapshot holds");
+        node.take(&[trim(index + 2, 0, 1 << 30)]).await;
+        rest().await;
+        let each = [1, 2].map(|number| (snapshot(number), RANGES * BLOCK_SIZE as u64));
+        assert_eq!(node.replica().snapshot_bytes(), each.into());
+        assert_eq!(node.pool.segments().live_payload(), 2 * RANGES);
+
+        node.take(&[forget(index + 3, 2)]).await;
+        rest().await;
+        assert_eq!(node.replica().snapshot_bytes(), [each[0]].into());
+        assert_eq!(node.pool.segments().live_payload(), RANGES);
+        node.take(&[forget(index + 4, 1)]).await;
+        rest().await;
+        assert_eq!(node.pool.segments().live_payload(), 0);
+    });
+}
