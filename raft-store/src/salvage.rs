@@ -60,19 +60,14 @@ impl<E: Env> Drop for SalvagedPool<E> {
     }
 }
 
-/// Loads the readable part of a replica's map, with the blocks that a node had already marked lost.
+/// Loads the readable part of a replica's map, with the blocks that are lost if none is.
 pub(crate) async fn load_map<E: Env>(
     shared: &Shared<E>,
     saved: &ReplicaV1,
 ) -> (Map<E>, Option<LostBlocks>, Gaps) {
-    let lost = match saved.lost_end {
-        0 => LostBlocks::ALL,
-        end => LostBlocks { start: saved.lost_from, end },
-    };
-    let lost = saved.map_lost.then_some(lost);
     let io = shared.map_io.clone();
     match ExtentMap::load_what_is_left(&saved.map, io.clone(), &shared.pages).await {
-        Ok((map, gaps)) => (map, lost, gaps),
+        Ok((map, gaps)) => (map, None, gaps),
         Err(error) => {
             let mut gaps = Gaps::default();
             gaps.problems.push(error.to_string());

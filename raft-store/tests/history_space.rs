@@ -1,14 +1,17 @@
-//! What snapshots cost a pool: shared blocks for small pages, and space that comes back by itself.
+//! What snapshots cost a pool: its pages, its space, its time, and what is lost with their pages.
 
 use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Feature, Level};
 use ballast_env::clock::Clock;
 use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_raft_store::replica::ReadError;
+use futures_util::FutureExt;
 
 use crate::store::node::{Node, trim};
 use crate::store::views::{cut, forget, snapshot, words};
-use crate::store::{blocks, write};
+use crate::store::{append, blocks, write};
+use crate::support::pool::path;
 use crate::support::run;
 
 const RANGES: u64 = 200;
@@ -89,5 +92,49 @@ fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes()
         node.take(&[forget(index + 4, 1)]).await;
         rest().await;
         assert_eq!(node.pool.segments().live_payload(), 0);
+    });
+}
+
+#[test]
+fn a_damaged_page_of_history_spares_the_head_and_newer_snapshots_and_goes_with_its_own() {
+    run(async {
+        let node = with_history(Level::NEWEST).await;
+        let index = 2 * RANGES;
+        node.take(&[cut(index + 1, 2)]).await;
+        map_blocks(&node).await;
+        let mut image = node.env.image(&path());
+        // A chunk is a page of kind 3 and version 1.
+        let is_chunk = |at: &u64| image.block(*at)[4..6] == [3, 1];
+        let chunks: Vec<u64> = image.written_blocks().filter(is_chunk).collect();
+        chunks.into_iter().for_each(|at| image.make_unreadable(at));
+        let node = Node::on(image).await;
+        let first = BlockRange::new(0, 1);
+        let refused = words(node.replica(), Some(snapshot(1)), first).await;
+        assert!(matches!(refused, Err(ReadError::MapLost(_))), "{refused:?}");
+        node.pool.checkpoint().await.unwrap();
+
+        let node = node.crash().await;
+        assert!(words(node.replica(), Some(snapshot(1)), first).await.is_err());
+        assert!(node.replica().lost().is_some() && node.replica().can_read_all());
+        for view in [None, Some(snapshot(2))] {
+            assert_eq!(words(node.replica(), view, first).await.unwrap(), [(RANGES + 2) << 16]);
+        }
+        node.take(&[forget(index + 2, 1)]).await;
+        while node.pool.quiesce_maps().await.is_err() {}
+        assert_eq!(node.replica().lost(), None);
+        let last = BlockRange::new((RANGES - 1) * 256, 1);
+        assert_eq!(words(node.replica(), None, last).await.unwrap(), [(index + 1) << 16]);
+    });
+}
+
+#[test]
+fn wide_trims_under_a_snapshot_keep_no_writer_waiting() {
+    run(async {
+        let node = with_history(Level::NEWEST).await;
+        node.pool.quiesce_maps().await.unwrap();
+        let trims = [1, 2, 3].map(|nth| trim(2 * RANGES + nth, 0, 1 << 30));
+        append(node.replica(), trims.to_vec()).await.unwrap();
+        trims.into_iter().for_each(|entry| _ = node.machine.apply_one(entry));
+        assert!(node.replica().wait_for_map_memory().now_or_never().is_some());
     });
 }

@@ -80,14 +80,16 @@ impl<E: Env> Groups<E> {
         group_id: GroupId,
         wanted: DamagedBlock,
     ) -> Option<Payload> {
-        self.find_block(group_id, wanted).await.ok()
+        self.find_block(group_id, wanted, None).await.ok()
     }
 
-    /// Like [`Self::fetch_block`], and tells why there is no copy.
+    /// Like [`Self::fetch_block`], and tells why there is no copy. `receiver` is the replica that
+    /// needs the block from this one, and so won't get it in any other way.
     pub(crate) async fn find_block(
         &self,
         group_id: GroupId,
         wanted: DamagedBlock,
+        receiver: Option<ReplicaId>,
     ) -> Result<Payload, NoCopy> {
         let own = self.config.node;
         let peers: Vec<Peer> = {
@@ -113,7 +115,7 @@ impl<E: Env> Groups<E> {
                 Err(error) => {
                     tracing::warn!(%node, %error, "no copy of a damaged block");
                     // A replica that is lost, or not made yet, has nothing.
-                    if state == ReplicaState::Ready {
+                    if state == ReplicaState::Ready && Some(to) != receiver {
                         why = NoCopy::InReach;
                     }
                 }
@@ -142,7 +144,12 @@ impl<E: Env> Groups<E> {
                 Err(error) => return Err(refused(error)),
             }
         }
-        Ok((Bytes::new(), Vec::new()))
+        let own = group.replica();
+        let may_be_in_log = own.applied_sequence() < wanted.sequence && own.last() > own.applied();
+        match may_be_in_log || own.is_draining() {
+            true => Err(refused("has not applied that write yet")),
+            false => Ok((Bytes::new(), Vec::new())),
+        }
     }
 
     /// Asks a member about an entry.

@@ -402,7 +402,7 @@ async fn group<E: Env>(
 
 /// Why a replica can't serve alone, if so: no peer is left to supply what it lacks.
 fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
-    if !replica.map_problems().is_empty() || replica.lost().is_some() {
+    if !replica.map_problems().is_empty() || replica.lost_of_head().is_some() {
         return Some("its extent map is damaged".to_owned());
     }
     if replica.is_partly_resynced() {

@@ -119,7 +119,7 @@ impl<E: Env> Repair<E> {
     /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.
     async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
-            if self.repair_block(replica, block).await.is_err() {
+            if self.repair_block(replica, block, None).await.is_err() {
                 return false;
             }
         }

@@ -3,7 +3,7 @@
 //! Damaged blocks are repaired from other replicas first. One that no replica has any more travels
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
-use ballast_block::{Feature, Sequence};
+use ballast_block::{Feature, ReplicaId, Sequence};
 use ballast_env::Env;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
@@ -47,7 +47,7 @@ impl<E: Env> Repair<E> {
         if !ask.history && !pin.snapshots().is_empty() {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }
-        let page = self.read_page(&pin, ask).await;
+        let page = self.read_page(&pin, call.from, ask).await;
         let page = page.map_err(|error| refused(ResyncError::Read(error)))?;
         let bytes = page_bytes(&page);
         counter::add(&self.resync_sent, bytes);
@@ -55,7 +55,12 @@ impl<E: Env> Repair<E> {
         Ok(page)
     }
 
-    async fn read_page(&self, pin: &Pin<E>, ask: ResyncPageAskV1) -> Result<DiffPage, ReadError> {
+    async fn read_page(
+        &self,
+        pin: &Pin<E>,
+        to: ReplicaId,
+        ask: ResyncPageAskV1,
+    ) -> Result<DiffPage, ReadError> {
         let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
         let page_max = self.env.knob(Knob::ResyncPageBytes, PAGE_BYTES_MAX);
         if ask.holes {
@@ -69,7 +74,7 @@ impl<E: Env> Repair<E> {
                 page => return page,
             };
             for &block in &blocks {
-                match self.repair_block(replica, block).await {
+                match self.repair_block(replica, block, Some(to)).await {
                     Ok(()) => {}
                     Err(NoCopy::Anywhere) if takes_damaged => hopeless.push(block),
                     Err(_) => return Err(ReadError::Damaged { replica: replica.id(), blocks }),
@@ -84,8 +89,9 @@ impl<E: Env> Repair<E> {
         &self,
         replica: &Replica<E>,
         block: DamagedBlock,
+        receiver: Option<ReplicaId>,
     ) -> Result<(), NoCopy> {
-        let found = self.groups.find_block(replica.group_id(), block).await;
+        let found = self.groups.find_block(replica.group_id(), block, receiver).await;
         let payload = found.inspect_err(|why| {
             tracing::error!(replica = %replica.id(), ?block, ?why, "no replica has this block");
         })?;

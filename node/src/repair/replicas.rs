@@ -205,7 +205,7 @@ async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut 
     if lost.is_some() || group.replica().has_leaked() {
         refills.keep(repair, group);
     }
-    let Some(lost) = lost else { return };
+    let Some(lost) = group.replica().lost_of_head() else { return };
     if let Some(term) = group.leading_term()
         && lost.end - lost.start > SOON_BLOCKS
     {

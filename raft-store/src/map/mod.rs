@@ -70,7 +70,7 @@ pub use salvage::{Certainty, Gaps};
 pub use scrub::PagesSeen;
 pub(crate) use snapshots::snapshots_in;
 pub use types::{
-    BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, MapError, Move,
+    BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, Loss, MapError, Move,
     PAGE_BYTES_MAX, PageAddress, PageIo, PageIoError, PageSubject, PinId, ROOT_BRANCH, Run,
     RunContent,
 };
@@ -116,15 +116,14 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Unmaps blocks, so that they read as zeroes. Memory only; a long trim takes a single record.
-    /// Blocks that are already unmapped get no tombstone: see [`Self::mark_hole`].
+    /// Blocks that are already unmapped get no tombstone: see [`Self::mark_hole`]. Returns whether
+    /// the trim is left to [`Self::tidy`], so that no merge is due for it.
     ///
     /// # Panics
     /// As [`Self::write`].
-    pub fn trim(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
+    pub fn trim(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) -> bool {
         let end = start.saturating_add(count).min(BLOCKS_MAX);
-        if start < end {
-            self.state.borrow_mut().trim(branch.0, sequence.0, start, end - start, false);
-        }
+        start < end && self.state.borrow_mut().trim(branch.0, sequence.0, start, end - start, false)
     }
 
     /// Like [`Self::trim`], but the hole appears in diffs even where nothing was mapped. Used for
@@ -219,6 +218,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Memory of unmerged changes, in bytes.
     pub fn delta_bytes(&self) -> usize {
         self.state.borrow().delta_bytes
+    }
+
+    /// The part of [`Self::delta_bytes`] that [`Self::merge`] can release.
+    pub fn mergeable_bytes(&self) -> usize {
+        let state = self.state.borrow();
+        state.delta_bytes - state.waiting_bytes()
     }
 
     /// Bytes of dirty pages, which only a checkpoint can release from memory. Each counts with its

@@ -6,7 +6,7 @@ use super::ExtentMap;
 use super::charges::Charges;
 use super::root::Root;
 use super::state::range_of;
-use super::types::{FreedSink, MapError, PageIo, PageSubject, ROOT_BRANCH};
+use super::types::{FreedSink, Loss, MapError, PageAddress, PageIo, PageSubject, ROOT_BRANCH};
 
 /// The sequences of the snapshots in a root; none if it is damaged.
 pub(crate) fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
@@ -99,12 +99,19 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         state.floor = state.floor.max(sequence.0);
     }
 
-    /// Drops the mapping of the 256 blocks from `first` on, because one of their pages is
-    /// unreadable. They are unmapped until rewritten, and the map no longer knows which payload was
-    /// theirs.
-    pub fn lose(&self, first: u64) {
-        let uncached = self.state.borrow_mut().lose(range_of(first));
+    /// Gives up the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
+    /// knows which payload the page referred to.
+    pub fn lose(&self, first: u64, at: PageAddress) -> Loss {
+        let (state, range) = (&mut *self.state.borrow_mut(), range_of(first));
+        if !state.has_page_at(range, at) {
+            return Loss::Nothing;
+        }
+        let (uncached, loss) = match state.lose_chunk(range, at) {
+            Some((uncached, end)) => (uncached, Loss::Before(Sequence(end))),
+            None => (state.lose(range), Loss::Everything),
+        };
         self.cache.subtract(uncached);
+        loss
     }
 
     /// Destroys the map of a dropped or replaced replica: reports all its places and pages as

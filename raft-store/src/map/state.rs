@@ -7,9 +7,9 @@ use super::branch::Branches;
 use super::charges::Charges;
 use super::delta::{ChangeKind, Delta};
 use super::diff::Pinned;
-use super::directory::{Directory, Leaf, split};
+use super::directory::{Directory, Leaf, Slot, Slots, split};
 use super::label::Label;
-use super::page::Page;
+use super::page::{Page, PageKind};
 use super::tidy::Untidy;
 use super::types::{Move, PageAddress, ROOT_BRANCH};
 use super::usage::Usage;
@@ -17,6 +17,13 @@ use super::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 
 /// A trim of more than this many ranges is a single wide record instead of one record per range.
 const WIDE_RANGES: u64 = 64;
+
+/// Wide trims that may wait in a map with snapshots, where they are merged in the background. Further
+/// ones take a record per range, and so hold their writer back.
+const WAITING_WIDE_MAX: usize = 64;
+
+/// Beyond this many ranges (16 GiB), a record for each would take apply too long.
+const RANGES_AT_ONCE_MAX: u64 = 1 << 14;
 
 /// Bytes that a wide trim counts for in the delta. More than its record, to get it merged sooner,
 /// because every look-up scans all wide trims.
@@ -172,19 +179,22 @@ impl State {
         }
     }
 
-    /// With `mark`, records the hole even where nothing is mapped.
-    pub fn trim(&mut self, branch: u32, sequence: u64, start: u64, count: u64, mark: bool) {
+    /// With `mark`, records the hole even where nothing is mapped. Returns whether it is left to
+    /// tidying.
+    pub fn trim(&mut self, branch: u32, sequence: u64, start: u64, count: u64, mark: bool) -> bool {
         assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
         let end = start + count;
         let ranges = end.div_ceil(RANGE_BLOCKS) - start / RANGE_BLOCKS;
-        if !mark && ranges > WIDE_RANGES {
+        let waits = self.branches.has_snapshots();
+        let is_crowded = waits && self.wide.len() >= WAITING_WIDE_MAX;
+        if !mark && ranges > if is_crowded { RANGES_AT_ONCE_MAX } else { WIDE_RANGES } {
             let last = ((end - 1) / RANGE_BLOCKS) as usize / 256;
             let mut leaves = self.directory.leaves.iter().skip(start as usize / 65536);
             if leaves.by_ref().take(last + 1 - start as usize / 65536).all(Option::is_none) {
-                return;
+                return false;
             }
             self.trim_wide(branch, sequence, start, end);
-            return;
+            return waits;
         }
         let kind = if mark { ChangeKind::Mark } else { ChangeKind::Trim };
         let mut block = start;
@@ -200,6 +210,12 @@ impl State {
             }
             block = stop;
         }
+        false
+    }
+
+    /// The part of `delta_bytes` that is left to tidying.
+    pub fn waiting_bytes(&self) -> usize {
+        if self.branches.has_snapshots() { self.wide.len() * WIDE_BYTES } else { 0 }
     }
 
     pub fn trim_wide(&mut self, branch: u32, sequence: u64, start: u64, end: u64) {
@@ -395,6 +411,23 @@ impl State {
         self.directory.range_mut(range).merged = self.generation;
         self.directory.leaf_mut(range).dirty = true;
         uncached
+    }
+
+    /// Drops the history chunk at `at`, which can't be read. Returns the bytes that left the cache,
+    /// and the sequence from which on no view shows anything of it. `None` if it is no such chunk.
+    pub fn lose_chunk(&mut self, range: u32, at: PageAddress) -> Option<(usize, u64)> {
+        let pages = self.directory.range(range).filter(|_| self.is_one_line())?;
+        let is_it = |slot: &Slot| !slot.dirty && slot.at == at && slot.kind == PageKind::Chunk;
+        let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
+        let mut slots = pages.slots().to_vec();
+        let lost = slots.remove(nth);
+        self.directory.range_mut(range).slots = Slots::from_vec(slots);
+        self.directory.leaf_mut(range).dirty = true;
+        self.superseded.push(at);
+        self.note_history(range);
+        let uncached = lost.page.map_or(0, |page| page.memory());
+        self.clean_bytes -= uncached;
+        Some((uncached, lost.label.highest().min(newest)))
     }
 
     /// Like `lose`, for all ranges of a leaf, while the map is being loaded.

@@ -148,6 +148,28 @@ pub enum Lacks {
     Block,
 }
 
+/// What the blocks of a range have lost with one of its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// The page was given up or replaced already.
+    Nothing,
+    /// History: views before this sequence may be wrong. Later ones and the head are intact.
+    Before(Sequence),
+    /// All versions. The blocks are unmapped until they are rewritten.
+    Everything,
+}
+
+impl Loss {
+    /// Whether it concerns the view at `at`; `None` is the head.
+    pub fn concerns(self, at: Option<Sequence>) -> bool {
+        match self {
+            Loss::Nothing => false,
+            Loss::Before(end) => at.is_some_and(|at| at < end),
+            Loss::Everything => true,
+        }
+    }
+}
+
 /// One page of a diff: the changes of consecutive blocks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DiffPage {

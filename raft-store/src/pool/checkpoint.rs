@@ -14,7 +14,7 @@ use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::map::FrozenMap;
+use crate::map::{FrozenMap, Loss};
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::Snapshots;
@@ -155,6 +155,10 @@ impl<E: Env> ReplicaInner<E> {
             map_lost: self.lost().is_some(),
             lost_from: self.lost().map_or(0, |lost| lost.start),
             lost_end: self.lost().map_or(0, |lost| lost.end),
+            lost_before: match self.lost().and(self.damage.loss.get()) {
+                Some(Loss::Before(end)) => end.0,
+                _ => 0,
+            },
             resynced_upto: self.resynced_upto().map_or(0, |upto| upto.0),
             doubtful: self.damage.doubtful_since.get().map(Into::into),
             leaked_from: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.start),

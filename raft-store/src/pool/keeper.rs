@@ -57,10 +57,8 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
 impl<E: Env> Shared<E> {
     /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
-        // A wide trim under snapshots keeps a merge due for many steps, and each dirties pages.
-        let must_flush =
-            || self.all().iter().any(|one| one.map().has_wide_trim()) && self.is_dirty_full();
-        if self.wants_merge() && !must_flush() && self.merge_some().await {
+        // Trims dirty pages at almost no cost to their host, and could keep a merge due for ever.
+        if self.wants_merge() && !self.is_dirty_full() && self.merge_some().await {
             return Ok(true);
         }
         let pressure = self.pressure();
@@ -72,8 +70,10 @@ impl<E: Env> Shared<E> {
             return Ok(true);
         }
         self.settle_accounts(pressure).await;
-        // Before the cleaner, which would move blocks that are about to be freed.
-        if (pressure >= Pressure::Pressed || self.is_full()) && self.tidy_some().await {
+        // Before the cleaner, which would move blocks that are about to be freed. A pass may take
+        // minutes, so once segments run out the two take turns.
+        let tidied = (pressure >= Pressure::Pressed || self.is_full()) && self.tidy_some().await;
+        if tidied && pressure < Pressure::Tight {
             return Ok(true);
         }
         if pressure == Pressure::None {
@@ -81,7 +81,7 @@ impl<E: Env> Shared<E> {
             self.useless_since.set(None);
             return Ok(false);
         }
-        let gained = self.make_space(pressure, stuck).await?;
+        let gained = self.make_space(pressure, stuck).await? || tidied;
         // Under less pressure only cheap segments are tried, so gaining nothing proves nothing.
         let in_vain = !gained && pressure == Pressure::Tight;
         let since = self.useless_since.get().unwrap_or_else(|| self.streams.env().now());
@@ -303,7 +303,7 @@ impl<E: Env> ReplicaInner<E> {
         &self,
         target: impl Fn(usize) -> usize,
     ) -> Result<(), CheckpointError> {
-        let before = self.map().delta_bytes();
+        let before = self.map().mergeable_bytes();
         let mut merged = self.map().merge(target(before)).await;
         if let Err(error) = &merged {
             self.note_map_damage(error);

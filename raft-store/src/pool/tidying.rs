@@ -61,7 +61,7 @@ impl<E: Env> ReplicaInner<E> {
 
     async fn merge_at_rest(&self) -> Result<(), CheckpointError> {
         let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
-        let before = map.delta_bytes();
+        let before = map.mergeable_bytes();
         let merged = map.merge_step(TIDY_RANGES, dirty).await;
         let merged = merged.inspect_err(|error| self.note_map_damage(error));
         self.note_merged(before);
@@ -71,7 +71,7 @@ impl<E: Env> ReplicaInner<E> {
     /// One step of tidying, in the replica's map and in that of its resync.
     pub(crate) async fn tidy(&self) -> Result<(), CheckpointError> {
         let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
-        let before = map.delta_bytes();
+        let before = map.mergeable_bytes();
         let mut tidied = map.tidy(TIDY_RANGES, dirty).await;
         if let Err(error) = &tidied {
             self.note_map_damage(error);

@@ -61,13 +61,17 @@ impl<E: Env> ReplicaInner<E> {
 
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
     pub(super) fn unmap(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
-        self.map.borrow().trim(branch, sequence, start, count);
+        let waits = self.map.borrow().trim(branch, sequence, start, count);
         if let Some(resync) = self.resync.borrow().as_ref().filter(|it| it.in_place.get().is_some())
         {
             let end = start.saturating_add(count);
             resync.trims.borrow_mut().note(branch, sequence, start, end);
         }
-        self.note_changed(count);
+        // Tidying takes its time, and no writer of the pool must wait for it.
+        self.note_changed(if waits { 0 } else { count });
+        if waits {
+            self.shared.work.notify_one();
+        }
     }
 
     pub fn apply_rejected(&self, id: LogId) {

@@ -6,7 +6,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence};
+use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence, SnapshotId};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 
@@ -40,7 +40,7 @@ impl<E: Env> Shared<E> {
         let replicas = self.replicas.borrow();
         let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
         let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
-        holders.max_by_key(|it| it.lost().is_none()).cloned()
+        holders.max_by_key(|it| it.has_whole(base.snapshot)).cloned()
     }
 }
 
@@ -53,17 +53,20 @@ impl<E: Env> ReplicaInner<E> {
     /// The base, and the replica that has it.
     pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner<E>>)> {
         let base = self.descriptor.base?;
-        let is_whole =
-            |it: &Rc<Self>| it.snapshot_at(base.snapshot).is_some() && it.lost().is_none();
-        let last = self.last_holder.borrow().upgrade().filter(is_whole);
+        let last = self.last_holder.borrow().upgrade().filter(|it| it.has_whole(base.snapshot));
         let holder = last.or_else(|| self.shared.holder_of(&base))?;
         *self.last_holder.borrow_mut() = Rc::downgrade(&holder);
         Some((base, holder))
     }
 
+    /// Whether this replica has that snapshot, and has lost none of its blocks.
+    fn has_whole(&self, snapshot: SnapshotId) -> bool {
+        self.snapshot_at(snapshot).is_some_and(|at| self.lost_for(Some(at)).is_none())
+    }
+
     pub(crate) fn has_base(&self) -> bool {
         self.descriptor.base.is_none()
-            || self.base().is_some_and(|(_, it)| it.lost().is_none() && it.has_base())
+            || self.base().is_some_and(|(base, it)| it.has_whole(base.snapshot) && it.has_base())
             || self.takes_base_for_empty()
     }
 
@@ -111,6 +114,8 @@ impl<E: Env> ReplicaInner<E> {
         }
         for (start, end) in self.over_base(start, start.saturating_add(count)) {
             self.map.borrow().mark_hole(branch, sequence, start, end - start);
+            // Each may need a page of its own, even if the trim itself is left to tidying.
+            self.note_changed(1);
         }
     }
 
@@ -126,8 +131,8 @@ impl<E: Env> ReplicaInner<E> {
 
     fn base_may_have(&self, block: u64) -> bool {
         block < self.base_blocks()
-            && self.base().is_none_or(|(_, holder)| {
-                holder.lost().is_some()
+            && self.base().is_none_or(|(base, holder)| {
+                !holder.has_whole(base.snapshot)
                     || holder.map.borrow().may_have_versions(block)
                     || holder.base_may_have(block)
             })

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use crate::format::vote_slot::SlotNumber;
 use crate::log::index::{LogIndex, Slot};
-use crate::map::{ExtentMap, Gaps};
+use crate::map::{ExtentMap, Gaps, Loss};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
@@ -56,6 +56,8 @@ pub(crate) struct Damage {
     pub leaked: Cell<Option<Leaked>>,
     /// Number of running repairs, whose new payload is not in any map yet.
     pub repairs: Cell<usize>,
+    /// Which views the lost blocks concern, while there are any; `None` for all.
+    pub loss: Cell<Option<Loss>>,
     /// How many times the map has lost blocks.
     pub losses: Cell<u64>,
 }
@@ -243,10 +245,10 @@ impl<E: Env> ReplicaInner<E> {
         }
     }
 
-    /// Accounts for a merge. `before` is the size of the delta before it, in bytes.
+    /// Accounts for a merge. `before` is the map's `mergeable_bytes` before it.
     pub fn note_merged(&self, before: usize) {
         self.note_delta();
-        let left = self.map.borrow().delta_bytes() as u64;
+        let left = self.map.borrow().mergeable_bytes() as u64;
         let blocks = self.unmerged.blocks.get();
         // Changes are not tracked by age, so reduce the blocks in proportion to the bytes.
         let now = blocks * left.min(before as u64) / (before as u64).max(1);

@@ -5,6 +5,9 @@
 //! in place ([`ResyncBase::Lost`]) has restored them from a peer. The location of their old payload
 //! is lost too, so it stays allocated until a sweep finds it ([`super::sweep`]).
 //!
+//! A page of history takes only older views with it. The head and newer snapshots stay readable, and
+//! the loss ends when the last view that it concerns is deleted, so a sole copy survives it.
+//!
 //! [`ResyncBase::Lost`]: super::ResyncBase::Lost
 
 use std::collections::BTreeMap;
@@ -13,7 +16,7 @@ use std::rc::Rc;
 use ballast_block::{BranchId, ReplicaId, Sequence};
 use ballast_env::Env;
 
-use crate::map::{ExtentMap, Gaps, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
+use crate::map::{ExtentMap, Gaps, Loss, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
 use crate::pool::shared::{Shared, count};
 use crate::replica::condition::MapState;
 use crate::replica::core::{Map, ReplicaInner};
@@ -65,20 +68,38 @@ impl LostBlocks {
 impl<E: Env> ReplicaInner<E> {
     /// Handles an error of the replica's own map: marks the blocks of a damaged page as lost.
     pub(crate) fn note_map_damage(&self, error: &MapError) {
-        let (MapError::DamagedPage { what, .. } | MapError::ReadPage { what, .. }) = error else {
+        let (MapError::DamagedPage { what, at, .. } | MapError::ReadPage { what, at, .. }) = *error
+        else {
             return;
         };
         if self.dropped.get() || self.shared.check().is_err() {
             return;
         }
-        count(&self.shared.counters.damaged_pages, 1);
-        if let PageSubject::Blocks(first) = what {
-            self.map.borrow().lose(*first);
-            self.note_delta();
-            self.shared.merged.notify_waiters();
+        let loss = match what {
+            PageSubject::Blocks(first) => self.map.borrow().lose(first, at),
+            PageSubject::Directory(_) | PageSubject::Changes => Loss::Everything,
+        };
+        if loss == Loss::Nothing {
+            return;
         }
-        self.lose(LostBlocks::of(*what));
-        tracing::error!(replica = %self.descriptor.replica, %error, "part of the extent map is lost");
+        count(&self.shared.counters.damaged_pages, 1);
+        self.note_delta();
+        self.shared.merged.notify_waiters();
+        self.lose(LostBlocks::of(what), loss);
+        tracing::error!(replica = %self.descriptor.replica, %error, ?loss, "part of the extent map is lost");
+    }
+
+    /// The blocks that the view at `at` has lost; `None` is the head.
+    pub(crate) fn lost_for(&self, at: Option<Sequence>) -> Option<LostBlocks> {
+        self.lost().filter(|_| self.damage.loss.get().is_none_or(|loss| loss.concerns(at)))
+    }
+
+    /// Ends a loss of history that concerns no snapshot any more.
+    pub(crate) fn end_idle_loss(&self) {
+        if self.lost().is_some() && self.lost_for(self.map().snapshots().first().copied()).is_none()
+        {
+            self.set_lost(None);
+        }
     }
 
     /// Handles an error of a resync's map. A damaged resync accepts no more changes. If it is
@@ -102,19 +123,30 @@ impl<E: Env> ReplicaInner<E> {
         self.resync.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
     }
 
-    /// Restores the map state and the leaked blocks from a checkpoint.
-    pub(crate) fn recall_lost(&self, lost: Option<LostBlocks>, saved: &ReplicaV1) {
+    /// Restores the map state and the leaked blocks from a checkpoint. `found` is what has been lost
+    /// since, with leaves or changes, which concern every view.
+    pub(crate) fn recall_lost(&self, found: Option<LostBlocks>, saved: &ReplicaV1) {
+        let known = saved.map_lost.then_some(match saved.lost_end {
+            0 => LostBlocks::ALL,
+            end => LostBlocks { start: saved.lost_from, end },
+        });
+        let lost = found.map(|found| found.and(known)).or(known);
         let upto = (saved.resynced_upto > 0).then_some(Sequence(saved.resynced_upto));
         self.set_map_state(MapState::new(lost, upto));
+        let before = Some(Sequence(saved.lost_before)).filter(|it| it.0 > 0 && found.is_none());
+        self.damage.loss.set(before.map(Loss::Before));
         let leaked = LostBlocks { start: saved.leaked_from, end: saved.leaked_end };
         let leaked = (leaked.end > 0).then_some(leaked);
         leaked.into_iter().chain(lost).for_each(|blocks| self.note_leak(blocks));
     }
 
-    fn lose(&self, more: LostBlocks) {
+    fn lose(&self, more: LostBlocks, loss: Loss) {
+        let before = self.lost().map(|_| self.damage.loss.get().unwrap_or(Loss::Everything));
+        self.damage.loss.set(before.max(Some(loss)));
         self.set_lost(Some(more.and(self.lost())));
         self.note_leak(more);
         self.damage.losses.set(self.damage.losses.get() + 1);
+        self.end_idle_loss();
     }
 
     /// Replaces an untrustworthy map with an empty one, and marks all blocks as lost.
@@ -133,7 +165,7 @@ impl<E: Env> ReplicaInner<E> {
             unused.borrow_mut().push(resync.map.clone());
         }
         self.set_map_state(MapState::new(Some(LostBlocks::ALL), None));
-        self.lose(LostBlocks::ALL);
+        self.lose(LostBlocks::ALL, Loss::Everything);
         self.note_delta();
         self.shared.abandoned.borrow_mut().push(map);
         self.shared.merged.notify_waiters();
@@ -141,8 +173,8 @@ impl<E: Env> ReplicaInner<E> {
     }
 }
 
-/// Loads a checkpoint's extent map, and returns it with the blocks that it has lost. Log and vote
-/// are intact regardless, so the replica stays and fetches the lost blocks from its peers.
+/// Loads a checkpoint's extent map, and returns it with the blocks of its damaged pages. Log and
+/// vote are intact regardless, so the replica stays and fetches those blocks from its peers.
 pub(crate) async fn load_map<E: Env>(
     shared: &Rc<Shared<E>>,
     replica: ReplicaId,
@@ -157,8 +189,6 @@ pub(crate) async fn load_map<E: Env>(
         snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(ROOT_BRANCH, at));
         (map, Some(LostBlocks::ALL), Gaps::default())
     };
-    let lost = LostBlocks { start: saved.lost_from, end: saved.lost_end };
-    let mut lost = saved.map_lost.then_some(lost);
     let io = shared.map_io.clone();
     let (map, damaged) = match ExtentMap::load_partly(&saved.map, io, &shared.pages).await {
         Ok(loaded) => loaded,
@@ -168,10 +198,11 @@ pub(crate) async fn load_map<E: Env>(
             return empty();
         }
     };
-    if lost.is_some_and(|lost| lost.end == 0) {
+    if saved.map_lost && saved.lost_end == 0 {
         shared.abandoned.borrow_mut().push(Rc::new(map));
         return empty();
     }
+    let mut lost = None;
     for error in damaged {
         tracing::error!(%replica, %error, "part of the extent map is lost");
         count(&shared.counters.damaged_pages, 1);

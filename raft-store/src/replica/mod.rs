@@ -109,9 +109,14 @@ impl<E: Env> Replica<E> {
         self.inner.lost()
     }
 
-    /// Whether no block is out of reach: the map has lost none, and a clone has its base.
+    /// Like [`Self::lost`], unless only older snapshots have lost them.
+    pub fn lost_of_head(&self) -> Option<LostBlocks> {
+        self.inner.lost_for(None)
+    }
+
+    /// Whether no block of the head is out of reach: the map has lost none, and a clone has its base.
     pub fn can_read_all(&self) -> bool {
-        self.lost().is_none() && self.has_base()
+        self.lost_of_head().is_none() && self.has_base()
     }
 
     /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log

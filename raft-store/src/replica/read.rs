@@ -126,7 +126,7 @@ impl<E: Env> ReplicaInner<E> {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, ReadError> {
-        self.knows(range.start, range.end())?;
+        self.knows_at(at, range.start, range.end())?;
         let (map, base_blocks) = (self.map(), self.base_blocks());
         let runs = match (base_blocks == 0).then(|| map.try_lookup(branch, at, range)).flatten() {
             Some(runs) => Ok(runs),
@@ -134,15 +134,19 @@ impl<E: Env> ReplicaInner<E> {
         };
         let runs = runs.map_err(|error| self.map_error(&error))?;
         // Check again: blocks lost during the look-up would read as a hole.
-        self.knows(range.start, range.end())?;
+        self.knows_at(at, range.start, range.end())?;
         Ok(runs)
     }
 
-    /// Fails unless the map can serve blocks `start..end`.
+    /// Fails unless the map can serve blocks `start..end` of the head.
     pub(crate) fn knows(&self, start: u64, end: u64) -> Result<(), ReadError> {
+        self.knows_at(None, start, end)
+    }
+
+    fn knows_at(&self, at: Option<Sequence>, start: u64, end: u64) -> Result<(), ReadError> {
         self.shared.check()?;
         let id = self.descriptor.replica;
-        let is_lost = self.lost().is_some_and(|lost| lost.touches(start, end));
+        let is_lost = self.lost_for(at).is_some_and(|lost| lost.touches(start, end));
         match (self.dropped.get(), is_lost) {
             (true, _) => Err(ReadError::Dropped(id)),
             (_, true) => Err(ReadError::MapLost(id)),
@@ -160,7 +164,7 @@ impl<E: Env> ReplicaInner<E> {
 
     pub(crate) fn map_error(&self, error: &MapError) -> ReadError {
         self.note_map_damage(error);
-        if self.lost().is_some() {
+        if self.lost().is_some() || matches!(error, MapError::DamagedPage { .. }) {
             return ReadError::MapLost(self.descriptor.replica);
         }
         ReadError::Disk { replica: self.descriptor.replica, problem: error.to_string() }

@@ -50,7 +50,7 @@ impl<E: Env> Replica<E> {
         let map = self.inner.map();
         let gaps = self.inner.damage.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;
-        let lost = self.inner.lost().map_or(0..0, |lost| lost.start..lost.end);
+        let lost = self.inner.lost_for(at).map_or(0..0, |lost| lost.start..lost.end);
         let (view, base_blocks) = ((ROOT_BRANCH, at), self.inner.base_blocks());
         let (runs, problem) = map.salvage(&gaps, &lost, view, sure, range, base_blocks).await;
         let mut parts = Vec::with_capacity(runs.len());

@@ -83,6 +83,9 @@ pub(crate) struct ReplicaV1 {
     /// The snapshots that the map has complete.
     #[prost(message, repeated, tag = "22")]
     pub snapshots: Vec<SnapshotV1>,
+    /// With `map_lost`: only views before this sequence have lost the blocks. 0 = all have.
+    #[prost(uint64, tag = "23")]
+    pub lost_before: u64,
 }
 
 /// A suspect's state.

@@ -168,6 +168,7 @@ impl<E: Env> ReplicaInner<E> {
             self.shared.untidy.set(true);
             self.shared.work.notify_one();
         }
+        self.end_idle_loss();
     }
 
     /// Readies the replica's own map for versions from a state at `upto` that has `offered`.
