@@ -120,7 +120,7 @@ pub(super) async fn list(
     Ok(ListSnapshotsResponse { entries: of_volume.map(entry).collect(), next_token })
 }
 
-/// Joins the cluster's pages until they hold `wanted` snapshots (0: all), and returns the next token.
+/// Joins the cluster's pages until they hold `wanted` snapshots (0: all). Returns the next token.
 async fn pages(
     asking: &Asking,
     volume: &str,
