@@ -67,7 +67,11 @@ impl Worker {
         // lag.
         Handle::current().block_on(asking.volume(&record.volume_id))?;
         let with_space = |refusal| space::explain(asking, &record.volume_id, refusal);
-        self.refuse_held(record).map_err(with_space)?;
+        if let Err(refusal) = self.refuse_held(record) {
+            // The mount of a killed driver goes on in the kernel while it replays a journal.
+            let is_staged = !record.block && self.is_used(record)?;
+            return if is_staged { self.resume_fill(record) } else { Err(with_space(refusal)) };
+        }
         let device = self.attacher.attach(&record.attachment())?;
         steps::reached(Step::Attached);
         let done = match record.block {

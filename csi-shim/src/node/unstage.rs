@@ -6,8 +6,8 @@ use std::time::Duration;
 use super::record::Record;
 use super::{Worker, known_id, path};
 use crate::error::{Refusal, required};
-use crate::host::mounts;
 use crate::host::release::{self, Patience, Release};
+use crate::host::{HostError, mounts};
 use crate::names;
 use crate::steps::{self, Step};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
@@ -128,11 +128,18 @@ impl Worker {
     /// while another mount is live or still writing back would corrupt the file system.
     pub(super) fn refuse_held(&self, record: &Record) -> Result<(), Refusal> {
         let attachment = record.attachment();
-        let devices = || self.attacher.devices(&attachment);
+        let before = mounts::at(&record.staging)?;
+        // Whoever mounts it at the staging path meanwhile will not let go, so the wait ends.
+        let has_appeared =
+            || Ok::<_, HostError>(before.is_none() && mounts::at(&record.staging)?.is_some());
+        let devices = || match has_appeared()? {
+            true => Ok(Vec::new()),
+            false => self.attacher.devices(&attachment),
+        };
         let patience = Patience { silence: SILENCE, time: SILENCE };
         match release::wait(devices, || Ok(()), patience)? {
-            Release::Free => Ok(()),
-            Release::Stalled | Release::Slow => Err(self.held(record)),
+            Release::Free if !has_appeared()? => Ok(()),
+            Release::Free | Release::Stalled | Release::Slow => Err(self.held(record)),
         }
     }
 
