@@ -24,7 +24,7 @@ bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf pyt
 cargo_deny=0.20.2
 
 # The conformance tests of CSI drivers, built from the Go module proxy.
-csi_sanity=v5.4.0
+csi_sanity=v5.6.0
 
 log() { printf 'install-test-tools: %s\n' "$*"; }
 

@@ -13,7 +13,10 @@ use tonic::{Code, Status};
 
 /// Name fragments of the tests that csi-sanity may skip: exactly the features that the driver does
 /// not advertise, and two tests that need information a driver does not report.
-const NOT_ADVERTISED: [&str; 5] = [
+const NOT_ADVERTISED: [&str; 8] = [
+    "snapshot with accessibility requirements",
+    "VolumeHealth",
+    "StorageHealth",
     "volume attribute class",
     "ModifyVolume",
     "GroupController",
@@ -23,7 +26,7 @@ const NOT_ADVERTISED: [&str; 5] = [
 
 #[test]
 fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
-    let csi = Csi::start("csi-sanity");
+    let csi = Csi::with_snapshots("csi-sanity");
     let report = csi.file("sanity.xml");
     let (endpoint, staging, target) = (csi.endpoint(), csi.file("staging"), csi.file("target"));
     let arguments = [

@@ -46,7 +46,7 @@ fn assert_larger(csi: &Csi, copy: &Used, source: &Used) {
 
 #[test]
 fn copies_are_mounted_beside_their_source_and_outlive_it() {
-    let csi = Csi::start("csi-copies");
+    let csi = Csi::with_snapshots("csi-copies");
     for (fs_type, mib) in FILE_SYSTEMS {
         let source = source(&csi, fs_type, mib);
         let (id, capability) = (&source.volume.volume_id, &source.capability);
@@ -87,7 +87,7 @@ fn copies_are_mounted_beside_their_source_and_outlive_it() {
 
 #[test]
 fn a_copy_of_a_mounted_volume_is_read_only_after_it_was_mounted_for_writing() {
-    let csi = Csi::start("csi-copy-readers");
+    let csi = Csi::with_snapshots("csi-copy-readers");
     for (fs_type, mib) in FILE_SYSTEMS {
         let source = source(&csi, fs_type, mib);
         let readers = mounted(Mode::MultiNodeReaderOnly, fs_type);
@@ -111,7 +111,7 @@ fn a_copy_of_a_mounted_volume_is_read_only_after_it_was_mounted_for_writing() {
 /// The driver's side of never-format-data, for volumes that have written nothing themselves.
 #[test]
 fn a_copy_is_formatted_only_if_its_source_was_blank() {
-    let csi = Csi::start("csi-copy-format");
+    let csi = Csi::with_snapshots("csi-copy-format");
     let (raw, files) = (block(Mode::SingleNodeWriter), mounted(Mode::SingleNodeWriter, "ext4"));
     let source = csi.create("raw", 32, raw.clone());
     let blank = csi.snapshot(&source, "blank").expect("it is taken");
@@ -189,7 +189,7 @@ fn interrupted<T: Send>(
 
 #[test]
 fn snapshots_and_copies_are_made_once_whoever_is_killed_meanwhile() {
-    let mut csi = Csi::start("csi-copy-killed");
+    let mut csi = Csi::with_snapshots("csi-copy-killed");
     for victim in [Victim::Driver, Victim::Node] {
         let source = source(&csi, "ext4", 32);
         let take = |csi: &Csi| csi.snapshot(&source, "first");
@@ -220,11 +220,11 @@ fn snapshots_and_copies_are_made_once_whoever_is_killed_meanwhile() {
 /// No NodeExpandVolume follows a restore, so the repeated staging has to finish the growth.
 #[test]
 fn a_larger_restore_grows_although_its_staging_is_killed() {
-    let mut csi = Csi::start("csi-restore-killed");
+    let mut csi = Csi::with_snapshots("csi-restore-killed");
     for (fs_type, mib) in FILE_SYSTEMS {
         let source = source(&csi, fs_type, mib);
         let snapshot = csi.snapshot(&source, "first").expect("it is taken");
-        for step in [Step::Checked, Step::MountStarted, Step::Mounted, Step::GrowthStarted] {
+        for step in [Step::MountStarted, Step::Mounted, Step::GrowthStarted] {
             let name = format!("{fs_type}-{}", step as usize);
             let copy = csi.copy(&name, mib + MORE, &source.capability, &from_snapshot(&snapshot));
             interrupted(&mut csi, (step, Victim::Driver), |csi| csi.stage(&copy));

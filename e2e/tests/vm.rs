@@ -2,7 +2,7 @@
 //! service runs in a Debian guest (`ballast_e2e::vm`); three nodes and the controller run on this
 //! host.
 
-use crate::csi_driver::snapshots::{from_snapshot, from_volume};
+use crate::csi_driver::snapshots::{await_newest_level, from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, Way, Writer};
 use ballast_csi_shim::steps::{OF_KERNEL, Step};
@@ -58,6 +58,7 @@ fn a_file_system_is_staged_published_written_grown_and_unstaged() {
 #[test]
 fn a_larger_restore_and_a_clone_are_mounted_beside_their_source() {
     let host = InGuest::start("vm-copies");
+    await_newest_level(&host.cluster);
     for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
         let capability = mounted(Mode::SingleNodeWriter, fs_type);
         let source = host.create(fs_type, mib, capability.clone());
