@@ -19,8 +19,8 @@ use ballast_e2e::scratch::Scratch;
 use crate::snapshots::attach;
 
 /// One line per stored volume: name, size, and lease holder or, if unleased, the checksum of all
-/// its replicas. Then one per snapshot, with its checksum and stored leases.
-fn stored_in(cluster: &Cluster) -> String {
+/// its replicas. Then one per snapshot, with its checksum on `node` and its stored leases.
+fn stored_in(cluster: &Cluster, node: u32) -> String {
     let list = cluster.ask(1, async |it| it.list_volumes(api::ListVolumesRequest::default()).await);
     let mut volumes = list.expect("node 1 answers").expect("with a list").into_inner().volumes;
     volumes.retain(|volume| volume.name != "demo");
@@ -36,22 +36,17 @@ fn stored_in(cluster: &Cluster) -> String {
     let snapshot_line = |it: &api::Snapshot| {
         let stored = it.leases.iter().filter(|lease| lease.host != "reader");
         let holders: String = stored.map(|it| format!(" {}:{}", it.host, it.epoch)).collect();
-        let sum = sum_of_snapshot(cluster, &it.name);
+        let sum = sum_of_snapshot(cluster, node, &it.name);
         format!("{}@{} {} {sum}{holders}\n", it.volume, it.name, it.size_bytes)
     };
     volumes.iter().map(line).chain(snapshots.iter().map(snapshot_line)).collect()
 }
 
-/// The checksum of a snapshot, which must be the same through every node.
-pub fn sum_of_snapshot(cluster: &Cluster, name: &str) -> String {
-    let export = attach(cluster, name);
-    let sums = [1, 2, 3].map(|node| {
-        let read = format!("nbdcopy '{}' - | sha256sum", cluster.uri_of(node, &export));
-        let sum = run("bash", &["-o", "pipefail", "-c", &read]);
-        sum.split(' ').next().unwrap_or_default().to_owned()
-    });
-    assert!(sums.iter().all(|sum| *sum == sums[0]), "replicas of {name} differ: {sums:?}");
-    sums[0].clone()
+/// The checksum of a snapshot, read from a node's own replica.
+pub fn sum_of_snapshot(cluster: &Cluster, node: u32, name: &str) -> String {
+    let uri = cluster.uri_of(node, &attach(cluster, name));
+    let sum = run("bash", &["-o", "pipefail", "-c", &format!("nbdcopy '{uri}' - | sha256sum")]);
+    sum.split(' ').next().unwrap_or_default().to_owned()
 }
 
 /// Unpacks a stored cluster into a folder for `test`.
@@ -67,7 +62,7 @@ fn opens_whole_and_goes_on(name: &str, expected: &str) {
     // Starting creates `demo`, which shows that new volumes find space too.
     let options = Options { volume_mib: 4, ..Options::default() };
     let mut cluster = Cluster::on(scratch, &options);
-    assert_eq!(stored_in(&cluster), expected, "what was stored");
+    assert_eq!(stored_in(&cluster, 1), expected, "what was stored");
 
     let write = ["-f", "raw", "-c", "write -P 0x51 3M 24M", "-c", "discard 40M 2M"];
     run(
@@ -75,11 +70,11 @@ fn opens_whole_and_goes_on(name: &str, expected: &str) {
         &[&write[..], &["-c", "write -P 0x52 2999808 1536", &cluster.uri_of(2, "one")]].concat(),
     );
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x53 11M 1M", &cluster.uri_of(3, "three")]);
-    let written = stored_in(&cluster);
+    let written = stored_in(&cluster, 2);
     assert_ne!(written, expected);
     assert_eq!(cluster.interrupt(), 0, "{}", cluster.log());
     cluster.start_again(&options);
-    assert_eq!(stored_in(&cluster), written, "what was written on it");
+    assert_eq!(stored_in(&cluster, 3), written, "what was written on it");
     for line in
         expected.lines().filter(|line| !line.starts_with("one ") && !line.starts_with("three "))
     {

@@ -34,7 +34,7 @@ fn an_older_cluster_refuses_snapshots_and_clones_until_its_level_rises() {
     assert_refused(&cluster, clone, "level");
     assert_refused(&cluster, "volume delete three --yes", "snapshots");
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x53 0 12M", &cluster.uri_of(1, "three")]);
-    assert_eq!(sum_of_snapshot(&cluster, "s"), before);
+    assert_eq!(sum_of_snapshot(&cluster, 3, "s"), before);
 
     assert_eq!(raise_with(&mut cluster, "# No limit."), 5);
     ctl(&cluster, "volume delete three --yes");
