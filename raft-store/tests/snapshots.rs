@@ -1,6 +1,7 @@
 //! Random histories with snapshots. A replica leaves at any point and comes back by the log, aside,
 //! in place, from nothing, or for a part of its map that has rotted, with crashes in each phase.
-//! Whatever it answers of a snapshot is that snapshot; at the end it has them all, and nothing else.
+//! Whatever it answers of a snapshot is that snapshot; at the end it has them all, and nothing
+//! else.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -23,7 +24,8 @@ use crate::support::crash::Random;
 use crate::support::pool::path;
 use crate::support::{MemoryEnv, run};
 
-/// Three ranges of the map. Changes cluster around their borders, so that they overwrite each other.
+/// Three ranges of the map. Changes cluster around their borders, so that they overwrite each
+/// other.
 const BLOCKS: u64 = 640;
 const SPOTS: [u64; 3] = [0, 240, 500];
 const SNAPSHOTS_MAX: usize = 7;

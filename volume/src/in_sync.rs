@@ -2,8 +2,9 @@
 //!
 //! A member is *caught up* (`level` in the code) when it has acknowledged in this term everything
 //! that was committed a second ago, lacks only entries in flight, and is not suspect, partly
-//! resynced or without its map or base. A caught-up voter is *in sync*. Code that abandons, replaces or
-//! stops a replica checks here first, or reads the same result from the leader's report.
+//! resynced or without its map or base. A caught-up voter is *in sync*. Code that abandons,
+//! replaces or stops a replica checks here first, or reads the same result from the leader's
+//! report.
 
 use std::collections::BTreeSet;
 use std::time::Duration;

@@ -35,8 +35,8 @@ pub enum GroupSnapshot<E: Env> {
         /// The group's write counter.
         sequence: Sequence,
     },
-    /// A position that a checkpoint covers, which lets openraft purge the log. Never sent, so it holds
-    /// no view: dropping one would have the map tidied after every purge.
+    /// A position that a checkpoint covers, which lets openraft purge the log. Never sent, so it
+    /// holds no view: dropping one would have the map tidied after every purge.
     Checkpointed,
     /// A peer's state, pulled and staged for installation.
     Incoming {

@@ -24,8 +24,8 @@ pub struct ResyncPageAskV1 {
     /// Asks only for trimmed ranges. An older version ignores this and sends everything.
     #[prost(bool, tag = "4")]
     pub holes: bool,
-    /// The asker takes the versions of snapshots, and damaged blocks. A volume with snapshots refuses
-    /// any other: it would install the state without them.
+    /// The asker takes the versions of snapshots, and damaged blocks. A volume with snapshots
+    /// refuses any other: it would install the state without them.
     #[prost(bool, tag = "5")]
     pub history: bool,
     /// The asker has the versions of `from_block` up to this sequence.

@@ -1,9 +1,10 @@
-//! Counts the blocks that only snapshots need. For reporting only: no decision depends on the count.
+//! Counts the blocks that only snapshots need. For reporting only: no decision depends on the
+//! count.
 //!
 //! A replaced block is charged to the newest snapshot before its end ([`super::label`]). When that
 //! snapshot goes, the next older one takes the charge over, and tidying takes off what dies. So the
-//! sum is exact once the map is merged and tidy, and so is the charge of the oldest snapshot. What a
-//! lost page had been charged stays charged until the snapshots go.
+//! sum is exact once the map is merged and tidy, and so is the charge of the oldest snapshot. What
+//! a lost page had been charged stays charged until the snapshots go.
 
 use std::collections::BTreeMap;
 

@@ -158,7 +158,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         .await
     }
 
-    /// Like [`Self::next_versions`], but only the payload that a snapshot shows and the head does not.
+    /// Like [`Self::next_versions`], but only the payload that a snapshot shows and the head does
+    /// not.
     ///
     /// # Errors
     /// [`MapError`].

@@ -251,8 +251,8 @@ impl Work {
         self.has_history && self.gathered == Gathered::Heads
     }
 
-    /// The end of each block of payload that a later version has replaced. If history is lacking, an
-    /// end may be too high, but by as much before a merge as after it.
+    /// The end of each block of payload that a later version has replaced. If history is lacking,
+    /// an end may be too high, but by as much before a merge as after it.
     fn ends(&self) -> Vec<u64> {
         let pairs = self.entries.windows(2).map(|pair| (&pair[0].version, &pair[1].version));
         let replaced = pairs.filter(|(old, new)| old.is_replaced_by(new) && !old.is_tombstone());

@@ -160,8 +160,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.lookup_over_base(branch, at, range, 0).await
     }
 
-    /// Like [`Self::lookup`], for a clone whose base has `base_blocks`. Blocks of the base that were
-    /// neither written nor trimmed here are [`RunContent::Inherited`].
+    /// Like [`Self::lookup`], for a clone whose base has `base_blocks`. Blocks of the base that
+    /// were neither written nor trimmed here are [`RunContent::Inherited`].
     ///
     /// # Errors
     /// [`MapError`].

@@ -15,8 +15,8 @@ pub(crate) fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps the view of `branch` at `sequence` until the snapshot is deleted. The map must not have
-    /// merged a version of a higher sequence yet. Every later root records the snapshot.
+    /// Keeps the view of `branch` at `sequence` until the snapshot is deleted. The map must not
+    /// have merged a version of a higher sequence yet. Every later root records the snapshot.
     pub fn add_snapshot(&self, branch: BranchId, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.branches.add_snapshot(branch.0, sequence.0);

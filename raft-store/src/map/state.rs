@@ -18,8 +18,8 @@ use super::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 /// A trim of more than this many ranges is a single wide record instead of one record per range.
 const WIDE_RANGES: u64 = 64;
 
-/// Wide trims that may wait in a map with snapshots, where they are merged in the background. Further
-/// ones take a record per range, and so hold their writer back.
+/// Wide trims that may wait in a map with snapshots, where they are merged in the background.
+/// Further ones take a record per range, and so hold their writer back.
 const WAITING_WIDE_MAX: usize = 64;
 
 /// Beyond this many ranges (16 GiB), a record for each would take apply too long.

@@ -1,8 +1,9 @@
-//! Tidying: frees the versions that died with a view, and merges wide trims, a few ranges at a time.
+//! Tidying: frees the versions that died with a view, and merges wide trims, a few ranges at a
+//! time.
 //!
-//! Dropping a view only notes which ends may have died ([`super::label`]). A pass over the directory
-//! then merges the ranges that have a chunk with such a label. Views that go meanwhile wait for the
-//! next pass, so that many deletions share one.
+//! Dropping a view only notes which ends may have died ([`super::label`]). A pass over the
+//! directory then merges the ranges that have a chunk with such a label. Views that go meanwhile
+//! wait for the next pass, so that many deletions share one.
 
 use super::label::{Label, Labels};
 use super::merge::Prune;
@@ -89,8 +90,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         !self.state.borrow().untidy.is_empty() || self.has_wide_trim()
     }
 
-    /// Works on wide trims and on what dropped views have left. Stops after `ranges` ranges, or once
-    /// the pages that it has made dirty reach `dirty_bytes`.
+    /// Works on wide trims and on what dropped views have left. Stops after `ranges` ranges, or
+    /// once the pages that it has made dirty reach `dirty_bytes`.
     ///
     /// # Errors
     /// [`MapError`]. The range stays untidy.

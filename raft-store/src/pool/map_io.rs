@@ -1,7 +1,7 @@
 //! Page I/O for the extent maps, and accounting for the blocks that they free.
 //!
-//! Pages are records of the meta stream. A page begins on a block border and owns its blocks, except
-//! that small pages which are written together share a block. Shared by all maps of a pool.
+//! Pages are records of the meta stream. A page begins on a block border and owns its blocks,
+//! except that small pages which are written together share a block. Shared by all maps of a pool.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -18,8 +18,8 @@ use crate::stream::{RecordHead, RecordKind, SpaceClass, StreamId, StreamSet};
 /// The disk as maps see it.
 pub(crate) struct MapIo<E: Env> {
     streams: StreamSet<E>,
-    /// The pages in use in each shared block: see [`bit_of`]. In memory only, because opening a pool
-    /// lists all pages anyway.
+    /// The pages in use in each shared block: see [`bit_of`]. In memory only, because opening a
+    /// pool lists all pages anyway.
     shared: RefCell<BTreeMap<Place, u128>>,
 }
 
@@ -29,7 +29,8 @@ pub(crate) fn blocks_of(at: PageAddress) -> (Place, u32) {
     (Place(at.offset / BLOCK_SIZE_U64), (within + at.length).div_ceil(BLOCK_SIZE as u32))
 }
 
-/// The bit of a page in its block. No two have the same, because a page's header alone has 32 bytes.
+/// The bit of a page in its block. No two have the same, because a page's header alone has 32
+/// bytes.
 fn bit_of(at: PageAddress) -> u128 {
     1 << (at.offset % BLOCK_SIZE_U64 / 32)
 }

@@ -300,8 +300,8 @@ impl<E: Env> Pool<E> {
     }
 
     /// The payload blocks that the maps refer to, and those that the segments count as live. They
-    /// are equal unless space has leaked. `None` if the pool is not quiet: anything is being applied,
-    /// resynced, repaired or freed. Reads every map page, so it is for tests.
+    /// are equal unless space has leaked. `None` if the pool is not quiet: anything is being
+    /// applied, resynced, repaired or freed. Reads every map page, so it is for tests.
     ///
     /// # Errors
     /// [`CheckpointError`].
@@ -393,7 +393,8 @@ impl<E: Env> Shared<E> {
         (number < self.budget.replicas).then_some(SlotNumber(number as u16))
     }
 
-    /// A clone that rests on `replica`, unless that has a successor here, which gets the base again.
+    /// A clone that rests on `replica`, unless that has a successor here, which gets the base
+    /// again.
     fn last_under(&self, replica: &ReplicaInner<E>) -> Option<ReplicaId> {
         let (own, replicas) = (&replica.descriptor, self.replicas.borrow());
         let mut all = replicas.values().map(|one| &one.descriptor);

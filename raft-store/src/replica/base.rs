@@ -1,8 +1,9 @@
 //! A clone's base: the snapshot, in another replica of this pool, that has what the clone has not
 //! written (docs/decisions/0013-clones.md).
 //!
-//! The base is found by its id at each use, because its replica may be replaced, or filled later than
-//! the clone's. A base that is not here is never taken for an empty one (hazard **missing-base**).
+//! The base is found by its id at each use, because its replica may be replaced, or filled later
+//! than the clone's. A base that is not here is never taken for an empty one (hazard
+//! **missing-base**).
 
 use std::rc::Rc;
 
@@ -18,7 +19,8 @@ use crate::replica::read::View;
 use crate::replica::{ReadContent, ReadError, ReadPart, Replica};
 
 impl<E: Env> Replica<E> {
-    /// Whether everything that this replica reads through to is here and whole. True without a base.
+    /// Whether everything that this replica reads through to is here and whole. True without a
+    /// base.
     pub fn has_base(&self) -> bool {
         self.inner.has_base()
     }

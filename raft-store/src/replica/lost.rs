@@ -5,8 +5,8 @@
 //! in place ([`ResyncBase::Lost`]) has restored them from a peer. The location of their old payload
 //! is lost too, so it stays allocated until a sweep finds it ([`super::sweep`]).
 //!
-//! A page of history takes only older views with it. The head and newer snapshots stay readable, and
-//! the loss ends when the last view that it concerns is deleted, so a sole copy survives it.
+//! A page of history takes only older views with it. The head and newer snapshots stay readable,
+//! and the loss ends when the last view that it concerns is deleted, so a sole copy survives it.
 //!
 //! [`ResyncBase::Lost`]: super::ResyncBase::Lost
 
@@ -123,8 +123,8 @@ impl<E: Env> ReplicaInner<E> {
         self.resync.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
     }
 
-    /// Restores the map state and the leaked blocks from a checkpoint. `found` is what has been lost
-    /// since, with leaves or changes, which concern every view.
+    /// Restores the map state and the leaked blocks from a checkpoint. `found` is what has been
+    /// lost since, with leaves or changes, which concern every view.
     pub(crate) fn recall_lost(&self, found: Option<LostBlocks>, saved: &ReplicaV1) {
         let known = saved.map_lost.then_some(match saved.lost_end {
             0 => LostBlocks::ALL,

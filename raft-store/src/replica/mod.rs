@@ -114,7 +114,8 @@ impl<E: Env> Replica<E> {
         self.inner.lost_for(None)
     }
 
-    /// Whether no block of the head is out of reach: the map has lost none, and a clone has its base.
+    /// Whether no block of the head is out of reach: the map has lost none, and a clone has its
+    /// base.
     pub fn can_read_all(&self) -> bool {
         self.lost_of_head().is_none() && self.has_base()
     }
@@ -341,8 +342,8 @@ impl<E: Env> Replica<E> {
         Ok(versions.filter(|version| !map.is_held(version.sequence)).count() as u64)
     }
 
-    /// The payload blocks of all versions in the map. At a quiet point, these are the replica's live
-    /// blocks. Reads every page.
+    /// The payload blocks of all versions in the map. At a quiet point, these are the replica's
+    /// live blocks. Reads every page.
     ///
     /// # Errors
     /// As [`Self::read`].

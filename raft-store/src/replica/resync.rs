@@ -79,8 +79,8 @@ impl<E: Env> Resync<E> {
 
     /// Declares that the next changes come from a state at sequence `upto` with these snapshots.
     /// Call it before the first change of each offer: a map frees what it takes for replaced
-    /// (hazard **resync-without-history**). In place, that state must include everything the replica
-    /// had applied when the resync began.
+    /// (hazard **resync-without-history**). In place, that state must include everything the
+    /// replica had applied when the resync began.
     pub fn expect(&self, offered: &Snapshots, upto: Sequence) {
         let (inner, mut expected) = (&self.replica.inner, self.expected.borrow_mut());
         let is_late = inner.shared.streams.env().is_planted(PlantedBug::SnapshotsAfterVersions);

@@ -99,8 +99,8 @@ impl<E: Env> Replica<E> {
         Ok(stretch)
     }
 
-    /// Like [`Self::written`], but also verifies on disk the blocks, their versions in snapshots, and
-    /// their map pages. Before each read it waits up to `patience` for host I/O to finish.
+    /// Like [`Self::written`], but also verifies on disk the blocks, their versions in snapshots,
+    /// and their map pages. Before each read it waits up to `patience` for host I/O to finish.
     ///
     /// # Errors
     /// As [`Self::read`].
@@ -174,7 +174,8 @@ impl<E: Env> ReplicaInner<E> {
         Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
     }
 
-    /// The next blocks from `from` on that only snapshots show, and the block up to which that is all.
+    /// The next blocks from `from` on that only snapshots show, and the block up to which that is
+    /// all.
     async fn history(&self, from: u64, end: u64) -> Result<(u64, Vec<DiffRun>), ReadError> {
         let map = self.map();
         if !map.has_snapshots() {

@@ -70,8 +70,8 @@ impl<E: Env> Pin<E> {
         (self.map.mapped_in_changed(since, blocks) + history) * BLOCK_SIZE as u64
     }
 
-    /// Whether the pool has filled up, perhaps with overwritten blocks or deleted snapshots that only
-    /// this view keeps.
+    /// Whether the pool has filled up, perhaps with overwritten blocks or deleted snapshots that
+    /// only this view keeps.
     pub fn fills_pool(&self) -> bool {
         let shared = &self.replica.inner.shared;
         let grown = shared.settled_live().saturating_sub(self.live_blocks);
