@@ -34,6 +34,7 @@ impl<E: Env> VolumeGroup<E> {
         let start = group.env().now();
         self.read_barrier(origin).await?;
         let parts = self.read_stored(None, blocks).await?;
+        self.check_head()?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
         Ok(OperationReply::Data(parts, crcs))
@@ -47,6 +48,7 @@ impl<E: Env> VolumeGroup<E> {
         self.check_end(Some(range.end())).await?;
         self.read_barrier(origin).await?;
         let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
+        self.check_head()?;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
 
@@ -120,11 +122,16 @@ impl<E: Env> VolumeGroup<E> {
     /// Checks the reader's lease here, because reads never go through the log. Call it after
     /// passing the gate: until then, the local lease table may predate the reader's lease.
     fn check_lease(&self, origin: &Origin) -> Result<(), ExecuteError> {
-        let state = self.state();
-        if state.leases().has_ended(origin.epoch) || state.views().has_ended() {
+        if self.state().leases().has_ended(origin.epoch) {
             return Err(IoError::Fenced.into());
         }
         Ok(())
+    }
+
+    /// Checks that the volume has not ended, which unmaps its head. Call it after the look-up: the
+    /// end may be applied while that waits for a page.
+    fn check_head(&self) -> Result<(), ExecuteError> {
+        if self.state().views().has_ended() { Err(IoError::Fenced.into()) } else { Ok(()) }
     }
 
     /// Reads one block for a merge. The caller has passed the gate and holds the lock.
