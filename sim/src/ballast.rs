@@ -1,8 +1,10 @@
 //! Ballast itself as the simulated [`System`]: the production node on every machine.
 
 mod acts;
+mod audit;
 mod bounds;
 mod copies;
+mod digest;
 mod parts;
 mod promises;
 mod replace;
@@ -15,9 +17,8 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::checksum::crc32;
-use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{BlockRange, ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
 use ballast_env::clock::Clock;
 use ballast_env::network::Address;
@@ -30,19 +31,21 @@ use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
 use ballast_node::shards::{self, ShardWiring};
-use ballast_raft_store::replica::{ReadContent, ReadError};
-use ballast_volume::state::ROOT_BRANCH;
+use ballast_raft_store::replica::ReadError;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
 use tokio::task::LocalSet;
 
+use self::digest::digest;
 use crate::claim::{self, Claim};
 use crate::env::SimEnv;
 use crate::env::disk::DiskState;
+use crate::history::History;
+use crate::host::islands::Layout;
 use crate::host::workload::Lessor;
 use crate::machine::ip_of;
-use crate::oracle::stamp;
+use crate::oracle::Oracle;
 use crate::rng::Rng;
 use crate::sizes::LEVEL_AT_ONCE_MS;
 use crate::system::{Act, Parts, ReplicaView, System, VolumeView};
@@ -123,6 +126,7 @@ impl Ballast {
         config.leases = LeasePolicy::Optional;
         config.no_space_patience = self.0.sizes.no_space_patience;
         config.level_after = Duration::from_millis(self.0.sizes.level_after_ms);
+        config.level_at_founding = self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS;
         config.raft.reads = self.0.sizes.reads;
         config.scrub_period = self.0.sizes.scrub_period;
         config.sleep_after = self.0.sizes.sleep_after;
@@ -445,6 +449,10 @@ impl System for Ballast {
         indices.map(|index| Claim::new(self.clone(), world, index)).collect()
     }
 
+    fn history(&self, world: &World, oracle: &Rc<Oracle>, layout: Layout) -> Option<Rc<History>> {
+        self.0.sizes.snapshots.then(|| History::new(self, world, oracle.clone(), layout))
+    }
+
     fn nodes(&self) -> u32 {
         self.0.sizes.nodes
     }
@@ -548,27 +556,4 @@ impl Ballast {
             digest,
         })
     }
-}
-
-/// A digest of all blocks. Skips zero blocks, because a host cannot tell them from unwritten ones.
-async fn digest(member: &VolumeGroup<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
-    const STEP: u32 = 256;
-    let mut digest = 0_u64;
-    let mut start = 0;
-    while start < blocks {
-        let range = BlockRange::new(start, STEP.min((blocks - start) as u32));
-        let mut block = start;
-        for part in member.group().replica().read(ROOT_BRANCH, range).await? {
-            if let ReadContent::Data(data) = &part.content {
-                for (block, bytes) in (block..).zip(data.chunks(BLOCK_SIZE)) {
-                    if !stamp::is_zero(bytes) {
-                        digest ^= Rng::named(block, "digest", u64::from(crc32(bytes))).draw();
-                    }
-                }
-            }
-            block += u64::from(part.count);
-        }
-        start = range.end();
-    }
-    Ok(digest)
 }

@@ -6,23 +6,26 @@
 //!   get replies again within a bounded time, and finish.
 //! - *read back*: every block that was ever written is read.
 //! - *power loss*: all nodes lose power, a random majority returns, and every block is read again.
-//! - *compare*: replicas at the same log position must have the same content.
+//! - *compare*: replicas at the same log position must have the same content, and the same
+//!   snapshots.
 //! - *copies*: the cluster must refuse copies of a node.
 
-use std::cell::{Cell, RefCell};
+mod report;
+
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;
-use std::fmt;
 use std::rc::Rc;
 
 use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use thiserror::Error;
 
+pub use self::report::{Failure, Report};
 use crate::claim::{Claim, USED_BLOCKS};
+use crate::history::{self, Administrator};
 use crate::host::workload::Host;
 use crate::machine::{Crash, MachineOptions};
 use crate::nemesis::{Nemesis, start_if_down};
-use crate::oracle::{Oracle, Violation};
+use crate::oracle::Oracle;
 use crate::panics;
 use crate::plan::Plan;
 use crate::system::{Act, ReplicaView, System};
@@ -42,89 +45,6 @@ const RUN_UP_MS: u64 = 40;
 
 /// How long the first start may take, in milliseconds of virtual time.
 const START_MS: u64 = 60_000;
-
-/// A run that failed.
-#[derive(Clone, Debug, Error, PartialEq, Eq)]
-pub enum Failure {
-    /// A guarantee was broken.
-    #[error("{0}")]
-    Violated(#[from] Violation),
-    /// A step did not finish in time although no fault was active.
-    #[error("no progress within {limit_ms} ms of virtual time: {what}")]
-    Stuck {
-        /// What should have happened.
-        what: String,
-        /// The time limit.
-        limit_ms: u64,
-    },
-    /// A node found damage on a disk that no fault had damaged.
-    #[error("{node} has damage although no disk was harmed: {what}")]
-    Damaged {
-        /// The node.
-        node: NodeId,
-        /// What it counted.
-        what: String,
-    },
-    /// Guarantee **never-forgets** was violated inside a node, before any host could notice.
-    #[error("never-forgets: {0}")]
-    Forgets(String),
-    /// An assertion of the program failed.
-    #[error("panic: {0}")]
-    Panicked(String),
-    /// Guarantee **bounded**.
-    #[error("{node} is over a limit: {what}")]
-    OverLimit {
-        /// The node.
-        node: NodeId,
-        /// Which limit was exceeded, and by how much.
-        what: String,
-    },
-    /// Two replicas at one log position have different contents.
-    #[error("volume {volume} at index {applied}: {a} and {b} differ")]
-    Diverged {
-        /// The volume's index in the system's list.
-        volume: usize,
-        /// The log position.
-        applied: u64,
-        /// One node.
-        a: NodeId,
-        /// The other.
-        b: NodeId,
-    },
-}
-
-/// The result of a run.
-#[derive(Clone, Debug)]
-pub struct Report {
-    /// The seed.
-    pub seed: u64,
-    /// Hash of everything that happened.
-    pub hash: u64,
-    /// How many events there were.
-    pub events: u64,
-    /// Virtual time in milliseconds.
-    pub virtual_ms: u64,
-    /// Requests of hosts that were answered.
-    pub answered: u64,
-    /// Starts of node processes.
-    pub starts: u64,
-    /// The end of the trace.
-    pub tail: Vec<String>,
-    /// What was wrong.
-    pub failure: Option<Failure>,
-}
-
-impl fmt::Display for Report {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { seed, hash, events, virtual_ms, answered, starts, .. } = self;
-        let verdict = if self.failure.is_none() { "ok" } else { "FAILED" };
-        write!(
-            f,
-            "seed {seed} {verdict} hash {hash:016x} events {events} virtual {virtual_ms} ms \
-             answered {answered} starts {starts}"
-        )
-    }
-}
 
 /// Runs the plan of `seed` on `system`.
 pub fn simulate<S: System>(system: S, seed: u64, plan: Plan, verbose: bool) -> Report {
@@ -154,6 +74,7 @@ pub fn simulate<S: System>(system: S, seed: u64, plan: Plan, verbose: bool) -> R
                 .filter_map(|id| world.machine(*id))
                 .map(|m| m.starts())
                 .sum(),
+            made: cluster.administrator.get().map_or((0, 0), |it| it.history().made()),
             tail: world.trace().tail(60),
             failure,
         }
@@ -170,6 +91,8 @@ struct Cluster<S> {
     claims: Vec<Rc<Claim>>,
     /// Machines of the claims' hosts.
     claimants: RefCell<Vec<NodeId>>,
+    /// Makes snapshots and clones, in runs that have them.
+    administrator: OnceCell<Rc<Administrator>>,
     /// No fault has damaged a disk so far, so any damage is a bug.
     unharmed: Cell<bool>,
 }
@@ -189,7 +112,19 @@ impl<S: System> Cluster<S> {
         }
         let (oracle, hosts, unharmed) = (Rc::default(), Default::default(), true.into());
         let (claims, claimants) = (system.claims(&world), RefCell::default());
-        Self { system, world, plan, nodes, oracle, hosts, claims, claimants, unharmed }
+        let administrator = OnceCell::new();
+        Self {
+            system,
+            world,
+            plan,
+            nodes,
+            oracle,
+            hosts,
+            claims,
+            claimants,
+            administrator,
+            unharmed,
+        }
     }
 
     async fn phases(&self) -> Result<(), Failure> {
@@ -197,7 +132,14 @@ impl<S: System> Cluster<S> {
         let prepared = self.system.prepare(&self.world);
         self.within(START_MS, "the cluster forms", prepared).await?;
         self.add_hosts();
-        let nemesis = Rc::new(self.nemesis());
+        let history = self.system.history(&self.world, &self.oracle, self.plan.mix.layout());
+        let nemesis = Rc::new(self.nemesis(history.is_some()));
+        if let Some(history) = history {
+            let aimed_at = nemesis.clone();
+            let next_fault = Rc::new(move || aimed_at.next_ms());
+            self.administrator
+                .get_or_init(|| Administrator::start(history, &self.plan, next_fault));
+        }
         let raging = nemesis.clone();
         tokio::task::spawn_local(async move { raging.rage().await });
         let supervising = nemesis.clone();
@@ -213,6 +155,9 @@ impl<S: System> Cluster<S> {
         self.liveness().await?;
         self.until("what the nemesis has begun ends", || nemesis.is_idle()).await?;
         self.add_claim_readers();
+        self.hosts
+            .borrow_mut()
+            .extend(self.administrator.get().into_iter().flat_map(|it| it.hosts()));
         self.read_back("read back").await?;
         self.set_gone(away, false);
         if whole.is_some() {
@@ -226,6 +171,10 @@ impl<S: System> Cluster<S> {
         }
         self.power_loss(rotten, whole).await?;
         self.compare(rotten).await?;
+        if let Some(administrator) = self.administrator.get() {
+            let audited = administrator.history().audit(rotten, self.plan.liveness_ms).await;
+            audited.map_err(Failure::History)?;
+        }
         self.check_nodes(true)?;
         if self.unharmed.get()
             && let Some(admitted) = self.system.try_copies(&self.world).await
@@ -235,10 +184,11 @@ impl<S: System> Cluster<S> {
         Ok(())
     }
 
-    fn nemesis(&self) -> Nemesis<S> {
+    fn nemesis(&self, has_history: bool) -> Nemesis<S> {
         let hosts = self.hosts.borrow().clone();
         let mut machines: Vec<NodeId> = hosts.iter().map(|(id, _)| *id).collect();
         machines.extend(self.claimants.borrow().iter().copied());
+        machines.extend(has_history.then_some(history::READER));
         let answered = move || hosts.iter().map(|(_, host)| host.answered()).sum();
         let (system, world) = (self.system.clone(), self.world.clone());
         let (nodes, mut faults) = (self.nodes.clone(), self.plan.faults.clone());
@@ -302,7 +252,8 @@ impl<S: System> Cluster<S> {
                 return Err(violation.into());
             }
         }
-        match self.claims.iter().find_map(|claim| claim.violation()) {
+        let of_history = self.administrator.get().and_then(|it| it.violation());
+        match of_history.or_else(|| self.claims.iter().find_map(|claim| claim.violation())) {
             Some(violation) => Err(violation.into()),
             None => Ok(()),
         }
@@ -359,6 +310,11 @@ impl<S: System> Cluster<S> {
         .await?;
         hosts.iter().for_each(|host| host.stop());
         self.claims.iter().for_each(|claim| claim.stop());
+        if let Some(administrator) = self.administrator.get() {
+            administrator.stop();
+            let what = "requests about snapshots and clones are answered";
+            self.until(what, || administrator.has_finished()).await?;
+        }
         let mut machines: Vec<NodeId> = self.hosts.borrow().iter().map(|(id, _)| *id).collect();
         machines.extend(self.claimants.borrow().iter().copied());
         self.until("every host finishes", || {
@@ -386,6 +342,11 @@ impl<S: System> Cluster<S> {
         let reads: usize = hosts.iter().map(|(_, host)| host.to_read_back(longest).len()).sum();
         let limit = self.plan.liveness_ms + 200 * reads as u64;
         self.until_within(limit, &what, || !hosts.iter().any(running)).await?;
+        if let Some(administrator) = self.administrator.get() {
+            let what = format!("{phase}: every snapshot can be read");
+            self.within(2 * limit, &what, administrator.read_back()).await?;
+            self.check_hosts()?;
+        }
         self.oracle.check_all()?;
         self.claims.iter().try_for_each(|claim| claim.check_all())?;
         Ok(())

@@ -8,6 +8,7 @@ pub mod ballast;
 pub mod claim;
 pub mod cluster;
 pub mod env;
+pub mod history;
 pub mod host;
 pub mod knobs;
 pub mod machine;

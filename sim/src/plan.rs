@@ -20,6 +20,32 @@ const ROOMY_BLOCKS: u64 = 8 << 10;
 /// Requests in a run with maximum-size requests. Few, because the oracle tracks every sector.
 const WIDEST_STEPS: u64 = 30;
 
+/// Requests about snapshots and clones in a run that has them, at most.
+const HISTORY_REQUESTS: u64 = 48;
+
+/// What a run does with snapshots, if its system makes any.
+#[derive(Clone, Copy, Debug)]
+pub struct HistoryPlan {
+    /// Requests of the administrator, at most.
+    pub requests: u64,
+    /// Snapshots that are kept at a time.
+    pub snapshots: usize,
+    /// Clones that are kept at a time.
+    pub clones: usize,
+}
+
+impl HistoryPlan {
+    /// `is_large`: reading a whole volume is expensive.
+    fn of(seed: u64, is_large: bool) -> Self {
+        let rng = Rng::named(seed, "history plan", 0);
+        let (snapshots, clones) = (*rng.pick(&[2, 3, 6]), *rng.pick(&[0, 1, 2, 2]));
+        match is_large {
+            true => Self { requests: HISTORY_REQUESTS / 3, snapshots: 2, clones: clones.min(1) },
+            false => Self { requests: HISTORY_REQUESTS, snapshots, clones },
+        }
+    }
+}
+
 /// The options of one run.
 #[derive(Clone, Debug)]
 pub struct Plan {
@@ -35,6 +61,8 @@ pub struct Plan {
     pub readers: u32,
     /// What each host does.
     pub mix: Mix,
+    /// What is done with snapshots and clones.
+    pub history: HistoryPlan,
     /// What goes wrong.
     pub faults: Faults,
     /// Pieces of data between nodes in which a bit flips, per million.
@@ -99,6 +127,7 @@ impl Plan {
             knobs: knobs::of(seed),
             writers,
             readers,
+            history: HistoryPlan::of(seed, !has_space || mix.request_blocks_min > 1),
             mix,
             fault_count: if faults.happen() { some(5, 40) } else { 0 },
             faults,

@@ -3,9 +3,10 @@
 //! Owns the cluster's life cycle and the oracle that checks what the hosts see. The script injects
 //! its own faults through the world. Never part of a seed's random run.
 
+mod history;
 mod host;
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeSet;
 use std::panic::AssertUnwindSafe;
 use std::rc::Rc;
@@ -24,6 +25,7 @@ use crate::ballast::{Ballast, Sizes, pool_of, volume_name};
 use crate::env::SimEnv;
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
+use crate::history::History;
 use crate::machine::{Crash, Machine, MachineOptions};
 use crate::nemesis::start_if_down;
 use crate::oracle::{Oracle, Violation};
@@ -91,11 +93,12 @@ pub struct Scene {
     volume: Cell<u64>,
     /// The hosts' block size in bytes.
     unit: Cell<u64>,
+    history: OnceCell<Rc<History>>,
 }
 
 #[derive(Default)]
 struct Judge {
-    oracle: Oracle,
+    oracle: Rc<Oracle>,
     violation: RefCell<Option<Violation>>,
 }
 
@@ -124,6 +127,7 @@ impl Scene {
             hosts,
             volume,
             unit: Cell::new(BLOCK_SIZE_U64),
+            history: OnceCell::new(),
         }
     }
 
@@ -389,11 +393,12 @@ impl Scene {
         }
     }
 
-    /// Ends a script: heals everything, checks that all replicas have the same content, and reads
-    /// back every written block.
+    /// Ends a script: heals everything, checks that all replicas have the same content and
+    /// snapshots, and reads back every written block.
     pub async fn end(self) {
         self.heal();
         self.level().await;
+        self.audit().await;
         self.read_back(NodeId(1)).await;
         for id in self.nodes() {
             assert_eq!(self.ballast.over_limit(id, true), None, "{id}");
@@ -417,7 +422,8 @@ impl Scene {
                 assert!(!level || digests.len() == 1, "at one log position differ: {views:?}");
                 level
             };
-            if self.ballast.volumes().iter().enumerate().all(is_caught_up) {
+            let (volumes, living) = (self.ballast.volumes(), self.living());
+            if volumes.iter().enumerate().filter(|(it, _)| living.contains(it)).all(is_caught_up) {
                 return;
             }
             assert!(self.world.now_ms() < end, "replicas do not come to one position: {views:?}");
@@ -434,7 +440,7 @@ impl Scene {
     /// Reads all that was ever written, through a node.
     pub async fn read_back(&self, through: NodeId) {
         let chosen = self.volume.get();
-        for volume in 0..self.ballast.volumes().len() as u64 {
+        for volume in self.living().into_iter().map(|index| index as u64) {
             self.volume.set(volume);
             let reader = self.host();
             reader.attach_reader(through).await;

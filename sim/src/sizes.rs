@@ -33,6 +33,8 @@ pub struct Sizes {
     pub volume_blocks: u64,
     /// Names under which small volumes are made, formatted and deleted, one after another.
     pub claims: usize,
+    /// Whether snapshots are made.
+    pub snapshots: bool,
     /// How long a write that adds blocks waits for a full pool.
     pub no_space_patience: Duration,
     /// How long all nodes must have run before the feature level rises, in milliseconds.
@@ -61,6 +63,7 @@ impl Default for Sizes {
             volumes: 1,
             volume_blocks: 1024,
             claims: 0,
+            snapshots: false,
             no_space_patience: Duration::from_secs(NO_SPACE_SECONDS_MAX),
             level_after_ms: LEVEL_AFTER_MS,
             reads: Reads::default(),
@@ -92,7 +95,7 @@ impl Sizes {
         let mib = *rng.pick(&[1024, 1024, 256, 128, 96, 96]);
         let small = mib <= 128;
         let shards = *Rng::named(seed, "shards", 0).pick(&[1, 1, 2]);
-        Self {
+        let sizes = Self {
             nodes,
             shards,
             pool_bytes: mib << 20,
@@ -108,6 +111,7 @@ impl Sizes {
                 *rng.pick(&[1 << 10, 1 << 10, islands::VOLUME_BLOCKS])
             },
             claims: *Rng::named(seed, "claims", 0).pick(&[0, 0, 1]),
+            snapshots: false,
             // Short, so that hosts see refusals within a run.
             no_space_patience: Duration::from_secs(3),
             // Before the run, in its midst, or never.
@@ -124,6 +128,17 @@ impl Sizes {
                 _ => SLEEP_AFTER,
             },
             moved: None,
-        }
+        };
+        let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
+        sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
+    }
+
+    /// With snapshots or without. They need a feature level that rises.
+    pub fn with_snapshots(self, snapshots: bool) -> Self {
+        let level_after_ms = match self.level_after_ms {
+            LEVEL_AFTER_MS if snapshots => LEVEL_AT_ONCE_MS,
+            other => other,
+        };
+        Self { snapshots, level_after_ms, ..self }
     }
 }

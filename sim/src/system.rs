@@ -10,7 +10,10 @@ use ballast_env::network::Address;
 use crate::claim::Claim;
 use crate::env::SimEnv;
 use crate::env::disk::DiskState;
+use crate::history::History;
+use crate::host::islands::Layout;
 use crate::host::workload::Lessor;
+use crate::oracle::Oracle;
 use crate::world::World;
 
 /// A program that runs on every node, with what the harness must know of it from outside.
@@ -123,6 +126,13 @@ pub trait System: Clone + 'static {
     fn claims(&self, world: &World) -> Vec<Rc<Claim>> {
         let _ = world;
         Vec::new()
+    }
+
+    /// The snapshots and clones of the volumes, if the run has any. Called once, after
+    /// [`System::prepare`].
+    fn history(&self, world: &World, oracle: &Rc<Oracle>, layout: Layout) -> Option<Rc<History>> {
+        let _ = (world, oracle, layout);
+        None
     }
 
     /// How many storage nodes there are.

@@ -15,6 +15,8 @@ pub struct Order<'a> {
     pub steps: Option<u64>,
     /// Claims, in place of the seed's own number; the toy has none.
     pub claims: Option<usize>,
+    /// Whether snapshots are made, in place of the seed's own choice; the toy has none.
+    pub snapshots: Option<bool>,
     /// Print every event to standard error.
     pub verbose: bool,
     /// Overrides parts of the seed's plan.
@@ -33,6 +35,7 @@ impl Order<'_> {
 pub fn run_node(order: &Order<'_>) -> Report {
     let mut sizes = Sizes::of(order.seed);
     sizes.claims = order.claims.unwrap_or(sizes.claims);
+    let sizes = sizes.with_snapshots(order.snapshots.unwrap_or(sizes.snapshots));
     order.run(Ballast::new(order.seed, sizes))
 }
 

@@ -77,6 +77,13 @@ fn never_format_data() {
     holds_claimed("1018..1020", "kill,isolate-from-nodes,power-loss-of-all");
 }
 
+#[test]
+fn point_in_time() {
+    let faults = "--faults=kill-soon,isolate-from-nodes,crash-in-install,move-leaders";
+    let (good, said) = simulate(&["--seeds=1020..1023", faults, "--snapshots=true", "--steps=600"]);
+    assert!(good && !said.contains("snapshots 0 "), "{said}");
+}
+
 /// These seeds have a volume about as large as its pools.
 #[test]
 fn nothing_lost_when_full() {

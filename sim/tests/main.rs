@@ -3,7 +3,9 @@
 //! They share one binary, because each extra binary would build and link the tested code again.
 
 mod asleep;
+mod away;
 mod claims;
+mod clones;
 mod conformance;
 mod copies;
 mod cuts;
@@ -16,6 +18,7 @@ mod hazards;
 mod last_write;
 mod leases;
 mod level;
+mod moments;
 mod oracle;
 mod pools;
 mod recovery;
@@ -28,3 +31,4 @@ mod runs;
 mod scrub;
 mod shards;
 mod snapshot_control;
+mod snapshots;

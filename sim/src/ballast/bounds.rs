@@ -28,7 +28,8 @@ pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
 pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
     let stats = node.pool().stats();
     // A claim counts twice: its next volume may exist while the last one is still being deleted.
-    let volume_groups = (sizes.volumes + 2 * sizes.claims) as u64 + 1;
+    let clones = node.pool().replicas().iter().filter(|it| it.descriptor().base.is_some()).count();
+    let volume_groups = (sizes.volumes + 2 * sizes.claims + clones) as u64 + 1;
     // Allow for entries proposed while the log is being trimmed.
     let retained = volume_groups * (sizes.retention_bytes + GROUP_INFLIGHT_BYTES_MAX as u64);
     let pending = volume_groups as usize * (UNFLUSHED_REQUESTS_MAX * APPEND_BYTES_MAX);

@@ -72,5 +72,5 @@ fn votes(replica: &Replica<SimEnv>) -> bool {
 
 fn is_whole(replica: &Replica<SimEnv>) -> bool {
     let is_good = replica.health() == Health::Good && replica.damaged_entries().is_empty();
-    is_good && !replica.is_partly_resynced() && replica.lost().is_none()
+    is_good && !replica.is_partly_resynced() && replica.lost().is_none() && replica.has_base()
 }

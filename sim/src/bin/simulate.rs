@@ -55,6 +55,9 @@ struct RunOptions {
     /// number.
     #[arg(long)]
     claims: Option<usize>,
+    /// Whether snapshots and clones are made, in place of the seed's own choice.
+    #[arg(long)]
+    snapshots: Option<bool>,
     /// Hosts that only read, for each volume, in place of the seed's own number.
     #[arg(long)]
     readers: Option<u32>,
@@ -99,6 +102,15 @@ enum PlantedBug {
     EarlyFree,
     EarlyClear,
     InstallAnew,
+    OnlyNewestVersions,
+    VersionsBeyondView,
+    SnapshotsAfterVersions,
+    PinWithoutSnapshots,
+    StaleCut,
+    CloneBeforeCheckpoint,
+    BaseForgotten,
+    TrimShowsBase,
+    MissingBaseIsEmpty,
     /// Of hosts: servers can't see that a request was asked again on another connection.
     HiddenMoves,
     /// Of administrators: reads rest on the lease although clocks stand still with their machines.
@@ -125,6 +137,7 @@ impl RunOptions {
         let mut arguments = vec![format!("--system={}", name_of(self.system))];
         arguments.extend(self.steps.map(|steps| format!("--steps={steps}")));
         arguments.extend(self.claims.map(|claims| format!("--claims={claims}")));
+        arguments.extend(self.snapshots.map(|made| format!("--snapshots={made}")));
         arguments.extend(self.readers.map(|readers| format!("--readers={readers}")));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
         arguments.extend(self.plant.map(|bug| format!("--plant={}", name_of(bug))));
@@ -150,6 +163,15 @@ impl RunOptions {
             PlantedBug::EarlyFree => Some(planted::PlantedBug::EarlyFree),
             PlantedBug::EarlyClear => Some(planted::PlantedBug::EarlyClear),
             PlantedBug::InstallAnew => Some(planted::PlantedBug::InstallAnew),
+            PlantedBug::OnlyNewestVersions => Some(planted::PlantedBug::OnlyNewestVersions),
+            PlantedBug::VersionsBeyondView => Some(planted::PlantedBug::VersionsBeyondView),
+            PlantedBug::SnapshotsAfterVersions => Some(planted::PlantedBug::SnapshotsAfterVersions),
+            PlantedBug::PinWithoutSnapshots => Some(planted::PlantedBug::PinWithoutSnapshots),
+            PlantedBug::StaleCut => Some(planted::PlantedBug::StaleCut),
+            PlantedBug::CloneBeforeCheckpoint => Some(planted::PlantedBug::CloneBeforeCheckpoint),
+            PlantedBug::BaseForgotten => Some(planted::PlantedBug::BaseForgotten),
+            PlantedBug::TrimShowsBase => Some(planted::PlantedBug::TrimShowsBase),
+            PlantedBug::MissingBaseIsEmpty => Some(planted::PlantedBug::MissingBaseIsEmpty),
             PlantedBug::HiddenMoves | PlantedBug::TrustedClock | PlantedBug::ForgetsVotes => None,
         }
     }
@@ -203,8 +225,8 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     // thread's random state, which would change the run.
     let run = std::thread::spawn(move || {
         let adjust = |plan: &mut Plan| of_run.adjust(plan);
-        let RunOptions { steps, claims, .. } = of_run;
-        let order = Order { seed, steps, claims, verbose, adjust: &adjust };
+        let RunOptions { steps, claims, snapshots, .. } = of_run;
+        let order = Order { seed, steps, claims, snapshots, verbose, adjust: &adjust };
         match of_run.system {
             SystemName::Node => run_node(&order),
             SystemName::Toy => run_toy(&order, of_run.planted_in_toy()),

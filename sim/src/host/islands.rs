@@ -30,3 +30,28 @@ pub fn split(range: BlockRange) -> impl Iterator<Item = BlockRange> {
         BlockRange::new(start, (range.end().min((island + 1) * ISLAND_BLOCKS) - start) as u32)
     })
 }
+
+/// How a host's blocks lie in its volume.
+#[derive(Clone, Copy, Debug)]
+pub struct Layout {
+    /// The host's block size in bytes.
+    pub unit: u64,
+    /// Whether its blocks lie in islands.
+    pub scattered: bool,
+}
+
+impl Layout {
+    /// Offset and length in bytes.
+    pub fn bytes_of(self, range: BlockRange) -> (u64, u32) {
+        let range = if self.scattered { place(range) } else { range };
+        (range.start * self.unit, range.count * self.unit as u32)
+    }
+
+    /// The reads that cover `written`: at least one, so that the export is in use.
+    pub fn reads_of(self, mut written: Vec<BlockRange>) -> Vec<BlockRange> {
+        if self.scattered {
+            written = written.into_iter().flat_map(split).collect();
+        }
+        if written.is_empty() { vec![BlockRange::new(0, 1)] } else { written }
+    }
+}

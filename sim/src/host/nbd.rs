@@ -26,10 +26,14 @@ const STRUCTURED_REPLY: u32 = 0x668e_33ef;
 
 const OPTION_GO: u32 = 7;
 const OPTION_STRUCTURED: u32 = 8;
+const OPTION_SET_CONTEXT: u32 = 10;
+const ALLOCATION: &str = "base:allocation";
 const REPLY_ACK: u32 = 1;
 const REPLY_INFO: u32 = 3;
+const REPLY_CONTEXT: u32 = 4;
 const CHUNK_DATA: u16 = 1;
 const CHUNK_HOLE: u16 = 2;
+const CHUNK_STATUS: u16 = 5;
 const CHUNK_ERROR: u16 = 1 << 15;
 
 /// `ENOSPC`: the command had no effect.
@@ -88,6 +92,14 @@ pub enum Command {
     },
     /// Flush.
     Flush,
+    /// Which parts hold data, after [`NbdClient::connect_for_status`]. Returns the descriptors as
+    /// they were sent.
+    BlockStatus {
+        /// First byte.
+        offset: u64,
+        /// Bytes.
+        length: u32,
+    },
 }
 
 /// A connection in the transmission phase.
@@ -124,7 +136,34 @@ impl NbdClient {
         structured: bool,
     ) -> io::Result<Self> {
         let mut stream = env.connect(address).await?;
-        let size = handshake(&mut stream, export, structured).await?;
+        greet(&mut stream, structured).await?;
+        Self::open(env, stream, export).await
+    }
+
+    /// As [`NbdClient::connect`], with structured replies and the context for block status.
+    ///
+    /// # Errors
+    /// The network's, or `ConnectionRefused` with the server's option error.
+    pub async fn connect_for_status(
+        env: &SimEnv,
+        address: &Address,
+        export: &str,
+    ) -> io::Result<Self> {
+        let mut stream = env.connect(address).await?;
+        greet(&mut stream, true).await?;
+        let mut query = Vec::new();
+        query.put_u32(export.len() as u32);
+        query.extend_from_slice(export.as_bytes());
+        query.put_u32(1);
+        query.put_u32(ALLOCATION.len() as u32);
+        query.extend_from_slice(ALLOCATION.as_bytes());
+        send_option(&mut stream, OPTION_SET_CONTEXT, &query).await?;
+        while read_option_reply(&mut stream).await?.0 == REPLY_CONTEXT {}
+        Self::open(env, stream, export).await
+    }
+
+    async fn open(env: &SimEnv, mut stream: SimStream, export: &str) -> io::Result<Self> {
+        let size = go(&mut stream, export).await?;
         let (reader, writer) = tokio::io::split(stream);
         let shared = Rc::new(Shared::default());
         let receiving = shared.clone();
@@ -168,6 +207,7 @@ impl NbdClient {
             Command::Flush => (3, 0, 0, Vec::new()),
             Command::Trim { offset, length } => (4, offset, length, Vec::new()),
             Command::WriteZeroes { offset, length } => (6, offset, length, Vec::new()),
+            Command::BlockStatus { offset, length } => (7, offset, length, Vec::new()),
         };
         if self.shared.lost.get() {
             return Err(NbdError::Lost);
@@ -193,7 +233,7 @@ impl NbdClient {
     }
 }
 
-async fn handshake(stream: &mut SimStream, export: &str, structured: bool) -> io::Result<u64> {
+async fn greet(stream: &mut SimStream, structured: bool) -> io::Result<()> {
     let mut greeting = [0; 18];
     stream.read_exact(&mut greeting).await?;
     let mut fields = &greeting[..];
@@ -206,6 +246,11 @@ async fn handshake(stream: &mut SimStream, export: &str, structured: bool) -> io
         send_option(stream, OPTION_STRUCTURED, &[]).await?;
         read_option_reply(stream).await?;
     }
+    Ok(())
+}
+
+/// Opens the export, and returns its size.
+async fn go(stream: &mut SimStream, export: &str) -> io::Result<u64> {
     let mut go = Vec::new();
     go.put_u32(export.len() as u32);
     go.extend_from_slice(export.as_bytes());
@@ -295,6 +340,8 @@ impl Shared {
                 let offset = fields.get_u64();
                 waiting.place(offset, fields.get_u32() as usize)?;
             }
+            // The context's number comes first.
+            CHUNK_STATUS => waiting.data = fields[4..].to_vec(),
             kind if kind & CHUNK_ERROR != 0 => waiting.error = Some(fields.get_u32()),
             _ => {}
         }

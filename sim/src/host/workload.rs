@@ -18,7 +18,7 @@ use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 
 use crate::env::SimEnv;
-use crate::host::islands;
+use crate::host::islands::{self, Layout};
 use crate::host::multi_conn::{MultiConn, Numbering, Tag};
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Oracle, Outcome, Violation, WriteId, stamp};
@@ -75,6 +75,13 @@ pub struct Mix {
     pub moves_hidden: bool,
     /// Whether writers take the volume's lease by force before they connect.
     pub leased: bool,
+}
+
+impl Mix {
+    /// How the host's blocks lie in its volume.
+    pub fn layout(&self) -> Layout {
+        Layout { unit: self.unit, scattered: self.scattered }
+    }
 }
 
 /// Takes a volume's lease by force for the named host, as an administrator would. Returns the epoch
@@ -252,13 +259,9 @@ impl Host {
         ranges.for_each_concurrent(READ_BACK_DEPTH, read).await;
     }
 
-    /// The reads that [`Host::read_back`] makes: at least one, so that the volume is in use.
+    /// The reads that [`Host::read_back`] makes.
     pub fn to_read_back(&self, longest: u64) -> Vec<BlockRange> {
-        let mut written = self.oracle.written(self.volume, longest as u32);
-        if self.mix.scattered {
-            written = written.into_iter().flat_map(islands::split).collect();
-        }
-        if written.is_empty() { vec![BlockRange::new(0, 1)] } else { written }
+        self.mix.layout().reads_of(self.oracle.written(self.volume, longest as u32))
     }
 
     async fn one_request(&self, env: &SimEnv) {
@@ -296,16 +299,10 @@ impl Host {
         BlockRange::new(range.start, range.count.min(left as u32))
     }
 
-    /// Offset and length in bytes.
-    fn bytes_of(&self, range: BlockRange) -> (u64, u32) {
-        let range = if self.mix.scattered { islands::place(range) } else { range };
-        (range.start * self.mix.unit, range.count * self.mix.unit as u32)
-    }
-
     async fn read(&self, env: &SimEnv, range: BlockRange) -> bool {
         let Some((path, _)) = self.connected(env).await else { return false };
         let token = self.oracle.read_begins(self.volume, range);
-        let (offset, length) = self.bytes_of(range);
+        let (offset, length) = self.mix.layout().bytes_of(range);
         let command = Command::Read { offset, length };
         let Ok(bytes) = self.ask(env, path, command).await else { return false };
         let ended = self.oracle.read_ends(token, &bytes);
@@ -346,7 +343,7 @@ impl Host {
     }
 
     fn write_command(&self, id: WriteId, range: BlockRange, zeroes: bool) -> Command {
-        let (offset, length) = self.bytes_of(range);
+        let (offset, length) = self.mix.layout().bytes_of(range);
         if zeroes && self.rng.chance(500_000) {
             return Command::Trim { offset, length };
         }

@@ -1,5 +1,5 @@
 //! Checks what hosts observe: guarantees **linearizable**, **atomic-write**, **fenced**,
-//! **one-writer** and **never-format-data**.
+//! **one-writer**, **never-format-data** and **point-in-time**.
 //!
 //! Hosts report when each operation begins and how it ends. The oracle keeps every block's history
 //! and decides whether some order of all operations explains it. A write is one of:
@@ -12,6 +12,7 @@
 //! the starts and ends of operations as in true time.
 
 mod content;
+mod snapshots;
 pub mod stamp;
 mod violation;
 mod zones;
@@ -22,8 +23,10 @@ use std::collections::BTreeMap;
 use ballast_block::BlockRange;
 
 use crate::oracle::content::Contents;
+use crate::oracle::snapshots::{Inherited, Moment};
 use crate::oracle::zones::{BlockRead, BlockWrite, Wrong};
 
+pub use crate::oracle::snapshots::SnapshotNumber;
 pub use crate::oracle::violation::Violation;
 
 /// Identifies a host's write, and thereby the value of its blocks.
@@ -76,6 +79,9 @@ pub struct Oracle {
     /// The newest epoch of each volume that is known to have been in force.
     epochs: RefCell<BTreeMap<u64, u64>>,
     contents: Contents,
+    snapshots: RefCell<Vec<Moment>>,
+    /// By clone and block.
+    inherited: RefCell<BTreeMap<(u64, u64), Inherited>>,
 }
 
 /// The attachment, lease and purpose of a write.
@@ -324,12 +330,7 @@ impl Oracle {
     /// # Errors
     /// The guarantee that the history now breaks.
     pub fn read_ends(&self, read: ReadToken, bytes: &[u8]) -> Result<(), Violation> {
-        let mut values = Vec::with_capacity(read.range.count as usize);
-        let unit = bytes.len() / read.range.count as usize;
-        for (block, bytes) in (read.range.start..).zip(bytes.chunks(unit)) {
-            let value = stamp::recognise(read.volume, block, bytes);
-            values.push(value.ok_or_else(|| not_of(read.volume, block, bytes))?);
-        }
+        let values = self.recognise(read.volume, read.range, bytes)?;
         assert_eq!(values.len(), read.range.count as usize, "a read returns what was asked for");
         self.read_ends_with(read, &values)
     }
@@ -375,13 +376,16 @@ impl Oracle {
         due
     }
 
-    /// Checks every block once more: what an unknown write did may show only in later reads.
+    /// Checks every block and snapshot once more: what an unknown write did may show only in later
+    /// reads.
     ///
     /// # Errors
     /// The first guarantee found broken.
     pub fn check_all(&self) -> Result<(), Violation> {
         let all: Vec<(u64, u64)> = self.blocks.borrow().keys().copied().collect();
-        all.into_iter().try_for_each(|(volume, block)| self.check_block(volume, block))
+        all.into_iter().try_for_each(|(volume, block)| self.check_block(volume, block))?;
+        let snapshots = self.snapshots.borrow().len();
+        (0..snapshots).try_for_each(|number| self.check_snapshot(SnapshotNumber(number)))
     }
 
     /// Blocks of `volume` that were ever written, in runs of at most `longest` blocks.

@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use super::WriteId;
+use super::{Value, WriteId};
 
 /// A guarantee was broken.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -113,6 +113,34 @@ pub enum Violation {
         volume: u64,
         /// What was written.
         write: WriteId,
+    },
+    /// What a snapshot shows breaks a guarantee: **point-in-time**.
+    #[error("snapshot {snapshot} of {violation}")]
+    InSnapshot {
+        /// The snapshot's number.
+        snapshot: usize,
+        /// What is wrong with it, taken as a read of its volume.
+        violation: Box<Violation>,
+    },
+    /// Two reads of a snapshot's block differ.
+    #[error("volume {volume} block {block}: it showed {before:?}, and now {now:?}")]
+    Changed {
+        /// The snapshot's volume.
+        volume: u64,
+        /// The block.
+        block: u64,
+        /// What was read first.
+        before: Value,
+        /// What was read later.
+        now: Value,
+    },
+    /// The values of a snapshot's blocks were never current together.
+    #[error("volume {volume} block {block}: it is of another moment than the blocks before it")]
+    NoMoment {
+        /// The snapshot's volume.
+        volume: u64,
+        /// The first block that leaves no moment.
+        block: u64,
     },
     /// A read saw a part of a write only: **atomic-write**.
     #[error("volume {volume}: a read saw {write:?} in one block and older data in block {block}")]

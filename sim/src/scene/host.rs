@@ -195,6 +195,34 @@ impl ScriptHost {
         made.within(PATIENCE_MS).await.flatten()
     }
 
+    /// Tries once to open any export for [`ScriptHost::ask`], and returns its size.
+    ///
+    /// # Errors
+    /// The server's refusal.
+    pub async fn open(&self, through: NodeId, export: &str) -> Result<u64, String> {
+        let made = Asked::new(&self.world);
+        let (state, env, export) = (made.state.clone(), self.env.clone(), export.to_owned());
+        let target = self.ballast.nbd_address(through);
+        self.machine.inject(async move {
+            state.replace(Some(NbdClient::connect_for_status(&env, &target, &export).await));
+        });
+        let client = made.within(PATIENCE_MS).await.expect("a handshake ends");
+        let client = Rc::new(client.map_err(|error| error.to_string())?);
+        self.client.replace(Some((client.clone(), u64::MAX)));
+        Ok(client.size())
+    }
+
+    /// Runs a command that the oracle is not told of.
+    ///
+    /// # Errors
+    /// [`NbdError`].
+    pub async fn ask(&self, command: Command) -> Result<Vec<u8>, NbdError> {
+        let asked = Asked::new(&self.world);
+        let state = asked.state.clone();
+        self.run(command, move |answer| drop(state.replace(Some(answer))));
+        asked.within(PATIENCE_MS).await.expect("a command ends")
+    }
+
     fn run(&self, command: Command, told: impl FnOnce(Result<Vec<u8>, NbdError>) + 'static) {
         let client = self.client.borrow().clone().expect("attached").0;
         self.machine.inject(async move { told(client.run(command).await) });
@@ -252,16 +280,15 @@ impl ScriptHost {
     /// Begins to read a range. The result is `None` after an error.
     pub fn read(&self, range: BlockRange) -> Asked<Option<Vec<Value>>> {
         let token = self.judge.oracle.read_begins(self.volume, range);
-        let ((offset, length), unit) = (self.bytes_of(range), self.unit as usize);
+        let (offset, length) = self.bytes_of(range);
         let asked = Asked::new(&self.world);
         let (state, judge, volume) = (asked.state.clone(), self.judge.clone(), self.volume);
         self.run(Command::Read { offset, length }, move |answer| {
             let values = answer.ok().map(|bytes| {
                 judge.note(judge.oracle.read_ends(token, &bytes));
-                let blocks = (range.start..).zip(bytes.chunks(unit));
-                let known = |(block, bytes)| stamp::recognise(volume, block, bytes);
                 // Unrecognised contents were recorded as a violation above.
-                blocks.map(|one| known(one).unwrap_or(Value::Zero)).collect()
+                let values = judge.oracle.recognise(volume, range, &bytes);
+                values.unwrap_or_else(|_| vec![Value::Zero; range.count as usize])
             });
             state.replace(Some(values));
         });

@@ -1,0 +1,149 @@
+//! Admin API calls about snapshots and clones. Each goes to a random node with a timeout, and is
+//! repeated until its answer is definite. A node keeps executing a call after its caller has left.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{Epoch, ShardId, SnapshotId};
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource};
+use ballast_node::node::Node;
+
+use super::{History, Source, Taken, source_of};
+use crate::ballast::volume_name;
+use crate::env::SimEnv;
+
+/// How long a node may wait for a snapshot or a clone to be ready.
+const READY_MAX: Duration = Duration::from_secs(5);
+
+/// How long the caller waits for a reply before it tries another node, in milliseconds.
+const PATIENCE_MS: u64 = 12_000;
+
+/// The host that holds the leases of snapshots.
+const HOST: &str = "backup";
+
+impl History {
+    /// Calls the source's shard on one node after another.
+    async fn ask<T: 'static, F: Future<Output = Result<T, AdminError>> + 'static>(
+        &self,
+        source: &Source,
+        call: impl Fn(Node<SimEnv>) -> F,
+    ) -> Result<T, AdminError> {
+        loop {
+            let through = self.ballast.any_node(&self.rng);
+            let answer = tokio::select! {
+                biased;
+                answer = self.ballast.call(&self.world, through, source.shard, &call) => answer,
+                () = self.world.sleep_ms(PATIENCE_MS) => None,
+            };
+            if let Some(Err(error)) = &answer {
+                self.world.note(format!("{through} answers: {error}"));
+            }
+            match answer {
+                Some(Err(error)) if may_pass(&error) => {}
+                Some(answer) => return answer,
+                None => {}
+            }
+            self.world.sleep_ms(self.rng.between(20, 300)).await;
+        }
+    }
+
+    pub(super) async fn ask_for_snapshot(
+        &self,
+        source: &Source,
+        name: &str,
+    ) -> Result<SnapshotId, AdminError> {
+        let call = |node: Node<SimEnv>| {
+            let (volume, name) = (source.id.to_string(), name.to_owned());
+            async move { node.admin().create_snapshot(&volume, &name, READY_MAX).await }
+        };
+        Ok(self.ask(source, call).await?.id)
+    }
+
+    /// Clones `taken`, or else `source` itself.
+    pub(super) async fn ask_for_clone(
+        &self,
+        source: &Source,
+        taken: Option<&Rc<Taken>>,
+        more: u64,
+    ) -> Result<Rc<Source>, AdminError> {
+        let index = self.next_name();
+        let of = taken.map_or_else(|| volume_name(source.index), |taken| taken.name.clone());
+        self.world.note(format!("{} of {of} begins", volume_name(index)));
+        let call = |node: Node<SimEnv>| {
+            let ask = CloneAsk {
+                name: volume_name(index),
+                source: match taken {
+                    Some(taken) => CloneSource::Snapshot(taken.id.to_string()),
+                    None => CloneSource::Volume(source.id.to_string()),
+                },
+                size_bytes: (more > 0).then_some(source.bytes + more),
+                replicas: None,
+                preferred: Vec::new(),
+            };
+            async move { node.admin().clone_volume(ask, READY_MAX).await }
+        };
+        Ok(source_of(index, &self.ask(source, call).await?))
+    }
+
+    pub(super) async fn ask_to_delete_snapshot(&self, taken: &Taken) -> Result<bool, AdminError> {
+        let id = taken.id;
+        let call = |node: Node<SimEnv>| async move {
+            node.admin().delete_snapshot(&id.to_string(), true).await
+        };
+        self.ask(&taken.source, call).await
+    }
+
+    pub(super) async fn ask_to_delete_volume(&self, source: &Source) -> Result<bool, AdminError> {
+        let id = source.id;
+        let call =
+            |node: Node<SimEnv>| async move { node.admin().delete_volume(&id.to_string()).await };
+        self.ask(source, call).await
+    }
+
+    /// Tries once to raise the feature level, as a refusal for a low one advises.
+    pub(super) async fn raise_level(&self) {
+        let through = self.ballast.any_node(&self.rng);
+        let call = |node: Node<SimEnv>| async move { node.admin().raise_level().await };
+        tokio::select! {
+            biased;
+            _ = self.ballast.call(&self.world, through, ShardId(0), call) => {}
+            () = self.world.sleep_ms(PATIENCE_MS) => {}
+        }
+    }
+
+    /// Takes a reader's lease of the snapshot, or returns the one that was taken before.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn lease(&self, taken: &Taken) -> Result<Epoch, AdminError> {
+        let id = taken.id;
+        let call = |node: Node<SimEnv>| async move {
+            node.admin().acquire_snapshot_lease(&id.to_string(), HOST).await
+        };
+        Ok(self.ask(&taken.source, call).await?.1.epoch)
+    }
+
+    /// Ends that lease, and returns whether there was one.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn release(&self, taken: &Taken) -> Result<bool, AdminError> {
+        let id = taken.id;
+        let call = |node: Node<SimEnv>| async move {
+            node.admin().release_snapshot_lease(&id.to_string(), HOST, None).await
+        };
+        self.ask(&taken.source, call).await
+    }
+}
+
+/// Whether the error leaves open what became of the request.
+fn may_pass(error: &AdminError) -> bool {
+    matches!(
+        error,
+        AdminError::NoQuorum(_)
+            | AdminError::NotReady(_)
+            | AdminError::SnapshotNotReady(_)
+            | AdminError::NotHeard(_)
+            | AdminError::NotTaken(_)
+    )
+}
