@@ -43,6 +43,10 @@ const ROTTEN_MS: u64 = 15_000;
 /// In the second half of a run, hosts idle until this many milliseconds before each fault.
 const RUN_UP_MS: u64 = 40;
 
+/// After this many milliseconds of the liveness phase, hosts that have had their answers stop. A
+/// writer without a lease may otherwise hold the volume whenever the other one asks for it.
+const YIELD_MS: u64 = 30_000;
+
 /// How long the first start may take, in milliseconds of virtual time.
 const START_MS: u64 = 60_000;
 
@@ -304,8 +308,14 @@ impl<S: System> Cluster<S> {
             self.hosts.borrow().iter().map(|(_, host)| host.clone()).collect();
         let before: Vec<u64> = hosts.iter().map(|host| host.answered()).collect();
         hosts.iter().for_each(|host| host.idle_until(u64::MAX));
+        let yield_at = self.world.now_ms() + YIELD_MS;
         self.until("every host gets answers again", || {
-            hosts.iter().zip(&before).all(|(host, before)| host.answered() >= before + 3)
+            let served = hosts.iter().zip(&before).filter(|(host, at)| host.answered() >= *at + 3);
+            let served: Vec<_> = served.map(|(host, _)| host).collect();
+            if self.world.now_ms() >= yield_at {
+                served.iter().for_each(|host| host.stop());
+            }
+            served.len() == hosts.len()
         })
         .await?;
         hosts.iter().for_each(|host| host.stop());
