@@ -52,19 +52,6 @@ impl<K, V> SharedMap<K, V> {
         let (at, found) = self.search(key)?;
         Some(&self.chunks[at][found.ok()?].1)
     }
-
-    /// The entries with a key above `key`, in order.
-    pub(crate) fn after<Q: Ord + ?Sized>(
-        &self,
-        key: &Q,
-    ) -> impl Iterator<Item = &(K, V)> + use<'_, K, V, Q>
-    where
-        K: Borrow<Q>,
-    {
-        let (at, found) = self.search(key).unwrap_or((0, Err(0)));
-        let first = found.map_or_else(|place| place, |place| place + 1);
-        self.chunks[at..].iter().flat_map(|chunk| chunk.iter()).skip(first)
-    }
 }
 
 impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
@@ -145,8 +132,6 @@ mod tests {
                 }
                 prop_assert_eq!(entries(&copy), before);
                 prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key)));
-                let later = model.range(key + 1..).map(|(&key, &value)| (key, value));
-                prop_assert!(map.after(&key).copied().eq(later));
             }
             prop_assert!(entries(&map).into_iter().eq(model));
         }

@@ -246,8 +246,13 @@ impl ClusterState {
     /// The volume of that name, or of that id (a UUID; also one being deleted). Never a headless
     /// one.
     pub fn find_volume(&self, name_or_id: &str) -> Option<&Volume> {
+        self.find_any_volume(name_or_id).filter(|volume| !volume.headless)
+    }
+
+    /// Like [`Self::find_volume`]; by its id, also a deleted volume that stays for its snapshots.
+    pub fn find_any_volume(&self, name_or_id: &str) -> Option<&Volume> {
         let by_id = || self.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?));
-        self.volume_by_name(name_or_id).or_else(by_id).filter(|volume| !volume.headless)
+        self.volume_by_name(name_or_id).or_else(by_id)
     }
 
     /// The volume of a group, also one being deleted.

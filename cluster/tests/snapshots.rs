@@ -40,8 +40,6 @@ fn names_are_valid_and_unique_in_the_cluster() {
         let refusal = refusal_of(&mut state, snapshot_of(volume_id(1), bad));
         assert!(refusal.starts_with("InvalidArgument: snapshot name"), "{refusal}");
     }
-    let after = |name| state.listed_snapshots_after(name).map(|(_, it)| it.name.clone());
-    assert!(after("").eq(["a", "b", "c"]) && after("a").eq(["b", "c"]));
     let data = volume(&state, 1);
     assert!(data.snapshots.oldest_first().iter().map(|it| &it.name).eq(["c", "a", "b"]));
 }
@@ -292,7 +290,7 @@ fn fifteen_thousand_snapshots_fit_the_state_without_encoding_it() {
     assert!((bytes.len()..CLUSTER_STATE_BYTES_MAX).contains(&state.length_at_most()));
     assert_eq!(state.length_from(bytes.len()), Some(bytes.len()));
     assert_eq!(state.length_from(bytes.len() + 1), None);
-    assert_eq!(state.listed_snapshots_after("").count(), 15_000);
+    assert_eq!(state.snapshots().count(), 15_000);
     assert_eq!(ClusterState::decode(&bytes).as_ref(), Ok(&state));
     refused(state.apply(snapshot_of(volume_id(7), &format!("snapshot-{:036}", 14_999))));
 }

@@ -25,7 +25,7 @@ logLevel: ""
 
 # Further lines for each node's configuration, which docs/configuration.md explains.
 settings:
-  # Keys that stand before all tables: level_max = 2
+  # Keys that stand before all tables: level_max = 5
   keys: ""
   # Tables with their keys, but not [listen], [log] and [[nodes]], which are made of the above.
   tables: ""

@@ -95,7 +95,7 @@ tests:
           - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
             exp_annotations:
               summary: "Pool 0 of n1 is full: writes that add blocks to its volumes wait"
-              description: "Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads and overwriting go on."
+              description: "Delete volumes or snapshots, or trim (fstrim) file systems, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads go on, and so does overwriting what no snapshot holds."
   - name: writes are held for a while
     interval: 1m
     input_series:

@@ -51,7 +51,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} is full: writes that add blocks to its volumes wait"
-          description: "Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads and overwriting go on."
+          description: "Delete volumes or snapshots, or trim (fstrim) file systems, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads go on, and so does overwriting what no snapshot holds."
       - alert: BallastWritesHeld
         expr: ballast_writes_held > 0
         labels: {severity: critical}

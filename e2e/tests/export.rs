@@ -155,3 +155,35 @@ fn export_reports_damaged_ranges_and_recovers_the_rest() {
         assert!(expected == found, "the image differs in the MiB at {offset}");
     }
 }
+
+#[test]
+fn a_pool_gives_back_a_snapshot_and_a_clone_of_a_deleted_volume() {
+    let options = Options { nodes: 1, volume_mib: 16, ..Options::default() };
+    let mut cluster = Cluster::with("export-snapshot", &options);
+    let ctl = |line: &str| cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>());
+    let change = |uri: &str, command: &str, image: &str| {
+        run("qemu-io", &["-f", "raw", "-d", "unmap", "-c", command, uri]);
+        run("nbdcopy", &[uri, &cluster.scratch.file(image)]);
+        cluster.scratch.file(image)
+    };
+    let then = change(&cluster.uri(1), "write -P 7 1M 5M", "then.raw");
+    ctl("snapshot create monday --volume demo");
+    ctl("volume create copy --from-snapshot monday --size 24MiB --wait");
+    let copy = change(&cluster.uri_of(1, "copy"), "discard 2M 1M", "copy.raw");
+    ctl("volume delete demo --yes");
+    let is_ended = || cluster.metric(1, "ballast_snapshot_held_bytes") == 5 * MIB;
+    wait::until_true("only the snapshot has the data", 60, is_ended);
+    let shown: Value = serde_json::from_str(&ctl("snapshot show monday -o json")).expect("JSON");
+    let id = shown["snapshot"]["id"].as_str().expect("an id");
+    cluster.kill_all();
+    wait_unlocked(&cluster, 1);
+
+    let (pool, file) = (pool(&cluster, 1).display().to_string(), cluster.scratch.file("out.raw"));
+    let text = refused(&["export", &pool, "demo", &file]);
+    assert!(text.contains("was deleted") && text.contains(id), "{text}");
+    assert!(inspect(&["export", &pool, "copy", &file]).status.success());
+    run("cmp", &[&copy, &file]);
+    let (code, said, file) = export(&cluster, 1, &["--snapshot", id]);
+    assert_eq!((code, said["snapshot"].as_str()), (0, Some(id)), "{said:#}");
+    run("cmp", &[&then, &file]);
+}

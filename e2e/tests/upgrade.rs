@@ -1,5 +1,6 @@
 //! A rolling upgrade under load from the first version of disk format 1, a rollback, and another
-//! upgrade. Then the feature level rises, and the old version is refused.
+//! upgrade. Then the feature level rises, the old version is refused, and a clone stays as
+//! it is through one more update.
 //!
 //! `e2e/tests/stored` holds the old binary, stripped and compressed, as built for the stored
 //! clusters: a shallow clone may lack its commit, and building it would cost more than the test.
@@ -65,6 +66,8 @@ fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
     cluster.wait_in_sync("demo");
     let (_, held) = refusal(&cluster, 1, &["cluster", "level", "--raise"]);
     let (verified, _) = refusal(&cluster, 1, &["volume", "verify", "demo"]);
+    let (_, early) = refusal(&cluster, 1, &["snapshot", "create", "early", "--volume", "demo"]);
+    assert!(early.contains("node-2"), "{early}");
     for node in [2, 3] {
         let named = format!("node-{node} runs a program that knows level 1");
         assert!(held.contains(&named), "{held}");
@@ -75,6 +78,10 @@ fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
     let level = cluster.ballastctl(2, &["cluster", "level", "--raise"]);
     assert_eq!(level, "level 5, the newest\n");
     load.progress(BETWEEN, 60);
+    // Of blocks that both versions have written. The restarts below must not change it.
+    cluster.ballastctl(1, &["volume", "create", "copy", "--from-volume", "demo", "--wait"]);
+    let before = cluster.scratch.file("copy.raw");
+    run("nbdcopy", &[&cluster.uri_of(1, "copy"), &before]);
 
     cluster.replace_program(3, &old);
     let log = cluster.wait_end(3);
@@ -82,7 +89,10 @@ fn an_upgrade_can_be_rolled_back_until_the_level_rises() {
     cluster.replace_program(3, &new);
     cluster.wait_node(3);
     cluster.wait_in_sync("demo");
-    load.progress(BETWEEN, 60);
+    update(&mut cluster, &mut load, &new);
     load.finish().assert_ok();
+    cluster.wait_in_sync("copy");
+    cluster.ballastctl(3, &["volume", "move-leader", "copy", "--node", "3"]);
+    run("qemu-img", &["compare", "-f", "raw", "-F", "raw", &before, &cluster.uri_of(3, "copy")]);
     cluster.assert_replicas_are_equal();
 }

@@ -38,14 +38,6 @@ impl ClusterState {
         self.volumes().flat_map(|volume| volume.snapshots.iter().map(move |it| (volume, it)))
     }
 
-    /// The listed snapshots whose names sort after `name`, by name.
-    pub fn listed_snapshots_after(
-        &self,
-        name: &str,
-    ) -> impl Iterator<Item = (&Volume, &Snapshot)> + use<'_> {
-        self.snapshot_names.after(name).map(|(_, id)| self.snapshot(*id).expect("it is indexed"))
-    }
-
     /// One snapshot, also a hidden or deleted one.
     pub fn snapshot(&self, id: SnapshotId) -> Option<(&Volume, &Snapshot)> {
         let volume = self.volume(*self.snapshot_volumes.get(&id)?)?;

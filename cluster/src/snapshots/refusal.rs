@@ -49,7 +49,7 @@ pub enum SnapshotRefusal {
     PoolTooFull { volume: String, pool: PoolId, node: NodeId, percent: u64 },
     /// See the message.
     #[error(
-        "snapshot {name:?} is leased to host {host:?} (snapshot-reader): release the lease first, \
+        "snapshot {name:?} is leased to host {host:?}: release the lease first, \
          or delete the snapshot by force"
     )]
     Leased { name: String, host: String },

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
-use ballast_block::{SnapshotId, VolumeId};
+use ballast_block::SnapshotId;
 use ballast_node::cluster::{
     ClusterState, Snapshot, SnapshotLease, SnapshotPhase, Source, Volume, VolumePhase,
 };
@@ -66,12 +66,6 @@ impl Clones {
 /// What users call a volume: its name, or its id once it is deleted and the name is free.
 pub fn handle(volume: &Volume) -> String {
     if volume.headless { volume.id.to_string() } else { volume.name.clone() }
-}
-
-/// The volume of that name or id. By its id, also one that stays only for its snapshots.
-pub fn find_also_deleted<'a>(state: &'a ClusterState, name_or_id: &str) -> Option<&'a Volume> {
-    let by_id = || state.volume(VolumeId(uuid::Uuid::try_parse(name_or_id).ok()?));
-    state.find_volume(name_or_id).or_else(by_id)
 }
 
 /// How many snapshots of a volume its users see.

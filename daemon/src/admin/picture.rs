@@ -177,6 +177,7 @@ impl Picture {
     pub fn volume(&self, volume: &Volume) -> api::Volume {
         let phase = match volume.phase {
             VolumePhase::Creating => api::VolumePhase::Creating,
+            VolumePhase::Ready if volume.headless => api::VolumePhase::Deleting,
             VolumePhase::Ready => api::VolumePhase::Ready,
             VolumePhase::Deleting => api::VolumePhase::Deleting,
         };

@@ -14,6 +14,7 @@ use ballast_node::cluster::{ClusterState, Pool, PoolState, VolumePhase};
 use tonic::Status;
 
 use super::errors;
+use super::lineage::handle;
 use super::picture::{Picture, find_node};
 use super::status::answering_and_needed;
 use crate::shard::LinuxNode;
@@ -125,7 +126,7 @@ fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
                  up before its node is stopped",
                 pool.id,
                 picture.name_of(pool.node),
-                volume.name
+                handle(volume)
             )));
         }
     }
@@ -141,7 +142,7 @@ fn check_can_be_missed(picture: &Picture, pool: &Pool) -> Result<(), Status> {
         }
         let (left, all) = (picture.in_sync_without(volume, id), volume.replicas.len());
         if left * 2 <= all {
-            let name = &volume.name;
+            let name = handle(volume);
             return Err(Status::failed_precondition(format!(
                 "pool {id} can't be given up: without it {left} of the {all} replicas of volume \
                  {name:?} are in sync, which is no majority; wait until the others are (`ballastctl \

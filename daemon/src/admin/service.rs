@@ -12,7 +12,6 @@ use tonic::{Request, Response, Status};
 use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::lineage::find_also_deleted;
 use super::picture::{Picture, find_node};
 use super::status::{Onsets, status};
 use super::{leases, pools, snapshots, verify, volumes};
@@ -41,9 +40,14 @@ impl Service {
 
     /// A volume, and the shard of this node that serves its replicas.
     async fn volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
+        let (found, shard) = self.any_volume_at(volume).await?;
+        if found.headless { Err(volume_unknown(volume)) } else { Ok((found, shard)) }
+    }
+
+    /// The same, also for a deleted volume that stays for its snapshots.
+    async fn any_volume_at(&self, volume: &str) -> Result<(Volume, &Shard), Status> {
         let name = volume.to_owned();
-        let found =
-            self.ask(async move |node| node.admin().find_volume_surely(&name).await).await?;
+        let found = self.ask(async move |node| node.admin().find_any_volume(&name).await).await?;
         let volume = found.map_err(errors::status)?;
         let shard = self.access.shards.get(volume.shard.0 as usize).ok_or_else(|| {
             let (node, shard) = (self.access.node, volume.shard);
@@ -108,7 +112,7 @@ fn list_replicas(
     let group_id = match request.volume.as_str() {
         "" => None,
         name => {
-            let volume = find_also_deleted(&picture.state, name);
+            let volume = picture.state.find_any_volume(name);
             Some(volume.ok_or_else(|| volume_unknown(name))?.group_id)
         }
     };
@@ -168,12 +172,12 @@ impl Admin for Service {
             if fresh {
                 node.admin().hear_all().await?;
             }
-            node.admin().find_volume_surely(&asked).await
+            node.admin().find_any_volume(&asked).await
         };
         let found = self.ask(find).await?;
         found.map_err(errors::status)?;
         let picture = self.picture().await?;
-        let volume = picture.state.find_volume(&name).ok_or_else(|| volume_unknown(&name))?;
+        let volume = picture.state.find_any_volume(&name).ok_or_else(|| volume_unknown(&name))?;
         Ok(Response::new(api::GetVolumeResponse {
             volume: Some(picture.volume(volume)),
             replicas: picture.replicas_of(volume),
@@ -364,7 +368,7 @@ impl Admin for Service {
         let change = Change::asked(&request, "move leader", &format!("{volume} to {node}"));
         let request = request.into_inner();
         let moved = async {
-            let (_, shard) = self.volume_at(&request.volume).await?;
+            let (_, shard) = self.any_volume_at(&request.volume).await?;
             shard.ask(|node| volumes::move_leader(node, request)).await.map_err(unavailable)?
         };
         change.came_to(moved.await).map(Response::new)
@@ -375,7 +379,7 @@ impl Admin for Service {
         request: Request<api::VerifyVolumeRequest>,
     ) -> Result<Response<api::VerifyVolumeResponse>, Status> {
         let request = request.into_inner();
-        let (volume, shard) = self.volume_at(&request.volume).await?;
+        let (volume, shard) = self.any_volume_at(&request.volume).await?;
         let verified = shard.ask(move |node| verify::piece(node, volume, request)).await;
         verified.map_err(unavailable)?.map(Response::new)
     }

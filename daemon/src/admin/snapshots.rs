@@ -13,7 +13,7 @@ use uuid::Uuid;
 
 use super::access::Access;
 use super::errors::{snapshot_unknown, status, volume_unknown};
-use super::lineage::{Clones, api_reader, find_also_deleted};
+use super::lineage::{Clones, api_reader};
 use super::volumes::{ready_max, surely};
 use crate::shard::LinuxNode;
 
@@ -107,7 +107,7 @@ fn page(
     };
     let mut volumes: Vec<&Volume> = match request.volume.as_str() {
         "" => state.volumes().collect(),
-        name => vec![find_also_deleted(state, name).ok_or_else(|| volume_unknown(name))?],
+        name => vec![state.find_any_volume(name).ok_or_else(|| volume_unknown(name))?],
     };
     volumes.retain(|it| !it.snapshots.is_empty() && (&*it.name, it.id.0) >= (after.0, after.1));
     volumes.sort_by_key(|volume| (&volume.name, volume.id));

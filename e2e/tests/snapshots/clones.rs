@@ -85,10 +85,17 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     assert_refused(&cluster, "volume create child --size 16MiB", "\"child\"");
     assert_refused(&cluster, "volume create x --from-snapshot nothing", "there is no snapshot");
 
+    let id =
+        json(&cluster, "volume show source")["volume"]["id"].as_str().expect("an id").to_owned();
     let said = ctl(&cluster, "volume delete source --yes");
     assert!(said.contains("snapshots stay") && said.contains("child"), "{said}");
     assert_eq!(names(&cluster, "volume list", "volumes"), ["child", "demo", "grandchild"]);
     assert_refused(&cluster, "volume show source", "there is no volume");
+    assert_eq!(json(&cluster, &format!("volume show {id}"))["volume"]["phase"], "deleting");
+    ctl(&cluster, &format!("volume verify {id}"));
+    assert_refused(&cluster, &format!("volume attach {id} --host late"), "there is no volume");
+    let is_held = || cluster.metric(1, "ballast_snapshot_held_bytes") >= 12 * MIB;
+    wait::until_true("the snapshot holds all that is left of its volume", 60, is_held);
     assert_eq!(json(&cluster, "status")["counts"]["volumes"], 3);
     assert_eq!(json(&cluster, "snapshot show base")["snapshot"]["volume_deleted"], true);
     // The name is free, and the snapshot is none of the new volume's.

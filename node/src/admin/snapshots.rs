@@ -159,7 +159,9 @@ impl<E: Env> Admin<E> {
         host: &str,
         epoch: Option<Epoch>,
     ) -> Result<bool, AdminError> {
-        let known = self.find_snapshot_surely(name_or_id).await?;
+        // The lease may just have been granted through another node.
+        self.hear_all().await?;
+        let known = self.find_snapshot(name_or_id)?;
         let held = known.lease(host).is_some_and(|it| epoch.is_none_or(|epoch| epoch == it.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
         self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch }).await?;
@@ -252,7 +254,7 @@ impl<E: Env> Admin<E> {
 
     /// Runs `look` on the cluster's state. If that fails, catches up with the cluster group and
     /// looks again.
-    async fn surely<T>(
+    pub(super) async fn surely<T>(
         &self,
         look: impl Fn(&ClusterState) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {

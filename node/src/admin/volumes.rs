@@ -127,6 +127,16 @@ impl<E: Env> Admin<E> {
         self.find_volume(name_or_id)
     }
 
+    /// Like [`Self::find_volume_surely`]; by its id, also a deleted volume that stays for its
+    /// snapshots. That one is still repaired, so administrators must be able to look after it.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn find_any_volume(&self, name_or_id: &str) -> Result<Volume, AdminError> {
+        let unknown = || AdminError::VolumeUnknown(name_or_id.to_owned());
+        self.surely(|state| state.find_any_volume(name_or_id).cloned().ok_or_else(unknown)).await
+    }
+
     /// Waits until this node has applied everything that the cluster group decided before this
     /// call.
     ///
@@ -194,7 +204,7 @@ impl<E: Env> Admin<E> {
     /// # Errors
     /// [`AdminError`].
     pub async fn move_leader(&self, name_or_id: &str, node: NodeId) -> Result<(), AdminError> {
-        let volume = self.find_volume(name_or_id)?;
+        let volume = self.find_any_volume(name_or_id).await?;
         if self.cluster_state().node(node).is_none() {
             return Err(AdminError::NodeUnknown(node));
         }
@@ -240,7 +250,7 @@ impl<E: Env> Admin<E> {
     /// # Errors
     /// [`AdminError`]; [`AdminError::NotRead`] when no replica can be read at all.
     pub async fn verify_volume(&self, name_or_id: &str, from: u64) -> Result<Verified, AdminError> {
-        let volume = self.find_volume_surely(name_or_id).await?;
+        let volume = self.find_any_volume(name_or_id).await?;
         let verified = self.repair.verify(&volume, from).await;
         verified.map_err(|reasons| AdminError::NotRead(volume.name, reasons))
     }

@@ -6,6 +6,7 @@ use ballast_api::v1 as api;
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
 
 use super::reason;
+use crate::admin::lineage::handle;
 use crate::admin::picture::{Picture, count};
 
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
@@ -14,7 +15,7 @@ const WAITS_MIN: Duration = Duration::from_secs(5);
 /// Adds the status reasons for every volume.
 pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     for volume in picture.state.volumes() {
-        let (name, first) = (&volume.name, reasons.len());
+        let (name, first) = (&handle(volume), reasons.len());
         match picture.health(volume) {
             api::VolumeHealth::Unavailable => reasons.push(reason(
                 api::ClusterHealth::Unavailable,
@@ -34,8 +35,6 @@ pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
         scrubbed(picture, volume, reasons);
         if volume.headless {
             for reason in &mut reasons[first..] {
-                // Its name may be another volume's by now.
-                reason.object = volume.id.to_string();
                 reason.message +=
                     " (the volume is deleted, and stays for its snapshots and clones)";
             }
@@ -67,18 +66,19 @@ fn degraded(picture: &Picture, volume: &Volume) -> String {
             "it has {has} of {wanted} replicas, and gets the others when nodes with a lost pool have a new one"
         ));
     }
-    format!("volume {}: {}", volume.name, parts.join("; "))
+    format!("volume {}: {}", handle(volume), parts.join("; "))
 }
 
 /// What keeps a volume from being used.
 fn unavailable(picture: &Picture, volume: &Volume) -> String {
     let all: Vec<&Replica> = picture.state.replicas_of(volume.group_id).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
-    let name = &volume.name;
+    let name = &handle(volume);
     if lost == all.len() {
+        let what = if volume.headless { "its snapshots and clones" } else { "the volume" };
         return format!(
             "all replicas of volume {name} are lost for good: what can be read of the disks that held them \
-             `ballast-inspect export` gives (docs/guide/last-copy.md); delete the volume when it is not needed any more"
+             `ballast-inspect export` gives (docs/guide/last-copy.md); delete {what} when it is not needed any more"
         );
     }
     if lost * 2 >= all.len() {
@@ -121,7 +121,7 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
     if waits < WAITS_MIN {
         return;
     }
-    let (name, waits) = (&volume.name, waits.as_secs());
+    let (name, waits) = (&handle(volume), waits.as_secs());
     let message = format!(
         "writes of volume {name} have been waiting for room in a pool for {waits} s (pods wait on, other \
          clients may be refused in the end): delete or trim (`ballastctl pool list` says where)"
@@ -131,7 +131,7 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
 
 /// Reports differing or unrepaired blocks found by scrubbing a volume.
 fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
-    let name = &volume.name;
+    let name = &handle(volume);
     let replicas = picture.state.replicas_of(volume.group_id);
     let found = replicas.filter_map(|replica| picture.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
