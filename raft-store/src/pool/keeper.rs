@@ -57,8 +57,7 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
 impl<E: Env> Shared<E> {
     /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
-        // Trims dirty pages at almost no cost to their host, and could keep a merge due for ever.
-        if self.wants_merge() && !self.is_dirty_full() && self.merge_some().await {
+        if self.wants_merge() && !self.must_flush_first() && self.merge_some().await {
             return Ok(true);
         }
         let pressure = self.pressure();
@@ -87,6 +86,13 @@ impl<E: Env> Shared<E> {
         let since = self.useless_since.get().unwrap_or_else(|| self.streams.env().now());
         self.useless_since.set(in_vain.then_some(since));
         Ok(gained)
+    }
+
+    /// Whether a checkpoint must come before further merges. A trim under a snapshot or over a base
+    /// dirties pages at almost no cost to its host, so such trims could keep a merge due for ever.
+    fn must_flush_first(&self) -> bool {
+        let shares = |one: &Rc<ReplicaInner<E>>| one.base_blocks() > 0 || one.map().has_snapshots();
+        self.is_dirty_full() && self.replicas.borrow().values().any(shares)
     }
 
     /// Whether a checkpoint is due: the log or the dirty map pages reached their limit, blocks were
