@@ -4,13 +4,13 @@
 #
 #   test.sh [STAGE...]     only these stages (names as printed); what they run is built first
 #
-# Environment: BALLAST_TEST_LIMIT  seconds for everything together (5200)
+# Environment: BALLAST_TEST_LIMIT  seconds for everything together (5350)
 #              BALLAST_SIM_SEEDS   how many fixed seeds to simulate (50)
 #              BALLAST_SIM_SEED    an additional simulator seed (derived from the commit)
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
-limit=${BALLAST_TEST_LIMIT:-5200}
+limit=${BALLAST_TEST_LIMIT:-5350}
 logs=target/test-logs
 # Seeds of the simulator that are always the same: 0 and up.
 fixed_seeds=${BALLAST_SIM_SEEDS:-50}

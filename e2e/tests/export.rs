@@ -127,7 +127,9 @@ fn export_reports_damaged_ranges_and_recovers_the_rest() {
     let of = |kind: &'static str| places.iter().filter(move |place| place["kind"] == kind);
     // Pick a map page that is not a directory; it maps one MiB.
     let page = of("map-page").rfind(|page| page["detail"] == "").expect("the map has pages");
-    let block = of("payload").next().expect("the map has blocks");
+    // Overwritten versions are listed too. Only the first two MiB were written more than once.
+    let start = |it: &Value| it["detail"].as_str()?.strip_prefix("block ")?.parse::<u64>().ok();
+    let block = of("payload").find(|it| start(it) >= Some(512)).expect("the map has blocks");
     let superblock = of("superblock").next().expect("there are two");
     for place in [page, block, superblock] {
         damage(&cluster, 2, place);

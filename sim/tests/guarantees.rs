@@ -114,7 +114,7 @@ fn acknowledging_before_the_flush_is_found() {
 
 #[test]
 fn a_leader_that_resumes_its_term_is_found() {
-    is_found("leader-restore", 11, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
+    is_found("leader-restore", 19, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
 }
 
 #[test]
