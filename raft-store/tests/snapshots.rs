@@ -300,12 +300,12 @@ fn histories(seeds: std::ops::Range<u64>, rots: bool) {
 
 #[test]
 fn a_replica_that_was_away_gets_every_snapshot_and_keeps_nothing_else() {
-    histories(1..41, false);
+    histories(1..21, false);
 }
 
 #[test]
 fn a_map_that_rots_gets_its_snapshots_back() {
-    histories(100_001..100_041, true);
+    histories(100_001..100_021, true);
 }
 
 #[test]

@@ -4,14 +4,16 @@
 use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
+use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
+use ballast_raft_store::replica::Health;
 use ballast_sim::ballast::{POOL, Sizes};
 use ballast_sim::env::SimEnv;
 use ballast_sim::env::disk::{DiskFaults, Forgets};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, ScriptHost, play};
+use ballast_sim::scene::{Scene, ScriptHost, failure, play};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -301,4 +303,50 @@ async fn a_suspect_is_asked_by_one_that_missed_writes(scene: Scene) {
 #[test]
 fn a_suspect_votes_for_nobody_who_lacks_what_it_acknowledged() {
     holds(a_suspect_is_asked_by_one_that_missed_writes);
+}
+
+/// Node 3 leads, then node 2, under which node 1 loses a write. When node 3 leads again, it
+/// announces the commit of its earlier term until the slow disks have taken its first entry.
+async fn a_new_leader_announces_an_old_commit(scene: Scene) {
+    scene.move_leader(N3).await;
+    scene.world.sleep_ms(500).await;
+    let writer = writer_at_2(&scene).await;
+    let header = header_at(&scene, &writer, N1).await;
+    let written = scene.last_index(N2);
+    scene.world.sleep_ms(500).await;
+    scene.machine(N1).crash(Crash::PowerLoss);
+    rot(&scene, N1, header);
+    scene.set_cut(&[(1, 2), (2, 1)], true);
+    scene.start_node(N1);
+    let runs = || scene.ballast.member(N1, scene.volume()).is_some();
+    scene.until("node 1 runs the volume's group", runs).await;
+    assert!(is_suspect(&scene, N1));
+    // For node 3's link to node 1, and the checkpoint without which no suspect is cleared.
+    scene.world.sleep_ms(5000).await;
+    for node in scene.nodes() {
+        let slow = DiskFaults { latency_min_ms: 60, latency_max_ms: 60, ..DiskFaults::default() };
+        scene.world.disk(node).set_faults(slow);
+    }
+    let replica = scene.member(N1).group().replica().clone();
+    let is_cleared = || replica.health() == Health::Good;
+    let cleared = async {
+        scene.until("node 1 is cleared", is_cleared).await;
+        replica.durable().map_or(0, |id| id.index)
+    };
+    let (durable, ()) = futures_util::join!(cleared, scene.move_leader(N3));
+    assert!(durable >= written, "node 1 is cleared with {durable}, and had {written}");
+    drop(replica);
+    scene.end().await;
+}
+
+#[test]
+fn a_suspect_is_not_cleared_by_a_commit_of_an_older_term() {
+    holds(a_new_leader_announces_an_old_commit);
+}
+
+#[test]
+fn a_suspect_that_is_cleared_too_early_is_found() {
+    let script = a_new_leader_announces_an_old_commit;
+    let found = failure(0, Sizes::default(), PlantedBug::EarlyClear, script);
+    assert!(found.as_ref().is_some_and(|it| it.contains("is cleared with")), "{found:?}");
 }

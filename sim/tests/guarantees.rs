@@ -119,7 +119,9 @@ fn a_leader_that_resumes_its_term_is_found() {
 
 #[test]
 fn a_skipped_read_gate_is_found() {
-    is_found("skipped-read-gate", 4, "--faults=isolate-from-nodes --every=2000");
+    let options =
+        "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";
+    is_found("skipped-read-gate", 19, options);
 }
 
 #[test]
@@ -129,7 +131,7 @@ fn a_cleaner_that_frees_a_live_block_is_found() {
 
 #[test]
 fn a_checkpoint_above_the_durable_watermark_is_found() {
-    is_found("early-checkpoint", 5, "--faults=checkpoint-and-crash,slow-disk --every=400");
+    is_found("early-checkpoint", 8, "--faults=checkpoint-and-crash,slow-disk --every=400");
 }
 
 #[test]
@@ -153,18 +155,13 @@ fn a_replica_that_is_freed_while_it_votes_is_found() {
 }
 
 #[test]
-fn a_suspect_that_is_cleared_too_early_is_found() {
-    is_found("early-clear", 34, "--faults=rot-on-several,forget-writes,slow-link --every=700");
-}
-
-#[test]
 fn an_install_that_begins_anew_after_a_crash_is_found() {
     is_found("install-anew", 26, "--faults=crash-in-install --every=3000");
 }
 
 #[test]
 fn a_request_that_moves_unseen_between_connections_is_found() {
-    is_found("hidden-moves", 16, "");
+    is_found("hidden-moves", 26, "");
 }
 
 #[test]
