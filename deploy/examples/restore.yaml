@@ -64,4 +64,4 @@ spec:
         # In the same namespace. Once the claim is bound, the snapshot may be deleted.
         dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: postgresql}
         # At least the snapshot's size. The file system grows when it is first mounted.
-        resources: {requests: {storage: 30Gi}}
+        resources: {requests: {storage: 22Gi}}

@@ -60,7 +60,7 @@ pub fn restore(space: &Space) {
     assert!(restored.is_subset(&after) && restored.len() < after.len());
     println!("  {} transactions before the request, {} restored", before.len(), restored.len());
     let size = "df -BG --output=size /var/lib/postgresql/data | tail -n 1 | tr -dc 0-9";
-    assert_eq!([POD, RESTORED].map(|pod| space.shell(pod, size)), ["20", "30"]);
+    assert_eq!([POD, RESTORED].map(|pod| space.shell(pod, size)), ["20", "22"]);
     assert_rights_suffice(space.cluster);
 
     let source = space.volume_of("data-postgresql-0");
