@@ -233,6 +233,14 @@ fn deletions_say_what_stays() {
 }
 
 #[test]
+fn a_rollback_is_refused_with_the_way_to_restore() {
+    let node = Node::serve(Fixed);
+    for line in ["snapshot rollback monday --yes", "snapshot restore --volume db monday"] {
+        assert!(failed(&node, line, 2).contains("volume create NAME --from-snapshot"), "{line}");
+    }
+}
+
+#[test]
 fn clones_show_their_source_and_space() {
     let node = Node::serve(Fixed);
     assert_golden("clone.txt", &done(&node, "volume create copy --from-snapshot monday"));

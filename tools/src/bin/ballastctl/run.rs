@@ -42,6 +42,12 @@ pub enum Failure {
     /// The user did not confirm deleting the snapshot.
     #[error("snapshot {0:?} was not deleted: its name was not typed")]
     SnapshotNotConfirmed(String),
+    /// The user asked for a rollback.
+    #[error(
+        "a volume can't be rolled back in place; restore the snapshot into a new volume: \
+         `ballastctl volume create NAME --from-snapshot SNAPSHOT`"
+    )]
+    NoRollback,
     /// Replacing a pool needs confirmation, but there is no terminal.
     #[error("the pool of {0} was not given up: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
@@ -103,6 +109,7 @@ impl Failure {
             Failure::Endpoint(_)
             | Failure::NobodyToAsk(_)
             | Failure::NobodyToAskForSnapshot(_)
+            | Failure::NoRollback
             | Failure::NobodyToAskForPool(_)
             | Failure::NobodyToAskForForce(_) => 2,
             Failure::Degraded(_) => 3,

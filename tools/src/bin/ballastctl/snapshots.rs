@@ -74,6 +74,12 @@ pub enum SnapshotCommand {
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         epoch: u64,
     },
+    /// Not supported: says how to restore instead
+    #[command(hide = true, alias = "restore")]
+    Rollback {
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        ignored: Vec<String>,
+    },
 }
 
 const CREATE_HELP: &str = "\
@@ -133,6 +139,7 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             let released = client.release_snapshot_lease(request).await?.released;
             Ok(show(cli, &Released { released }))
         }
+        SnapshotCommand::Rollback { .. } => Err(Failure::NoRollback),
     }
 }
 
