@@ -263,6 +263,11 @@ async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
             return tracing::error!(replica = %id, reason, "replica can't be removed");
         }
     }
+    // A failed pool no longer lists a replica whose removal it could not write. That one is back
+    // after a restart, and only the cluster's record has it removed again.
+    if groups.pool.failure().borrow().is_some() {
+        return;
+    }
     let _ = groups.cluster.propose(&Command::ReplicaRemoved { replica: replica.id }).await;
 }
 
