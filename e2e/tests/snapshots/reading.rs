@@ -171,7 +171,7 @@ fn snapshots_and_their_space_are_shown_on_every_shard_and_node() {
         wait_for_number(&cluster, line, pointer, wanted);
     }
     let shared = json(&cluster, "volume show near")["volume"]["shared_bytes"].as_u64();
-    assert!(shared >= Some(8 * MIB), "{shared:?}");
+    assert_eq!(shared, Some(8 * MIB), "also if the writes were not counted yet at the cut");
     assert_eq!(cluster.metric(2, "ballast_volume_snapshot_bytes"), 5 * MIB);
     assert_eq!(cluster.metric(2, "ballast_volume_snapshots"), 2);
     assert_eq!(json(&cluster, "snapshot create old --volume far")["existed"], true);

@@ -143,7 +143,7 @@ async fn step<E: Env>(
         leases::commit_leases_and_size(groups, member).await?;
     }
     // Before the entry, which frees the data of a headless volume.
-    let data_bytes = member.group().replica().used_bytes();
+    let data_bytes = member.group().replica().used_bytes_max();
     if taken < volume.views_revision || groups.env.is_planted(PlantedBug::StaleCut) {
         member.control(VolumeCommand::SetViews(open_views(groups, volume))).await?;
     }

@@ -171,7 +171,7 @@ impl State {
             let within = block % RANGE_BLOCKS;
             let count = crcs.len().min((RANGE_BLOCKS - within) as usize);
             let (these, rest) = crcs.split_at(count);
-            self.usage.written(range_of(block));
+            self.usage.written(range_of(block), count);
             self.change(range_of(block), |delta, tag| {
                 delta.push_write(within as u8, tag, branch, sequence, place, these);
             });

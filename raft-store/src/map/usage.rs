@@ -26,7 +26,17 @@ const RANGES_PER_STEP: usize = 16;
 #[derive(Clone, Copy, Default)]
 struct Count {
     blocks: u16,
+    /// Blocks written since the count. The maximum stands for any greater number, too.
+    written: u8,
     is_stale: bool,
+}
+
+impl Count {
+    /// How many blocks the writes since the count can have added.
+    fn added_max(self) -> u64 {
+        let room = RANGE_BLOCKS - u64::from(self.blocks);
+        if self.written == u8::MAX { room } else { room.min(self.written.into()) }
+    }
 }
 
 /// The mapped blocks of each range of the root branch.
@@ -34,6 +44,8 @@ struct Count {
 pub(super) struct Usage {
     leaves: Vec<Option<Box<[Count; LEAF_RANGES]>>>,
     total: u64,
+    /// The sum of all [`Count::added_max`].
+    added_max: u64,
     /// Each stale range once, oldest first.
     stale: VecDeque<u32>,
     /// Ranges that have only been estimated since the load.
@@ -57,10 +69,15 @@ impl Usage {
         &mut self.leaves[leaf].get_or_insert_with(empty)[within]
     }
 
-    /// Notes a write. A write to a fully mapped range can't change its count.
+    /// Notes a write of so many blocks. A write to a fully mapped range can't change its count,
+    /// unless a trim has not been counted yet, and then the count is too high already.
     #[inline]
-    pub fn written(&mut self, range: u32) {
+    pub fn written(&mut self, range: u32, blocks: usize) {
         if self.blocks(range) < RANGE_BLOCKS {
+            let count = self.count_mut(range);
+            let before = count.added_max();
+            count.written = count.written.saturating_add(u8::try_from(blocks).unwrap_or(u8::MAX));
+            self.added_max += count.added_max() - before;
             self.changed(range);
         }
     }
@@ -80,8 +97,10 @@ impl Usage {
 
     fn set(&mut self, range: u32, blocks: usize) {
         let blocks = u16::try_from(blocks).expect("a range has 256 blocks");
-        let before = std::mem::replace(&mut self.count_mut(range).blocks, blocks);
-        self.total = self.total + u64::from(blocks) - u64::from(before);
+        let count = self.count_mut(range);
+        let before = std::mem::replace(count, Count { blocks, written: 0, ..*count });
+        self.total = self.total + u64::from(blocks) - u64::from(before.blocks);
+        self.added_max -= before.added_max();
     }
 }
 
@@ -106,6 +125,13 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Mapped blocks, as counted last.
     pub fn mapped_blocks(&self) -> u64 {
         self.state.borrow().usage.total
+    }
+
+    /// At least as many blocks as are mapped, also right after writes. Too many by the overwrites
+    /// and trims that have not been counted yet.
+    pub fn mapped_blocks_max(&self) -> u64 {
+        let usage = &self.state.borrow().usage;
+        usage.total + usage.added_max
     }
 
     /// Mapped blocks of those ranges in `blocks` that may have changed after `since`.

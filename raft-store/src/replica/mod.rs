@@ -180,6 +180,11 @@ impl<E: Env> Replica<E> {
         self.inner.map().mapped_blocks() * BLOCK_SIZE_U64
     }
 
+    /// Like [`Self::used_bytes`], but takes each write since the last count for one to new blocks.
+    pub fn used_bytes_max(&self) -> u64 {
+        self.inner.map().mapped_blocks_max() * BLOCK_SIZE_U64
+    }
+
     /// Does a small part of the work of bringing [`Self::used_bytes`] up to date.
     pub async fn recount(&self) {
         self.inner.map().recount().await;

@@ -373,12 +373,15 @@ impl Volume {
             }
         }
         if !self.many_branches {
+            let at_most = self.map.mapped_blocks_max();
             while !self.map.is_counted() {
                 self.map.recount().await;
             }
             let visible = |&block| self.model.visible(ROOT_BRANCH.0, self.sequence, block)?.2;
             let mapped = self.blocks.iter().filter_map(visible).count();
             assert_eq!(self.map.mapped_blocks(), mapped as u64);
+            assert_eq!(self.map.mapped_blocks_max(), mapped as u64);
+            assert!(at_most >= mapped as u64, "{mapped} are mapped, and at most {at_most}");
         }
     }
 
