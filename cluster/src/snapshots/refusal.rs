@@ -49,8 +49,8 @@ pub enum SnapshotRefusal {
     PoolTooFull { volume: String, pool: PoolId, node: NodeId, percent: u64 },
     /// See the message.
     #[error(
-        "snapshot {name:?} is leased to host {host:?}: release the lease first, \
-         or delete the snapshot by force"
+        "snapshot {name:?} is leased to host {host:?}: release the lease first \
+         (`ballastctl snapshot detach`), or delete the snapshot by force (`--force`)"
     )]
     Leased { name: String, host: String },
     /// See the message.
