@@ -16,8 +16,8 @@ use tokio::sync::mpsc;
 
 use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
-    AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, SleepV1,
-    answer_about_log, serve_append_stream,
+    AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
+    SleepV1, answer_about_log, serve_append_stream,
 };
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
@@ -108,7 +108,7 @@ async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> 
     let (id, body) = (frame.group_id, frame.body.slice(1..));
     let group = || groups.addressed_by(&frame);
     match tag {
-        Tag::NodeReport => message(&admin.report()),
+        Tag::NodeReport => message(&admin.report(decode::<ReportAskV1>(body)?.cover())),
         Tag::Level => message(&admin.answer_level(decode(body)?).await),
 
         Tag::Operate => hosts.answer_operation(&frame, decode(body)?).await,

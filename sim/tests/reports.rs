@@ -1,7 +1,7 @@
 //! Checks the nodes' reports of used space and rebuild progress against what hosts wrote.
 
-use ballast_block::{BlockRange, NodeId};
-use ballast_node::groups::RebuildV1;
+use ballast_block::{BlockRange, GroupId, NodeId};
+use ballast_node::groups::{Cover, NodeReportV1, RebuildV1};
 use ballast_sim::ballast::Sizes;
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
@@ -85,6 +85,25 @@ fn a_rebuild_reports_its_progress_and_rate() {
         );
         assert!((1_500_000..2_800_000).contains(&seen[5].bytes_per_second), "{seen:?}");
         assert_eq!(rebuild(&scene).await, None, "it has ended");
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_report_on_one_group_leaves_out_the_other_volumes() {
+    play(0, sizes(), None, async |scene| {
+        let asked = scene.ask(N1, async |node| {
+            let admin = node.admin();
+            let other = admin.create_volume("other", MIB, 3).await.unwrap().group_id;
+            let reports = admin.reports_on(Cover::Group(other)).await;
+            let ids = |it: NodeReportV1| it.replicas.iter().map(|it| it.group_id).collect();
+            (other, reports.into_values().map(ids).collect::<Vec<Vec<u64>>>())
+        });
+        let (other, reported) = asked.await;
+        assert_eq!(reported.len(), 3);
+        assert!(reported.contains(&vec![GroupId::CLUSTER.0, other.0]), "{reported:?}");
+        let is_asked = |&id: &u64| id == GroupId::CLUSTER.0 || id == other.0;
+        assert!(reported.iter().flatten().all(is_asked), "{reported:?}");
         scene.end().await;
     });
 }

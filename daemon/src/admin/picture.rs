@@ -11,7 +11,7 @@ use ballast_node::cluster::{
     Volume, VolumePhase,
 };
 use ballast_node::config::Founder;
-use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1};
+use ballast_node::groups::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1};
 use tonic::Status;
 
 use super::access::Access;
@@ -45,13 +45,15 @@ pub struct Picture {
 }
 
 impl Picture {
-    /// Collects the current state and reports.
+    /// Collects the current state, and reports on the replicas in `cover`.
     ///
     /// # Errors
     /// [`ShardEnded`]: shard 0 does not serve.
-    pub async fn take(access: &Access) -> Result<Self, ShardEnded> {
+    pub async fn take(access: &Access, cover: Cover) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
-        let heard = async |node: LinuxNode| (node.admin().refused(), node.admin().reports().await);
+        let heard = async move |node: LinuxNode| {
+            (node.admin().refused(), node.admin().reports_on(cover).await)
+        };
         let looked = first.ask(async move |node: LinuxNode| {
             let (refused, reports) = heard(node.clone()).await;
             let state = node.admin().cluster_state().clone();

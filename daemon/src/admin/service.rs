@@ -7,6 +7,7 @@ use ballast_api::v1::volume_source::Source;
 use ballast_api::{timeout_of, v1 as api};
 use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, Volume};
+use ballast_node::groups::Cover;
 use tonic::{Request, Response, Status};
 
 use super::access::Access;
@@ -83,10 +84,19 @@ impl Service {
     }
 
     async fn picture(&self) -> Result<Picture, Status> {
+        self.picture_of(Cover::All).await
+    }
+
+    /// A volume with its health, without a report on all the others.
+    async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
+        Ok(self.picture_of(Cover::Group(volume.group_id)).await?.volume(volume))
+    }
+
+    async fn picture_of(&self, cover: Cover) -> Result<Picture, Status> {
         if !self.access.is_serving() {
             return Err(Status::unavailable("the node is starting or stopping: try again"));
         }
-        Picture::take(&self.access).await.map_err(unavailable)
+        Picture::take(&self.access, cover).await.map_err(unavailable)
     }
 }
 
@@ -148,7 +158,7 @@ impl Admin for Service {
         };
         let created = self.ask_near(move |state| source_volume(state, &source?), create).await;
         let (existed, volume) = change.came_to_if(created, |(existed, _)| !existed)?;
-        let volume = Some(self.picture().await?.volume(&volume));
+        let volume = Some(self.shown(&volume).await?);
         Ok(Response::new(api::CreateVolumeResponse { volume, existed }))
     }
 
@@ -175,9 +185,10 @@ impl Admin for Service {
             node.admin().find_any_volume(&asked).await
         };
         let found = self.ask(find).await?;
-        found.map_err(errors::status)?;
-        let picture = self.picture().await?;
-        let volume = picture.state.find_any_volume(&name).ok_or_else(|| volume_unknown(&name))?;
+        let Volume { id, group_id, .. } = found.map_err(errors::status)?;
+        let picture = self.picture_of(Cover::Group(group_id)).await?;
+        let volume = picture.state.find_any_volume(&name).filter(|it| it.id == id);
+        let volume = volume.ok_or_else(|| volume_unknown(&name))?;
         Ok(Response::new(api::GetVolumeResponse {
             volume: Some(picture.volume(volume)),
             replicas: picture.replicas_of(volume),
@@ -221,7 +232,7 @@ impl Admin for Service {
         };
         let grown = grown.await;
         let volume = change.came_to(grown)?;
-        let volume = Some(self.picture().await?.volume(&volume));
+        let volume = Some(self.shown(&volume).await?);
         Ok(Response::new(api::ResizeVolumeResponse { volume }))
     }
 
@@ -311,7 +322,7 @@ impl Admin for Service {
         };
         let granted = granted.await;
         let (volume, lease) = change.came_to(granted)?;
-        let (lease, volume) = (Some(lease), Some(self.picture().await?.volume(&volume)));
+        let (lease, volume) = (Some(lease), Some(self.shown(&volume).await?));
         Ok(Response::new(api::AcquireLeaseResponse { lease, volume }))
     }
 

@@ -22,7 +22,7 @@ use tokio::sync::watch;
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
-use crate::groups::{Groups, NodeReportV1};
+use crate::groups::{Cover, Groups, NodeReportV1};
 use crate::hosts::Hosts;
 use crate::peers::links::Links;
 use crate::repair::{Repair, Resyncs, ScrubNow};
@@ -183,12 +183,17 @@ impl<E: Env> Admin<E> {
 
     /// The reports of all nodes that respond.
     pub async fn reports(&self) -> BTreeMap<NodeId, NodeReportV1> {
-        self.groups.all_reports(self.report()).await
+        self.reports_on(Cover::All).await
+    }
+
+    /// The same, on some replicas only.
+    pub async fn reports_on(&self, cover: Cover) -> BTreeMap<NodeId, NodeReportV1> {
+        self.groups.all_reports(cover, self.report(cover)).await
     }
 
     /// This shard's own report.
-    pub(crate) fn report(&self) -> NodeReportV1 {
-        let mut report = self.groups.report();
+    pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
+        let mut report = self.groups.report(cover);
         for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
             replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
             (replica.differing, replica.unrepaired) =

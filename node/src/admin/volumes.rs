@@ -11,7 +11,7 @@ use ballast_env::clock::Instant;
 
 use super::Admin;
 use super::error::AdminError;
-use crate::groups::{MoveLeaderV1, Moved};
+use crate::groups::{Cover, MoveLeaderV1, Moved};
 use crate::peers::redirect::Redirect;
 use crate::repair::Verified;
 
@@ -212,7 +212,7 @@ impl<E: Env> Admin<E> {
         let end = env.now().after(MOVED_MAX);
         let mut reason = "no leader answers; check the volume's nodes".to_owned();
         while env.now() < end {
-            for (leader, report) in self.reports().await {
+            for (leader, report) in self.reports_on(Cover::Group(volume.group_id)).await {
                 let leads = report.replicas.iter().any(|replica| {
                     replica.group_id == volume.group_id.0 && replica.role == "leader"
                 });

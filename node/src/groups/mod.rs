@@ -60,7 +60,8 @@ pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
 pub(crate) use self::quiesce::SleepV1;
 pub(crate) use self::raft_server::serve_append_stream;
-pub use self::report_messages::{NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
+pub(crate) use self::report_messages::ReportAskV1;
+pub use self::report_messages::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
 
 /// The groups of one shard.
 pub(crate) struct Groups<E: Env> {

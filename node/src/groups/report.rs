@@ -14,7 +14,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
-use super::report_messages::{NodeReportV1, ReplicaReportV1, WriterV1};
+use super::report_messages::{Cover, NodeReportV1, ReplicaReportV1, ReportAskV1, WriterV1};
 use crate::peers::calls::{Tag, decode};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
@@ -58,9 +58,12 @@ pub(crate) fn pool_space(space: Space) -> PoolSpace {
 
 impl<E: Env> Groups<E> {
     /// This shard's report, without what only the rooms above know: rebuilds, scrubs and addresses.
-    pub(crate) fn report(&self) -> NodeReportV1 {
+    pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
         let space = self.pool.space();
-        let volume_groups = self.volume_groups();
+        let volume_groups = match cover {
+            Cover::All => self.volume_groups(),
+            Cover::Group(id) => Vec::from_iter(self.volume_group(id)),
+        };
         let of = |group: &Group<E>| {
             let mut report = replica(group);
             report.alone = report.role == "leader" && !self.is_followed(group);
@@ -104,11 +107,16 @@ impl<E: Env> Groups<E> {
     }
 
     /// The reports of all nodes that answer, with `own` for this one.
-    pub(crate) async fn all_reports(&self, own: NodeReportV1) -> BTreeMap<NodeId, NodeReportV1> {
+    pub(crate) async fn all_reports(
+        &self,
+        cover: Cover,
+        own: NodeReportV1,
+    ) -> BTreeMap<NodeId, NodeReportV1> {
         let peers = self.config.founders.iter().filter(|founder| founder.node != self.config.node);
         let asks = peers.map(|founder| async {
             let node = founder.node;
-            let frame = Frame::plain(Kind::Call, 0, Tag::NodeReport.message(&()));
+            let ask = Tag::NodeReport.message(&ReportAskV1::from(cover));
+            let frame = Frame::plain(Kind::Call, 0, ask);
             let reply = self.links.call(node, Lane::Control, frame, REPORT_MAX).await.ok()?;
             Some((node, decode(reply.body).ok()?))
         });

@@ -1,6 +1,39 @@
 //! The wire format of a node's report on itself and its replicas. [`super::report`] fills it in.
 
+use ballast_block::GroupId;
 use prost::Message;
+
+/// Which replicas a report is to cover.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cover {
+    /// All of them. The time grows with their number.
+    All,
+    /// That of one group. Older versions report the others as well.
+    Group(GroupId),
+}
+
+/// Asks for a node's report.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct ReportAskV1 {
+    /// The one group whose replica is wanted; none = all.
+    #[prost(uint64, optional, tag = "1")]
+    only_group: Option<u64>,
+}
+
+impl From<Cover> for ReportAskV1 {
+    fn from(cover: Cover) -> Self {
+        match cover {
+            Cover::All => Self { only_group: None },
+            Cover::Group(id) => Self { only_group: Some(id.0) },
+        }
+    }
+}
+
+impl ReportAskV1 {
+    pub(crate) fn cover(self) -> Cover {
+        self.only_group.map_or(Cover::All, |id| Cover::Group(GroupId(id)))
+    }
+}
 
 /// What a node knows of one of its replicas.
 #[derive(Clone, PartialEq, Message)]

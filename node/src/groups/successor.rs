@@ -19,7 +19,7 @@ use openraft::ChangeMembers;
 use prost::Message;
 
 use super::Groups;
-use super::report_messages::ReplicaReportV1;
+use super::report_messages::{Cover, ReplicaReportV1};
 use crate::peers::calls::{FlagV1, Tag, decode};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
@@ -166,7 +166,8 @@ struct Others {
 
 impl Others {
     async fn of<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId) -> Self {
-        let reports = groups.all_reports(groups.report()).await;
+        let cover = Cover::Group(group_id);
+        let reports = groups.all_reports(cover, groups.report(cover)).await;
         let members = reports.values().flat_map(|node| &node.replicas);
         let members: Vec<_> = members.filter(|it| it.group_id == group_id.0).collect();
         let leaders = members.iter().filter(|it| it.role == "leader");

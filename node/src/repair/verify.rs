@@ -14,6 +14,7 @@ use futures_util::future::join_all;
 
 use super::Repair;
 use super::compare::{self, Difference, Member, StretchAskV1};
+use crate::groups::Cover;
 
 /// Target duration of a piece, so that the caller sees steady progress.
 const PIECE: Duration = Duration::from_secs(1);
@@ -96,7 +97,8 @@ async fn caught_up<E: Env>(
 ) -> (Vec<Member>, BTreeMap<NodeId, String>) {
     let mut members = compare::members(repair, group_id);
     members.sort_by_key(|(node, _)| *node != repair.config.node);
-    let reports = repair.groups.all_reports(repair.groups.report()).await;
+    let cover = Cover::Group(group_id);
+    let reports = repair.groups.all_reports(cover, repair.groups.report(cover)).await;
     let all = reports.values().flat_map(|node| &node.replicas);
     let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
     let leaders = all.iter().filter(|it| it.role == "leader");
