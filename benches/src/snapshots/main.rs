@@ -33,7 +33,7 @@ type Part = fn(&Wanted, Instant);
 const PARTS: [(&str, u32, Part); 5] = [
     ("large", 2, stalls::large),
     ("chain", 4, many::chain),
-    ("clones", 3, many::clones),
+    ("clones", 5, many::clones),
     ("nightly", 7, stalls::nightly),
     ("cluster", 8, many::cluster),
 ];

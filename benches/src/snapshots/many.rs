@@ -43,10 +43,12 @@ fn heads(what: &str, mut disks: [&mut Disk; 2], turns: u64) {
 /// Snapshots of one volume, with writes between them. A twin gets the same writes.
 pub fn chain(wanted: &Wanted, end: Instant) {
     let nodes = Nodes::start(wanted);
-    let [mut volume, mut twin] = ["chain", "twin"].map(|it| nodes.create(it, wanted.image_mib));
+    let mut volume = nodes.create("chain", wanted.image_mib);
     volume.fill(MIB);
+    let before = nodes.used();
+    let mut twin = nodes.create("twin", wanted.image_mib);
     twin.fill(MIB);
-    let (before, made_by) = (nodes.used(), share(end, 55));
+    let made_by = share(end, 55);
     let (mut names, mut times) = (Vec::new(), Vec::new());
     for number in (0..wanted.snapshots).take_while(|_| Instant::now() < made_by) {
         let name = format!("chain-{number}");
@@ -58,7 +60,10 @@ pub fn chain(wanted: &Wanted, end: Instant) {
     let what = format!("{} snapshots of one volume", names.len());
     first_and_last(&what, &times);
     heads(&format!("under {} snapshots", names.len()), [&mut volume, &mut twin], wanted.turns);
-    let most = nodes.used();
+    // What the twin has overwritten counts as used until its map is merged, which may take long.
+    drop(twin);
+    let most = nodes.used().saturating_sub(wanted.image_mib * MIB);
+    nodes.admin.delete_volume("twin");
     Random::new().shuffle(&mut names);
     in_parallel(&names, overtime(end), |name| nodes.admin.delete_snapshot(name));
     nodes.print_space(&what, (before, most), end);
