@@ -70,6 +70,10 @@ fn tell(plan: &Plan) -> String {
     for (name, id) in &plan.gone {
         let _ = writeln!(text, "{name:width$}  {:24}  LOST: no replica is left ({id})", "-");
     }
+    if !plan.elsewhere.is_empty() {
+        text += "\nA volume for which each node that is left says \"run this there\" was made while they were away. \
+                 It has no data: delete it once the cluster runs.\n";
+    }
     if plan.does_something() {
         text += "\nWhat is taken up goes back to its last entry here, or on another node that is left. What was \
                  written after that, and was answered by lost nodes alone, is missing: check file systems and \

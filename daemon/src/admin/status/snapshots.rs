@@ -59,7 +59,8 @@ fn bases(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
     for ((source, node), clones) in waiting {
         let message = format!(
             "clones of volume {source} ({clones}) can't be read on {} until its replica there is rebuilt, which \
-             happens by itself: keep its other nodes running",
+             happens by itself: keep its other nodes running. If a recovery has lost their snapshot \
+             (`ballastctl snapshot list --all`), delete them instead",
             picture.name_of(node)
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "base-missing", &source, message));
@@ -92,6 +93,25 @@ mod tests {
         };
         assert_eq!(at(29_000), None);
         assert_eq!(at(31_000).unwrap().object, "v-000-0");
+    }
+
+    #[test]
+    fn a_snapshot_that_a_recovery_has_lost_is_reported() {
+        let mut state = with_snapshots(1, 1);
+        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
+        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
+        let cuts =
+            vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
+        let taken =
+            ViewsTaken { volume, revision: 1, cuts, absent: Vec::new(), ended: false, at_ms: 0 };
+        state.apply(Command::ViewsTaken(taken.clone()));
+        assert_eq!(said(&state, NodeReportV1::default(), "snapshot-lost"), None);
+        state.apply(Command::DoubtViews { volume });
+        let revision = state.volume(volume).unwrap().views_revision;
+        let lost = ViewsTaken { revision, cuts: Vec::new(), absent: vec![snapshot], ..taken };
+        state.apply(Command::ViewsTaken(lost));
+        let reason = said(&state, NodeReportV1::default(), "snapshot-lost").unwrap();
+        assert_eq!(reason.object, "v-000-0");
     }
 
     #[test]
