@@ -85,6 +85,19 @@ mod tests {
         status(&picture).reasons.into_iter().find(|reason| reason.code == code)
     }
 
+    /// Also returns the report that made it ready.
+    fn with_a_ready_snapshot() -> (ClusterState, ViewsTaken) {
+        let mut state = with_snapshots(1, 1);
+        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
+        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
+        let cuts =
+            vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
+        let taken =
+            ViewsTaken { volume, revision: 1, cuts, absent: Vec::new(), ended: false, at_ms: 0 };
+        state.apply(Command::ViewsTaken(taken.clone()));
+        (state, taken)
+    }
+
     #[test]
     fn a_snapshot_that_is_not_cut_for_long_is_reported() {
         let state = with_snapshots(1, 1);
@@ -97,14 +110,8 @@ mod tests {
 
     #[test]
     fn a_snapshot_that_a_recovery_has_lost_is_reported() {
-        let mut state = with_snapshots(1, 1);
-        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
-        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
-        let cuts =
-            vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
-        let taken =
-            ViewsTaken { volume, revision: 1, cuts, absent: Vec::new(), ended: false, at_ms: 0 };
-        state.apply(Command::ViewsTaken(taken.clone()));
+        let (mut state, taken) = with_a_ready_snapshot();
+        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
         assert_eq!(said(&state, NodeReportV1::default(), "snapshot-lost"), None);
         state.apply(Command::DoubtViews { volume });
         let revision = state.volume(volume).unwrap().views_revision;
@@ -129,14 +136,8 @@ mod tests {
 
     #[test]
     fn a_deleted_source_is_not_counted_and_its_troubles_are_told() {
-        let mut state = with_snapshots(1, 1);
-        let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
-        let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
-        let cuts =
-            vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
-        let taken =
-            ViewsTaken { volume, revision: 1, cuts, absent: Vec::new(), ended: false, at_ms: 0 };
-        state.apply(Command::ViewsTaken(taken));
+        let (mut state, taken) = with_a_ready_snapshot();
+        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
         let Reply::Volume(clone) = state.apply(Command::CloneVolume(CloneVolume {
             volume: VolumeId::from_bytes([9; 16]),
             name: "clone".to_owned(),
