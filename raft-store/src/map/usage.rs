@@ -106,6 +106,7 @@ impl Usage {
 
 impl State {
     /// After a load, sets each count to the upper bound that the head page's directory entry gives.
+    /// Unmerged changes count as writes.
     pub fn estimate_usage(&mut self) {
         for range in self.directory.present(0, u32::MAX) {
             let mut slots = self.directory.range(range).expect("present").slots().iter();
@@ -114,7 +115,11 @@ impl State {
                 self.usage.set(range, span.min(mapped_max(head.at.length as usize)));
             }
             match self.directory.delta(range) {
-                Some(_) => self.usage.changed(range),
+                Some(delta) => {
+                    let blocks = delta.changes().map(|it| usize::from(it.last - it.start) + 1);
+                    self.usage.written(range, blocks.sum());
+                    self.usage.changed(range);
+                }
                 None => self.usage.estimated.push(range),
             }
         }

@@ -311,6 +311,8 @@ impl Volume {
                 self.disk = Rc::new(self.disk.reboot(saved.accounts));
                 let map = ExtentMap::load(&root, self.disk.clone(), &cache).await;
                 self.map = map.unwrap();
+                let twin = ExtentMap::load(&root, self.disk.clone(), &PageCache::new(0)).await;
+                assert_bounded(&twin.unwrap()).await;
                 self.model = saved.model;
                 self.snapshots = saved.snapshots;
                 saved.log
@@ -373,15 +375,11 @@ impl Volume {
             }
         }
         if !self.many_branches {
-            let at_most = self.map.mapped_blocks_max();
-            while !self.map.is_counted() {
-                self.map.recount().await;
-            }
+            assert_bounded(&self.map).await;
             let visible = |&block| self.model.visible(ROOT_BRANCH.0, self.sequence, block)?.2;
             let mapped = self.blocks.iter().filter_map(visible).count();
             assert_eq!(self.map.mapped_blocks(), mapped as u64);
             assert_eq!(self.map.mapped_blocks_max(), mapped as u64);
-            assert!(at_most >= mapped as u64, "{mapped} are mapped, and at most {at_most}");
         }
     }
 
@@ -494,6 +492,16 @@ impl Volume {
             _ => self.compare_all().await,
         }
     }
+}
+
+/// Counts the mapped blocks, which must be within the bound that the map gave before.
+async fn assert_bounded(map: &ExtentMap<Disk>) {
+    let at_most = map.mapped_blocks_max();
+    while !map.is_counted() {
+        map.recount().await;
+    }
+    let mapped = map.mapped_blocks();
+    assert!(at_most >= mapped, "{mapped} are mapped, and at most {at_most}");
 }
 
 fn apply_to_map(map: &ExtentMap<Disk>, entry: &Logged) {
