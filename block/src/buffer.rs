@@ -4,14 +4,15 @@
 //! Buffers come from a [`BufferPool`] and return to it when the last reference is dropped.
 
 use std::alloc::{Layout, alloc_zeroed, dealloc, handle_alloc_error};
+use std::cmp::Reverse;
 use std::ops::{Deref, DerefMut};
 use std::ptr::NonNull;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use bytes::Bytes;
 
 use crate::geometry::BLOCK_SIZE;
-use crate::limits::{BUFFER_POOL_BYTES_MAX, BUFFER_SIZE_CLASSES};
+use crate::limits::{BUFFER_POOL_BYTES_MAX, BUFFER_SIZE_CLASSES, BUFFER_SLAB_BYTES};
 
 /// Owned memory, block-aligned, a whole number of blocks in capacity, `len` bytes in use.
 pub struct AlignedBuf {
@@ -24,35 +25,52 @@ pub struct AlignedBuf {
 /// Whole blocks of a write: shared, immutable, block-aligned.
 pub type Payload = Bytes;
 
-struct Memory {
+/// One allocation.
+struct Slab {
     pointer: NonNull<u8>,
+    bytes: usize,
+}
+
+// SAFETY: a slab is plain memory, and is only freed through it; a `Memory` reads and writes.
+unsafe impl Send for Slab {}
+// SAFETY: through a shared reference nothing but the address is read.
+unsafe impl Sync for Slab {}
+
+impl Slab {
+    fn layout(bytes: usize) -> Layout {
+        Layout::from_size_align(bytes, BLOCK_SIZE).expect("capacity is a small multiple")
+    }
+}
+
+impl Drop for Slab {
+    fn drop(&mut self) {
+        // SAFETY: allocated in `Memory::cut` with the same layout, freed once.
+        unsafe { dealloc(self.pointer.as_ptr(), Self::layout(self.bytes)) }
+    }
+}
+
+/// A part of a slab that no other `Memory` overlaps.
+struct Memory {
+    slab: Arc<Slab>,
+    offset: usize,
     capacity: usize,
 }
 
-// SAFETY: `Memory` is uniquely owned plain memory; no interior sharing.
-unsafe impl Send for Memory {}
-// SAFETY: through a shared reference the memory is only read.
-unsafe impl Sync for Memory {}
-
 impl Memory {
-    fn layout(capacity: usize) -> Layout {
-        Layout::from_size_align(capacity, BLOCK_SIZE).expect("capacity is a small multiple")
-    }
-
-    fn new(capacity: usize) -> Self {
-        assert!(capacity > 0 && capacity.is_multiple_of(BLOCK_SIZE));
-        let layout = Self::layout(capacity);
+    /// Allocates a slab, and cuts it into `count` parts.
+    fn cut(capacity: usize, count: usize) -> impl DoubleEndedIterator<Item = Self> {
+        assert!(count > 0 && capacity > 0 && capacity.is_multiple_of(BLOCK_SIZE));
+        let bytes = capacity * count;
+        let layout = Slab::layout(bytes);
         // SAFETY: the layout has a non-zero size (asserted above).
         let raw = unsafe { alloc_zeroed(layout) };
         let Some(pointer) = NonNull::new(raw) else { handle_alloc_error(layout) };
-        Self { pointer, capacity }
+        let slab = Arc::new(Slab { pointer, bytes });
+        (0..count).map(move |nth| Self { slab: slab.clone(), offset: nth * capacity, capacity })
     }
-}
 
-impl Drop for Memory {
-    fn drop(&mut self) {
-        // SAFETY: allocated in `new` with the same layout, freed once.
-        unsafe { dealloc(self.pointer.as_ptr(), Self::layout(self.capacity)) }
+    fn pointer(&self) -> *mut u8 {
+        self.slab.pointer.as_ptr().wrapping_add(self.offset)
     }
 }
 
@@ -60,7 +78,7 @@ impl AlignedBuf {
     /// `len` zero bytes that belong to no pool.
     pub fn zeroed(len: usize) -> Self {
         let capacity = len.next_multiple_of(BLOCK_SIZE).max(BLOCK_SIZE);
-        Self { memory: Some(Memory::new(capacity)), len, home: None }
+        Self { memory: Memory::cut(capacity, 1).next(), len, home: None }
     }
 
     /// A copy of `bytes` that belongs to no pool.
@@ -110,14 +128,14 @@ impl Deref for AlignedBuf {
 
     fn deref(&self) -> &[u8] {
         // SAFETY: `len <= capacity` and the memory is initialised (zeroed at allocation).
-        unsafe { std::slice::from_raw_parts(self.memory().pointer.as_ptr(), self.len) }
+        unsafe { std::slice::from_raw_parts(self.memory().pointer(), self.len) }
     }
 }
 
 impl DerefMut for AlignedBuf {
     fn deref_mut(&mut self) -> &mut [u8] {
-        // SAFETY: as in `deref`, and `&mut self` is unique.
-        unsafe { std::slice::from_raw_parts_mut(self.memory().pointer.as_ptr(), self.len) }
+        // SAFETY: as in `deref`; `&mut self` is unique, and no other buffer overlaps this one.
+        unsafe { std::slice::from_raw_parts_mut(self.memory().pointer(), self.len) }
     }
 }
 
@@ -146,9 +164,65 @@ pub fn is_block_aligned(bytes: &[u8]) -> bool {
     bytes.as_ptr().addr().is_multiple_of(BLOCK_SIZE) && bytes.len().is_multiple_of(BLOCK_SIZE)
 }
 
+/// Idle memory of one size class, in bytes.
+const SHELF_BYTES: usize = BUFFER_POOL_BYTES_MAX / BUFFER_SIZE_CLASSES.len();
+
+/// The idle buffers of one size.
 struct Shelf {
     size: usize,
     free: Vec<Memory>,
+    /// The number of idle buffers above which slabs are freed.
+    trim_above: usize,
+    /// Buffers allocated so far.
+    made: u64,
+}
+
+impl Shelf {
+    fn new(size: usize) -> Self {
+        Self { size, free: Vec::new(), trim_above: SHELF_BYTES / size, made: 0 }
+    }
+
+    fn per_slab(&self) -> usize {
+        (BUFFER_SLAB_BYTES / self.size).max(1)
+    }
+
+    fn take(&mut self) -> Memory {
+        if self.free.is_empty() {
+            // In the order of their addresses, neighbours go to the disk as one vector.
+            self.free.extend(Memory::cut(self.size, self.per_slab()).rev());
+            self.made += self.per_slab() as u64;
+            self.trim_above = SHELF_BYTES / self.size;
+        }
+        self.free.pop().expect("just filled")
+    }
+
+    fn put(&mut self, memory: Memory) {
+        self.free.push(memory);
+        if self.free.len() > self.trim_above {
+            self.trim();
+        }
+    }
+
+    /// Frees idle slabs, down to three quarters of the limit. The idle parts of a slab in use stay,
+    /// also above the limit: dropping them would free nothing.
+    fn trim(&mut self) {
+        let (limit, per_slab) = (SHELF_BYTES / self.size, self.per_slab());
+        let mut all = std::mem::take(&mut self.free);
+        all.sort_unstable_by_key(|memory| Reverse(memory.pointer()));
+        let slabs = all.chunk_by(|one, next| Arc::ptr_eq(&one.slab, &next.slab));
+        let lengths: Vec<usize> = slabs.map(<[Memory]>::len).collect();
+        let (mut left, mut all) = (all.len(), all.into_iter());
+        for length in lengths {
+            let parts = all.by_ref().take(length);
+            if length == per_slab && left > limit - limit / 4 {
+                parts.for_each(drop);
+                left -= length;
+            } else {
+                self.free.extend(parts);
+            }
+        }
+        self.trim_above = limit.max(left + left / 4);
+    }
 }
 
 struct Shelves {
@@ -156,14 +230,14 @@ struct Shelves {
 }
 
 impl Shelves {
+    fn lock(&self) -> MutexGuard<'_, Vec<Shelf>> {
+        self.shelves.lock().expect("no panic under this lock")
+    }
+
     fn put(&self, memory: Memory) {
-        let mut shelves = self.shelves.lock().expect("no panic under this lock");
-        if let Some(shelf) = shelves.iter_mut().find(|shelf| shelf.size == memory.capacity)
-            && (shelf.free.len() + 1) * shelf.size
-                <= BUFFER_POOL_BYTES_MAX / BUFFER_SIZE_CLASSES.len()
-        {
-            shelf.free.push(memory);
-        }
+        let mut shelves = self.lock();
+        let shelf = shelves.iter_mut().find(|shelf| shelf.size == memory.capacity);
+        shelf.expect("it came from there").put(memory);
     }
 }
 
@@ -176,7 +250,7 @@ pub struct BufferPool {
 
 impl Default for BufferPool {
     fn default() -> Self {
-        let shelves = BUFFER_SIZE_CLASSES.iter().map(|&size| Shelf { size, free: Vec::new() });
+        let shelves = BUFFER_SIZE_CLASSES.into_iter().map(Shelf::new);
         Self { shelves: Arc::new(Shelves { shelves: Mutex::new(shelves.collect()) }) }
     }
 }
@@ -190,15 +264,16 @@ impl BufferPool {
 
     /// A buffer of `len` bytes with undefined (but initialised) contents.
     pub fn get(&self, len: usize) -> AlignedBuf {
-        let Some(size) = BUFFER_SIZE_CLASSES.iter().copied().find(|&size| size >= len) else {
-            return AlignedBuf::zeroed(len);
-        };
-        let recycled = {
-            let mut shelves = self.shelves.shelves.lock().expect("no panic under this lock");
-            shelves.iter_mut().find(|shelf| shelf.size == size).and_then(|shelf| shelf.free.pop())
-        };
-        let memory = recycled.unwrap_or_else(|| Memory::new(size));
-        AlignedBuf { memory: Some(memory), len, home: Some(self.shelves.clone()) }
+        let memory = self.shelves.lock().iter_mut().find(|it| it.size >= len).map(Shelf::take);
+        match memory {
+            Some(_) => AlignedBuf { memory, len, home: Some(self.shelves.clone()) },
+            None => AlignedBuf::zeroed(len),
+        }
+    }
+
+    /// How many pooled buffers have been allocated. Steady work adds none.
+    pub fn made(&self) -> u64 {
+        self.shelves.lock().iter().map(|shelf| shelf.made).sum()
     }
 }
 
@@ -219,6 +294,33 @@ mod tests {
         drop(slice);
         let again = [pool.get(5000), pool.get(5000)];
         assert!(again.iter().any(|buffer| buffer.as_ptr() == address));
+    }
+
+    #[test]
+    fn buffers_of_one_slab_do_not_overlap_and_outlive_their_pool() {
+        let pool = BufferPool::default();
+        let mut buffers: Vec<_> = (0..200).map(|_| pool.get(BLOCK_SIZE)).collect();
+        assert_eq!(pool.made(), 256, "four slabs");
+        drop(pool);
+        buffers.iter_mut().zip(0..).for_each(|(buffer, fill)| buffer.fill(fill));
+        buffers.retain(|buffer| buffer[0] % 7 == 0);
+        for (buffer, fill) in buffers.iter().zip((0..200).step_by(7)) {
+            assert!(is_block_aligned(buffer) && buffer.iter().all(|&byte| byte == fill));
+        }
+    }
+
+    #[test]
+    fn idle_slabs_are_freed_above_the_limit() {
+        let pool = BufferPool::default();
+        let idle = || pool.shelves.lock()[0].free.len() * BLOCK_SIZE;
+        let count = 3 * SHELF_BYTES / BLOCK_SIZE;
+        let mut buffers: Vec<_> = (0..count).map(|_| Some(pool.get(BLOCK_SIZE))).collect();
+        // Half of each slab first: none can be freed yet, and all of that is used again.
+        buffers.iter_mut().step_by(2).for_each(|buffer| *buffer = None);
+        buffers.iter_mut().step_by(2).for_each(|buffer| *buffer = Some(pool.get(BLOCK_SIZE)));
+        assert_eq!(pool.made(), count as u64);
+        drop(buffers);
+        assert!((SHELF_BYTES / 2..=SHELF_BYTES).contains(&idle()), "{}", idle());
     }
 
     #[test]

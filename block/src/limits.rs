@@ -50,8 +50,13 @@ pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 pub const BUFFER_SIZE_CLASSES: [usize; 4] = [4 << 10, 16 << 10, 128 << 10, 1 << 20];
 
 /// Idle memory kept by one buffer pool, in bytes, all size classes together: covers the in-flight
-/// writes of a busy shard, small against the map cache.
+/// writes of a busy shard, small against the map cache. The idle parts of a slab that is in use
+/// stay on top of that, so a class never holds more than was once in use at the same time.
 pub const BUFFER_POOL_BYTES_MAX: usize = 64 << 20;
+
+/// Smaller pooled buffers are cut from allocations of this many bytes. Allocated singly, each would
+/// cost page faults on a host's request, and waste up to a block for its alignment.
+pub const BUFFER_SLAB_BYTES: usize = 256 << 10;
 
 /// Payload of one host connection that may be in flight, in bytes: reading from its socket stops
 /// above. Two largest NBD requests, so that a big one does not stop the next from arriving.
@@ -136,6 +141,26 @@ pub const RETENTION_PRESSED_ONE_IN: u64 = 4;
 /// Payload of recent log entries kept in memory per pool, in bytes: lets followers and reads of
 /// fresh data go without the disk.
 pub const LOG_CACHE_BYTES_MAX: usize = 64 << 20;
+
+/// Default memory for blocks that hosts have read, per pool, in bytes. Small: a host with a page
+/// cache does not ask twice.
+pub const READ_CACHE_BYTES: usize = 64 << 20;
+
+/// Maximum configurable read cache per pool, in bytes (1 TiB): more is a mistake.
+pub const READ_CACHE_BYTES_MAX: usize = 1 << 40;
+
+/// The part of the read cache that holds what was read ahead: by default, two windows each of eight
+/// readers.
+pub const READ_AHEAD_ONE_IN: usize = 4;
+
+/// With fewer bytes for it, nothing is read ahead: windows would be dropped before they are used.
+pub const READ_AHEAD_BYTES_MIN: usize = 4 << 20;
+
+/// Blocks of one window of read-ahead (1 MiB): the largest pooled buffer.
+pub const READ_AHEAD_BLOCKS_MAX: u32 = 256;
+
+/// Disk reads of one window of read-ahead: a quarter of the ring, so that writes find room there.
+pub const READ_AHEAD_RUNS_MAX: usize = 64;
 
 /// Bytes of one AppendEntries message: keeps the receive buffer small and control frames prompt.
 pub const APPEND_BYTES_MAX: usize = ENTRY_BLOCKS_MAX * BLOCK_SIZE;
@@ -345,6 +370,25 @@ pub const STATUS_BYTES_MAX: u64 = 256 << 20;
 /// device with slow discards can serve other I/O in between.
 pub const DISCARD_BYTES_PER_SECOND: u64 = 256 << 20;
 
+/// Zeroes of one write to a pool file's unwritten space, in bytes: what a host's flush may have to
+/// wait for.
+pub const PREWRITE_STEP_BYTES: u64 = 1 << 20;
+
+/// Such writes in a tenth of a second, at most: 200 MiB a second, a part of what a solid-state disk
+/// takes. A slower disk sets the pace itself, because one is in flight at a time.
+pub const PREWRITE_ROUND_STEPS: u32 = 20;
+
+/// Free segments that are kept written while hosts use the pool: more than they fill in a round.
+pub const PREWRITE_NEAR_SEGMENTS: u64 = 4;
+
+/// Free space that an idle pool writes ahead, in bytes, but no more than hosts have written since
+/// the start: a pool that is hardly used stays unwritten. Some seconds of a fast writer.
+pub const PREWRITE_FAR_BYTES_MAX: u64 = 1 << 30;
+
+/// Log written per second above which nothing is written ahead, in bytes. Writes that large pay
+/// less for new extents than they would for sharing the disk with as many zeroes.
+pub const PREWRITE_BUSY_BYTES_PER_SECOND: u64 = 24 << 20;
+
 /// Default scrub period, in which a whole pool is read once, in days. Disks and file systems are
 /// commonly scrubbed monthly.
 pub const SCRUB_DAYS: u64 = 28;
@@ -410,6 +454,15 @@ pub const CLUSTER_STATE_BYTES_MAX: usize = 3 << 20;
 /// Groups with a replica on one pool: slots in the pool's vote table.
 pub const POOL_REPLICAS_MAX: usize = 4096;
 
+/// Idle groups of a shard that stay awake for the usual time, and groups that elect a leader at the
+/// same time after a start. An idle group that is awake costs about a thousandth of a core.
+pub const GROUPS_AWAKE_MAX: usize = 64;
+
+/// Raft's ticks wait for the next multiple of this, in milliseconds. The heartbeats and votes of a
+/// shard's groups then leave together, in one write to each peer. Small against the spread of
+/// election timeouts, or members would campaign at the same time.
+pub const TICK_GRID_MS: i64 = 10;
+
 /// Replicas of one volume.
 pub const VOLUME_REPLICAS_MAX: usize = 5;
 
@@ -432,6 +485,13 @@ pub const NBD_OPEN_SECONDS_MAX: u64 = 10;
 /// The same wait, in elections of the longest configured duration: two that fail and one that
 /// succeeds.
 pub const NBD_OPEN_ELECTIONS: u32 = 3;
+
+/// The path of a Unix socket, in bytes: Linux's limit.
+pub const UNIX_PATH_BYTES_MAX: usize = 107;
+
+/// The send buffer of a client's Unix socket, in bytes; Linux doubles it. Its default holds less
+/// than two replies of 128 KiB. Only what the client has not read takes memory.
+pub const UNIX_SEND_BYTES: usize = 1 << 20;
 
 /// How long the other end may acknowledge nothing, not even keep-alive probes, before a TCP
 /// connection fails, in seconds. A host that loses power stays silent for ever, and its attachment
