@@ -13,6 +13,7 @@
 
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 
 use ballast_block::AlignedBuf;
@@ -71,6 +72,16 @@ pub trait File: 'static {
         offset: u64,
         parts: Vec<Bytes>,
     ) -> impl Future<Output = io::Result<()>> + 'static;
+
+    /// The first range of whole blocks `within` that is allocated and was never written, so that
+    /// the first write there costs the file system more. It reads as zeroes. A device has none.
+    fn next_unwritten(
+        &self,
+        within: Range<u64>,
+    ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
+        let _ = within;
+        std::future::ready(Ok(None))
+    }
 
     /// Whether unused ranges are worth discarding. They are on a device; a regular file is better
     /// kept allocated.

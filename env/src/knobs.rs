@@ -27,4 +27,10 @@ pub enum Knob {
     InstallPauseMs,
     /// Time between two marks of a pool, in milliseconds.
     RenewalMs,
+    /// Blocks that hosts have read and that are kept in memory, in bytes.
+    ReadCacheBytes,
+    /// Zeroes of one write to unwritten space, in bytes.
+    PrewriteStepBytes,
+    /// Groups of a shard that are awake while idle, or that elect together after a start.
+    GroupsAwake,
 }

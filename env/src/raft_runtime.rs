@@ -11,6 +11,10 @@
     reason = "a clock and a thread for the consensus library, which knows no environment"
 )]
 
+pub mod queue;
+pub mod reserve;
+pub mod watch;
+
 use std::cell::Cell;
 use std::convert::Infallible;
 use std::future::Future;
@@ -20,12 +24,13 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use ballast_block::limits::TICK_GRID_MS;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
 
 /// Tokio as the consensus library sees it: put this into the type configuration.
 ///
-/// Tasks are spawned on the `LocalSet` of the caller.
+/// Tasks are spawned on the thread of the caller.
 #[derive(Debug)]
 pub struct RaftRuntime {
     tokio: TokioRuntime,
@@ -39,8 +44,8 @@ impl AsyncRuntime for RaftRuntime {
     type TimeoutError = <TokioRuntime as AsyncRuntime>::TimeoutError;
     type Timeout<R, T: Future<Output = R>> = <TokioRuntime as AsyncRuntime>::Timeout<R, T>;
     type ThreadLocalRng = ThreadRng;
-    type Mpsc = <TokioRuntime as AsyncRuntime>::Mpsc;
-    type Watch = <TokioRuntime as AsyncRuntime>::Watch;
+    type Mpsc = queue::LocalQueue;
+    type Watch = watch::LocalWatch;
     type Oneshot = <TokioRuntime as AsyncRuntime>::Oneshot;
     type Mutex<T: 'static> = <TokioRuntime as AsyncRuntime>::Mutex<T>;
 
@@ -56,7 +61,10 @@ impl AsyncRuntime for RaftRuntime {
         TokioRuntime::sleep(to_tokio(duration))
     }
 
+    /// The library uses this for its ticks only, and gives each group a phase of its own.
     fn sleep_until(deadline: Self::Instant) -> Self::Sleep {
+        let late = deadline.0.wrapping_neg().rem_euclid(TICK_GRID_MS * 1_000_000);
+        let deadline = RaftInstant(deadline.0.saturating_add(late));
         Self::sleep(deadline.saturating_duration_since(Self::Instant::now()))
     }
 
@@ -285,6 +293,12 @@ mod tests {
     use super::*;
 
     #[test]
+    fn it_passes_the_consensus_librarys_suite() {
+        type Suite = openraft::testing::runtime::Suite<RaftRuntime>;
+        Suite::test_all();
+    }
+
+    #[test]
     fn the_same_seed_draws_the_same_numbers() {
         let draw = || {
             std::thread::spawn(|| {
@@ -317,6 +331,18 @@ mod tests {
         assert_eq!(true_start.elapsed(), Duration::from_millis(1000));
         assert!(shown.abs_diff(Duration::from_millis(1100)) < Duration::from_micros(1));
         assert_eq!(to_tokio(Duration::from_secs(1)), Duration::from_secs(1));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_ticks_of_all_groups_share_a_few_turns_and_none_is_early() {
+        start_clock();
+        let start = RaftInstant::now();
+        let tick = async move |ms| {
+            RaftRuntime::sleep_until(start + Duration::from_millis(ms)).await;
+            (RaftInstant::now() - start).as_millis()
+        };
+        let woken = tokio::join!(tick(1), tick(4), tick(10), tick(11), tick(19));
+        assert_eq!(woken, (10, 10, 10, 20, 20));
     }
 
     #[tokio::test(start_paused = true)]

@@ -6,6 +6,7 @@
 )]
 
 use std::io::ErrorKind;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::task::Poll;
 
@@ -44,6 +45,31 @@ fn conformance_over_tcp() {
     let folder = Folder::new("conformance-tcp");
     let address = Address::Tcp("127.0.0.1:0".parse().unwrap());
     on_a_shard(async |env| conformance::all(&env, &folder.0, &address).await);
+}
+
+#[test]
+fn a_new_file_tells_which_blocks_were_never_written() {
+    const MIB: u64 = 1 << 20;
+    let folder = Folder::new("unwritten");
+    on_a_shard(async |env| {
+        let mode = OpenMode::CreateNew { size: 64 * MIB };
+        let file = env.open(&folder.0.join("file"), mode).await.unwrap();
+        for offset in [0, 32 * MIB, 63 * MIB] {
+            file.write_at(offset, vec![AlignedBuf::zeroed(MIB as usize).freeze()]).await.unwrap();
+        }
+        // The file system may have cut a range into several extents.
+        let (mut found, mut offset) = (Vec::<Range<u64>>::new(), 0);
+        while let Some(range) = file.next_unwritten(offset..u64::MAX).await.unwrap() {
+            offset = range.end;
+            match found.last_mut().filter(|last| last.end == range.start) {
+                Some(last) => last.end = range.end,
+                None => found.push(range),
+            }
+        }
+        assert_eq!(found, [MIB..32 * MIB, 33 * MIB..63 * MIB]);
+        assert_eq!(file.next_unwritten(0..MIB + 4096).await.unwrap(), Some(MIB..MIB + 4096));
+        assert_eq!(file.next_unwritten(32 * MIB..33 * MIB).await.unwrap(), None);
+    });
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -13,10 +14,10 @@ use ballast_block::buffer::is_block_aligned;
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use bytes::Bytes;
 
-use super::LinuxEnv;
 use super::open::{Handle, Kind, open};
 use super::operation::{Operation, total};
 use super::ring::Ring;
+use super::{LinuxEnv, extents};
 use crate::disk::{Disk, File, OpenMode};
 
 impl Disk for LinuxEnv {
@@ -87,6 +88,14 @@ impl File for LinuxFile {
             }
             ring.run(Operation::write(handle, offset, parts)).await.0
         }
+    }
+
+    fn next_unwritten(
+        &self,
+        within: Range<u64>,
+    ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
+        let handle = self.handle.clone();
+        blocking(move || extents::next_unwritten(&handle, within))
     }
 
     fn wants_discards(&self) -> bool {

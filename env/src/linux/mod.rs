@@ -12,6 +12,7 @@
 mod clock;
 mod disk;
 mod entropy;
+mod extents;
 mod flush;
 mod memory;
 mod network;
@@ -27,8 +28,8 @@ use std::rc::Rc;
 
 pub use disk::LinuxFile;
 pub use flush::SyncBy;
-pub use memory::keep_memory;
-pub use network::{LinuxDetached, LinuxListener, LinuxStream};
+pub use memory::{CountingAllocator, keep_memory};
+pub use network::{LinuxDetached, LinuxListener, LinuxStream, check_socket_path};
 pub use open::OpenError;
 pub use reclaim::{lock_memory, mark_io_flusher};
 
@@ -80,8 +81,9 @@ impl LinuxShard {
         F: FnOnce(LinuxEnv) -> Fut,
         Fut: Future,
     {
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        let tasks = tokio::task::LocalSet::new();
-        tasks.block_on(&runtime, async { Ok(main(LinuxEnv::new()?).await) })
+        // A `LocalSet` would be a second scheduler, woken through the first for every event.
+        let mut builder = tokio::runtime::Builder::new_current_thread();
+        let runtime = builder.enable_all().build_local(tokio::runtime::LocalOptions::default())?;
+        runtime.block_on(async { Ok(main(LinuxEnv::new()?).await) })
     }
 }

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use ballast_block::limits::TCP_SILENCE_SECONDS_MAX;
+use ballast_block::limits::{TCP_SILENCE_SECONDS_MAX, UNIX_PATH_BYTES_MAX, UNIX_SEND_BYTES};
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
@@ -74,15 +74,35 @@ impl Network for LinuxEnv {
     }
 }
 
+/// Checks that a Unix socket can be made at `path`, unless one that is in use is there.
+///
+/// # Errors
+/// With cause and remedy. `NotFound` means that the folder is missing.
+pub fn check_socket_path(path: &Path) -> io::Result<()> {
+    let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+    let (kind, problem) = match (folder, std::fs::symlink_metadata(path)) {
+        _ if path.as_os_str().len() > UNIX_PATH_BYTES_MAX => (
+            io::ErrorKind::InvalidInput,
+            format!("use a path of up to {UNIX_PATH_BYTES_MAX} bytes"),
+        ),
+        (_, Ok(found)) if !found.file_type().is_socket() => {
+            (io::ErrorKind::AddrInUse, "that exists and is no socket: use another path".to_owned())
+        }
+        (Some(folder), Err(_)) if matches!(folder.try_exists(), Ok(false)) => {
+            (io::ErrorKind::NotFound, format!("there is no folder {}: create it", folder.display()))
+        }
+        _ => return Ok(()),
+    };
+    Err(io::Error::new(kind, problem))
+}
+
 /// Listens at `path`, replacing a stale socket file that has no listener.
 async fn listen_unix(path: &Path) -> io::Result<UnixListener> {
-    let first = UnixListener::bind(path);
-    let Err(error) = first else { return first };
-    let is_socket =
-        || std::fs::symlink_metadata(path).is_ok_and(|found| found.file_type().is_socket());
-    if error.kind() != io::ErrorKind::AddrInUse || !is_socket() {
-        return Err(error);
-    }
+    check_socket_path(path)?;
+    let error = match UnixListener::bind(path) {
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => error,
+        other => return other,
+    };
     match UnixStream::connect(path).await {
         Err(refused) if refused.kind() == io::ErrorKind::ConnectionRefused => {
             std::fs::remove_file(path)?;
@@ -215,6 +235,10 @@ impl Listener for LinuxListener {
             },
             LinuxListener::Unix(listener, path) => {
                 let (stream, _) = listener.accept().await?;
+                // Without CAP_NET_ADMIN, `net.core.wmem_max` caps it. A small buffer is only
+                // slower.
+                let _ = setsockopt(&stream, sockopt::SndBufForce, &UNIX_SEND_BYTES)
+                    .or_else(|_| setsockopt(&stream, sockopt::SndBuf, &UNIX_SEND_BYTES));
                 let process = stream.peer_cred().ok().and_then(|peer| peer.pid());
                 let peer = match process {
                     Some(process) => format!("unix:{} (process {process})", path.display()),

@@ -123,6 +123,13 @@ impl Handle {
         matches!(self.descriptor, Descriptor::Locked(_))
     }
 
+    pub(super) fn as_file(&self) -> &File {
+        match &self.descriptor {
+            Descriptor::Locked(file) | Descriptor::ReadLocked(file) => file,
+            Descriptor::ReadOnly(file) => file,
+        }
+    }
+
     /// Discards a range of a device; blocks.
     pub(super) fn discard_device(&self, offset: u64, length: u64) -> io::Result<()> {
         // SAFETY: the fd is open and the range is two numbers, as BLKDISCARD expects.
@@ -133,10 +140,7 @@ impl Handle {
 
 impl AsRawFd for Handle {
     fn as_raw_fd(&self) -> RawFd {
-        match &self.descriptor {
-            Descriptor::Locked(file) | Descriptor::ReadLocked(file) => file.as_raw_fd(),
-            Descriptor::ReadOnly(file) => file.as_raw_fd(),
-        }
+        self.as_file().as_raw_fd()
     }
 }
 

@@ -28,13 +28,17 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::future::Future;
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, NodeId};
 use ballast_env::disk::{File, OpenMode};
+use ballast_env::knobs::Knob;
+use ballast_env::planted::Planted;
 use bytes::Bytes;
+use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
 
 use crate::env::SimEnv;
@@ -507,6 +511,25 @@ impl File for SimFile {
             }
             Ok(())
         })
+    }
+
+    /// Only where the knob is set does the file tell, like a file system and unlike a device.
+    fn next_unwritten(
+        &self,
+        within: Range<u64>,
+    ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
+        let tells = self.env.knob(Knob::PrewriteStepBytes, 0_u64) > 0;
+        let told = tells.then(|| {
+            self.complete(0, move |_, _, content| {
+                let (blocks, first) = (content.blocks.borrow(), within.start / BLOCK_SIZE_U64);
+                let written = blocks.range(first..).zip(first..).take_while(|(it, n)| it.0 == n);
+                let start = first + written.count() as u64;
+                let end = blocks.range(start..).next().map(|(number, _)| number * BLOCK_SIZE_U64);
+                let range = start * BLOCK_SIZE_U64..end.unwrap_or(content.size).min(within.end);
+                (!range.is_empty()).then_some(range)
+            })
+        });
+        async move { Ok(OptionFuture::from(told).await.flatten()) }
     }
 
     fn discard(&self, offset: u64, length: u64) -> impl Future<Output = io::Result<()>> + 'static {
