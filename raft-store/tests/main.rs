@@ -17,6 +17,8 @@ mod in_place;
 mod lives;
 mod lost;
 mod openraft_suite;
+mod prewrite;
+mod read_cache;
 mod real_file;
 mod recorded;
 mod replicas;

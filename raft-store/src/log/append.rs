@@ -1,6 +1,6 @@
 //! Append: step 5 of a write. Each entry becomes one record, queued for the stream's next disk
-//! write, one slot in the index and one reference in the cache. Also writes the log's control
-//! records.
+//! write, one slot in the index and, on a leader, one reference in the cache. Also writes the log's
+//! control records.
 //!
 //! Before: `raft-store/src/log/mod.rs`. After: `raft-store/src/replica/core.rs`, which numbers the
 //! record and passes it to `raft-store/src/stream/set.rs`.
@@ -106,8 +106,9 @@ impl<E: Env> ReplicaInner<E> {
             (_, None) => self.append(class, kind, &header, None, &[])?,
         };
         let blocks = payload.as_ref().map_or(0, |bytes| bytes.len() / BLOCK_SIZE);
-        if let Some(bytes) = payload {
-            self.shared.cache.borrow_mut().put(appended.place, bytes);
+        if let Some(bytes) = payload.filter(|_| !self.follows_another()) {
+            let (key, charge) = (self.shared.key_of(appended.place), bytes.len());
+            self.shared.cache.borrow_mut().put(key, bytes, charge);
         }
         let slot = Slot {
             entry: without_payload(entry.clone()),
@@ -117,6 +118,13 @@ impl<E: Env> ReplicaInner<E> {
             born: self.shared.log_age(),
         };
         Ok((slot, appended.at))
+    }
+
+    /// Whether the last vote went to another replica. A follower sends its entries to nobody, so it
+    /// caches none, and the next frame lands in a buffer that the processor still has at hand.
+    fn follows_another(&self) -> bool {
+        let vote = self.log.borrow().vote;
+        vote.is_some_and(|vote| vote.leader_id.voted_for != self.descriptor.replica.0)
     }
 
     /// Queues the commit hint after the new entries, if it changed. On failure it goes with the

@@ -1,5 +1,5 @@
-//! Caches recent payload by its place in the pool, so that replication and reads of fresh data skip
-//! the disk. Holds references to the buffers that were written, never copies.
+//! Caches payload by its place in the pool: what was written last, so that replication skips the
+//! disk, and what hosts have read. Holds references to the buffers, never copies.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -8,19 +8,42 @@ use ballast_block::geometry::BLOCK_SIZE;
 
 use crate::place::Place;
 
+/// A place in one use of its segment. Its bytes never change, so no entry is ever stale.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct PayloadKey {
+    pub generation: u64,
+    pub place: Place,
+}
+
 /// Payload by place, bounded in bytes, first in first out.
 #[derive(Debug)]
 pub(crate) struct PayloadCache {
-    by_place: BTreeMap<u64, Payload>,
-    order: VecDeque<u64>,
+    /// Each payload with the bytes that it counts for.
+    by_key: BTreeMap<PayloadKey, (Payload, usize)>,
+    order: VecDeque<PayloadKey>,
     bytes: usize,
     limit: usize,
+    /// Recent payloads that [`Self::offer`] has turned away: for each hash, the place and the value
+    /// of `offered` then.
+    refused: Vec<(Place, u64)>,
+    /// Bytes offered so far.
+    offered: u64,
 }
+
+/// Most refusals remembered: a megabyte.
+const REFUSED_MAX: usize = 1 << 16;
 
 impl PayloadCache {
     /// An empty cache of at most `limit` bytes.
     pub fn new(limit: usize) -> Self {
-        Self { by_place: BTreeMap::new(), order: VecDeque::new(), bytes: 0, limit }
+        Self {
+            by_key: BTreeMap::new(),
+            order: VecDeque::new(),
+            bytes: 0,
+            limit,
+            refused: Vec::new(),
+            offered: 0,
+        }
     }
 
     /// Bytes held.
@@ -28,28 +51,52 @@ impl PayloadCache {
         self.bytes
     }
 
-    /// Remembers `payload`, which lies at `place`; forgets the oldest above the limit.
-    pub fn put(&mut self, place: Place, payload: Payload) {
-        self.bytes += payload.len();
-        match self.by_place.insert(place.0, payload) {
-            Some(replaced) => self.bytes -= replaced.len(),
-            None => self.order.push_back(place.0),
+    /// Bytes that it may hold.
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Remembers `payload`, which counts for `charge` bytes; forgets the oldest above the limit.
+    pub fn put(&mut self, key: PayloadKey, payload: Payload, charge: usize) {
+        if charge > self.limit {
+            return;
+        }
+        self.bytes += charge;
+        match self.by_key.insert(key, (payload, charge)) {
+            Some((_, replaced)) => self.bytes -= replaced,
+            None => self.order.push_back(key),
         }
         while self.bytes > self.limit
             && let Some(oldest) = self.order.pop_front()
         {
-            let forgotten = self.by_place.remove(&oldest).expect("in order means in the map");
-            self.bytes -= forgotten.len();
+            self.bytes -= self.by_key.remove(&oldest).expect("in order means in the map").1;
         }
     }
 
-    /// The `count` blocks at `place`, if one payload holds them all.
-    ///
-    /// The place may have been freed and rewritten since. Callers with a checksum verify it, and
-    /// read the disk on a mismatch.
-    pub fn get(&self, place: Place, count: u32) -> Option<Payload> {
-        let (&start, payload) = self.by_place.range(..=place.0).next_back()?;
-        let from = usize::try_from(place.0 - start).ok()?.checked_mul(BLOCK_SIZE)?;
+    /// Like [`Self::put`], but a full cache takes only what was offered so recently that keeping it
+    /// then would have saved this read. A scan of more than the cache holds would otherwise push
+    /// everything out, for no gain.
+    pub fn offer(&mut self, key: PayloadKey, payload: &Payload, charge: usize) {
+        self.offered += charge as u64;
+        if self.bytes + charge > self.limit {
+            self.refused
+                .resize((self.limit / BLOCK_SIZE).clamp(1, REFUSED_MAX), Default::default());
+            let hash = key.place.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
+            let slot = hash as usize % self.refused.len();
+            let (place, then) =
+                std::mem::replace(&mut self.refused[slot], (key.place, self.offered));
+            if place != key.place || self.offered - then > self.limit as u64 {
+                return;
+            }
+        }
+        self.put(key, payload.clone(), charge);
+    }
+
+    /// The `count` blocks at `key`, if one payload holds them all.
+    pub fn get(&self, key: PayloadKey, count: u32) -> Option<Payload> {
+        let (start, (payload, _)) = self.by_key.range(..=key).next_back()?;
+        let blocks = (start.generation == key.generation).then(|| key.place.0 - start.place.0)?;
+        let from = usize::try_from(blocks).ok()?.checked_mul(BLOCK_SIZE)?;
         let to = from.checked_add(count as usize * BLOCK_SIZE)?;
         (to <= payload.len()).then(|| payload.slice(from..to))
     }
@@ -60,34 +107,47 @@ mod tests {
     use super::*;
     use ballast_block::AlignedBuf;
 
-    fn blocks(count: usize, fill: u8) -> Payload {
-        let mut buffer = AlignedBuf::zeroed(count * BLOCK_SIZE);
+    fn at(place: u64) -> PayloadKey {
+        PayloadKey { generation: 7, place: Place(place) }
+    }
+
+    fn put(cache: &mut PayloadCache, key: PayloadKey, blocks: usize, fill: u8) {
+        let mut buffer = AlignedBuf::zeroed(blocks * BLOCK_SIZE);
         buffer.fill(fill);
-        buffer.freeze()
+        cache.put(key, buffer.freeze(), blocks * BLOCK_SIZE);
     }
 
     #[test]
     fn holds_the_newest_within_its_limit() {
         let mut cache = PayloadCache::new(4 * BLOCK_SIZE);
-        cache.put(Place(10), blocks(2, 1));
-        cache.put(Place(13), blocks(2, 2));
-        assert_eq!(cache.get(Place(11), 1).unwrap()[0], 1);
-        assert!(cache.get(Place(11), 2).is_none());
-        assert!(cache.get(Place(12), 1).is_none());
-        cache.put(Place(20), blocks(1, 3));
-        assert!(cache.get(Place(10), 1).is_none(), "the oldest went");
-        assert_eq!(cache.get(Place(13), 2).unwrap()[0], 2);
+        put(&mut cache, at(10), 2, 1);
+        put(&mut cache, at(13), 2, 2);
+        assert_eq!(cache.get(at(11), 1).unwrap()[0], 1);
+        assert!(cache.get(at(11), 2).is_none());
+        assert!(cache.get(at(12), 1).is_none());
+        put(&mut cache, at(20), 1, 3);
+        assert!(cache.get(at(10), 1).is_none(), "the oldest went");
+        assert_eq!(cache.get(at(13), 2).unwrap()[0], 2);
         assert_eq!(cache.bytes(), 3 * BLOCK_SIZE);
-        cache.put(Place(13), blocks(1, 4));
+        put(&mut cache, at(13), 1, 4);
         assert_eq!(cache.bytes(), 2 * BLOCK_SIZE);
-        assert_eq!(cache.get(Place(13), 1).unwrap()[0], 4);
-        assert!(PayloadCache::new(0).get(Place(0), 1).is_none());
+        assert_eq!(cache.get(at(13), 1).unwrap()[0], 4);
+        assert!(PayloadCache::new(0).get(at(0), 1).is_none());
     }
 
     #[test]
     fn a_payload_above_the_limit_is_not_kept() {
         let mut cache = PayloadCache::new(BLOCK_SIZE);
-        cache.put(Place(1), blocks(2, 1));
-        assert_eq!((cache.bytes(), cache.get(Place(1), 1)), (0, None));
+        put(&mut cache, at(1), 2, 1);
+        assert_eq!((cache.bytes(), cache.get(at(1), 1)), (0, None));
+    }
+
+    #[test]
+    fn an_earlier_use_of_a_segment_answers_for_no_later_one() {
+        let mut cache = PayloadCache::new(4 * BLOCK_SIZE);
+        put(&mut cache, at(10), 2, 1);
+        for place in [9, 10, 11] {
+            assert_eq!(cache.get(PayloadKey { generation: 8, ..at(place) }, 1), None);
+        }
     }
 }

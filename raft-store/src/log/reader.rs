@@ -59,7 +59,6 @@ impl<E: Env> ReplicaInner<E> {
     /// The payload of a write, from memory or disk. If damaged, marks the entry and returns `None`.
     async fn payload_of(&self, slot: &Slot) -> Option<Payload> {
         let (_, crcs) = slot.write()?;
-        // A retained entry's segment is never reused, so the cache can't be stale for its place.
         if let Some(payload) = self.shared.payload_in_memory(slot.place, slot.blocks) {
             return Some(payload);
         }

@@ -12,6 +12,7 @@ mod keeper;
 mod load;
 pub(crate) mod map_io;
 pub(crate) mod open;
+mod prewrite;
 mod recovering;
 mod replay;
 pub(crate) mod shared;
@@ -21,6 +22,7 @@ mod types;
 use std::path::Path;
 use std::rc::Rc;
 
+use ballast_block::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_ONE_IN};
 use ballast_block::{Level, PoolId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -39,6 +41,7 @@ pub use crate::format::superblock::Lineage;
 pub use crate::stream::PoolExpectation;
 
 use crate::format::vote_slot::SlotNumber;
+use crate::log::cache::PayloadCache;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::DescriptorV1;
 use crate::replica::{Health, Replica};
@@ -60,8 +63,8 @@ impl<E: Env> Clone for Pool<E> {
 
 struct PoolInner<E: Env> {
     shared: Rc<Shared<E>>,
-    /// The keeper task (checkpoints, merges, cleaning) and the discard task.
-    _keepers: [OwnedTask; 2],
+    /// The keeper task (checkpoints, merges, cleaning), and those that discard and prewrite.
+    _keepers: [OwnedTask; 3],
 }
 
 impl<E: Env> Drop for PoolInner<E> {
@@ -109,7 +112,8 @@ impl<E: Env> Pool<E> {
         let (shared, report) = open::open(env.clone(), path, expect).await?;
         let keeper = OwnedTask(env.spawn(crate::pool::keeper::keep(shared.clone())));
         let discarding = OwnedTask(env.spawn(crate::pool::discard::discard(shared.clone())));
-        let _keepers = [keeper, discarding];
+        let prewriting = OwnedTask(env.spawn(crate::pool::prewrite::prewrite(shared.clone())));
+        let _keepers = [keeper, discarding, prewriting];
         Ok((Self { inner: Rc::new(PoolInner { shared, _keepers }) }, report))
     }
 
@@ -235,6 +239,20 @@ impl<E: Env> Pool<E> {
         Ok(())
     }
 
+    /// Keeps up to `bytes` of what hosts read in memory, and reads ahead. At first there is no such
+    /// cache.
+    pub fn set_read_cache(&self, bytes: usize) {
+        let ahead = Some(bytes / READ_AHEAD_ONE_IN).filter(|&it| it >= READ_AHEAD_BYTES_MIN);
+        let ahead = ahead.unwrap_or(0);
+        self.shared().windows.replace(PayloadCache::new(ahead));
+        self.shared().read_cache.replace(PayloadCache::new(bytes - ahead));
+    }
+
+    /// The log that all replicas retain, in bytes. The time grows with their number.
+    pub fn retained_bytes(&self) -> u64 {
+        self.shared().retained_bytes()
+    }
+
     /// Current space usage.
     pub fn space(&self) -> Space {
         self.shared().space()
@@ -352,7 +370,6 @@ impl<E: Env> Pool<E> {
         let is_whole =
             |one: &ReplicaInner<E>| *one.health.borrow() == Health::Good && one.lost().is_none();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
-        let retained = replicas.iter().map(|one| one.log.borrow().bytes()).sum();
         let counters = &shared.counters;
         PoolStats {
             space: shared.space(),
@@ -364,10 +381,17 @@ impl<E: Env> Pool<E> {
             cleaner_segments: counters.cleaner_segments.get(),
             checkpoints: counters.checkpoints.get(),
             log_since_checkpoint: shared.streams.log_since_checkpoint(),
-            retained_bytes: retained,
+            retained_bytes: shared.retained_bytes(),
             retention_limit: shared.budget.retention,
             meta_segments: shared.streams.segments().meta().0.into(),
             cache_bytes: shared.cache.borrow().bytes() as u64,
+            read_cache_bytes: (shared.read_cache.borrow().bytes() + shared.windows.borrow().bytes())
+                as u64,
+            read_memory_bytes: counters.read_memory_bytes.get(),
+            read_disk_bytes: counters.read_disk_bytes.get(),
+            read_ahead_bytes: counters.read_ahead_bytes.get(),
+            prewritten_bytes: counters.prewritten_bytes.get(),
+            buffers_made: shared.streams.buffers().made(),
             pending_bytes: shared.streams.pending_bytes(),
             map_delta_bytes: shared.delta_bytes.get() as u64,
             damaged_blocks: counters.damaged_blocks.get(),

@@ -16,7 +16,7 @@ use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use tokio::sync::{Mutex, Notify, watch};
 
-use crate::log::cache::PayloadCache;
+use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::map::PageCache;
 use crate::place::Place;
 use crate::pool::budget::{Budget, Pressure};
@@ -36,6 +36,10 @@ pub(crate) struct Shared<E: Env> {
     pub dropped: RefCell<BTreeSet<ReplicaId>>,
     /// Recent payload.
     pub cache: RefCell<PayloadCache>,
+    /// Payload that hosts have read.
+    pub read_cache: RefCell<PayloadCache>,
+    /// Payload that was read ahead. Apart from `read_cache`, or a scan would push all out of that.
+    pub windows: RefCell<PayloadCache>,
     /// Clean map pages.
     pub pages: PageCache,
     /// Page I/O and space accounting for the maps.
@@ -101,10 +105,22 @@ pub(crate) struct Counters {
     pub damaged_votes: Cell<u64>,
     pub repaired_blocks: Cell<u64>,
     pub torn_applied: Cell<u64>,
+    pub host_reads: Cell<u64>,
+    pub read_memory_bytes: Cell<u64>,
+    pub read_disk_bytes: Cell<u64>,
+    pub read_ahead_bytes: Cell<u64>,
+    pub prewritten_bytes: Cell<u64>,
 }
 
 /// Counts as a host read in progress until dropped. Less urgent I/O yields to it.
 pub(crate) struct Reading<'a>(&'a Cell<u32>);
+
+impl<'a> Reading<'a> {
+    pub fn among(reads: &'a Cell<u32>) -> Self {
+        reads.set(reads.get() + 1);
+        Self(reads)
+    }
+}
 
 impl Drop for Reading<'_> {
     fn drop(&mut self) {
@@ -130,6 +146,8 @@ impl<E: Env> Shared<E> {
             cache: RefCell::new(PayloadCache::new(
                 env.knob(Knob::LogCacheBytes, LOG_CACHE_BYTES_MAX),
             )),
+            read_cache: RefCell::new(PayloadCache::new(0)),
+            windows: RefCell::new(PayloadCache::new(0)),
             pages: PageCache::new(env.knob(Knob::MapCacheBytes, MAP_CACHE_BYTES_MAX)),
             map_io: Rc::new(MapIo::new(streams.clone())),
             budget,
@@ -169,14 +187,29 @@ impl<E: Env> Shared<E> {
 
     /// Registers the start of a host read.
     pub fn note_read(&self) -> Reading<'_> {
-        self.reads.set(self.reads.get() + 1);
-        Reading(&self.reads)
+        count(&self.counters.host_reads, 1);
+        Reading::among(&self.reads)
     }
 
     /// Payload that is in memory: not yet durable, or recent.
     pub fn payload_in_memory(&self, place: Place, count: u32) -> Option<Payload> {
-        let recent = self.cache.borrow().get(place, count);
+        let recent = self.cache.borrow().get(self.key_of(place), count);
         recent.or_else(|| self.streams.pending_payload(place, count))
+    }
+
+    /// Payload that a host has read, or that was read ahead.
+    pub fn cached_for_host(&self, key: PayloadKey, count: u32) -> Option<Payload> {
+        let read = self.read_cache.borrow().get(key, count);
+        read.or_else(|| self.windows.borrow().get(key, count))
+    }
+
+    /// What the caches know the blocks at `place` by.
+    pub fn key_of(&self, place: Place) -> PayloadKey {
+        PayloadKey { generation: self.streams.segments().generation_of(place), place }
+    }
+
+    pub fn retained_bytes(&self) -> u64 {
+        self.replicas.borrow().values().map(|one| one.log.borrow().bytes()).sum()
     }
 
     /// Every replica, by id.
@@ -294,11 +327,10 @@ impl<E: Env> Shared<E> {
         }
     }
 
-    /// For a replica that wants to retain `bytes` of log: how many bytes it may retain, and the
-    /// [`Self::log_age`] before which it may retain nothing.
-    pub fn retention(&self, bytes: u64) -> (u64, u64) {
+    /// For a replica that wants to retain `bytes` of log while all retain `all`: how many bytes it
+    /// may retain, and the [`Self::log_age`] before which it may retain nothing.
+    pub fn retention(&self, bytes: u64, all: u64) -> (u64, u64) {
         let most = self.retention_now();
-        let all: u64 = self.all().iter().map(|one| one.log.borrow().bytes()).sum();
         let share = match all > most {
             true => u64::try_from(u128::from(bytes) * u128::from(most) / u128::from(all))
                 .expect("less than bytes"),

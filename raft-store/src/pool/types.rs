@@ -215,6 +215,18 @@ pub struct PoolStats {
     pub meta_segments: u64,
     /// Payload held by the log cache, in bytes.
     pub cache_bytes: u64,
+    /// Memory that the read cache holds, in bytes.
+    pub read_cache_bytes: u64,
+    /// Bytes of hosts' reads that came from memory.
+    pub read_memory_bytes: u64,
+    /// Bytes of hosts' reads that came from the disk.
+    pub read_disk_bytes: u64,
+    /// Bytes that were read ahead of hosts.
+    pub read_ahead_bytes: u64,
+    /// Zeroes written to unwritten space of the pool file, in bytes.
+    pub prewritten_bytes: u64,
+    /// Buffers that had to be allocated, because none was idle.
+    pub buffers_made: u64,
     /// Appended and not yet durable, all streams, in bytes.
     pub pending_bytes: u64,
     /// Unmerged changes of all maps, in bytes.

@@ -18,6 +18,7 @@ use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::replica::condition::MapState;
+use crate::replica::read_ahead::Reader;
 use crate::replica::resync::ResyncState;
 use crate::replica::sweep::Leaked;
 use crate::replica::{DamagedBlock, Health, Restored, Snapshots};
@@ -116,6 +117,9 @@ pub(crate) struct ReplicaInner<E: Env> {
     /// The applied sequence that the keeper saw last, and since when.
     pub seen_at: Cell<Option<(Sequence, Instant)>>,
 
+    /// What is known of the volume's reader. Changed in `read_ahead.rs`.
+    pub(super) reader: Reader,
+
     // The last checkpoint. Changed in `pool/checkpoint.rs`.
     /// The last applied entry in the last durable checkpoint.
     pub checkpointed: Cell<Option<LogId>>,
@@ -180,6 +184,7 @@ impl<E: Env> ReplicaInner<E> {
             unnamed: Cell::new(None),
             last_holder: RefCell::default(),
             seen_at: Cell::new(None),
+            reader: Reader::default(),
             checkpointed_snapshots: RefCell::default(),
             state_is_restored: Cell::new(true),
             health: RefCell::new(Health::Good),

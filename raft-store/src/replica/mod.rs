@@ -17,6 +17,7 @@ mod forced;
 mod install;
 pub(crate) mod lost;
 mod read;
+mod read_ahead;
 pub(crate) mod record;
 mod repair;
 pub(crate) mod resync;
@@ -289,8 +290,9 @@ impl<E: Env> Replica<E> {
         branch: BranchId,
         range: BlockRange,
     ) -> Result<Vec<ReadPart>, ReadError> {
-        self.inner.check_readable()?;
         let _reading = self.inner.shared.note_read();
+        let _in_flight = self.inner.read_ahead(View::Head(branch), range).await;
+        self.inner.check_readable()?;
         self.inner.read(View::Head(branch), range).await
     }
 
@@ -374,7 +376,12 @@ impl<E: Env> Replica<E> {
     /// short of space, and entries too far from the end of the stream never stay (hazard
     /// **segment-reuse**).
     pub fn purge_target(&self, bytes: u64) -> Option<LogId> {
-        let (bytes, horizon) = self.inner.shared.retention(bytes);
+        self.purge_target_among(bytes, self.inner.shared.retained_bytes())
+    }
+
+    /// The same, for a caller that asks every replica. `all` is what they retain together.
+    pub fn purge_target_among(&self, bytes: u64, all: u64) -> Option<LogId> {
+        let (bytes, horizon) = self.inner.shared.retention(bytes, all);
         let covered = self.inner.checkpointed.get().min(self.applied());
         self.inner.log.borrow().purge_target(bytes, horizon, covered)
     }

@@ -9,6 +9,7 @@
 
 use std::rc::Rc;
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, BranchId, Payload, Sequence, SnapshotId};
@@ -25,7 +26,7 @@ use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};
 type BadBlocks = Vec<usize>;
 
 /// What is read.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
     /// The newest versions of a branch.
     Head(BranchId),
@@ -107,7 +108,7 @@ impl<E: Env> ReplicaInner<E> {
         Ok(answer)
     }
 
-    async fn runs(&self, view: View, range: BlockRange) -> Result<Vec<Run>, ReadError> {
+    pub(super) async fn runs(&self, view: View, range: BlockRange) -> Result<Vec<Run>, ReadError> {
         let snapshot = match view {
             View::Head(branch) => return self.lookup(branch, None, range).await,
             View::Snapshot(snapshot) => snapshot,
@@ -178,7 +179,7 @@ impl<E: Env> ReplicaInner<E> {
             return Ok(ReadPart { count: run.count, content, crcs });
         };
         let crcs: Vec<u32> = versions.iter().map(|version| version.crc).collect();
-        let (payload, bad) = self.read_payload(first, &crcs).await?;
+        let (payload, bad) = self.read_for_host(first, &crcs).await?;
         if bad.is_empty() {
             let content = ReadContent::Data(payload);
             return Ok(ReadPart { count: run.count, content, crcs });
@@ -190,6 +191,31 @@ impl<E: Env> ReplicaInner<E> {
         let blocks: Vec<DamagedBlock> = bad.iter().map(name).collect();
         tracing::error!(replica = %self.descriptor.replica, %first, ?blocks, "blocks are damaged");
         Err(ReadError::Damaged { replica: self.descriptor.replica, blocks })
+    }
+
+    /// Like [`Self::read_payload`], through the read cache. Repairs, the cleaner and scrubs bypass
+    /// that: they must learn what the disk holds.
+    async fn read_for_host(
+        &self,
+        place: Place,
+        crcs: &[u32],
+    ) -> Result<(Payload, BadBlocks), ReadError> {
+        let (shared, blocks) = (&self.shared, crcs.len() as u32);
+        let (key, bytes) = (shared.key_of(place), crcs.len() * BLOCK_SIZE);
+        let cached = shared.cached_for_host(key, blocks);
+        if let Some(payload) = cached.or_else(|| shared.payload_in_memory(place, blocks))
+            && bad_blocks(&payload, crcs).is_empty()
+        {
+            count(&shared.counters.read_memory_bytes, bytes as u64);
+            return Ok((payload, Vec::new()));
+        }
+        count(&shared.counters.read_disk_bytes, bytes as u64);
+        let (payload, bad) = self.read_from_disk(place, crcs).await?;
+        if bad.is_empty() {
+            let charge = BufferPool::capacity_of(bytes);
+            shared.read_cache.borrow_mut().offer(key, &payload, charge);
+        }
+        Ok((payload, bad))
     }
 
     /// The blocks at `place`, and which of them fail their checksum.
@@ -204,6 +230,15 @@ impl<E: Env> ReplicaInner<E> {
         {
             return Ok((payload, Vec::new()));
         }
+        self.read_from_disk(place, crcs).await
+    }
+
+    async fn read_from_disk(
+        &self,
+        place: Place,
+        crcs: &[u32],
+    ) -> Result<(Payload, BadBlocks), ReadError> {
+        let blocks = crcs.len() as u32;
         let buffer = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);
         match self.shared.streams.read_blocks(place, blocks, buffer).await {
             Ok(buffer) => {

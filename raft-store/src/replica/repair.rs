@@ -114,7 +114,8 @@ impl<E: Env> ReplicaInner<E> {
         let (class, kind) = (SpaceClass::Trim, RecordKind::MovedEntry);
         let appended =
             self.append_or_wait(class, kind, &body, Some(payload.clone()), &crcs).await?;
-        self.shared.cache.borrow_mut().put(appended.place, payload);
+        let (key, charge) = (self.shared.key_of(appended.place), payload.len());
+        self.shared.cache.borrow_mut().put(key, payload, charge);
         self.move_entry(id, appended.place);
         let durable = self.shared.streams.durable(StreamId::Hot, appended.at).await;
         durable.map_err(PoolFailure::from)?;

@@ -64,6 +64,7 @@ impl<E: Env> Replica<E> {
         range: BlockRange,
     ) -> Result<Vec<ReadPart>, ReadError> {
         let _reading = self.inner.shared.note_read();
+        let _in_flight = self.inner.read_ahead(View::Snapshot(id), range).await;
         self.inner.read(View::Snapshot(id), range).await
     }
 

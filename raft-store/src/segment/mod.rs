@@ -2,8 +2,8 @@
 //! may be reused (hazard **segment-reuse**).
 
 mod at_rest;
+mod free;
 mod image;
-
 mod reserves;
 mod table;
 

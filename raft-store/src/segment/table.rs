@@ -4,9 +4,9 @@
 //! not know which replica owns a block.
 
 use std::cell::RefCell;
-use std::collections::BTreeSet;
 use std::rc::Rc;
 
+use super::free::FreeList;
 use super::reserves::Reserves;
 use crate::format::record::StreamId;
 use crate::format::segment_header::SegmentUse;
@@ -113,11 +113,7 @@ pub struct Victim {
 
 pub(super) struct Inner {
     pub(super) segments: Vec<Segment>,
-    free: BTreeSet<SegmentNumber>,
-    /// Free segments that have not been discarded yet.
-    stale: BTreeSet<SegmentNumber>,
-    /// Where to look for the next free segment: reuse comes as late as it can.
-    cursor: SegmentNumber,
+    pub(super) free: FreeList,
     pub(super) generation: u64,
     live_blocks: u64,
     /// Blocks that the checkpoint in progress has replaced since its freeze.
@@ -177,13 +173,7 @@ impl Inner {
         let live = u64::from(segment.live_blocks);
         *segment = Segment::FREE;
         self.live_blocks -= live;
-        self.free.insert(number);
-        self.stale.insert(number);
-    }
-
-    fn take(&mut self, number: SegmentNumber) {
-        self.free.remove(&number);
-        self.stale.remove(&number);
+        self.free.add(number);
     }
 }
 
@@ -193,9 +183,7 @@ impl SegmentTable {
     pub(crate) fn new(geometry: PoolGeometry, boot_counter: u64) -> Self {
         let inner = Inner {
             segments: vec![Segment::FREE; geometry.segments as usize],
-            free: (0..geometry.segments).map(SegmentNumber).collect(),
-            stale: (0..geometry.segments).map(SegmentNumber).collect(),
-            cursor: SegmentNumber(0),
+            free: FreeList::new(geometry.segments),
             generation: boot_counter << 32,
             live_blocks: 0,
             superseded: Vec::new(),
@@ -295,10 +283,16 @@ impl SegmentTable {
         self.inner.borrow().segments[segment.0 as usize].state
     }
 
+    /// The generation of the segment of `place`. Within one, a place is written only once.
+    pub(crate) fn generation_of(&self, place: Place) -> u64 {
+        let (number, _) = self.locate(place);
+        self.inner.borrow().segments[number.0 as usize].generation
+    }
+
     /// The current totals.
     pub fn counts(&self) -> SegmentCounts {
         let inner = self.inner.borrow();
-        let free = inner.free.len() as u32;
+        let free = inner.free.count();
         SegmentCounts {
             total: self.geometry.segments,
             free,
@@ -314,7 +308,7 @@ impl SegmentTable {
 
     /// Free segments that a class may take.
     pub fn free_for(&self, class: SpaceClass) -> u32 {
-        let free = self.inner.borrow().free.len() as u32;
+        let free = self.inner.borrow().free.count();
         free.saturating_sub(self.reserves.kept_from(class))
     }
 
@@ -366,29 +360,22 @@ impl SegmentTable {
     /// Takes a free segment, or `None` when the class may take no more.
     pub(crate) fn allocate(&self, class: SpaceClass, state: SegmentState) -> Option<SegmentNumber> {
         let mut inner = self.inner.borrow_mut();
-        if inner.free.len() as u32 <= self.reserves.kept_from(class) {
+        if inner.free.count() <= self.reserves.kept_from(class) {
             return None;
         }
-        let after = inner.free.range(inner.cursor..).next().copied();
-        let number = after.or_else(|| inner.free.first().copied())?;
-        inner.take(number);
-        inner.cursor = SegmentNumber(number.0 + 1);
+        let number = inner.free.take_next()?;
         inner.segment(number).state = state;
         Some(number)
     }
 
     /// Takes the free, not yet discarded segment that would be reused last.
     pub(crate) fn take_stale(&self) -> Option<SegmentNumber> {
-        let mut inner = self.inner.borrow_mut();
-        let before = inner.stale.range(..inner.cursor).next_back().copied();
-        let number = before.or_else(|| inner.stale.last().copied())?;
-        inner.take(number);
-        Some(number)
+        self.inner.borrow_mut().free.take_stale()
     }
 
     /// Puts a segment from [`SegmentTable::take_stale`] back on the free list, as discarded.
     pub(crate) fn put_back(&self, number: SegmentNumber) {
-        self.inner.borrow_mut().free.insert(number);
+        self.inner.borrow_mut().free.put_back(number);
     }
 
     /// Gives back a segment that was allocated and never referred to.
@@ -422,7 +409,7 @@ impl SegmentTable {
             inner.live_blocks -= live;
             *inner.segment(number) = Segment::FREE;
         }
-        inner.take(number);
+        inner.free.take(number);
         let segment = inner.segment(number);
         segment.state = state;
         segment.generation = generation;

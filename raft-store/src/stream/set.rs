@@ -9,6 +9,7 @@
 //! **retried-disk-write**).
 
 use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -274,6 +275,20 @@ impl<E: Env> StreamSet<E> {
     /// Keeps the segment of `place` from being reused until the pin is dropped.
     pub fn pin_segment(&self, place: Place) -> SegmentPin {
         self.shared.table.pin(place)
+    }
+
+    /// The first bytes `within` the pool that were never written.
+    pub(crate) async fn next_unwritten(
+        &self,
+        within: Range<u64>,
+    ) -> std::io::Result<Option<Range<u64>>> {
+        self.shared.file.next_unwritten(within).await
+    }
+
+    /// Writes zeroes to unwritten space. The caller must keep it from being allocated meanwhile. An
+    /// error fails the pool like any other: a failed flush may have lost other writes.
+    pub(crate) async fn write_zeroes(&self, offset: u64, zeroes: Bytes) -> Result<(), PoolFailed> {
+        self.shared.write("zeroes", Place::from_offset(offset), vec![zeroes]).await
     }
 
     /// Whether free segments should be discarded on this disk.

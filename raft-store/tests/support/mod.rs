@@ -140,6 +140,8 @@ pub struct DiskState {
     pub slow_reads: bool,
     /// Whether the disk is a device, which wants discards.
     pub is_device: bool,
+    /// Whether it tells which blocks were never written.
+    pub tells_unwritten: bool,
     /// Bytes discarded.
     pub discarded: u64,
 }
@@ -290,6 +292,19 @@ impl File for MemoryFile {
             state.events.push(Event::Completed(number));
             Ok(())
         }
+    }
+
+    fn next_unwritten(
+        &self,
+        within: std::ops::Range<u64>,
+    ) -> impl Future<Output = io::Result<Option<std::ops::Range<u64>>>> + 'static {
+        let (state, block) = (self.disk.borrow(), BLOCK_SIZE as u64);
+        let (image, end) = (&state.images[&self.path], self.size.min(within.end) / block);
+        let mut asked = within.start / block..if state.tells_unwritten { end } else { 0 };
+        let found = asked.find(|&it| !image.is_written(it)).map(|start| {
+            start * block..image.blocks.range(start..end).next().map_or(end, |it| *it.0) * block
+        });
+        std::future::ready(Ok(found))
     }
 
     fn wants_discards(&self) -> bool {

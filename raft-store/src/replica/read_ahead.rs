@@ -1,0 +1,118 @@
+//! Reads ahead of a host that reads a volume in order with one request in flight.
+//!
+//! Fills the read cache and decides nothing: the host's read still looks its blocks up and checks
+//! them (`raft-store/src/replica/read.rs`). A host with a deeper queue keeps the disk busy itself.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use ballast_block::BlockRange;
+use ballast_block::buffer::BufferPool;
+use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
+use ballast_block::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX, VOLUME_BYTES_MAX};
+use ballast_env::Env;
+use futures_util::future::join_all;
+use tokio::sync::Notify;
+
+use crate::map::{Run, RunContent};
+use crate::pool::shared::{Reading, count};
+use crate::replica::core::ReplicaInner;
+use crate::replica::read::View;
+
+/// Reads that must have followed each other before any is read ahead.
+const STREAK_MIN: u32 = 3;
+
+/// A replica's reads, as far as read-ahead needs to know them.
+#[derive(Default)]
+pub(super) struct Reader {
+    in_flight: Cell<u32>,
+    streak: Cell<Option<Streak>>,
+    /// The window that is being read.
+    window: Cell<Option<BlockRange>>,
+    arrived: Notify,
+}
+
+/// Reads of one view, each beginning where the last one ended.
+#[derive(Clone, Copy)]
+struct Streak {
+    view: View,
+    reads: u32,
+    /// The block after the last read.
+    next: u64,
+    /// The block after the last window.
+    until: u64,
+}
+
+impl Streak {
+    fn after(before: Option<Self>, view: View, range: BlockRange) -> Self {
+        let next = range.end();
+        match before.filter(|it| it.view == view && it.next == range.start) {
+            Some(it) => {
+                Self { view, reads: it.reads.saturating_add(1), next, until: it.until.max(next) }
+            }
+            None => Self { view, reads: 1, next, until: next },
+        }
+    }
+
+    /// The next window, once the reader has come near the end of the last one. It grows with the
+    /// streak, and is a whole number of requests so that none lies in two windows.
+    fn next_window(self, request: u32) -> Option<BlockRange> {
+        let blocks = self.reads.min(READ_AHEAD_BLOCKS_MAX.checked_div(request)?) * request;
+        let is_due = self.reads >= STREAK_MIN && self.until - self.next < u64::from(blocks);
+        let is_inside = self.until + u64::from(blocks) <= VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
+        (is_due && is_inside).then(|| BlockRange::new(self.until, blocks))
+    }
+}
+
+impl<E: Env> ReplicaInner<E> {
+    /// Notes a host's read, which is in flight until the result is dropped. Waits if its blocks are
+    /// on their way already.
+    pub(super) async fn read_ahead(self: &Rc<Self>, view: View, range: BlockRange) -> Reading<'_> {
+        let reader = &self.reader;
+        let in_flight = Reading::among(&reader.in_flight);
+        if reader.window.get().is_some_and(|it| it.start <= range.start && range.end() <= it.end())
+        {
+            reader.arrived.notified().await;
+        }
+        let has_room = self.shared.windows.borrow().limit() > 0;
+        if reader.in_flight.get() > 1 || !has_room {
+            reader.streak.set(None);
+            return in_flight;
+        }
+        let mut streak = Streak::after(reader.streak.get(), view, range);
+        if reader.window.get().is_none()
+            && let Some(window) = streak.next_window(range.count)
+        {
+            streak.until = window.end();
+            reader.window.set(Some(window));
+            self.shared.streams.env().spawn(self.clone().read_window(view, window));
+        }
+        reader.streak.set(Some(streak));
+        in_flight
+    }
+
+    /// Ignores errors: the host's own read meets them again, and reports them.
+    async fn read_window(self: Rc<Self>, view: View, window: BlockRange) {
+        let runs = self.runs(view, window).await.unwrap_or_default();
+        join_all(runs.iter().take(READ_AHEAD_RUNS_MAX).map(|run| self.cache_run(run))).await;
+        self.reader.window.set(None);
+        self.reader.arrived.notify_waiters();
+    }
+
+    async fn cache_run(&self, run: &Run) {
+        let RunContent::Data { first, .. } = run.what else { return };
+        let (shared, bytes) = (&self.shared, run.count as usize * BLOCK_SIZE);
+        let key = shared.key_of(first);
+        let is_cached = shared.cached_for_host(key, run.count).is_some();
+        if is_cached || shared.payload_in_memory(first, run.count).is_some() {
+            return;
+        }
+        count(&shared.counters.read_ahead_bytes, bytes as u64);
+        let buffer = shared.streams.buffers().get(bytes);
+        if let Ok(buffer) = shared.streams.read_blocks(first, run.count, buffer).await {
+            let (payload, charge) = (buffer.freeze(), BufferPool::capacity_of(bytes));
+            shared.read_cache.borrow_mut().offer(key, &payload, charge);
+            shared.windows.borrow_mut().put(key, payload, charge);
+        }
+    }
+}
