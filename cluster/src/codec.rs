@@ -1,7 +1,6 @@
 //! The state as bytes, for checkpoints and for catching a member up: `"BLSTCLU1"`, CRC-32 of the
 //! rest (little-endian), then a `StateRecord`.
 
-use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
 use ballast_block::checksum::crc32;
@@ -200,23 +199,23 @@ impl ClusterState {
         state.next_replica = record.next_replica;
         for node in record.nodes {
             let node = Node::try_from(node)?;
-            insert(&mut state.nodes, node.id, node)?;
+            once(state.nodes.insert(node.id, node))?;
         }
         for pool in record.pools {
             let pool = Pool::try_from(pool)?;
-            insert(&mut state.pools, pool.id, pool)?;
+            once(state.pools.insert(pool.id, pool))?;
         }
         for replica in record.replicas {
             let replica = Replica::try_from(replica)?;
-            insert(&mut state.replicas, replica.id, replica)?;
+            once(state.replicas.insert(replica.id, replica))?;
         }
         for volume in record.volumes {
             let volume = Volume::try_from(volume)?;
             if volume.is_live() {
-                insert(&mut state.names, volume.name.clone(), volume.id)?;
+                once(state.names.insert(volume.name.clone(), volume.id))?;
             }
-            insert(&mut state.volume_groups, volume.group_id, volume.id)?;
-            insert(&mut state.volumes, volume.id, volume)?;
+            once(state.volume_groups.insert(volume.group_id, volume.id))?;
+            once(state.volumes.insert(volume.id, volume))?;
         }
         state.index_snapshots()?;
         Ok(state)
@@ -283,8 +282,9 @@ impl ClusterState {
     }
 }
 
-fn insert<K: Ord, V>(map: &mut BTreeMap<K, V>, key: K, value: V) -> Result<(), StateProblem> {
-    match map.insert(key, value) {
+/// Refuses what an insertion has replaced.
+fn once<V>(replaced: Option<V>) -> Result<(), StateProblem> {
+    match replaced {
         None => Ok(()),
         Some(_) => Err(StateProblem::Duplicate),
     }

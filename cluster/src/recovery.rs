@@ -127,7 +127,9 @@ impl ClusterState {
         }
         let gone: BTreeSet<ReplicaId> = self.gone(volume, members).collect();
         let mut changed = !gone.is_empty();
-        self.replicas.retain(|replica, _| !gone.contains(replica));
+        for replica in &gone {
+            self.replicas.remove(replica);
+        }
         let volume = self.volumes.get_mut(&id).expect("it was found");
         volume.replicas.retain(|replica| !gone.contains(replica));
         while let Some((node, pool)) = placement::choose_further(self, &self.volumes[&id]) {

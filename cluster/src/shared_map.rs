@@ -1,10 +1,12 @@
 //! An ordered map whose copies share their entries.
 //!
 //! Shard 0 copies the cluster's state for the other shards at every change. A copy of this map
-//! costs one reference count, and the next change copies one chunk and the list of chunks.
+//! costs one reference count, and the next change copies one chunk and the list of chunks. What
+//! two copies still share need not be compared, so their difference is cheap to find, too.
 
 use std::borrow::Borrow;
 use std::fmt;
+use std::ops::Index;
 use std::sync::Arc;
 
 /// Entries above which a chunk is split.
@@ -30,8 +32,16 @@ impl<K, V> SharedMap<K, V> {
         self.len
     }
 
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &(K, V)> {
+    pub(crate) fn iter(&self) -> impl DoubleEndedIterator<Item = &(K, V)> {
         self.chunks.iter().flat_map(|chunk| chunk.iter())
+    }
+
+    pub(crate) fn keys(&self) -> impl DoubleEndedIterator<Item = &K> {
+        self.iter().map(|(key, _)| key)
+    }
+
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
+        self.iter().map(|(_, value)| value)
     }
 
     /// The chunk that has `key` or would get it, and the result of a search there. `None` if the
@@ -54,7 +64,38 @@ impl<K, V> SharedMap<K, V> {
     }
 }
 
+impl<K: Ord, V> Index<&K> for SharedMap<K, V> {
+    type Output = V;
+
+    fn index(&self, key: &K) -> &V {
+        self.get(key).expect("the key is in the map")
+    }
+}
+
+impl<K: Ord, V: PartialEq> SharedMap<K, V> {
+    /// The values that `older` lacks, or has otherwise.
+    pub(crate) fn changed_since<'a>(&'a self, older: &'a Self) -> impl Iterator<Item = &'a V> {
+        let is_shared = |chunk: &Chunk<K, V>| {
+            older.search(&chunk[0].0).is_some_and(|(at, _)| Arc::ptr_eq(chunk, &older.chunks[at]))
+        };
+        let entries = self.chunks.iter().filter(move |it| !is_shared(it)).flat_map(|it| it.iter());
+        entries.filter(|(key, value)| older.get(key) != Some(value)).map(|(_, value)| value)
+    }
+}
+
 impl<K: Clone + Ord, V: Clone> SharedMap<K, V> {
+    pub(crate) fn get_mut(&mut self, key: &K) -> Option<&mut V> {
+        let (at, found) = self.search(key)?;
+        let place = found.ok()?;
+        Some(&mut Arc::make_mut(&mut Arc::make_mut(&mut self.chunks)[at])[place].1)
+    }
+
+    /// Shares nothing with any copy afterwards.
+    pub(crate) fn values_mut(&mut self) -> impl Iterator<Item = &mut V> {
+        let chunks = Arc::make_mut(&mut self.chunks).iter_mut();
+        chunks.flat_map(|chunk| Arc::make_mut(chunk).iter_mut()).map(|(_, value)| value)
+    }
+
     /// Returns the value that the key had.
     pub(crate) fn insert(&mut self, key: K, value: V) -> Option<V> {
         let searched = self.search(&key);
@@ -131,6 +172,8 @@ mod tests {
                     None => prop_assert_eq!(map.remove(&key), model.remove(&key)),
                 }
                 prop_assert_eq!(entries(&copy), before);
+                let changed = value.filter(|it| copy.get(&key) != Some(it));
+                prop_assert!(map.changed_since(&copy).copied().eq(changed));
                 prop_assert_eq!((map.len(), map.get(&key)), (model.len(), model.get(&key)));
             }
             prop_assert!(entries(&map).into_iter().eq(model));

@@ -1,6 +1,6 @@
 //! The state, and the one way to change it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{
     ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
@@ -31,12 +31,12 @@ pub struct ClusterState {
     pub(crate) next_replica: u64,
     pub(crate) nodes: BTreeMap<NodeId, Node>,
     pub(crate) pools: BTreeMap<PoolId, Pool>,
-    pub(crate) volumes: BTreeMap<VolumeId, Volume>,
-    pub(crate) replicas: BTreeMap<ReplicaId, Replica>,
+    pub(crate) volumes: SharedMap<VolumeId, Volume>,
+    pub(crate) replicas: SharedMap<ReplicaId, Replica>,
     /// Derived from `volumes`: the names in use.
-    pub(crate) names: BTreeMap<String, VolumeId>,
+    pub(crate) names: SharedMap<String, VolumeId>,
     /// Derived from `volumes`.
-    pub(crate) volume_groups: BTreeMap<GroupId, VolumeId>,
+    pub(crate) volume_groups: SharedMap<GroupId, VolumeId>,
     /// Derived from `volumes`: the volume of every snapshot.
     pub(crate) snapshot_volumes: SharedMap<SnapshotId, VolumeId>,
     /// Derived from `volumes`: the names of the listed snapshots.
@@ -107,10 +107,10 @@ impl ClusterState {
             next_replica: FIRST_REPLICA,
             nodes: BTreeMap::new(),
             pools: BTreeMap::new(),
-            volumes: BTreeMap::new(),
-            replicas: BTreeMap::new(),
-            names: BTreeMap::new(),
-            volume_groups: BTreeMap::new(),
+            volumes: SharedMap::default(),
+            replicas: SharedMap::default(),
+            names: SharedMap::default(),
+            volume_groups: SharedMap::default(),
             snapshot_volumes: SharedMap::default(),
             snapshot_names: SharedMap::default(),
         }
@@ -197,6 +197,13 @@ impl ClusterState {
     /// The number of commands that changed something.
     pub fn revision(&self) -> u64 {
         self.revision
+    }
+
+    /// The groups whose volume or replicas are new or have changed since `older`. If that is an
+    /// earlier copy of this state, the time grows with the changes, hardly with the volumes.
+    pub fn groups_changed_since(&self, older: &Self) -> BTreeSet<GroupId> {
+        let volumes = self.volumes.changed_since(&older.volumes).map(|it| it.group_id);
+        volumes.chain(self.replicas.changed_since(&older.replicas).map(|it| it.group_id)).collect()
     }
 
     /// All nodes, by id.

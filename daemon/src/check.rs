@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
 use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
 use ballast_env::clock::timeout;
-use ballast_env::linux::{LinuxEnv, LinuxShard, lock_memory, mark_io_flusher};
+use ballast_env::linux::{LinuxEnv, LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
 use ballast_env::network::{Address, Network};
 use ballast_node::cluster::Marks;
 use ballast_node::config::{Founder, NodeConfig};
@@ -125,7 +126,7 @@ fn pool(config: &NodeConfig, file: &Path) -> Found {
     }
 }
 
-/// The node's TCP listen addresses, each with the name of its setting.
+/// The node's listen addresses, each with the name of its setting.
 fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     let first = settings.first();
     let peer = first.peer_listen.as_ref().or(first.own().map(|it| &it.peer_address));
@@ -133,7 +134,6 @@ fn listeners(settings: &Settings) -> Vec<(&'static str, &Address)> {
     all.extend(first.nbd_listen.iter().map(|it| ("listen.nbd", it)));
     all.extend(settings.grpc.as_ref().map(|it| ("listen.grpc", it)));
     all.extend(settings.metrics.as_ref().map(|it| ("listen.metrics", it)));
-    all.retain(|(_, address)| !matches!(address, Address::Unix(_)));
     all
 }
 
@@ -154,12 +154,26 @@ pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
     })
 }
 
+const IN_USE: &str = "in use: by this node if it runs, else by another program";
+
+fn socket(path: &Path) -> Found {
+    match check_socket_path(path) {
+        Ok(()) if UnixStream::connect(path).is_ok() => Found::Note(IN_USE.to_owned()),
+        Ok(()) => Found::Good("free".to_owned()),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => {
+            Found::Note(format!("{error}, unless the service manager does at the start"))
+        }
+        Err(error) => Found::Bad(error.to_string()),
+    }
+}
+
 fn listener(address: &Address) -> Found {
+    if let Address::Unix(path) = address {
+        return socket(path);
+    }
     match TcpListener::bind(address.to_string()) {
         Ok(_) => Found::Good("free".to_owned()),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
-            Found::Note("in use: by this node if it runs, else by another program".to_owned())
-        }
+        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Found::Note(IN_USE.to_owned()),
         Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
             Found::Bad("is no address of this machine (`ip address` lists them)".to_owned())
         }

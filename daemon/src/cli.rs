@@ -110,6 +110,9 @@ pub struct Overrides {
     /// Instead of `listen.nbd`; may be given more than once.
     #[arg(long, value_name = "HOST:PORT|unix:PATH")]
     pub nbd_listen: Vec<ListenAddress>,
+    /// In addition to `listen.nbd`: a Unix socket for the clients on this machine.
+    #[arg(long, value_name = "PATH")]
+    pub nbd_socket: Option<PathBuf>,
     /// Instead of `listen.grpc`.
     #[arg(long, value_name = "HOST:PORT")]
     pub grpc_listen: Option<TcpAddress>,

@@ -204,11 +204,13 @@ pub struct Memory {
     pub lock: bool,
     /// Total memory for client requests; defaults to `limits::REQUEST_MEMORY_BYTES`.
     pub requests: Option<Size>,
+    /// Memory of each pool for blocks that hosts have read; defaults to `limits::READ_CACHE_BYTES`.
+    pub read_cache: Option<Size>,
 }
 
 impl Default for Memory {
     fn default() -> Self {
-        Self { lock: true, requests: None }
+        Self { lock: true, requests: None, read_cache: None }
     }
 }
 
@@ -291,6 +293,18 @@ mod tests {
     }
 
     #[test]
+    fn the_socket_flag_adds_a_listener_unless_the_file_has_it() {
+        for (path, listeners) in [("/run/other.sock", 3), ("/run/ballast/nbd.sock", 2)] {
+            let mut file: ConfigFile = toml::from_str(&example()).unwrap();
+            let nbd_socket = Some(path.into());
+            let flags = crate::cli::Overrides { nbd_socket, ..Default::default() };
+            crate::settings::apply(&mut file, &flags);
+            assert_eq!(file.listen.nbd.len(), listeners);
+            assert_eq!(file.listen.nbd[listeners - 1].0.to_string(), format!("unix:{path}"));
+        }
+    }
+
+    #[test]
     fn the_documented_example_is_read_as_it_says() {
         let file: ConfigFile = toml::from_str(&example()).unwrap();
         assert_eq!(file.node, 1);
@@ -313,6 +327,7 @@ mod tests {
         assert_eq!(plain.leases, settings.leases);
         assert_eq!(plain.no_space_patience, settings.no_space_patience);
         assert_eq!(plain.request_memory, settings.request_memory);
+        assert_eq!(plain.read_cache, settings.read_cache);
         assert_eq!(plain.level_max, settings.level_max);
         assert!(plain.scrub_period.is_some() && plain.scrub_period == settings.scrub_period);
     }
@@ -396,7 +411,8 @@ mod tests {
             ("requests = \"256MiB\"", "requests = 0", "is 0 bytes: use 32MiB to 64GiB"),
             ("requests = \"256MiB\"", "requests = \"65GiB\"", "use 32MiB to 64GiB"),
             ("requests = \"256MiB\"", "requests = \"8388608TiB\"", "use 32MiB to 64GiB"),
-            ("requests = \"256MiB\"", "requests = -1", "requests"),
+            ("read_cache = \"64MiB\"", "read_cache = \"2TiB\"", "use 0 to 1TiB"),
+            ("requests = \"256MiB\"", "requests = -1", "a size such as"),
             ("requests = \"256MiB\"", "requests = \"all\"", "all"),
         ] {
             let error = check(from, to);

@@ -27,9 +27,13 @@ mod wipe;
 
 use std::process::ExitCode;
 
+use ballast_env::linux::CountingAllocator;
 use clap::Parser;
 
 use crate::cli::{Cli, Command};
+
+#[global_allocator]
+static ALLOCATOR: CountingAllocator = CountingAllocator;
 
 fn main() -> ExitCode {
     ballast_env::linux::keep_memory();

@@ -8,9 +8,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_block::ShardId;
+use ballast_env::linux::CountingAllocator;
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
-    describe_gauge, gauge,
+    counter, describe_counter, describe_gauge, gauge,
 };
 use metrics_exporter_prometheus::{
     Matcher, PrometheusBuilder, PrometheusHandle, PrometheusRecorder,
@@ -99,6 +100,7 @@ impl Metrics {
 async fn collect(shard: &Shard) {
     let collected = shard.ask(async |node| {
         node.admin().collect_metrics();
+        counter!("ballast_heap_allocations_total").absolute(CountingAllocator::allocations());
         if node.shard() == ShardId(0) {
             let Promise { promised, capacity } = Promise::of(&node.admin().cluster_state());
             gauge!("ballast_cluster_promised_bytes").set(promised as f64);
@@ -153,6 +155,7 @@ impl Recorder for ShardRecorder {
 }
 
 fn describe() {
+    describe_counter!("ballast_heap_allocations_total", "Calls of the shard to the allocator.");
     describe_gauge!(
         "ballast_cluster_promised_bytes",
         "Sizes of all volumes, once for each replica."

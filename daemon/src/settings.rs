@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_block::limits::{NO_SPACE_SECONDS_MAX, NODE_SHARDS_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
+use ballast_block::limits::{
+    NO_SPACE_SECONDS_MAX, NODE_SHARDS_MAX, READ_CACHE_BYTES, READ_CACHE_BYTES_MAX, SCRUB_DAYS,
+    SCRUB_DAYS_MAX,
+};
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
@@ -12,6 +15,7 @@ use ballast_node::config::LeasePolicy;
 use ballast_node::config::{Founder, NodeConfig};
 use ballast_node::{RaftSettings, Reads};
 
+use crate::address::ListenAddress;
 use crate::cli::Overrides;
 use crate::config::{ConfigError, ConfigFile, Leases, Log, NodeEntry, RaftTimes, ReadPolicy};
 use crate::size::Size;
@@ -26,6 +30,7 @@ const OVERCOMMIT_PERCENT_MAX: u64 = 1_000_000;
 
 /// The key that limits memory for client requests.
 const REQUESTS: &str = "memory.requests";
+const READ_CACHE: &str = "memory.read_cache";
 
 /// Everything a process needs to know to run a node.
 #[derive(Clone, Debug)]
@@ -105,6 +110,7 @@ impl Settings {
         node.level_max = file.level_max.map_or(Level::NEWEST, Level);
         let requests = file.memory.requests.map(|Size(bytes)| bytes);
         node.request_memory = request_memory(requests, pools.len())?;
+        node.read_cache = read_cache(file.memory.read_cache)?;
         let [grpc, metrics] = [file.listen.grpc, file.listen.metrics].map(|it| Some(it?.0));
         let shard = |pool| NodeConfig { pool, ..node.clone() };
         let shards = pools.into_iter().map(shard).collect();
@@ -119,11 +125,20 @@ impl Settings {
     /// [`ConfigError::Setting`].
     pub fn check_machine(&self, memory_bytes: u64) -> Result<(), ConfigError> {
         let requests: usize = self.shards.iter().map(|shard| shard.request_memory).sum();
-        if requests as u64 <= memory_bytes {
-            return Ok(());
+        let caches: usize = self.shards.iter().map(|shard| shard.read_cache).sum();
+        let has = format!("and this machine has {}MiB: use less", memory_bytes >> 20);
+        if requests as u64 > memory_bytes {
+            return setting(REQUESTS, format!("is {}, {has}", Size(requests as u64)));
         }
-        let (requests, memory) = (Size(requests as u64), memory_bytes >> 20);
-        setting(REQUESTS, format!("is {requests}, and this machine has {memory}MiB: use less"))
+        // A file that does not set the key must stay valid.
+        let is_raised = self.first().read_cache > READ_CACHE_BYTES;
+        if is_raised && (requests + caches) as u64 > memory_bytes {
+            return setting(
+                READ_CACHE,
+                format!("is {} for all pools, on top of {REQUESTS}, {has}", Size(caches as u64)),
+            );
+        }
+        Ok(())
     }
 
     /// Makes this process display node ids as names.
@@ -156,7 +171,7 @@ fn place(file: &mut ConfigFile, path: &Path) {
     }
 }
 
-fn apply(file: &mut ConfigFile, flags: &Overrides) {
+pub(crate) fn apply(file: &mut ConfigFile, flags: &Overrides) {
     let Overrides { node, pool, peer_listen, nbd_listen, .. } = flags;
     if let Some(node) = node {
         file.node = *node;
@@ -168,6 +183,9 @@ fn apply(file: &mut ConfigFile, flags: &Overrides) {
     if !nbd_listen.is_empty() {
         file.listen.nbd.clone_from(nbd_listen);
     }
+    let socket = flags.nbd_socket.clone().map(|path| ListenAddress(Address::Unix(path)));
+    let socket = socket.filter(|new| file.listen.nbd.iter().all(|known| known.0 != new.0));
+    file.listen.nbd.extend(socket);
     file.listen.grpc = flags.grpc_listen.clone().or(file.listen.grpc.take());
     file.listen.metrics = flags.metrics_listen.clone().or(file.listen.metrics.take());
     if let Some(level) = &flags.log_level {
@@ -303,6 +321,17 @@ fn request_memory(bytes: Option<u64>, shards: usize) -> Result<usize, ConfigErro
             let range = format!("{} to {}", Size(least as u64), Size(most as u64));
             setting(REQUESTS, format!("is {bytes} bytes: use {range}"))
         }
+    }
+}
+
+fn read_cache(size: Option<Size>) -> Result<usize, ConfigError> {
+    let Some(size) = size else { return Ok(READ_CACHE_BYTES) };
+    match usize::try_from(size.0) {
+        Ok(bytes) if bytes <= READ_CACHE_BYTES_MAX => Ok(bytes),
+        _ => setting(
+            READ_CACHE,
+            format!("is {size}: use 0 to {}", Size(READ_CACHE_BYTES_MAX as u64)),
+        ),
     }
 }
 

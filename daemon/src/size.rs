@@ -37,7 +37,7 @@ impl std::fmt::Display for Size {
 impl<'de> Deserialize<'de> for Size {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         #[derive(Deserialize)]
-        #[serde(untagged)]
+        #[serde(untagged, expecting = "write a number of bytes, or a size such as \"64MiB\"")]
         enum Raw {
             Number(u64),
             Text(String),

@@ -200,6 +200,14 @@ fn check_reports_problems_that_would_keep_a_node_from_starting() {
     assert!(code == Some(1) && said.contains("is of node 1, as"), "{said}");
     let (code, said) = check(&["--nbd-listen", "192.0.2.1:10809"]);
     assert!(code == Some(1) && said.contains("is no address of this machine"), "{said}");
+    for (socket, exit, says) in [
+        (scratch.file("no/nbd.sock"), 0, "there is no folder"),
+        (format!("/{}", "x".repeat(107)), 1, "up to 107 bytes"),
+        (config.clone(), 1, "is no socket"),
+    ] {
+        let (code, said) = check(&["--nbd-socket", &socket]);
+        assert!(code == Some(exit) && said.contains(says), "{said}");
+    }
     let done = ballastd(&["check", "--config", &other]);
     let said = String::from_utf8(done.stdout).unwrap();
     assert!(done.status.code() == Some(1) && said.contains("not of this node"), "{said}");

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use ballast_block::limits::{
-    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, REQUEST_MEMORY_BYTES,
+    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
 };
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
@@ -53,6 +53,8 @@ pub struct NodeConfig {
     /// Request memory shared by all clients of this shard, in bytes, on top of each client's own
     /// small allowance.
     pub request_memory: usize,
+    /// Memory for blocks that hosts have read from this shard's pool, in bytes.
+    pub read_cache: usize,
     /// Time without any request after which a volume's group sleeps.
     pub sleep_after: Duration,
     /// The highest feature level that the cluster may rise to. Capping it keeps a downgrade
@@ -82,6 +84,7 @@ impl NodeConfig {
             retention_bytes: GROUP_RETENTION_BYTES_MAX,
             no_space_patience: Duration::from_secs(NO_SPACE_SECONDS_MAX),
             request_memory: REQUEST_MEMORY_BYTES,
+            read_cache: READ_CACHE_BYTES,
             sleep_after: SLEEP_AFTER,
             level_max: Level::NEWEST,
             level_after: RISE_AFTER,

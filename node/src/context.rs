@@ -10,6 +10,7 @@ use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_cluster::Marks;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
 use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
 use ballast_volume::snapshot::Checkpoint;
 use tokio::sync::watch;
@@ -44,6 +45,7 @@ impl<E: Env> ShardContext<E> {
     ) -> Result<Self, StartNodeError> {
         let begun = env.now();
         let (pool, recovery) = open(&env, &config, None).await?;
+        pool.set_read_cache(env.knob(Knob::ReadCacheBytes, config.read_cache));
         let opened_in = env.now().since(begun);
         tracing::info!(node = %config.node, %shard, pool = %pool.id(), boot = pool.boot_counter(),
             ?recovery, ?opened_in, "pool is open");

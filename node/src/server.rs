@@ -87,8 +87,12 @@ impl<E: Env> Handler for Server<E> {
         frames: mpsc::Receiver<Frame>,
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>> {
-        let group = self.rooms().and_then(|rooms| rooms.groups.addressed_by(first));
-        Box::pin(async move { serve_append_stream(group?, frames, reply).await })
+        let (groups, first) = (self.rooms().map(|rooms| rooms.groups.clone()), first.clone());
+        Box::pin(async move {
+            let group = groups?.addressed_soon(&first).await?;
+            drop(first);
+            serve_append_stream(group, frames, reply).await
+        })
     }
 
     fn link_up(&self, _peer: &Identity) {}

@@ -130,6 +130,8 @@ impl Ballast {
         config.raft.reads = self.0.sizes.reads;
         config.scrub_period = self.0.sizes.scrub_period;
         config.sleep_after = self.0.sizes.sleep_after;
+        // Only its knob turns it on: it hides from reads what a script has damaged.
+        config.read_cache = 0;
         config
     }
 

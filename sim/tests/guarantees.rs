@@ -121,7 +121,7 @@ fn a_leader_that_resumes_its_term_is_found() {
 fn a_skipped_read_gate_is_found() {
     let options =
         "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";
-    is_found("skipped-read-gate", 19, options);
+    is_found("skipped-read-gate", 24, options);
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn a_cleaner_that_frees_a_live_block_is_found() {
 
 #[test]
 fn a_checkpoint_above_the_durable_watermark_is_found() {
-    is_found("early-checkpoint", 8, "--faults=checkpoint-and-crash,slow-disk --every=400");
+    is_found("early-checkpoint", 17, "--faults=checkpoint-and-crash,slow-disk --every=400");
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn epochs_that_begin_anew_with_a_volume_are_found() {
 
 #[test]
 fn suspects_that_vote_for_nobody_are_found() {
-    is_found("idle-suspects", 8, "--faults=rot-on-several");
+    is_found("idle-suspects", 10, "--faults=rot-on-several");
 }
 
 #[test]
@@ -161,7 +161,7 @@ fn an_install_that_begins_anew_after_a_crash_is_found() {
 
 #[test]
 fn a_request_that_moves_unseen_between_connections_is_found() {
-    is_found("hidden-moves", 26, "");
+    is_found("hidden-moves", 32, "");
 }
 
 #[test]

@@ -18,6 +18,7 @@ mod hazards;
 mod last_write;
 mod leases;
 mod level;
+mod many;
 mod moments;
 mod oracle;
 mod pools;

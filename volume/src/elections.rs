@@ -39,7 +39,7 @@ impl<E: Env> Drop for ElectionHold<E> {
 
 impl<E: Env> Inner<E> {
     /// Switches elections on or off according to all the rules above. Returns whether they are on.
-    fn update_elections(&self) -> bool {
+    pub(crate) fn update_elections(&self) -> bool {
         let now = self.env.now();
         let may_campaign = self.replica.health() == Health::Good
             && now >= self.quiet_until

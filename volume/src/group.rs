@@ -20,6 +20,7 @@ use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
+use ballast_env::raft_runtime::reserve::reserving;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::Command;
 use ballast_raft_store::pool::PoolFailure;
@@ -93,6 +94,8 @@ impl RaftSettings {
             // openraft would resume the old term (hazard **restarted-leader**).
             enable_leader_restore: Some(restore),
             allow_log_reversion: Some(false),
+            // Statistics that nothing reads. The default takes 96 KiB for each group.
+            log_stage_capacity: Some(1),
             ..Config::default()
         };
         let config = config.validate().expect("settings are consistent");
@@ -204,6 +207,10 @@ pub(crate) struct Inner<E: Env> {
     pub(crate) used: Cell<Instant>,
     /// Whether ticks and heartbeats are off here (see `quiesce`).
     pub(crate) asleep: Cell<bool>,
+    /// Whether they have been off since the start.
+    pub(crate) dormant: Cell<bool>,
+    /// When this follower last agreed to sleep, and its last entry then.
+    pub(crate) agreed: Cell<Option<(Instant, Option<LogId>)>>,
     _tasks: RefCell<Vec<OwnedTask>>,
 }
 
@@ -235,7 +242,7 @@ impl<E: Env> Group<E> {
         let planted = env.is_planted(PlantedBug::LeaderRestore);
         let config = settings.config(group_id, planted);
         assert!(planted || config.enable_leader_restore == Some(false), "leader restore is on");
-        let raft = Raft::new(replica.id().0, config, network, replica.log(), machine)
+        let raft = reserving(Raft::new(replica.id().0, config, network, replica.log(), machine))
             .await
             .map_err(|error| refused(error.to_string()))?;
         let start = env.now();
@@ -261,6 +268,8 @@ impl<E: Env> Group<E> {
             heard: Cell::new(start),
             used: Cell::new(start),
             asleep: Cell::new(false),
+            dormant: Cell::new(false),
+            agreed: Cell::new(None),
             _tasks: RefCell::default(),
         };
         let group = Self { inner: Rc::new(inner) };
@@ -269,7 +278,8 @@ impl<E: Env> Group<E> {
         Ok(group)
     }
 
-    pub(crate) fn env(&self) -> &E {
+    /// Its environment.
+    pub fn env(&self) -> &E {
         &self.inner.env
     }
 
@@ -400,6 +410,13 @@ impl<E: Env> Group<E> {
     pub fn leading_term(&self) -> Option<u64> {
         let metrics = self.inner.raft.metrics();
         read_gate::leading_term(&metrics.borrow_watched())
+    }
+
+    /// Whether this replica's last vote was for itself, as that of a leader is.
+    pub fn voted_for_itself(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.vote.leader_id.voted_for == metrics.id
     }
 
     /// The term of the leader that this replica knows, which may be itself.

@@ -54,6 +54,7 @@ impl<E: Env> Group<E> {
         if !self.inner.asleep.replace(false) {
             return false;
         }
+        self.inner.dormant.set(false);
         let raft = self.inner.raft.clone();
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().tick(true);
@@ -72,7 +73,7 @@ impl<E: Env> Group<E> {
     /// On the leader: the term and last index that all members share, if the group has been idle
     /// since `since` and every member has everything.
     pub fn may_sleep(&self, since: Instant) -> Option<(u64, u64)> {
-        if self.inner.asleep.get() || self.inner.used.get() > since {
+        if self.inner.asleep.get() || self.was_used_after(since) {
             return None;
         }
         let metrics = self.inner.raft.metrics();
@@ -99,17 +100,60 @@ impl<E: Env> Group<E> {
         let agrees = agrees && self.replica().health() == Health::Good;
         if agrees {
             self.sleep();
+            self.inner.agreed.set(Some((self.inner.env.now(), self.replica().last())));
         }
         agrees
     }
 
-    /// On the leader, after every member has agreed: sleeps, unless a request arrived meanwhile.
-    pub fn sleep_as_leader(&self, term: u64, since: Instant) -> bool {
-        let still = self.may_sleep(since).is_some_and(|(now, _)| now == term);
-        if still {
-            self.sleep();
+    /// On the leader, if [`Self::may_sleep`]: sleeps before its members are asked to, so that no
+    /// new heartbeat wakes them again. The caller must wake the group unless every member agrees.
+    pub fn sleep_as_leader(&self) {
+        self.sleep();
+    }
+
+    /// Wakes a follower that has taken an append which came at `arrived`, unless that brought
+    /// nothing new and was on its way when this member agreed to sleep. Nobody would put it to
+    /// sleep again, so it would campaign. A leader that is awake wakes it with a later heartbeat.
+    pub fn wake_for_append(&self, arrived: Instant) {
+        let is_straggler = self.inner.agreed.get().is_some_and(|(at, last)| {
+            arrived < at.after(2 * self.inner.settings.heartbeat) && last == self.replica().last()
+        });
+        if !is_straggler {
+            self.wake();
         }
-        still
+    }
+
+    /// Whether it has had a request since then.
+    pub fn was_used_after(&self, since: Instant) -> bool {
+        self.inner.used.get() > since
+    }
+
+    /// Puts a member that has just started to sleep. It has heard from no leader; the one that it
+    /// may name is from its last vote. A message or a request wakes it as usual. Otherwise only
+    /// [`Self::seek_leader`] does, so the caller must see to that.
+    pub fn lie_dormant(&self) {
+        self.sleep();
+        self.inner.dormant.set(true);
+    }
+
+    /// Whether it has slept since its start.
+    pub fn is_dormant(&self) -> bool {
+        self.inner.dormant.get()
+    }
+
+    /// Whether it has run for long enough to vote and to campaign.
+    pub fn has_waited_out_lease(&self) -> bool {
+        self.inner.env.now() >= self.inner.quiet_until
+    }
+
+    /// Wakes the group, and campaigns without waiting for a timeout if this member may. The
+    /// pre-vote leaves a leader alone that is followed.
+    pub async fn seek_leader(&self) {
+        self.wake();
+        if self.inner.update_elections() {
+            // A group that has stopped needs no leader.
+            let _ = self.inner.raft.trigger().elect(true).await;
+        }
     }
 
     fn sleep(&self) {
@@ -123,7 +167,7 @@ impl<E: Env> Group<E> {
     /// campaigns only after a full timeout without contact (hazard **election-on-wake**). Jitter
     /// spreads the elections of the node's groups (hazard **election-storm**).
     pub fn lost_node(&self, node: NodeId) {
-        if !self.inner.asleep.get() || self.leader_node() != Some(node) {
+        if !self.inner.asleep.get() || self.is_dormant() || self.leader_node() != Some(node) {
             return;
         }
         let inner = self.inner.clone();

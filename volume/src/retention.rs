@@ -17,11 +17,12 @@ use crate::group::Group;
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
 impl<E: Env> Group<E> {
-    /// Purges the log down to about `keep` bytes, if it holds more. Returns whether it did.
-    pub async fn trim_log(&self, keep: u64) -> bool {
+    /// Purges the log down to about `keep` bytes, if it holds more. Returns whether it did. `all`
+    /// is what the replicas of the pool retain together.
+    pub async fn trim_log(&self, keep: u64, all: u64) -> bool {
         // A purge may be due below the bound too: the pool may be short of space, or the entries
         // old (hazard **segment-reuse**).
-        match self.replica().purge_target(keep) {
+        match self.replica().purge_target_among(keep, all) {
             Some(target) => self.purge_log(target).await,
             None => false,
         }

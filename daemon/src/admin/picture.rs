@@ -299,8 +299,11 @@ impl Picture {
         };
         let kept = |replica: &&Replica| replica.state != ReplicaState::Removed;
         let leads = |it: &ReplicaReportV1| it.group_id != 0 && it.role == "leader" && !it.alone;
-        let live = self.reports_of(node.id).flat_map(|report| &report.replicas);
-        let leaders = live.filter(|replica| leads(replica)).count();
+        let led = |report: &NodeReportV1| match report.leaders {
+            Some(leaders) => leaders as usize,
+            None => report.replicas.iter().filter(|replica| leads(replica)).count(),
+        };
+        let leaders = self.reports_of(node.id).map(led).sum();
         let working = self.state.pools_on(node.id).filter(|pool| pool.state == PoolState::Ok);
         let (capacity, used) = working.fold((0, 0), |(capacity, used), pool| {
             (capacity + pool.space.capacity_bytes, used + self.used_bytes(pool))

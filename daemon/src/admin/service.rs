@@ -406,7 +406,7 @@ impl Admin for Service {
         &self,
         _request: Request<api::ListNodesRequest>,
     ) -> Result<Response<api::ListNodesResponse>, Status> {
-        let picture = self.picture().await?;
+        let picture = self.picture_of(Cover::NODE).await?;
         let nodes = picture.state.nodes().map(|node| picture.node(node)).collect();
         Ok(Response::new(api::ListNodesResponse { nodes }))
     }

@@ -28,7 +28,7 @@ const HISTOGRAMS: [(&str, &str); 2] = [
     ("ballast_stage_seconds", "Stages of writes and reads, most on the leading node."),
 ];
 
-const COUNTERS: [(&str, &str); 22] = [
+const COUNTERS: [(&str, &str); 27] = [
     ("ballast_volume_commands_total", "Commands of hosts that this node answered."),
     ("ballast_volume_bytes_total", "Bytes that they were about, errors not counted."),
     ("ballast_volume_errors_total", "Commands that were answered with an error."),
@@ -37,6 +37,11 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_resyncs_total", "Resyncs that were installed here."),
     ("ballast_log_written_bytes_total", "Written for log entries, payload and headers."),
     ("ballast_log_writes_total", "Disk writes that carried log entries."),
+    ("ballast_read_memory_bytes_total", "Data of hosts' reads that came from memory."),
+    ("ballast_read_disk_bytes_total", "Data of hosts' reads that came from the disk."),
+    ("ballast_read_ahead_bytes_total", "Read from the disk ahead of hosts."),
+    ("ballast_pool_prewritten_bytes_total", "Zeroes written to the pool file ahead of its use."),
+    ("ballast_buffers_allocated_total", "I/O buffers allocated because none was idle."),
     ("ballast_cleaner_moved_bytes_total", "Moved by the cleaner."),
     ("ballast_cleaner_segments_total", "Segments that the cleaner emptied."),
     ("ballast_checkpoints_total", "Checkpoints made."),
@@ -56,7 +61,7 @@ const COUNTERS: [(&str, &str); 22] = [
     ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
 ];
 
-const GAUGES: [(&str, &str); 58] = [
+const GAUGES: [(&str, &str); 60] = [
     ("ballast_volume_size_bytes", "The size that hosts see."),
     ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
     ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
@@ -96,6 +101,8 @@ const GAUGES: [(&str, &str); 58] = [
     ("ballast_checkpoint_log_bytes", "Log since the last checkpoint: what a start would read."),
     ("ballast_retained_bytes", "Log kept on disk for followers that lag, all volumes."),
     ("ballast_log_cache_bytes", "Payload of recent log entries in memory."),
+    ("ballast_read_cache_bytes", "Memory that holds blocks which hosts have read."),
+    ("ballast_replicas_awake", "Replicas of volumes whose heartbeats and timers run."),
     ("ballast_map_delta_bytes", "Changes of extent maps in memory that no page has yet."),
     ("ballast_suspect_replicas", "Replicas that may have forgotten what they acknowledged."),
     ("ballast_recovery_replayed_records", "Records replayed by the last start."),
@@ -261,6 +268,8 @@ fn pool<E: Env>(admin: &Admin<E>) {
         ("ballast_checkpoint_log_bytes", stats.log_since_checkpoint),
         ("ballast_retained_bytes", stats.retained_bytes),
         ("ballast_log_cache_bytes", stats.cache_bytes),
+        ("ballast_read_cache_bytes", stats.read_cache_bytes),
+        ("ballast_replicas_awake", admin.groups.awake().len() as u64),
         ("ballast_map_delta_bytes", stats.map_delta_bytes),
         ("ballast_suspect_replicas", stats.suspects),
     ] {
@@ -269,6 +278,11 @@ fn pool<E: Env>(admin: &Admin<E>) {
     for (name, value) in [
         ("ballast_log_written_bytes_total", stats.log_bytes_written),
         ("ballast_log_writes_total", stats.log_writes),
+        ("ballast_read_memory_bytes_total", stats.read_memory_bytes),
+        ("ballast_read_disk_bytes_total", stats.read_disk_bytes),
+        ("ballast_read_ahead_bytes_total", stats.read_ahead_bytes),
+        ("ballast_pool_prewritten_bytes_total", stats.prewritten_bytes),
+        ("ballast_buffers_allocated_total", stats.buffers_made + admin.groups.buffers_made()),
         ("ballast_cleaner_moved_bytes_total", stats.cleaner_bytes_moved),
         ("ballast_cleaner_segments_total", stats.cleaner_segments),
         ("ballast_checkpoints_total", stats.checkpoints),

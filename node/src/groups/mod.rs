@@ -26,6 +26,7 @@ mod standing;
 mod successor;
 mod views;
 mod volume_groups;
+mod waking;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -81,6 +82,8 @@ pub(crate) struct Groups<E: Env> {
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
     changing: RefCell<BTreeSet<GroupId>>,
+    /// Notified when a volume group has started.
+    started: Notify,
     /// Volume groups led here whose views a task is committing right now.
     taking_views: RefCell<BTreeSet<GroupId>>,
     /// Starts a round of `views` before its time.
@@ -118,6 +121,7 @@ impl<E: Env> Groups<E> {
             volume_groups: RefCell::default(),
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
+            started: Notify::new(),
             taking_views: RefCell::default(),
             views_asked: Notify::new(),
             attachments: RefCell::default(),
@@ -151,6 +155,11 @@ impl<E: Env> Groups<E> {
     /// All volume groups that run on this shard.
     pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup<E>> {
         self.volume_groups.borrow().values().cloned().collect()
+    }
+
+    /// How many buffers have been allocated for hosts' and peers' data.
+    pub(crate) fn buffers_made(&self) -> u64 {
+        self.buffers.made()
     }
 
     /// Whether the cluster has accepted this start of the pool.

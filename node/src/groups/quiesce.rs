@@ -3,11 +3,14 @@
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::limits::GROUPS_AWAKE_MAX;
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_env::knobs::Knob;
+use ballast_volume::group::{Group, RaftSettings};
 use ballast_volume::volume_group::VolumeGroup;
-use openraft::async_runtime::WatchReceiver;
+use futures_util::StreamExt;
 use prost::Message;
 
 use super::Groups;
@@ -17,7 +20,9 @@ use crate::peers::wire::{Frame, Kind};
 
 /// How many times per `sleep_after` the groups are checked for idleness.
 const ROUNDS: u32 = 5;
-const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// Idle time after which a group sleeps while many are awake. Waking costs its host a round trip.
+const CROWDED_SLEEP_AFTER: Duration = Duration::from_secs(1);
 
 /// Asks a member to sleep.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -33,18 +38,31 @@ pub(crate) struct SleepV1 {
 impl<E: Env> Groups<E> {
     pub(crate) async fn run_quiesce(self: Rc<Self>) {
         loop {
-            let env = &self.env;
-            let now = env.now();
-            let idle = self.config.sleep_after;
-            let since = Instant(now.0.saturating_sub(nanos(idle)));
-            let volume_groups = self.volume_groups();
-            for member in volume_groups {
-                if let Some((term, last)) = member.group().may_sleep(since) {
-                    put_to_sleep(&self, &member, SleepV1 { term, last }, since).await;
-                }
-            }
-            env.sleep(idle / ROUNDS).await;
+            let awake = self.awake();
+            let idle = match awake.len() > self.awake_max() {
+                true => self.config.sleep_after.min(CROWDED_SLEEP_AFTER),
+                false => self.config.sleep_after,
+            };
+            let since = Instant(self.env.now().0.saturating_sub(nanos(idle)));
+            let asks = futures_util::stream::iter(&awake);
+            asks.for_each_concurrent(GROUPS_AWAKE_MAX, |it| put_to_sleep(&self, it.group(), since))
+                .await;
+            drop(awake);
+            let is_many = self.volume_groups.borrow().len() > self.awake_max();
+            self.env
+                .sleep(if is_many { idle.min(CROWDED_SLEEP_AFTER) } else { idle } / ROUNDS)
+                .await;
         }
+    }
+
+    /// The volume groups that are awake here.
+    pub(crate) fn awake(&self) -> Vec<VolumeGroup<E>> {
+        let all = self.volume_groups.borrow();
+        all.values().filter(|member| !member.group().is_asleep()).cloned().collect()
+    }
+
+    pub(super) fn awake_max(&self) -> usize {
+        self.env.knob(Knob::GroupsAwake, GROUPS_AWAKE_MAX)
     }
 
     /// Handles a lost link: the groups that `node` led may now have no leader.
@@ -59,36 +77,37 @@ fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
 
-/// Every member must agree; one that does not answer keeps the leader awake, and the leader's next
-/// heartbeat wakes those that agreed.
-async fn put_to_sleep<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
-    ask: SleepV1,
-    since: Instant,
-) {
-    let own = member.group().replica().id();
-    let members: Vec<(ReplicaId, NodeId)> = {
-        let metrics = member.group().raft().server_metrics();
-        let metrics = metrics.borrow_watched();
-        let nodes = metrics.membership_config.membership().nodes();
-        nodes.map(|(&id, member)| (ReplicaId(id), member.node)).collect()
+/// Puts a group to sleep that is led here, in sync, and idle `since` then. Every member must agree;
+/// otherwise the leader wakes again, and its heartbeat wakes those that did.
+pub(super) async fn put_to_sleep<E: Env>(groups: &Groups<E>, group: &Group<E>, since: Instant) {
+    let Some((term, last)) = group.may_sleep(since) else { return };
+    let (own, others) = (group.replica().id(), groups.other_members(group));
+    let RaftSettings { heartbeat, election_min, .. } = *group.settings();
+    let is_heard = |node| {
+        let link = groups.links.connection(node, Lane::Control);
+        link.is_ok_and(|it| groups.env.now().since(it.last_heard()) < election_min)
     };
+    // Asleep, a leader counts every member as in sync that it has a link to.
+    if !others.iter().all(|&(node, _)| is_heard(node)) {
+        return;
+    }
     // A base arrives without an entry of this group, so a sleeping leader would not learn of it.
-    if member.group().replica().descriptor().base.is_some() {
-        let caught_up = member.group().caught_up();
-        if !members.iter().all(|(id, _)| caught_up.contains(id)) {
+    if group.replica().descriptor().base.is_some() {
+        let caught_up = group.caught_up();
+        if !caught_up.contains(&own) || others.iter().any(|(_, id)| !caught_up.contains(id)) {
             return;
         }
     }
-    for (to, node) in members.into_iter().filter(|&(id, _)| id != own) {
-        let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&ask));
-        let frame = Frame { group_id: member.group().replica().group_id(), from: own, to, ..plain };
-        let answer = groups.links.call(node, Lane::Control, frame, ANSWER_MAX).await;
-        let answer = answer.and_then(|reply| decode::<FlagV1>(reply.body));
-        if !answer.is_ok_and(|agreed| agreed.flag) {
-            return;
+    group.sleep_as_leader();
+    // The leader is silent meanwhile, and its lease must outlast that.
+    let patience = election_min.saturating_sub(heartbeat);
+    let ask = async |&(node, to): &(NodeId, ReplicaId)| {
+        let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&SleepV1 { term, last }));
+        let frame = Frame { group_id: group.replica().group_id(), from: own, to, ..plain };
+        let answer = groups.links.call(node, Lane::Control, frame, patience).await;
+        if !answer.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|agreed| agreed.flag) {
+            group.wake();
         }
-    }
-    member.group().sleep_as_leader(ask.term, since);
+    };
+    futures_util::future::join_all(others.iter().map(ask)).await;
 }

@@ -5,8 +5,11 @@
 //! neither leads nor acknowledges to its old leader (hazards **amnesia**, **lost-log-tail**).
 
 use std::rc::Rc;
+use std::time::Duration;
 
+use ballast_cluster::VolumePhase;
 use ballast_env::Env;
+use ballast_env::clock::timeout;
 use ballast_raft_store::types::TypeConfig;
 use ballast_volume::group::Group;
 use bytes::Bytes;
@@ -20,6 +23,9 @@ use crate::peers::connection::PeerError;
 use crate::peers::raft_codec as codec;
 use crate::peers::wire::Frame;
 
+/// Longest that a message waits for a member that is about to start.
+const STARTING_MAX: Duration = Duration::from_millis(250);
+
 impl<E: Env> Groups<E> {
     /// The group that a frame is addressed to, if exactly that replica is here.
     pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
@@ -27,9 +33,30 @@ impl<E: Env> Groups<E> {
         group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
     }
 
+    /// Like [`Self::addressed_by`], but waits briefly for the member of a new volume. Its peers may
+    /// learn before this node that it may start, and a refusal would cost them an election timeout.
+    pub(crate) async fn addressed_soon(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+        let is_starting = || {
+            let state = self.cluster.state();
+            let volume = state.volume_of_group(frame.group_id);
+            self.volume_group(frame.group_id).is_none()
+                && volume.is_some_and(|it| it.phase == VolumePhase::Creating)
+                && self.pool.replica(frame.to).is_some()
+        };
+        if is_starting() {
+            let started = async {
+                while is_starting() {
+                    self.started.notified().await;
+                }
+            };
+            timeout(&self.env, STARTING_MAX, started).await;
+        }
+        self.addressed_by(frame)
+    }
+
     /// Answers a vote, a leadership transfer or a heartbeat.
     pub(crate) async fn answer_raft(&self, tag: Tag, frame: &Frame, body: &[u8]) -> CallReply {
-        let group = self.addressed_by(frame)?;
+        let group = self.addressed_soon(frame).await?;
         let answer = match tag {
             Tag::Vote | Tag::PreVote => {
                 let request = codec::decode_vote(body).map_err(refused)?;
@@ -64,8 +91,9 @@ impl<E: Env> Groups<E> {
                 accept_from(&group, &request)?;
                 let previous = request.prev_log_id;
                 let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                let arrived = self.env.now();
                 let reply = group.raft().append_entries(request).await.map_err(refused)?;
-                group.wake();
+                group.wake_for_append(arrived);
                 codec::encode_append_reply(
                     &reply.into_stream_result(previous, last),
                     group.is_whole(),
@@ -103,7 +131,7 @@ pub(crate) async fn serve_append_stream<E: Env>(
         reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
         // Wake only after the entry has shown that the leader is alive. Otherwise the member would
         // campaign on its first tick (hazard **election-on-wake**).
-        group.wake();
+        group.wake_for_append(group.env().now());
     }
     match stop.borrow_mut().take() {
         Some(error) => Err(error),

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, PoolId, ShardId, SnapshotId};
+use ballast_block::{GroupId, PoolId, SnapshotId};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
-use ballast_env::clock::timeout;
+use ballast_env::clock::{Instant, timeout};
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::standing::{self, announce, space};
@@ -29,7 +29,7 @@ impl<E: Env> Groups<E> {
     pub(crate) async fn run_reconcile(self: Rc<Self>) {
         start_existing(&self).await;
         form_cluster(&self).await;
-        let mut changes = self.cluster.changes();
+        let (mut changes, mut agenda) = (self.cluster.changes(), Agenda::default());
         loop {
             let env = &self.env;
             changes.seen();
@@ -43,7 +43,7 @@ impl<E: Env> Groups<E> {
                 announce(&self).await;
             }
             if self.is_accepted() {
-                round(&self).await;
+                round(&self, &mut agenda).await;
             }
             tokio::select! {
                 biased;
@@ -51,7 +51,7 @@ impl<E: Env> Groups<E> {
                     // Shard 0 has stopped, so this shard no longer receives the cluster state.
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
-                () = env.sleep(ROUND_MAX) => {}
+                () = env.sleep(agenda.pause(env.now())) => {}
             }
         }
     }
@@ -66,8 +66,9 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
         // The pool is new, or is now configured for a different shard. The cluster will decide.
         return;
     }
-    let mut in_doubt = Vec::new();
-    for replica in groups.pool.replicas() {
+    let (mut in_doubt, mut dormant, replicas) = (Vec::new(), Vec::new(), groups.pool.replicas());
+    let starts_asleep = groups.starts_asleep(replicas.len());
+    for replica in replicas {
         let group_id = replica.group_id();
         let is_running = groups.volume_groups.borrow().contains_key(&group_id);
         if group_id == GroupId::CLUSTER || is_running {
@@ -84,8 +85,17 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
             groups.start_group(replica.clone()).await;
             if replica.doubtful_entry().is_some() {
                 in_doubt.push(replica);
+            } else if let Some(group) = groups.group(group_id).filter(|_| starts_asleep) {
+                // A damaged or empty replica needs its timers and messages to be repaired.
+                if group.is_whole() && replica.last().is_some() {
+                    group.lie_dormant();
+                    dormant.push(group);
+                }
             }
         }
+    }
+    if !dormant.is_empty() {
+        groups.env.spawn(groups.clone().wake_in_turn(dormant));
     }
     // Links to the peers that can resolve the doubt are still coming up.
     let end = groups.env.now().after(PEERS_THERE_MAX);
@@ -108,15 +118,53 @@ async fn form_cluster<E: Env>(groups: &Rc<Groups<E>>) {
     }
 }
 
-async fn round<E: Env>(groups: &Rc<Groups<E>>) {
-    let own = {
-        let (node, shard) = (groups.config.node, groups.shard);
-        let replaced = groups_with_predecessors(groups);
-        let is_done = |replica: &Replica, volume: &Volume| {
-            !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
+/// Which groups a round looks at. A round follows every change of the cluster's state, so only one
+/// in each [`ROUND_MAX`] may take time for every volume.
+#[derive(Default)]
+struct Agenda {
+    /// The state that the last round saw.
+    seen: Option<ClusterState>,
+    /// The groups that the last round had work for.
+    open: BTreeSet<GroupId>,
+    /// When all are looked at again.
+    all_at: Instant,
+}
+
+impl Agenda {
+    /// How long the next round may wait for a change.
+    fn pause(&self, now: Instant) -> Duration {
+        Some(self.all_at.since(now)).filter(|left| !left.is_zero()).unwrap_or(ROUND_MAX)
+    }
+
+    /// The replicas on this pool that need work, by id.
+    fn take<E: Env>(&mut self, groups: &Groups<E>) -> Vec<(Replica, Option<Volume>)> {
+        let (state, now, pool) = (groups.cluster.state(), groups.env.now(), groups.pool.id());
+        let is_here = state.pool(pool).is_some_and(|it| it.shard == groups.shard);
+        let own = match self.seen.replace(state.clone()).filter(|_| is_here && now < self.all_at) {
+            Some(seen) => {
+                self.open.extend(state.groups_changed_since(&seen));
+                let mut some: Vec<_> =
+                    self.open.iter().flat_map(|&id| state.replicas_of(id)).collect();
+                some.sort_by_key(|replica| replica.id);
+                own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
+            }
+            None => {
+                self.all_at = now.after(ROUND_MAX);
+                let replaced = groups_with_predecessors(groups);
+                let is_done = |replica: &Replica, volume: &Volume| {
+                    !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
+                };
+                let all = state.replicas_on_shard(groups.config.node, groups.shard);
+                own_replicas(&state, all, pool, is_done)
+            }
         };
-        own_replicas(&groups.cluster.state(), node, shard, groups.pool.id(), is_done)
-    };
+        self.open = own.iter().map(|(replica, _)| replica.group_id).collect();
+        own
+    }
+}
+
+async fn round<E: Env>(groups: &Rc<Groups<E>>, agenda: &mut Agenda) {
+    let own = agenda.take(groups);
     let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
         match (replica.state, volume) {
@@ -141,8 +189,7 @@ fn groups_with_predecessors<E: Env>(groups: &Groups<E>) -> BTreeSet<GroupId> {
     ids.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
 }
 
-/// Whether the replica runs, with the volume's size and leases. A round follows every change of the
-/// cluster's state, so it must spend next to nothing on such replicas.
+/// Whether the replica runs, with the volume's size and leases.
 fn is_in_line<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) -> bool {
     let has_all = |member: &VolumeGroup<E>| {
         let state = member.state();
@@ -154,17 +201,15 @@ fn is_in_line<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) ->
         && groups.volume_groups.borrow().get(&replica.group_id).is_some_and(has_all)
 }
 
-/// The replicas that the cluster state places on this pool, unless `is_done` with them. Those on
-/// the shard's earlier pools must not be created here.
-fn own_replicas(
+/// Those of `replicas` that the cluster state places on this pool, unless `is_done` with them.
+/// Those on the shard's earlier pools must not be created here.
+fn own_replicas<'a>(
     state: &ClusterState,
-    node: NodeId,
-    shard: ShardId,
+    replicas: impl Iterator<Item = &'a Replica>,
     pool: PoolId,
     is_done: impl Fn(&Replica, &Volume) -> bool,
 ) -> Vec<(Replica, Option<Volume>)> {
-    let on_shard = state.replicas_on_shard(node, shard);
-    let own = on_shard.filter(|replica| replica.pool == pool);
+    let own = replicas.filter(|replica| replica.pool == pool);
     own.map(|replica| (replica, state.volume_of_group(replica.group_id)))
         .filter(|(replica, volume)| !volume.is_some_and(|volume| is_done(replica, volume)))
         .map(|(replica, volume)| (*replica, volume.cloned()))
@@ -198,6 +243,14 @@ async fn create<E: Env>(
     match made.await {
         Ok(()) => {
             let _ = groups.cluster.propose(&Command::ReplicaReady { replica: replica.id }).await;
+            // The first election may come before this round has ended, and needs the vote.
+            let known = groups.cluster.state().replica(replica.id).map(|it| it.state);
+            if known == Some(ReplicaState::Ready)
+                && groups.volume_group(replica.group_id).is_none()
+                && let Some(stored) = groups.pool.replica(replica.id)
+            {
+                groups.start_group(stored).await;
+            }
         }
         Err(reason) => tracing::error!(replica = %replica.id, reason, "replica can't be made"),
     }
@@ -275,7 +328,7 @@ async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 mod tests {
     use std::collections::BTreeMap;
 
-    use ballast_block::{ClusterId, Level, ReplicaId, VolumeId};
+    use ballast_block::{ClusterId, Level, NodeId, ReplicaId, ShardId, VolumeId};
     use ballast_cluster::{CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply};
 
     use super::*;
@@ -288,7 +341,7 @@ mod tests {
     }
 
     fn on_pool(state: &ClusterState, number: u8) -> Vec<(Replica, Option<Volume>)> {
-        own_replicas(state, NODE, ShardId(1), pool(number), |_, _| false)
+        own_replicas(state, state.replicas_on_shard(NODE, ShardId(1)), pool(number), |_, _| false)
     }
 
     /// Reports a start of a node with a pool on shard 1. `start` is (boot counter, incarnation).

@@ -97,8 +97,14 @@ impl<E: Env> Groups<E> {
             wall_ms: self.env.wall_ms(),
             refusals: self.links.refusals().into_iter().map(|(node, why)| (node.0, why)).collect(),
             nbd_addresses: Vec::new(),
+            leaders: (cover == Cover::NODE).then(|| self.led_volumes()),
             not_accepted: self.not_accepted.borrow().clone().unwrap_or_default(),
         }
+    }
+
+    fn led_volumes(&self) -> u64 {
+        let all = self.volume_groups.borrow();
+        all.values().filter(|member| self.is_followed(member.group())).count() as u64
     }
 
     /// Whether this node's replica leads as far as hosts are concerned.

@@ -12,6 +12,11 @@ pub enum Cover {
     Group(GroupId),
 }
 
+impl Cover {
+    /// No volume, but the number of those that the shard leads.
+    pub const NODE: Self = Self::Group(GroupId::CLUSTER);
+}
+
 /// Asks for a node's report.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(crate) struct ReportAskV1 {
@@ -173,6 +178,9 @@ pub struct NodeReportV1 {
     /// Of shard 0: where the node listens for NBD clients.
     #[prost(string, repeated, tag = "12")]
     pub nbd_addresses: Vec<String>,
+    /// For [`Cover::NODE`]: the volumes that are led here, and followed by a majority.
+    #[prost(uint64, optional, tag = "13")]
+    pub leaders: Option<u64>,
 }
 
 /// An attachment that may write.

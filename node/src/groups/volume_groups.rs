@@ -80,6 +80,7 @@ impl<E: Env> Groups<E> {
                 tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
                 let before = self.volume_groups.borrow_mut().insert(group_id, member);
                 assert!(before.is_none(), "{group_id} has two members on one shard");
+                self.started.notify_waiters();
             }
             Err(error) => {
                 tracing::error!(family = %group_id, %error, "volume group can't be started")

@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::GroupId;
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::types::{LogId, TypeConfig};
@@ -18,7 +19,6 @@ use futures_util::{Stream, StreamExt};
 use openraft::raft::AppendEntriesRequest;
 
 use super::connection::{Connection, PeerError};
-use super::links::Lane;
 use super::raft_codec as codec;
 use super::raft_net::{Asked, RaftClient};
 use super::wire::{Frame, Kind};
@@ -90,7 +90,10 @@ impl<E: Env> Sender<E> {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
     {
-        let mut requests = Requests { input: &mut input, held: None, last: None, timer: None };
+        // Every node acts on the cluster group's entries, and administrators wait for that.
+        let holds = self.client.group_id() != GroupId::CLUSTER;
+        let mut requests =
+            Requests { input: &mut input, holds, held: None, last: None, timer: None };
         let outcome = self.send_all(&mut requests).await;
         self.progress.error.replace(outcome.err());
         let _ = self.connection.send(self.client.frame(Kind::AppendEnd, self.id, Bytes::new()));
@@ -111,8 +114,7 @@ impl<E: Env> Sender<E> {
             if waits_for(&request, client.acks.unsendable()) {
                 return Err(PeerError::BehindRetention);
             }
-            // Heartbeats never skip: they must succeed even if the member lacks the entry.
-            let skips_damaged = client.lane == Lane::Data && client.skip_damaged(&mut request);
+            let skips_damaged = client.skip_damaged(&mut request);
             self.send(&request, skips_damaged).await?;
             if skips_damaged {
                 // The next stream starts after the last entry that the member confirms.
@@ -129,10 +131,7 @@ impl<E: Env> Sender<E> {
         let (body, payload) = codec::encode_append(request);
         let first = request.entries.first().map(|entry| entry.log_id.index);
         let bytes = first.map_or(0, |_| body.len() + payload.iter().map(Bytes::len).sum::<usize>());
-        let asked = self.client.asked(request.vote.leader_id.term);
-        if let Some(commit) = request.leader_commit {
-            self.client.acks.note_commit(asked.sent, commit.index);
-        }
+        let asked = self.client.asked_by(request);
         self.progress.push(Sent { asked, bytes, first, skips_damaged });
         // Wait on a full queue instead of restarting: a follower catches up only as fast as its
         // disk.
@@ -145,7 +144,10 @@ impl<E: Env> Sender<E> {
 
 /// Whether this request is empty because entries up to `unsendable` can't be read. A stream that
 /// waited for them would block their purge for ever.
-fn waits_for(request: &AppendEntriesRequest<TypeConfig>, unsendable: Option<u64>) -> bool {
+pub(super) fn waits_for(
+    request: &AppendEntriesRequest<TypeConfig>,
+    unsendable: Option<u64>,
+) -> bool {
     let below = request.prev_log_id.is_some_and(|prev| Some(prev.index) < unsendable);
     below && request.entries.is_empty()
 }
@@ -156,6 +158,8 @@ fn waits_for(request: &AppendEntriesRequest<TypeConfig>, unsendable: Option<u64>
 /// request.
 struct Requests<'a, S> {
     input: &'a mut S,
+    /// Whether commit-only requests wait for the next.
+    holds: bool,
     held: Option<AppendEntriesRequest<TypeConfig>>,
     /// The last entry sent. An empty request that follows it is not a probe of the follower's log.
     last: Option<LogId>,
@@ -185,7 +189,7 @@ impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S>
             self.held = None;
             match request.entries.last() {
                 Some(entry) => self.last = Some(entry.log_id),
-                None if self.last.is_some() && self.last == request.prev_log_id => {
+                None if self.holds && self.last.is_some() && self.last == request.prev_log_id => {
                     self.held = Some(request);
                     continue;
                 }

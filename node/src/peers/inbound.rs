@@ -193,7 +193,10 @@ impl<E: Env> Inbound<E> {
     async fn feed_stream(&self, streams: &mut BTreeMap<u64, mpsc::Sender<Frame>>, frame: Frame) {
         let id = frame.id;
         if !streams.contains_key(&id) {
-            streams.retain(|_, sender| !sender.is_closed());
+            // Each group has a stream, so this can't be done for every new one.
+            if (streams.len() as u64).is_power_of_two() {
+                streams.retain(|_, sender| !sender.is_closed());
+            }
             streams.insert(id, self.start_stream(&frame));
         }
         let sender = streams.get(&id).expect("inserted above");

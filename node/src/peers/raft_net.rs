@@ -8,7 +8,7 @@ use std::future::Future;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{NodeId, ReplicaId};
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1};
@@ -27,6 +27,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 
+use super::append_sender::waits_for;
 use super::append_stream::OpenStream;
 use super::calls::Tag;
 use super::connection::PeerError;
@@ -37,6 +38,9 @@ use super::{forgotten, raft_codec as codec};
 
 /// Longest wait for the answer to a vote: a campaign is over by then.
 const VOTE_MAX: Duration = Duration::from_secs(1);
+
+/// Longest wait for the answer to a heartbeat. openraft gives up sooner, when the next one is due.
+const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
 
 /// Longest that a receiver may take to pull and install a state.
 const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
@@ -108,7 +112,7 @@ pub struct RaftClient<E: Env> {
     replica: Replica<E>,
     to: ReplicaId,
     node: NodeId,
-    pub(super) lane: Lane,
+    lane: Lane,
     transfers: Rc<Transfers<E>>,
     pub(super) acks: Acks,
 }
@@ -122,6 +126,10 @@ fn undecodable(error: codec::DecodeMessageError) -> RPCError<TypeConfig> {
 }
 
 impl<E: Env> RaftClient<E> {
+    pub(super) fn group_id(&self) -> GroupId {
+        self.replica.group_id()
+    }
+
     pub(super) fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
         let plain = Frame::plain(kind, id, body);
         Frame { group_id: self.replica.group_id(), from: self.replica.id(), to: self.to, ..plain }
@@ -133,6 +141,21 @@ impl<E: Env> RaftClient<E> {
             Ok(reply) => Ok(reply.body),
             Err(error) => Err(unreachable(&error)),
         }
+    }
+
+    /// openraft opens a stream for each heartbeat. A call does with two frames instead of four, and
+    /// with one task instead of three.
+    async fn heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        assert!(request.entries.is_empty(), "only heartbeats use the control lane");
+        if waits_for(request, self.acks.unsendable()) {
+            return Err(unreachable(&PeerError::BehindRetention));
+        }
+        let asked = self.asked_by(request);
+        let body = Tag::Append.body(&codec::encode_append(request).0);
+        self.note_answer(asked, &self.call(Lane::Control, body, HEARTBEAT_MAX).await?)
     }
 
     /// Decodes and records the member's reply. If the member has lost an entry that it acknowledged
@@ -174,9 +197,13 @@ impl<E: Env> RaftClient<E> {
         damaged.is_some()
     }
 
-    pub(super) fn asked(&self, term: u64) -> Asked {
-        let acknowledged = self.acks.acknowledged(self.to, term);
-        Asked { term, sent: self.env.now(), acknowledged }
+    /// Notes that `request` is sent now.
+    pub(super) fn asked_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> Asked {
+        let (term, sent) = (request.vote.leader_id.term, self.env.now());
+        if let Some(commit) = request.leader_commit {
+            self.acks.note_commit(sent, commit.index);
+        }
+        Asked { term, sent, acknowledged: self.acks.acknowledged(self.to, term) }
     }
 }
 
@@ -201,7 +228,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
         let (body, payload) = codec::encode_append(&request);
         let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
         let frame = Frame { payload, ..frame };
-        let asked = self.asked(request.vote.leader_id.term);
+        let asked = self.asked_by(&request);
         let reply = self.links.call(self.node, self.lane, frame, option.hard_ttl()).await;
         let reply = reply.map_err(|error| unreachable(&error))?;
         let result = self.note_answer(asked, &reply.body)?;
@@ -227,6 +254,10 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
             let Some(first) = input.next().await else {
                 return Ok(futures_util::stream::empty().boxed_local());
             };
+            if self.lane == Lane::Control {
+                let answer = self.heartbeat(&first).await?;
+                return Ok(futures_util::stream::iter([Ok(answer)]).boxed_local());
+            }
             let input = futures_util::stream::iter([first]).chain(input.fuse());
             let connection = self.links.connection(self.node, self.lane);
             let connection = connection.map_err(|error| unreachable(&error))?;

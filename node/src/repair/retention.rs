@@ -18,10 +18,12 @@ impl<E: Env> Repair<E> {
             let keep = self.config.retention_bytes;
             self.transfers.evict();
             self.views.evict(env.now());
-            let groups = self.groups.all();
+            let (groups, all) = (self.groups.all(), self.pool.retained_bytes());
             let wanted = self.pool.purge_wanted();
             // Concurrently, so that a hung group does not keep the others from trimming their logs.
-            futures_util::future::join_all(groups.iter().map(|one| one.trim_log(keep))).await;
+            let due =
+                groups.iter().filter(|it| it.replica().purge_target_among(keep, all).is_some());
+            futures_util::future::join_all(due.map(|one| one.trim_log(keep, all))).await;
             tokio::select! {
                 biased;
                 () = wanted => {}

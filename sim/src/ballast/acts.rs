@@ -31,7 +31,7 @@ pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
             for member in
                 node.pool().replicas().iter().filter_map(|it| node.volume_group(it.group_id()))
             {
-                member.group().trim_log(0).await;
+                member.group().trim_log(0, 0).await;
             }
         }
         Act::CleanInInstall => clean_in_install(&world, &node).await,

@@ -3,7 +3,7 @@
 
 use ballast_block::limits::{
     APPEND_BYTES_MAX, GROUP_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
-    PEER_QUEUE_BYTES_MAX, TRANSFER_BYTES_MAX,
+    PEER_QUEUE_BYTES_MAX, READ_CACHE_BYTES, TRANSFER_BYTES_MAX,
 };
 use ballast_node::node::Node;
 
@@ -36,6 +36,7 @@ pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Op
     let bounds = [
         ("changes of maps", stats.map_delta_bytes, MAP_DELTA_BYTES_MAX + TRANSFER_BYTES_MAX),
         ("log cache", stats.cache_bytes, LOG_CACHE_BYTES_MAX + TRANSFER_BYTES_MAX),
+        ("read cache", stats.read_cache_bytes, READ_CACHE_BYTES),
         // Even a full queue accepts small frames.
         (
             "queue to a peer",

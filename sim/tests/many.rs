@@ -1,0 +1,102 @@
+//! Scripts for nodes with more volumes than may be awake at a time.
+
+use ballast_block::{BlockRange, GroupId, NodeId};
+use ballast_env::knobs::Knob;
+use ballast_node::admin::READY_MAX;
+use ballast_sim::ballast::Sizes;
+use ballast_sim::env::SimEnv;
+use ballast_sim::machine::Crash;
+use ballast_sim::oracle::Outcome;
+use ballast_sim::scene::{Scene, play};
+use ballast_volume::group::Group;
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+const VOLUMES: usize = 40;
+const AWAKE_MAX: usize = 2;
+
+const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
+
+fn groups(scene: &Scene, id: NodeId) -> Vec<Group<SimEnv>> {
+    let node = scene.node(id);
+    let members = (1..=VOLUMES as u64).filter_map(|id| node.volume_group(GroupId(id)));
+    members.map(|member| member.group().clone()).collect()
+}
+
+fn count(scene: &Scene, id: NodeId, such: impl Fn(&Group<SimEnv>) -> bool) -> usize {
+    groups(scene, id).into_iter().filter(such).count()
+}
+
+fn all_are_led(scene: &Scene, nodes: &[NodeId]) -> bool {
+    let leads = |group: &Group<SimEnv>| group.leading_term().is_some();
+    nodes.iter().map(|&id| count(scene, id, leads)).sum::<usize>() == VOLUMES
+}
+
+/// Makes the volumes, writes to the first, and cuts the power of all nodes.
+async fn many_volumes_lose_power(scene: &Scene) {
+    scene.world.set_knobs([(Knob::GroupsAwake, AWAKE_MAX as u64)].into());
+    let create = scene.ask(N1, async |node| {
+        for number in 1..VOLUMES {
+            let name = format!("more-{number}");
+            node.admin().create_volume_near(&name, 1 << 20, 3, vec![N1], READY_MAX).await.unwrap();
+        }
+    });
+    create.await;
+    let writer = scene.host();
+    writer.attach(N1).await;
+    scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+    writer.must_write(BLOCKS).await;
+    assert_eq!(count(scene, N1, |group| group.leading_term().is_some()), VOLUMES);
+    let awake = |id| count(scene, id, |group| !group.is_asleep());
+    let few_are_awake = || [N1, N2, N3].into_iter().all(|id| awake(id) <= AWAKE_MAX);
+    scene.until_within(5_000, "idle groups sleep early", few_are_awake).await;
+    for id in scene.nodes() {
+        scene.machine(id).crash(Crash::PowerLoss);
+    }
+}
+
+async fn start(scene: &Scene, nodes: &[NodeId]) {
+    nodes.iter().for_each(|&id| scene.start_node(id));
+    let runs = |&id: &NodeId| scene.is_ready(id) && groups(scene, id).len() == VOLUMES;
+    scene.until("the groups run", || nodes.iter().all(runs)).await;
+}
+
+#[test]
+fn after_a_restart_of_all_nodes_groups_elect_a_few_at_a_time() {
+    for seed in 0..2 {
+        play(seed, Sizes::default(), None, async |scene| {
+            many_volumes_lose_power(&scene).await;
+            start(&scene, &[N1, N2, N3]).await;
+            let mut most = 0;
+            let elected = || {
+                most = most.max(count(&scene, N1, |group| !group.is_asleep()));
+                all_are_led(&scene, &[N1, N2, N3])
+            };
+            scene.until_within(15_000, "all have a leader", elected).await;
+            assert!((1..=VOLUMES / 3).contains(&most), "{most} were awake at once");
+            scene.read_back(N2).await;
+            scene.end().await;
+        });
+    }
+}
+
+/// Node 1 led them all, and the others still name it after their start.
+#[test]
+fn a_majority_that_comes_late_wakes_every_group_and_the_last_node_catches_up() {
+    play(0, Sizes::default(), None, async |scene| {
+        many_volumes_lose_power(&scene).await;
+        scene.start_node(N2);
+        scene.world.sleep_ms(5_000).await;
+        assert_eq!(count(&scene, N2, Group::is_dormant), VOLUMES, "alone, none can win");
+        start(&scene, &[N3]).await;
+        scene.until_within(15_000, "all have a leader", || all_are_led(&scene, &[N2, N3])).await;
+        let writer = scene.host();
+        writer.attach(N2).await;
+        assert_eq!(writer.write(BLOCKS).within(10_000).await, Some(Outcome::Done));
+        start(&scene, &[N1]).await;
+        scene.until("it follows everywhere", || count(&scene, N1, Group::is_dormant) == 0).await;
+        scene.end().await;
+    });
+}
