@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use clap::{Parser, ValueEnum};
 
 use tracing_subscriber::EnvFilter;
@@ -48,6 +49,10 @@ pub struct Cli {
     /// NBD addresses to try before those that the controller gives: HOST:PORT, separated by commas.
     #[arg(long, value_name = "ADDRESS", value_delimiter = ',', value_parser = parse_address)]
     pub nbd_address: Vec<Address>,
+    /// The Unix socket on which this host's storage node serves NBD. It is tried before any
+    /// address, and may be missing.
+    #[arg(long, value_name = "PATH", value_parser = parse_socket)]
+    pub nbd_socket: Option<Address>,
     /// The port on which the cluster's nodes serve NBD, told to the nodes that stage.
     #[arg(long, value_name = "PORT", default_value_t = crate::servers::NBD_PORT,
           value_parser = clap::value_parser!(u16).range(1..))]
@@ -162,6 +167,15 @@ pub fn parse_address(text: &str) -> Result<Address, String> {
     Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
 }
 
+/// Parses the path of a storage node's Unix socket from a command line.
+///
+/// # Errors
+/// A hint at the expected form.
+pub fn parse_socket(text: &str) -> Result<Address, String> {
+    Address::of_socket(text)
+        .ok_or_else(|| format!("use an absolute path of up to {UNIX_PATH_BYTES_MAX} bytes"))
+}
+
 #[cfg(test)]
 mod tests {
     use clap::CommandFactory;
@@ -190,6 +204,8 @@ mod tests {
             "--log-level info,x=loud",
             "--log-level info,",
             "--nbd-port 0",
+            "--nbd-socket nbd.sock",
+            "--nbd-socket unix:/run/nbd.sock",
             "--topology topology.csi.ballast.storage/node=z",
             "--topology zone",
         ] {
@@ -198,6 +214,14 @@ mod tests {
             let option = wrong.split(' ').next().expect("a word");
             assert!(error.contains(option), "{wrong}: {error}");
         }
+    }
+
+    #[test]
+    fn a_socket_is_a_path_that_the_kernel_and_a_record_can_hold() {
+        let longest = format!("/{}", "s".repeat(UNIX_PATH_BYTES_MAX - 1));
+        assert_eq!(parse_socket(&longest).unwrap().socket(), Some(longest.as_ref()));
+        assert!(parse_socket(&format!("{longest}s")).is_err() && parse_socket("/a\nb").is_err());
+        assert_eq!(parse_address("unix:10809").unwrap().socket(), None);
     }
 
     #[test]

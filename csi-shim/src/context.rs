@@ -5,8 +5,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::path::Path;
 
 use ballast_api::v1::LeaseMode;
+use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 
 use crate::error::Refusal;
 
@@ -93,7 +95,10 @@ pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
     words.map(|word| Address::parse(word).map_err(|()| word.to_owned())).collect()
 }
 
-/// A host and TCP port to connect to.
+/// What the text of a Unix socket's address begins with, before the path.
+const UNIX: &str = "unix:";
+
+/// A host and TCP port to connect to, or a Unix socket of this host.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Address(String);
 
@@ -109,6 +114,24 @@ impl Address {
         let plain = |c: char| c.is_ascii_alphanumeric() || "[]:.-_%".contains(c);
         let valid = port != 0 && !host.is_empty() && host.chars().all(plain);
         if valid { Ok(Address(text.to_owned())) } else { Err(()) }
+    }
+
+    /// The Unix socket at `path`, which must be absolute and fit on one line of a record.
+    pub fn of_socket(path: &str) -> Option<Address> {
+        let fits = path.len() <= UNIX_PATH_BYTES_MAX && !path.contains(char::is_control);
+        (path.starts_with('/') && fits).then(|| Address(format!("{UNIX}{path}")))
+    }
+
+    /// Reads back [`Address::as_str`] of either kind. Only for this host's own records: the cluster
+    /// must not be able to name a socket here.
+    pub fn parse_server(text: &str) -> Option<Address> {
+        Address::parse(text).ok().or_else(|| Address::of_socket(text.strip_prefix(UNIX)?))
+    }
+
+    /// The path, if this is a Unix socket.
+    pub fn socket(&self) -> Option<&Path> {
+        // A TCP host may be named `unix`.
+        self.0.strip_prefix(UNIX).map(Path::new).filter(|path| path.is_absolute())
     }
 
     /// As text.
@@ -188,6 +211,7 @@ mod tests {
             (READ_ONLY, "yes"),
             (ADDRESSES, "nowhere"),
             (ADDRESSES, "a b:1"),
+            (ADDRESSES, "unix:/run/nbd.sock"),
         ] {
             let mut map = good.clone();
             map.insert(key.to_owned(), value.to_owned());

@@ -22,6 +22,7 @@ pub mod modes;
 pub mod names;
 pub mod node;
 pub mod parameters;
+pub mod route;
 pub mod serve;
 pub mod servers;
 pub mod size;

@@ -46,6 +46,15 @@ pub const RESENT_MAX: u32 = 5;
 /// default). Linux can deadlock with a request half sent, and this timeout breaks the deadlock.
 pub const SEND_SECONDS: i64 = 300;
 
+/// The send buffer of a Unix socket, in bytes; Linux doubles it. It holds a device's full queue of
+/// 128 writes of 256 KiB, because no request times out while the kernel is blocked in a send. Only
+/// what the server has not read takes memory.
+pub const SOCKET_BUFFER_BYTES: usize = 32 << 20;
+
+/// The request timeout, in seconds, with which the kernel is made to drop a connection that this
+/// process can't end: the shortest there is, since the server has failed its probes already.
+pub const DROP_SECONDS: u64 = 1;
+
 /// How long all servers together may take to open the export of a new device: two handshakes that
 /// get no answer, and an election.
 pub const OPEN_TIME: Duration = Duration::from_secs(20);

@@ -150,7 +150,8 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
     let folder = cli.state_dir.canonicalize().map_err(state)?;
     let program = std::env::current_exe().map_err(state)?;
     let is_deleted = is_deleted(cluster.clone());
-    let attacher = attach::choose(cli.nbd, cli.nbd_connections, &folder, &program, is_deleted)?;
+    let (connections, socket) = (cli.nbd_connections, cli.nbd_socket.clone());
+    let attacher = attach::choose(cli.nbd, connections, socket, &folder, &program, is_deleted)?;
     tracing::info!(attacher = attacher.name(), "volumes become block devices");
     let host = Host {
         node_id,

@@ -27,6 +27,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: ballastd}
       annotations:
+        kubectl.kubernetes.io/default-container: ballastd
         prometheus.io/scrape: "true"
         prometheus.io/port: "7432"
     spec:
@@ -44,13 +45,27 @@ spec:
       tolerations: [{operator: Exists}]
       # It stops in order within 15 s (docs/configuration.md, "Health"); the rest is for a slow machine.
       terminationGracePeriodSeconds: 30
+      initContainers:
+        # The NBD socket leads to every volume, and the kubelet makes its folder open to all.
+        - name: close-socket-folder
+          image: ballast
+          imagePullPolicy: IfNotPresent
+          command: [sh, -c, "chmod 700 /run/ballast"]
+          resources: {requests: {cpu: 5m, memory: 8Mi}, limits: {memory: 64Mi}}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts: [{name: nbd-socket, mountPath: /run/ballast}]
       containers:
         - name: ballastd
           image: ballast
           imagePullPolicy: IfNotPresent
           # $(NODE_NAME) is put in by the kubelet: each node has a file of its own in the ConfigMap.
           command: [ballastd]
-          args: [run, --config=/etc/ballast/$(NODE_NAME).toml]
+          # The socket is for ballast-csi on this node. It is named here, beside its folder: a pod that has not been replaced
+          # yet already sees a new ConfigMap.
+          args: [run, --config=/etc/ballast/$(NODE_NAME).toml, --nbd-socket=/run/ballast/nbd.sock]
           env:
             - name: NODE_NAME
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
@@ -89,14 +104,18 @@ spec:
             # the kubelet did not hand it, and a DaemonSet can't hand a disk of its own to each node. It brings the two
             # rights with it that deploy/file-pools asks for by name (CAP_SYS_RESOURCE, io_uring).
             privileged: true
-            # It writes to its pool and nowhere else.
+            # It writes to its pool, makes its socket, and nothing else.
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: config, mountPath: /etc/ballast, readOnly: true}
             - {name: dev, mountPath: /dev}
+            - {name: nbd-socket, mountPath: /run/ballast}
       volumes:
         - name: config
           configMap: {name: ballast}
         # The pools' disks, by their names in /dev/disk/by-id, which are links to others in /dev.
         - name: dev
           hostPath: {path: /dev, type: Directory}
+        # For ballast-csi on this node. Not /run/ballast, which the package's systemd unit removes.
+        - name: nbd-socket
+          hostPath: {path: /run/ballast-nbd, type: DirectoryOrCreate}

@@ -65,6 +65,8 @@ spec:
             - --state-dir=/var/lib/ballast-csi
             # Never fuse here: its processes would end with this container, and can wait for themselves.
             - --nbd=kernel
+            # This node's ballastd, if it has one that listens there; else TCP.
+            - --nbd-socket=/run/ballast/nbd.sock
             # A guard, not a measured limit: the scheduler sends no pod beyond it.
             - --max-volumes=100
           env:
@@ -90,6 +92,7 @@ spec:
             - {name: state, mountPath: /var/lib/ballast-csi}
             - {name: dev, mountPath: /dev}
             - {name: run, mountPath: /run}
+            - {name: nbd-socket, mountPath: /run/ballast, readOnly: true}
             - name: kubelet
               mountPath: /var/lib/kubelet
               # What is mounted here must be seen by the host, its kubelet and the pods.
@@ -139,6 +142,9 @@ spec:
         # The devices of attached volumes appear here after the container has started.
         - name: dev
           hostPath: {path: /dev, type: DirectoryOrCreate}
+        # The folder, because each start of ballastd makes the socket anew. It may stay empty.
+        - name: nbd-socket
+          hostPath: {path: /run/ballast-nbd, type: DirectoryOrCreate}
         # The kernel's modules, for modprobe only.
         - name: modules
           hostPath: {path: /lib/modules, type: DirectoryOrCreate}

@@ -270,6 +270,31 @@ fn configurations_are_ones_that_ballastd_reads() {
     assert_eq!(endpoints.join(","), text(&files["endpoints"]));
 }
 
+#[test]
+fn the_driver_finds_its_nodes_socket_in_a_folder_that_only_root_enters() {
+    let objects = whole_objects();
+    let named = |name: &str| {
+        let mut all = objects.iter().map(|(_, it)| it).filter(|it| it["kind"] == "DaemonSet");
+        all.find(|it| it["metadata"]["name"] == name).expect(name)
+    };
+    let [storage, driver] = ["ballastd", "ballast-csi-node"].map(|it| pod(named(it)).expect(it));
+    let arguments = texts(&driver["containers"][0]["args"]);
+    let socket = arguments.iter().find_map(|it| it.strip_prefix("--nbd-socket=")).expect("a flag");
+    let (folder, _) = socket.rsplit_once('/').expect("a path");
+    let on_host = |pod: &Value, kind: &str| {
+        let mount = list(&pod[kind][0]["volumeMounts"]).find(|it| it["mountPath"] == folder);
+        let name = &mount.expect("the folder is mounted")["name"];
+        list(&pod["volumes"]).find(|it| it["name"] == *name).expect("a volume")["hostPath"].clone()
+    };
+    let shared = on_host(driver, "containers");
+    assert_eq!(shared["type"], "DirectoryOrCreate", "a node may have no ballastd");
+    assert_eq!(on_host(storage, "containers"), shared);
+    assert_eq!(on_host(storage, "initContainers"), shared);
+    assert_eq!(storage["initContainers"][0]["command"][2], format!("chmod 700 {folder}"));
+    let flag = format!("--nbd-socket={socket}");
+    assert!(texts(&storage["containers"][0]["args"]).iter().any(|it| **it == flag));
+}
+
 /// Whether one object has all labels that another selects by.
 fn selects(selector: &Value, labels: &Value) -> bool {
     let wanted = selector.as_object().expect("a selector has labels");

@@ -18,6 +18,7 @@ mod csi_kills;
 mod csi_life;
 mod csi_modes;
 mod csi_snapshots;
+mod csi_socket;
 mod csi_unstage;
 mod damage;
 mod deploy;

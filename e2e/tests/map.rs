@@ -186,11 +186,14 @@ fn link_log(host: &Host) -> String {
 
 #[test]
 fn map_and_unmap_are_idempotent_and_a_device_in_use_stays() {
-    let (_cluster, host) = start("twice", 1);
+    let (cluster, host) = start("twice", 1);
+    let socket = cluster.data().join("node-1/nbd.sock").display().to_string();
+    let map = format!("{MAP} --nbd-socket {socket}");
     let [device, second] = std::thread::scope(|scope| {
-        [(); 2].map(|()| scope.spawn(|| host.done(MAP))).map(|it| it.join().expect("it is mapped"))
+        [(); 2].map(|()| scope.spawn(|| host.done(&map))).map(|it| it.join().expect("it is mapped"))
     });
     assert_eq!(device, second);
+    assert!(link_log(&host).contains(&format!("server=unix:{socket} ")), "{}", link_log(&host));
     assert_eq!(host.json(MAP)["mapping"], host.mapping());
     host.refused(&format!("{MAP} --read-only"), "is mapped for writing");
     run("mkfs.ext4", &["-q", &device]);

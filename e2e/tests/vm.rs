@@ -4,7 +4,7 @@
 
 use crate::csi_driver::snapshots::{await_newest_level, from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
-use crate::guest_driver::{InGuest, Way, Writer};
+use crate::guest_driver::{InGuest, SOCKET, Way, Writer};
 use ballast_csi_shim::steps::{OF_KERNEL, Step};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::volume_usage::Unit;
@@ -245,17 +245,27 @@ fn a_slow_server_is_not_taken_for_a_dead_one() {
     take_down(host, &used);
 }
 
-/// The server's connections stay open, but it sends no replies.
+/// The server's connections stay open, but it sends no replies. One is over TCP and one over its
+/// socket, and the driver that opened them is gone, so neither can simply be shut down.
 #[test]
 fn a_server_that_hangs_is_left_for_another() {
-    let host = InGuest::start("vm-hang");
+    let host = InGuest::start_by("vm-hang", &Way { has_socket: true, ..Way::default() });
     let used = mounted_in_guest(&host);
-    let writer = Writer::start(&host, &host.file("pod"));
+    let relay = host.serve_socket();
+    let near = host.create("near", 64, mounted(Mode::SingleNodeWriter, "ext4"));
+    host.stage(&near).expect("it is staged");
+    assert!(host.is_on_socket(&near) && !host.is_on_socket(&used));
+    host.kill_node();
+    host.start_node();
+    let writers = [&host.file("pod"), &near.staging].map(|folder| Writer::start(&host, folder));
     let hangs = host.serving();
     host.cluster.signal(hangs, Signal::SIGSTOP);
-    writer.goes_on();
+    writers.iter().for_each(Writer::goes_on);
+    until_true("a record of another server", 30, || !host.is_on_socket(&near));
     host.cluster.signal(hangs, Signal::SIGCONT);
-    writer.stop("a serving node that hangs");
+    writers.iter().for_each(|writer| writer.stop("a serving node that hangs"));
+    host.finish(&near);
+    host.run(&format!("kill {relay}; rm -f {SOCKET}"));
     take_down(host, &used);
 }
 

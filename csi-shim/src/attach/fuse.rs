@@ -13,6 +13,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
 use super::{Attacher, Attachment, State};
+use crate::context::Address;
 use crate::host::{HostError, disks, files, mounts, poll, processes, within};
 use crate::link::{self, fuse};
 use crate::steps::{self, Step};
@@ -31,12 +32,18 @@ const TELL_AGAIN: Duration = Duration::from_secs(3);
 pub struct FuseAttacher {
     folder: PathBuf,
     program: PathBuf,
+    socket: Option<Address>,
 }
 
 impl FuseAttacher {
     /// Keeps its files below `folder`; links run this `program`.
     pub fn new(folder: &Path, program: &Path) -> FuseAttacher {
-        FuseAttacher { folder: folder.join("attach"), program: program.to_owned() }
+        FuseAttacher { folder: folder.join("attach"), program: program.to_owned(), socket: None }
+    }
+
+    /// Has new links try the Unix socket of this host's storage node first.
+    pub fn with_socket(self, socket: Option<Address>) -> FuseAttacher {
+        FuseAttacher { socket, ..self }
     }
 
     fn folder_of(&self, attachment: &Attachment) -> PathBuf {
@@ -72,6 +79,9 @@ impl FuseAttacher {
         }
         for address in &attachment.addresses {
             command.args(["--address", address.as_str()]);
+        }
+        if let Some(path) = self.socket.as_ref().and_then(Address::socket) {
+            command.arg("--socket").arg(path);
         }
         if attachment.read_only {
             command.arg("--read-only");

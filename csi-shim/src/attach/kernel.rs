@@ -9,13 +9,14 @@ mod crew;
 mod given_up;
 mod grow;
 mod kept;
+mod local;
 mod silence;
 mod sockets;
 mod sysfs;
 mod watch;
 
 use std::collections::BTreeMap;
-use std::net::TcpStream;
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -23,12 +24,14 @@ use std::time::Duration;
 use nix::errno::Errno;
 
 use super::{Attacher, Attachment, IsDeleted, State};
+use crate::context::Address;
 use crate::host::netlink::{self, Family, attribute};
 use crate::host::{HostError, disks, files, poll, tools, within};
 use crate::limits::{
     ANSWER_TIME, ASK_AGAIN_TIME, CONNECTIONS_BEFORE, DEAD_CONNECTION_SECONDS, DEVICE_TIME,
     NOTICE_TIME, OPEN_TIME, QUIET_TIME, REQUEST_SECONDS,
 };
+use crate::route::Route;
 use crate::steps::{self, Step};
 use given_up::{GivenUp, disconnect_of};
 use kept::{Ends, Keeper, Kept};
@@ -70,13 +73,15 @@ struct Shared {
     given_up: GivenUp,
     /// How many connections each device should have.
     connections: u16,
+    /// The Unix socket of this host's storage node.
+    socket: Option<Address>,
     is_deleted: IsDeleted,
 }
 
 /// The sockets that this process gave the kernel for a device, kept for hanging up. Empty if the
 /// device was connected before a restart. Their lock is held through every change to the device:
 /// concurrent changes would break each other's connections.
-type Streams = Vec<TcpStream>;
+type Streams = Vec<OwnedFd>;
 
 /// Whether this kernel has the client.
 pub fn is_there() -> bool {
@@ -85,7 +90,8 @@ pub fn is_there() -> bool {
 
 impl KernelAttacher {
     /// Keeps its files below `folder` and watches the devices of `owner` until the process exits.
-    /// `connections` is per device; `None` picks a number that suits this kernel.
+    /// `connections` is per device; `None` picks a number that suits this kernel. `socket` is that
+    /// of this host's storage node.
     ///
     /// # Errors
     /// When the kernel has no NBD client.
@@ -93,6 +99,7 @@ impl KernelAttacher {
         owner: &str,
         folder: &Path,
         connections: Option<u16>,
+        socket: Option<Address>,
         is_deleted: IsDeleted,
     ) -> Result<KernelAttacher, HostError> {
         let suiting = || if sysfs::waits_on_one_connection() { 1 } else { CONNECTIONS_BEFORE };
@@ -109,7 +116,8 @@ impl KernelAttacher {
         let (held, keeper) = (Mutex::default(), Keeper::new(folder));
         let given_up = GivenUp::in_earlier_lives(owner, &keeper);
         let owner = owner.to_owned();
-        let shared = Arc::new(Shared { owner, keeper, held, given_up, connections, is_deleted });
+        let shared =
+            Arc::new(Shared { owner, keeper, held, given_up, connections, socket, is_deleted });
         let watcher = Arc::clone(&shared);
         std::thread::spawn(move || watch::watch(&watcher, &notices));
         Ok(KernelAttacher { shared })
@@ -124,6 +132,7 @@ impl KernelAttacher {
             held: Mutex::default(),
             given_up: GivenUp::default(),
             connections: 1,
+            socket: None,
             is_deleted: Box::new(|_| false),
         };
         KernelAttacher { shared: Arc::new(shared) }
@@ -155,7 +164,8 @@ impl Shared {
     fn connect(&self, attachment: &Attachment) -> Result<u32, HostError> {
         let connections = self.connections.min(sysfs::processors());
         let waits = connections == 1 && sysfs::waits_on_one_connection();
-        let opened = sockets::open(attachment, connections, OPEN_TIME)?;
+        let route = self.route(waits, &attachment.addresses).own_first();
+        let opened = sockets::open(attachment, &route, connections, OPEN_TIME)?;
         let backend = format!("{}\0", backend(attachment));
         let request = [
             number(SIZE_BYTES, opened.size()),
@@ -167,7 +177,7 @@ impl Shared {
             opened.attributes(),
         ]
         .concat();
-        let kept = Kept { addresses: attachment.addresses.clone(), ..of_opened(&opened)? };
+        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
         self.keeper.begin(&attachment.volume_id, &kept)?;
         self.given_up.let_go(&attachment.volume_id);
         steps::reached(Step::ConnectionKept);
@@ -181,6 +191,11 @@ impl Shared {
         Ok(index)
     }
 
+    /// A device's servers. Only a device that `waits` may use the socket: `local` says why.
+    fn route(&self, waits: bool, addresses: &[Address]) -> Route {
+        Route::new(self.socket.as_ref().filter(|_| waits), addresses)
+    }
+
     fn device(&self, index: u32) -> Arc<Mutex<Streams>> {
         Arc::clone(locked(&self.held).entry(index).or_default())
     }
@@ -188,7 +203,9 @@ impl Shared {
     /// Shuts down a device's connections. The kernel resends unanswered requests on the next ones.
     fn hang_up(&self, streams: &mut Streams, index: u32, volume_id: &str) {
         if !streams.is_empty() {
-            sockets::hang_up(&std::mem::take(streams));
+            sockets::hang_up(streams);
+            // A closed Unix socket stays, to show that the kernel has none from a former life.
+            streams.retain(local::is_local);
             return;
         }
         for Ends { near, far } in self.keeper.read(volume_id).ends {
@@ -221,12 +238,19 @@ impl Shared {
         streams: &mut Streams,
         index: u32,
         attachment: &Attachment,
+        route: &Route,
         connections: u16,
         time: Duration,
     ) -> Result<(), HostError> {
         // From here on, requests in flight wait for a server and fail if none is found in time.
         time_out(index, &backend(attachment), true);
         self.hang_up(streams, index, &attachment.volume_id);
+        let server = self.keeper.read(&attachment.volume_id).server;
+        let is_inherited = streams.is_empty() && server.is_some_and(|it| it.socket().is_some());
+        if is_inherited && !self.drop_inherited(streams, index, attachment)? {
+            time_out(index, &backend(attachment), false);
+            return Ok(());
+        }
         let mut may_be_deleted = true;
         // Sockets before size: resizing waits for requests in flight, which wait for a connection.
         // The kernel uses a new socket only to replace one it knows is dead, reports success either
@@ -237,7 +261,7 @@ impl Shared {
                 return Some(Err(HostError::Unexpected("it is being taken away".to_owned())));
             }
             std::thread::sleep(NOTICE_TIME);
-            let opened = match sockets::open(attachment, connections, Duration::ZERO) {
+            let opened = match sockets::open(attachment, route, connections, Duration::ZERO) {
                 Ok(opened) => opened,
                 Err(over @ NotOpen::LeaseOver(_)) => return Some(Err(over.into())),
                 Err(NotOpen::NoVolume(error)) if std::mem::take(&mut may_be_deleted) => {
@@ -266,13 +290,14 @@ impl Shared {
                 return Err(HostError::Slow { what, after: time });
             }
         };
+        streams.clear();
         // Setting an unchanged size would only stall requests.
         if disks::size(&path_of(index))? != opened.size()
             && !tell_size(index, attachment, opened.size()).map_err(refused("take a new size"))?
         {
             tracing::warn!(index, "in use all the time: keeps its size until it is asked to grow");
         }
-        let kept = Kept { addresses: attachment.addresses.clone(), ..of_opened(&opened)? };
+        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
         self.keeper.write(&attachment.volume_id, &kept)?;
         *streams = opened.into_streams().map_err(unknown)?;
         Ok(())
@@ -289,12 +314,16 @@ impl Shared {
         let before = self.keeper.read(&attachment.volume_id);
         let mut kept = before.clone();
         kept.ends.extend(of_opened(opened)?.ends);
+        if opened.local().is_some() {
+            kept.server = opened.server().cloned();
+        }
         self.keeper.write(&attachment.volume_id, &kept)?;
-        // The test read queues behind all the requests that waited for a server.
-        let answers = || {
-            can_be_read(&path_of(index), 0, ANSWER_TIME)
-                || poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some()
+        let are_used = || match opened.local() {
+            Some(socket) => local::is_used(index, attachment, socket),
+            None => poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some(),
         };
+        // The test read queues behind all the requests that waited for a server.
+        let answers = || can_be_read(&path_of(index), 0, ANSWER_TIME) || are_used();
         // Clear the timeout first: a socket added while one is set keeps it as its send timeout.
         let none = if waits(index) { number(TIMEOUT, 0) } else { Vec::new() };
         let taken = reconfigure(index, attachment, [none, opened.attributes()].concat());

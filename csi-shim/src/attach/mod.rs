@@ -105,26 +105,28 @@ const SECTOR: u32 = 512;
 pub type IsDeleted = Box<dyn Fn(&str) -> bool + Send + Sync>;
 
 /// Creates the attacher that the command line selects. `connections` overrides the number of
-/// connections per kernel device.
+/// connections per kernel device, and `socket` is that of this host's storage node.
 ///
 /// # Errors
 /// When the host does not support that attacher.
 pub fn choose(
     nbd: Nbd,
     connections: Option<u16>,
+    socket: Option<Address>,
     folder: &Path,
     program: &Path,
     is_deleted: IsDeleted,
 ) -> Result<Box<dyn Attacher>, HostError> {
-    let kernel = || kernel::KernelAttacher::new(DRIVER, folder, connections, is_deleted);
+    let kernel =
+        |socket| kernel::KernelAttacher::new(DRIVER, folder, connections, socket, is_deleted);
     match nbd {
-        Nbd::Kernel => Ok(Box::new(kernel()?)),
-        Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel()?)),
+        Nbd::Kernel => Ok(Box::new(kernel(socket)?)),
+        Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel(socket)?)),
         Nbd::Auto | Nbd::Fuse => {
             tracing::warn!(
                 "volumes are attached by processes of this host (fuse): for development only"
             );
-            Ok(Box::new(fuse::FuseAttacher::new(folder, program)))
+            Ok(Box::new(fuse::FuseAttacher::new(folder, program).with_socket(socket)))
         }
     }
 }

@@ -29,6 +29,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::Instant;
 
 use crate::context::Address;
+use crate::route::Route;
 use fuse::Operation;
 use nbd::{Command, ConnectError, Meaning};
 use upstream::{Event, Upstream};
@@ -58,6 +59,9 @@ pub struct LinkCli {
     /// Servers, the best first.
     #[arg(long = "address", value_parser = crate::cli::parse_address, required = true)]
     pub addresses: Vec<Address>,
+    /// The Unix socket of this host's storage node, to try before them.
+    #[arg(long, value_parser = crate::cli::parse_socket)]
+    pub socket: Option<Address>,
     /// For reading only.
     #[arg(long)]
     pub read_only: bool,
@@ -87,7 +91,8 @@ pub fn main(words: impl Iterator<Item = std::ffi::OsString>) -> ExitCode {
 pub fn run(cli: &LinkCli) -> Result<(), LinkError> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async {
-        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), &cli.addresses);
+        let route = Route::new(cli.socket.as_ref(), &cli.addresses).own_first();
+        let mut upstream = Upstream::new(&cli.export, cli.volume_id.as_deref(), route);
         // The mount signals that the link is ready, so connect first.
         let size = upstream.first().await?;
         let device = fuse::mount_over(&cli.file, cli.read_only)?;

@@ -4,11 +4,12 @@
 //! kernel's client understands. See `docs/nbd.md` for the servers' side.
 
 use std::io::ErrorKind;
+use std::os::fd::AsFd;
 use std::time::Duration;
 
 use thiserror::Error;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
 
 use crate::context::Address;
 use crate::limits::ANSWER_TIME;
@@ -106,11 +107,20 @@ pub enum Meaning {
     NotNow,
 }
 
+/// A TCP or Unix socket.
+pub trait Socket: AsyncRead + AsyncWrite + AsFd + std::fmt::Debug + Send + Unpin {}
+
+impl Socket for TcpStream {}
+impl Socket for UnixStream {}
+
+/// A connection to a server.
+pub type Stream = Box<dyn Socket>;
+
 /// An open export.
 #[derive(Debug)]
 pub struct Export {
     /// The connection, past its handshake.
-    pub stream: TcpStream,
+    pub stream: Stream,
     /// The server.
     pub address: Address,
     /// Bytes of the volume.
@@ -206,12 +216,20 @@ impl ConnectError {
     }
 }
 
+async fn dial(address: &Address) -> std::io::Result<Stream> {
+    if let Some(path) = address.socket() {
+        return Ok(Box::new(UnixStream::connect(path).await?));
+    }
+    let stream = TcpStream::connect(address.as_str()).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}
+
 /// Connects, and returns the flags to answer the server's greeting with.
-async fn greeting(address: &Address) -> Result<(TcpStream, u32), ConnectError> {
+async fn greeting(address: &Address) -> Result<(Stream, u32), ConnectError> {
     let failed = |error| ConnectError::Io(address.clone(), error);
     let wrong = |what| ConnectError::Protocol(address.clone(), what);
-    let mut stream = TcpStream::connect(address.as_str()).await.map_err(failed)?;
-    stream.set_nodelay(true).map_err(failed)?;
+    let mut stream = dial(address).await.map_err(failed)?;
     if stream.read_u64().await.map_err(failed)? != GREETING
         || stream.read_u64().await.map_err(failed)? != OPTION_MAGIC
     {
@@ -258,7 +276,7 @@ async fn handshake(
 
 /// Sends `INFO` or `GO`, and returns the export's size and flags.
 async fn ask(
-    stream: &mut TcpStream,
+    stream: &mut Stream,
     question: &[u8],
     address: &Address,
     export: &str,

@@ -1,18 +1,18 @@
 //! The link's connection to an NBD server, re-established whenever it is lost.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::Instant;
 
-use super::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES};
+use super::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES, Stream};
 use crate::context::Address;
 use crate::limits::GREETING_TIME;
+use crate::route::Route;
 
 /// Between two rounds over all servers.
 const PAUSE: Duration = Duration::from_millis(300);
@@ -44,7 +44,7 @@ enum FromTask {
     Opened(Export),
     Reply { cookie: u64, error: u32, data: Vec<u8> },
     Lost(String),
-    Silent,
+    Silent(Address),
     Refused(String),
 }
 
@@ -52,7 +52,7 @@ enum FromTask {
 pub struct Upstream {
     export: String,
     volume_id: Option<String>,
-    addresses: VecDeque<Address>,
+    route: Route,
     /// Tasks of the present connection, or of the search for the next; ended when dropped.
     tasks: JoinSet<()>,
     events: mpsc::UnboundedReceiver<FromTask>,
@@ -63,11 +63,11 @@ pub struct Upstream {
 
 impl Upstream {
     /// Does not connect yet.
-    pub fn new(export: &str, volume_id: Option<&str>, addresses: &[Address]) -> Upstream {
+    pub fn new(export: &str, volume_id: Option<&str>, route: Route) -> Upstream {
         Upstream {
             export: export.to_owned(),
             volume_id: volume_id.map(str::to_owned),
-            addresses: addresses.iter().cloned().collect(),
+            route,
             tasks: JoinSet::new(),
             events: mpsc::unbounded_channel().1,
             requests: None,
@@ -83,11 +83,13 @@ impl Upstream {
     pub async fn first(&mut self) -> Result<u64, ConnectError> {
         let start = Instant::now();
         loop {
-            for address in self.addresses.clone() {
-                match nbd::connect_holding(&address, &self.export, self.volume_id.as_deref()).await
-                {
+            let route = self.route.clone();
+            let mut round = route.round();
+            while let Some(address) = round.next() {
+                match nbd::connect_holding(address, &self.export, self.volume_id.as_deref()).await {
                     Ok(export) => {
                         let size = export.size;
+                        tracing::info!(server = %address, size, "opened");
                         self.open(export);
                         return Ok(size);
                     }
@@ -95,7 +97,10 @@ impl Upstream {
                         return Err(error);
                     }
                     Err(error) if start.elapsed() > FIRST_TIME => return Err(error),
-                    Err(error) => tracing::warn!(%error, "trying the next server"),
+                    Err(error) => {
+                        tracing::warn!(%error, "trying the next server");
+                        round.failed(&error);
+                    }
                 }
             }
             tokio::time::sleep(PAUSE).await;
@@ -144,10 +149,9 @@ impl Upstream {
                     tracing::warn!(reason, "connection lost: looking for a server");
                     self.search();
                 }
-                FromTask::Silent => {
+                FromTask::Silent(server) => {
                     tracing::warn!("the server does not greet: looking for another");
-                    // Try this server last, since it would be slow to fail.
-                    self.addresses.rotate_left(1);
+                    self.route.put_last(&server);
                     self.search();
                 }
                 FromTask::Opened(export) => {
@@ -167,13 +171,11 @@ impl Upstream {
 
     fn open(&mut self, export: Export) {
         // The server that answered comes first next time.
-        while self.addresses.front().is_some_and(|first| *first != export.address) {
-            self.addresses.rotate_left(1);
-        }
+        self.route.begin_at(&export.address);
         self.tasks = JoinSet::new();
         let (sender, events) = mpsc::unbounded_channel();
         let (requests, to_send) = mpsc::unbounded_channel();
-        let (reader, writer) = export.stream.into_split();
+        let (reader, writer) = tokio::io::split(export.stream);
         self.tasks.spawn(write_all(writer, to_send));
         self.tasks.spawn(watch(export.address, sender.clone()));
         self.tasks.spawn(read_all(reader, sender));
@@ -189,7 +191,7 @@ impl Upstream {
         self.tasks.spawn(find(
             self.export.clone(),
             self.volume_id.clone(),
-            self.addresses.clone(),
+            self.route.clone(),
             sender,
         ));
     }
@@ -198,12 +200,13 @@ impl Upstream {
 async fn find(
     export: String,
     volume_id: Option<String>,
-    addresses: VecDeque<Address>,
+    route: Route,
     events: mpsc::UnboundedSender<FromTask>,
 ) {
     let mut warned_of = BTreeSet::new();
     loop {
-        for address in &addresses {
+        let mut round = route.round();
+        while let Some(address) = round.next() {
             let event = match nbd::connect_holding(address, &export, volume_id.as_deref()).await {
                 Ok(export) => FromTask::Opened(export),
                 Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
@@ -215,6 +218,7 @@ async fn find(
                 }
                 Err(error) => {
                     tracing::debug!(%error, "not this server");
+                    round.failed(&error);
                     continue;
                 }
             };
@@ -232,13 +236,13 @@ async fn watch(server: Address, events: mpsc::UnboundedSender<FromTask>) {
         tokio::time::sleep(GREETING_TIME).await;
         if !nbd::lives(&server).await {
             // Without a receiver the connection has ended anyway.
-            let _ = events.send(FromTask::Silent);
+            let _ = events.send(FromTask::Silent(server));
             return;
         }
     }
 }
 
-async fn write_all(mut writer: OwnedWriteHalf, mut requests: mpsc::UnboundedReceiver<Bytes>) {
+async fn write_all(mut writer: WriteHalf<Stream>, mut requests: mpsc::UnboundedReceiver<Bytes>) {
     while let Some(request) = requests.recv().await {
         if writer.write_all(&request).await.is_err() {
             return;
@@ -246,7 +250,7 @@ async fn write_all(mut writer: OwnedWriteHalf, mut requests: mpsc::UnboundedRece
     }
 }
 
-async fn read_all(mut reader: OwnedReadHalf, events: mpsc::UnboundedSender<FromTask>) {
+async fn read_all(mut reader: ReadHalf<Stream>, events: mpsc::UnboundedSender<FromTask>) {
     loop {
         let event = match read_reply(&mut reader).await {
             Ok(reply) => reply,
@@ -259,7 +263,7 @@ async fn read_all(mut reader: OwnedReadHalf, events: mpsc::UnboundedSender<FromT
     }
 }
 
-async fn read_reply(reader: &mut OwnedReadHalf) -> std::io::Result<FromTask> {
+async fn read_reply(reader: &mut ReadHalf<Stream>) -> std::io::Result<FromTask> {
     let mut header = [0; REPLY_BYTES];
     reader.read_exact(&mut header).await?;
     let Some((error, cookie)) = nbd::parse_reply(&header) else {

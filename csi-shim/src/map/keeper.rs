@@ -19,6 +19,7 @@ use crate::attach::fuse::FuseAttacher;
 use crate::attach::kernel::KernelAttacher;
 use crate::attach::{Attacher, IsDeleted};
 use crate::cluster::Cluster;
+use crate::context::Address;
 use crate::host::{HostError, files, poll, processes};
 use crate::limits::{DEVICE_TIME, KEEPER_LOG_BYTES_MAX, LOOK_TIME};
 use crate::serve;
@@ -130,9 +131,10 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
 }
 
 fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
+    let socket = record.socket.as_deref().and_then(Address::parse_server);
     let attacher: Box<dyn Attacher> = match record.kernel {
-        true => Box::new(KernelAttacher::new(&record.holder, folder, None, is_deleted)?),
-        false => Box::new(FuseAttacher::new(folder, &program()?)),
+        true => Box::new(KernelAttacher::new(&record.holder, folder, None, socket, is_deleted)?),
+        false => Box::new(FuseAttacher::new(folder, &program()?).with_socket(socket)),
     };
     let attachment = record.attachment();
     // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.

@@ -57,6 +57,8 @@ pub struct Wanted<'a> {
     pub nbd: Nbd,
     /// NBD addresses; if empty, the cluster supplies them.
     pub addresses: &'a [Address],
+    /// The Unix socket of this host's storage node, to try before them.
+    pub socket: Option<&'a Address>,
 }
 
 /// The state of a mapping.
@@ -220,6 +222,7 @@ impl Mappings {
             size_bytes: volume.size_bytes,
             endpoints: endpoints.to_vec(),
             addresses: addresses.iter().map(Address::to_string).collect(),
+            socket: wanted.socket.map(Address::to_string),
             whole: false,
         };
         let Err(why) = bring(folder, &asking.anew(self.time), &mut record).await else {

@@ -36,6 +36,8 @@ pub(super) struct Record {
     pub size_bytes: u64,
     pub endpoints: Vec<String>,
     pub addresses: Vec<String>,
+    /// The Unix socket of this host's storage node, as `unix:PATH`.
+    pub socket: Option<String>,
     /// The device has been created, and its removal has not begun.
     pub whole: bool,
 }

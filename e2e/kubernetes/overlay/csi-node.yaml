@@ -21,4 +21,5 @@ spec:
             # The nodes are one kernel, which knows a loop device by the path of its file: no two may have the same.
             - --state-dir=/var/lib/ballast-csi/$(NODE_NAME)
             - --nbd=fuse
+            - --nbd-socket=/run/ballast/nbd.sock
             - --max-volumes=100

@@ -42,6 +42,8 @@ pub struct Driver {
     stop_at: Option<Step>,
     /// The address of another driver that handles Node calls, if any.
     node: Option<String>,
+    /// `--nbd-socket`, if it is given.
+    socket: Option<String>,
 }
 
 impl Deref for Csi {
@@ -129,7 +131,12 @@ impl Driver {
     pub fn new(scratch: &Scratch, folder: &str, mode: &'static str, host: &'static str) -> Driver {
         let folder = scratch.path().join(folder);
         std::fs::create_dir_all(&folder).expect("a folder can be made");
-        Driver { process: None, mode, host, folder, stop_at: None, node: None }
+        Driver { process: None, mode, host, folder, stop_at: None, node: None, socket: None }
+    }
+
+    /// From its next start, the driver tries this Unix socket first for NBD.
+    pub fn use_socket(&mut self, path: &str) {
+        self.socket = Some(path.to_owned());
     }
 
     /// Starts the driver, on `island` if given, and waits until it listens. It tries `nodes` in
@@ -147,6 +154,7 @@ impl Driver {
         command.extend([&*program, "--mode", self.mode, "--endpoint", &endpoint]);
         command.extend(["--ballast", &daemons, "--node-id", self.host, "--state-dir", &state]);
         command.extend(["--nbd", "fuse", "--nbd-address", &addresses]);
+        command.extend(self.socket.iter().flat_map(|path| ["--nbd-socket", path]));
         let command = match island {
             Some(island) => island.command(&command),
             None => command.into_iter().map(str::to_owned).collect(),

@@ -10,7 +10,7 @@ use ballast_e2e::vm::{self, Guest, Held};
 use ballast_e2e::wait::{until, until_true};
 use ballast_e2e::{process, slow_link};
 
-use crate::csi_driver::{Driver, HOST};
+use crate::csi_driver::{Driver, HOST, Used};
 
 /// Seconds that a writer may stall when its server is lost. Covers detection, Linux resending
 /// requests in flight (`csi-shim/src/limits.rs`), and the slowness of emulation.
@@ -18,6 +18,9 @@ const STALL: f64 = 30.0;
 
 /// Matches the kernel's messages for failed disk or file system requests.
 const FAILED: &str = "I/O error|EXT4-fs error|EXT4-fs warning|XFS.*(error|orrupt)";
+
+/// Where the guest finds the first node as if it were its own.
+pub const SOCKET: &str = "/run/nbd.sock";
 
 /// A cluster, and a driver whose Node service runs in a guest. Paths are the same on both sides.
 pub struct InGuest {
@@ -28,6 +31,7 @@ pub struct InGuest {
     /// Storage nodes, and where the guest finds their NBD servers.
     servers: Vec<(u32, String)>,
     connections: Option<u16>,
+    has_socket: bool,
 }
 
 /// How the guest's kernel gets to the servers.
@@ -37,6 +41,8 @@ pub struct Way {
     pub connections: Option<u16>,
     /// Per-connection rate limit towards the server, if any.
     pub bytes_a_second: Option<usize>,
+    /// Whether the driver gets `--nbd-socket`. Nothing is there until [`InGuest::serve_socket`].
+    pub has_socket: bool,
 }
 
 impl Deref for InGuest {
@@ -69,8 +75,8 @@ impl InGuest {
             (node.id, format!("{}:{}", vm::HOST, slow.unwrap_or(port)))
         };
         let servers = cluster.nodes().iter().map(server).collect();
-        let connections = way.connections;
-        let started = InGuest { driver, cluster, guest, servers, connections };
+        let Way { connections, has_socket, .. } = *way;
+        let started = InGuest { driver, cluster, guest, servers, connections, has_socket };
         started.start_node();
         started
     }
@@ -96,17 +102,37 @@ impl InGuest {
         let connections = self.connections.map(|count| format!("--nbd-connections {count}"));
         let connections = connections.unwrap_or_default();
         let (state, pid) = (self.file("state"), self.file("node.pid"));
+        let socket = if self.has_socket { format!("--nbd-socket {SOCKET}") } else { String::new() };
         // A background process that inherited the shell's output would keep the connection open.
         self.run(&format!(
             "mkdir -p {state}
             (sh -c '{stop_at} echo $$ >{pid}; exec ballast-csi --mode node --endpoint unix:///run/csi.sock \
                 --ballast {daemons} --node-id {HOST} --state-dir {state} --nbd kernel \
-                --nbd-address {nbd} {connections}' 2>&1 | cat) >/dev/console 2>&1 &"
+                --nbd-address {nbd} {connections} {socket}' 2>&1 | cat) >/dev/console 2>&1 &"
         ));
         until_true("the driver in the guest", 60, || {
             let request = NodeGetInfoRequest {};
             self.node(async |mut it| it.node_get_info(request).await).is_ok()
         });
+    }
+
+    /// Relays the driver's socket to the first node, and returns the relay's process.
+    #[track_caller]
+    pub fn serve_socket(&self) -> String {
+        let relay = self.run(&format!(
+            "socat UNIX-LISTEN:{SOCKET},fork TCP:{},nodelay >/dev/null 2>&1 &
+            echo $!
+            until [ -S {SOCKET} ]; do usleep 10000; done",
+            self.servers[0].1
+        ));
+        relay.trim().to_owned()
+    }
+
+    /// Whether the record of a volume's device names the socket as its server.
+    #[track_caller]
+    pub fn is_on_socket(&self, used: &Used) -> bool {
+        let record = format!("{}/attach/{}", self.file("state"), used.volume.volume_id);
+        self.run(&format!("sed -n 3p {record}")).trim() == format!("unix:{SOCKET}")
     }
 
     /// The nodes' admin and NBD addresses as the guest sees them, each list comma-separated.

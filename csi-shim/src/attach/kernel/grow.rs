@@ -7,7 +7,7 @@
 use super::super::Attachment;
 use super::sockets::{is_lost, size_at};
 use super::sysfs::{self, path_of};
-use super::{BLOCK, Shared, Streams, can_be_read, locked, tell_size};
+use super::{BLOCK, Shared, Streams, can_be_read, locked, tell_size, waits};
 use crate::host::{HostError, disks, poll};
 use crate::limits::{ANSWER_TIME, DEVICE_TIME};
 use crate::steps::{self, Step};
@@ -48,7 +48,15 @@ impl Shared {
                 Grown::Not(why) => {
                     tracing::info!(index, why, "grows with new connections");
                     let connections = if attachment.read_only { sysfs::queues(index) } else { 1 };
-                    self.reconnect(&mut streams, index, attachment, connections, DEVICE_TIME)?;
+                    let route = self.route(waits(index), &attachment.addresses).own_first();
+                    self.reconnect(
+                        &mut streams,
+                        index,
+                        attachment,
+                        &route,
+                        connections,
+                        DEVICE_TIME,
+                    )?;
                 }
             }
         }

@@ -15,11 +15,11 @@ use crate::names::is_volume_id;
 /// that the disk accepts writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Kept {
-    /// Where the volume is served.
+    /// Where the volume is served over TCP.
     pub(super) addresses: Vec<Address>,
-    /// Endpoints of the connections that the device has or may have.
+    /// Endpoints of the TCP connections that the device has or may have.
     pub(super) ends: Vec<Ends>,
-    /// The server of those connections, if known.
+    /// The server of those connections, if known. Older drivers read a Unix socket as unknown.
     pub(super) server: Option<Address>,
     /// The device's number and the host's boot id, if the device was abandoned (`given_up`).
     pub(super) given_up: Option<(u32, String)>,
@@ -160,7 +160,7 @@ impl Kept {
         let mut line = || lines.next().unwrap_or_default();
         let addresses = parse_addresses(line()).unwrap_or_default();
         let ends = line().split(',').filter(|ends| !ends.is_empty()).map(Ends::parse).collect();
-        let server = parse_addresses(line()).ok().and_then(|mut server| server.pop());
+        let server = Address::parse_server(line());
         let given_up = line().split_once(' ');
         let given_up = given_up.and_then(|(index, boot)| Some((index.parse().ok()?, boot.into())));
         Kept { addresses, ends, server, given_up }
@@ -186,6 +186,14 @@ mod tests {
         assert_eq!(Kept::parse(&earlier(3)), none);
         assert_eq!(Kept::parse(&earlier(2)), Kept { server: None, ..none });
         assert_eq!(Kept::parse(""), Kept::default());
+    }
+
+    #[test]
+    fn a_socket_is_recorded_as_the_server() {
+        let addresses = parse_addresses("10.0.0.1:10809").unwrap();
+        let kept = Kept { addresses, server: Address::of_socket("/run/a,b c"), ..Kept::default() };
+        assert_eq!(kept.text(), "10.0.0.1:10809\n\nunix:/run/a,b c\n\n");
+        assert_eq!(Kept::parse(&kept.text()), kept);
     }
 
     #[test]

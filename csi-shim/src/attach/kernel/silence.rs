@@ -11,9 +11,9 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::crew::at_once;
-use super::kept::Ends;
+use super::kept::{Ends, Kept};
 use super::sysfs::{self, ours, path_of, queues};
-use super::{Shared, Streams, can_be_read, sockets};
+use super::{Shared, Streams, can_be_read, local, sockets};
 use crate::context::Address;
 use crate::host::{HostError, tools};
 use crate::limits::{
@@ -99,9 +99,16 @@ impl Shared {
         if streams.iter().any(sockets::is_lost) {
             return true;
         }
+        // The kernel shuts down a socket that it drops, so one that is still open is in use.
+        if streams.iter().any(local::is_local) {
+            return false;
+        }
         // The test read queues behind writes, so also check whether the connections still exist.
         let has_all = || {
-            let ends = self.keeper.read(volume_id).ends;
+            let Kept { server, ends, .. } = self.keeper.read(volume_id);
+            if server.is_some_and(|it| it.socket().is_some()) {
+                return self.has_inherited(index);
+            }
             let there = ends.iter().filter(|ends| matches!(listed(ends), Ok(Some(_)))).count();
             there >= usize::from(queues(index))
         };

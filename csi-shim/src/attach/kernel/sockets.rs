@@ -5,24 +5,25 @@
 //! Read-only connections need no session.
 
 use std::io::Read;
-use std::net::{Shutdown, TcpStream};
-use std::os::fd::AsRawFd;
+use std::net::TcpStream;
+use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
 use std::time::{Duration, Instant};
 
 use nix::errno::Errno;
-use nix::sys::socket::{MsgFlags, recv, setsockopt, sockopt};
+use nix::sys::socket::{MsgFlags, Shutdown, recv, setsockopt, shutdown, sockopt};
 use nix::sys::time::{TimeVal, TimeValLike};
 use tokio::io::AsyncWriteExt;
 
 use super::super::Attachment;
 use super::kept::Ends;
 use super::silence::bytes_sent;
-use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS};
+use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS, local};
 use crate::context::Address;
 use crate::host::HostError;
 use crate::host::netlink::{attribute, nested};
 use crate::limits::{PROBE_SECONDS, SEND_SECONDS};
 use crate::link::nbd::{self, Command, ConnectError, Export, Meaning};
+use crate::route::Route;
 
 /// Connections to one server, past their handshakes, in the order of the kernel's queues.
 pub(super) struct Opened(Vec<Export>);
@@ -51,6 +52,7 @@ impl From<NotOpen> for HostError {
 /// but always tries each server once.
 pub(super) fn open(
     attachment: &Attachment,
+    route: &Route,
     connections: u16,
     time: Duration,
 ) -> Result<Opened, NotOpen> {
@@ -58,10 +60,12 @@ pub(super) fn open(
     let start = Instant::now();
     loop {
         let mut last = NotOpen::Yet(failed(&"no NBD address is known"));
-        for address in &attachment.addresses {
+        let mut round = route.round();
+        while let Some(address) = round.next() {
             let names =
                 names(attachment, connections).map_err(|error| NotOpen::Yet(failed(&error)))?;
-            match runtime.block_on(open_at(address, &names, &attachment.volume_id)) {
+            let opened = runtime.block_on(open_at(address, &names, &attachment.volume_id));
+            match opened.inspect_err(|error| round.failed(error)) {
                 Ok(opened) => return Ok(opened),
                 Err(error) => match error {
                     ConnectError::Refused { meaning: Meaning::LeaseOver, .. } => {
@@ -142,9 +146,14 @@ async fn open_at(
 }
 
 /// Sets socket options, which also apply to the kernel's client. A server that restarts after a
-/// power loss has forgotten the connection; keepalive probes make it send a reset.
-fn limit(Export { stream, .. }: &Export) -> nix::Result<()> {
+/// power loss has forgotten the connection; keepalive probes make it send a reset. A Unix socket
+/// needs none: it ends with its server.
+fn limit(export: &Export) -> nix::Result<()> {
+    let stream = &export.stream.as_fd();
     setsockopt(stream, sockopt::SendTimeout, &TimeVal::seconds(SEND_SECONDS))?;
+    if export.address.socket().is_some() {
+        return local::enlarge(*stream);
+    }
     setsockopt(stream, sockopt::KeepAlive, &true)?;
     setsockopt(stream, sockopt::TcpKeepIdle, &PROBE_SECONDS)?;
     setsockopt(stream, sockopt::TcpKeepInterval, &PROBE_SECONDS)
@@ -175,17 +184,27 @@ impl Opened {
         self.0.first().map(|export| &export.address)
     }
 
-    /// The endpoints of each connection.
-    pub(super) fn ends(&self) -> std::io::Result<Vec<Ends>> {
-        let ends = |export: &Export| {
-            let near = export.stream.local_addr()?.to_string();
-            Ok(Ends { near, far: Some(export.stream.peer_addr()?.to_string()) })
-        };
-        self.0.iter().map(ends).collect()
+    /// The connection, if it is over a Unix socket.
+    pub(super) fn local(&self) -> Option<BorrowedFd<'_>> {
+        self.sockets().find(local::is_local)
     }
 
-    /// Whether anything was sent since the handshakes, which proves that the kernel uses the
-    /// sockets.
+    fn sockets(&self) -> impl Iterator<Item = BorrowedFd<'_>> {
+        self.0.iter().map(|export| export.stream.as_fd())
+    }
+
+    /// The endpoints of each TCP connection.
+    pub(super) fn ends(&self) -> std::io::Result<Vec<Ends>> {
+        let ends = |socket: BorrowedFd<'_>| {
+            let stream = TcpStream::from(socket.try_clone_to_owned()?);
+            let near = stream.local_addr()?.to_string();
+            Ok(Ends { near, far: Some(stream.peer_addr()?.to_string()) })
+        };
+        self.sockets().filter(|socket| !local::is_local(socket)).map(ends).collect()
+    }
+
+    /// Whether anything was sent over TCP since the handshakes, which proves that the kernel uses
+    /// the sockets.
     pub(super) fn are_used(&self) -> bool {
         let ends = self.ends().unwrap_or_default();
         let all = ends.iter().zip(&self.0);
@@ -199,35 +218,41 @@ impl Opened {
 
     /// The attributes that hand the sockets over. The kernel takes references of its own.
     pub(super) fn attributes(&self) -> Vec<u8> {
-        let item = |export: &Export| {
-            let descriptor = export.stream.as_raw_fd() as u32;
-            nested(SOCKET_ITEM, &attribute(SOCKET_FD, &descriptor.to_le_bytes()))
-        };
-        nested(SOCKETS, &self.0.iter().flat_map(item).collect::<Vec<u8>>())
+        attributes(self.sockets())
     }
 
     /// The sockets, to hang up with later.
-    pub(super) fn into_streams(self) -> std::io::Result<Vec<TcpStream>> {
-        self.0.into_iter().map(|export| export.stream.into_std()).collect()
+    pub(super) fn into_streams(self) -> std::io::Result<Vec<OwnedFd>> {
+        self.sockets().map(|socket| socket.try_clone_to_owned()).collect()
     }
 
     /// Shuts down the connections, even if the kernel already has the sockets.
     pub(super) fn hang_up(self) {
-        hang_up(&self.into_streams().unwrap_or_default());
+        hang_up(&self.sockets().collect::<Vec<_>>());
     }
 }
 
+/// The attributes that offer these sockets to the kernel.
+pub(super) fn attributes<'a>(sockets: impl IntoIterator<Item = BorrowedFd<'a>>) -> Vec<u8> {
+    let item = |socket: BorrowedFd<'_>| {
+        let descriptor = socket.as_raw_fd() as u32;
+        nested(SOCKET_ITEM, &attribute(SOCKET_FD, &descriptor.to_le_bytes()))
+    };
+    nested(SOCKETS, &sockets.into_iter().flat_map(item).collect::<Vec<u8>>())
+}
+
 /// Shuts down connections, for the kernel's client too.
-pub(super) fn hang_up(streams: &[TcpStream]) {
+pub(super) fn hang_up(streams: &[impl AsFd]) {
     for stream in streams {
         // It may be lost already.
-        let _ = stream.shutdown(Shutdown::Both);
+        let _ = shutdown(stream.as_fd().as_raw_fd(), Shutdown::Both);
     }
 }
 
 /// Whether a connection that the kernel has is known to be lost.
-pub(super) fn is_lost(stream: &TcpStream) -> bool {
-    match recv(stream.as_raw_fd(), &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) {
+pub(super) fn is_lost(stream: &impl AsFd) -> bool {
+    let socket = stream.as_fd().as_raw_fd();
+    match recv(socket, &mut [0], MsgFlags::MSG_PEEK | MsgFlags::MSG_DONTWAIT) {
         Ok(0) => true,
         Ok(_) | Err(Errno::EAGAIN | Errno::EINTR) => false,
         Err(_) => true,
@@ -263,6 +288,49 @@ mod tests {
         assert_eq!(reading("db@lease=7"), "db@ro,lease=7");
         assert_eq!(reading("db@ro,lease=7"), "db@ro,lease=7");
         assert_eq!(reading("db"), "db@ro");
+    }
+
+    /// Opens an export of size 0 for one client, which must ask with `INFO` and `GO`.
+    fn serve(mut stream: impl Read + std::io::Write) {
+        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").unwrap();
+        stream.read_exact(&mut [0; 4]).unwrap();
+        for _ in 0..2 {
+            let mut head = [0; 16];
+            stream.read_exact(&mut head).unwrap();
+            stream.read_exact(&mut vec![0; usize::from(head[15])]).unwrap();
+            for (kind, length) in [(3, 12), (1, 0)] {
+                stream.write_all(&0x0003_e889_0455_65a9_u64.to_be_bytes()).unwrap();
+                stream.write_all(&head[8..12]).unwrap();
+                stream.write_all(&[0, 0, 0, kind, 0, 0, 0, length]).unwrap();
+                stream.write_all(&vec![0; usize::from(length)]).unwrap();
+            }
+        }
+    }
+
+    #[test]
+    fn the_socket_is_used_while_it_is_served_and_tcp_otherwise() {
+        let path = format!("/tmp/ballast-sockets-{}.sock", std::process::id());
+        let socket = Address::of_socket(&path).unwrap();
+        let tcp = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = Address::parse(&tcp.local_addr().unwrap().to_string()).unwrap();
+        let route = Route::new(Some(&socket), std::slice::from_ref(&address));
+        let open = || {
+            let opened = open(&attachment("db", false), &route, 1, Duration::ZERO).ok()?;
+            Some((opened.server()?.clone(), opened.local().is_some(), opened.ends().ok()?.len()))
+        };
+        let unix = std::os::unix::net::UnixListener::bind(&path).unwrap();
+        let local = std::thread::spawn(move || serve(unix.accept().unwrap().0));
+        let remote = std::thread::spawn(move || {
+            let stream = tcp.accept().unwrap().0;
+            serve(&stream);
+            stream
+        });
+        let served = open();
+        std::fs::remove_file(&path).unwrap();
+        assert_eq!(served, Some((socket, true, 0)));
+        assert_eq!(open(), Some((address, false, 1)));
+        local.join().unwrap();
+        remote.join().unwrap();
     }
 
     #[test]

@@ -12,11 +12,11 @@ use super::super::Attachment;
 use super::crew::Crew;
 use super::silence::Silences;
 use super::sysfs::{self, devices, ours, queues, quiet_at};
-use super::{INDEX, LINK_DEAD, Shared, Streams, time_out};
-use crate::context::Address;
+use super::{INDEX, LINK_DEAD, Shared, Streams, time_out, waits};
 use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
 use crate::limits::{CHANGE_TIME, LOOK_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
+use crate::route::Route;
 
 /// What to do about a device, in order of increasing urgency.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -163,10 +163,11 @@ impl Shared {
             return None;
         }
         let kept = self.keeper.read(&volume_id);
-        let mut addresses = kept.addresses;
-        // Try the previous server last: if it hangs, the attempt is slow to fail.
-        addresses.sort_by_key(|address| Some(address) == kept.server.as_ref());
-        (!self.repair(&mut streams, index, 1, addresses)).then_some(ToDo::Repair)
+        let mut route = self.route(waits(index), &kept.addresses);
+        if let Some(previous) = &kept.server {
+            route.put_last(previous);
+        }
+        (!self.repair(&mut streams, index, 1, &route)).then_some(ToDo::Repair)
     }
 
     /// Replaces all of a device's connections with new ones to the first working address; a
@@ -174,19 +175,14 @@ impl Shared {
     ///
     /// A device that lost its server continues with one connection. Given several, the kernel would
     /// send all waiting requests on the first it gets, forcing the server to end the session.
-    fn repair(
-        &self,
-        streams: &mut Streams,
-        index: u32,
-        connections: u16,
-        addresses: Vec<Address>,
-    ) -> bool {
+    fn repair(&self, streams: &mut Streams, index: u32, connections: u16, route: &Route) -> bool {
         let Some((volume_id, export)) = ours(&self.owner, index) else { return true };
         tracing::info!(index, export, connections, "looking for a server");
         let (owner, read_only) = (self.owner.clone(), export.contains("@ro"));
+        let addresses = route.without_socket();
         let attachment = Attachment { owner, read_only, addresses, volume_id, export };
         let connections = if attachment.read_only { queues(index) } else { connections };
-        let repaired = self.reconnect(streams, index, &attachment, connections, REPAIR_TIME);
+        let repaired = self.reconnect(streams, index, &attachment, route, connections, REPAIR_TIME);
         let export = attachment.export;
         match repaired {
             Ok(()) => {
@@ -206,8 +202,8 @@ impl Shared {
     /// what is left to do.
     fn widen(&self, streams: &mut Streams, index: u32, volume_id: &str) -> Option<ToDo> {
         quiet_at(index)?;
-        let addresses = self.keeper.read(volume_id).addresses;
-        (!self.repair(streams, index, queues(index), addresses)).then_some(ToDo::Repair)
+        let route = self.route(waits(index), &self.keeper.read(volume_id).addresses);
+        (!self.repair(streams, index, queues(index), &route)).then_some(ToDo::Repair)
     }
 
     /// Whether a device fell back to one connection and has been idle for a while.

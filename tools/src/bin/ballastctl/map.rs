@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::PathBuf;
 
 use ballast_block::show::show_size;
-use ballast_csi_shim::cli::{Nbd, parse_address};
+use ballast_csi_shim::cli::{Nbd, parse_address, parse_socket};
 use ballast_csi_shim::context::Address;
 use ballast_csi_shim::map::{self, Condition, Made, MapError, Mappings, Wanted};
 use clap::{Args, Subcommand};
@@ -42,6 +42,9 @@ pub enum MapCommand {
         /// Where this host reaches the nodes' NBD servers, if not where the cluster says
         #[arg(long, value_name = "HOST:PORT[,...]", value_delimiter = ',', value_parser = parse_address)]
         nbd_address: Vec<Address>,
+        /// The Unix socket on which this host's storage node serves NBD, to try first
+        #[arg(long, value_name = "PATH", value_parser = parse_socket)]
+        nbd_socket: Option<Address>,
         #[command(flatten)]
         kept: Kept,
     },
@@ -76,14 +79,19 @@ pub struct Kept {
 pub async fn run(cli: &Cli, command: &MapCommand) -> Result<String, MapError> {
     let mappings = |kept: &Kept| Mappings::new(&kept.state_dir, cli.timeout);
     match command {
-        MapCommand::Map { volume, read_only, nbd, nbd_address, kept } => {
+        MapCommand::Map { volume, read_only, nbd, nbd_address, nbd_socket, kept } => {
             let endpoints =
                 if cli.endpoint.is_empty() { &find::endpoints() } else { &cli.endpoint };
-            let wanted =
-                Wanted { volume, read_only: *read_only, nbd: *nbd, addresses: nbd_address };
+            let wanted = Wanted {
+                volume,
+                read_only: *read_only,
+                nbd: *nbd,
+                addresses: nbd_address,
+                socket: nbd_socket.as_ref(),
+            };
             let made = mappings(kept)?.map(endpoints, &wanted).await?;
             // The mapping succeeded even if the warning cannot be printed.
-            let _ = warn(&made, *nbd);
+            let _ = warn(&made, *nbd, nbd_socket.as_ref());
             Ok(show(cli, &Mapped { mapping: made.mapping.into() }))
         }
         MapCommand::Unmap { volume, force, kept } => {
@@ -96,8 +104,18 @@ pub async fn run(cli: &Cli, command: &MapCommand) -> Result<String, MapError> {
     }
 }
 
-fn warn(made: &Made, asked: Nbd) -> std::io::Result<()> {
+fn warn(made: &Made, asked: Nbd, socket: Option<&Address>) -> std::io::Result<()> {
     let mut errors = std::io::stderr();
+    if let Some(path) = socket.and_then(Address::socket)
+        && let Err(error) = std::os::unix::net::UnixStream::connect(path)
+    {
+        writeln!(
+            errors,
+            "warning: {} does not answer ({error}), so the device uses TCP: see `listen.nbd` of \
+             this host's node, then unmap and map again",
+            path.display()
+        )?;
+    }
     if !made.mapping.kernel && asked == Nbd::Auto {
         writeln!(
             errors,
