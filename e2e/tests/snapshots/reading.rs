@@ -177,5 +177,6 @@ fn snapshots_and_their_space_are_shown_on_every_shard_and_node() {
     assert_eq!(json(&cluster, "snapshot create old --volume far")["existed"], true);
     assert_refused(&cluster, "snapshot create old --volume demo", "\"old\"");
     assert_refused(&cluster, "snapshot create x --volume nothing", "there is no volume");
+    assert_refused(&cluster, "volume create x --from-volume old", "a snapshot has that name");
     assert_refused(&cluster, "snapshot show nothing", "there is no snapshot");
 }

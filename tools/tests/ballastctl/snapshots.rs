@@ -110,6 +110,16 @@ impl Admin for Fixed {
         Ok(Response::new(v1::ListVolumesResponse { volumes, ..Default::default() }))
     }
 
+    async fn get_volume(
+        &self,
+        request: Request<v1::GetVolumeRequest>,
+    ) -> Answer<v1::GetVolumeResponse> {
+        match request.into_inner().volume.as_str() {
+            "db" => Ok(Response::new(v1::GetVolumeResponse::default())),
+            _ => Err(Status::not_found("there is no such volume")),
+        }
+    }
+
     async fn delete_volume(
         &self,
         _: Request<v1::DeleteVolumeRequest>,
@@ -230,6 +240,15 @@ fn deletions_say_what_stays() {
         "deleted; its space stays in use until its clones are deleted: copy\n"
     );
     assert_golden("delete-source.txt", &done(&node, "volume delete db --yes"));
+}
+
+#[test]
+fn a_name_of_the_other_kind_is_pointed_out() {
+    let node = Node::serve(Fixed);
+    let run = crate::ballastctl(&node.url(), "snapshot delete db --yes");
+    let warning = "warning: \"db\" is a volume: `ballastctl volume delete` deletes it\n";
+    assert_eq!((run.code, run.err.as_str()), (0, warning));
+    assert!(failed(&node, "snapshot show db", 1).ends_with("; a volume has that name\n"));
 }
 
 #[test]

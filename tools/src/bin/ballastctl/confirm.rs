@@ -68,7 +68,11 @@ pub fn confirm_force(volume: &str, host: &str) -> io::Result<Answer> {
 }
 
 fn ask(volume: &str, input: &mut dyn BufRead, output: &mut dyn Write) -> io::Result<Answer> {
-    write!(output, "All data of volume {volume:?} will be lost. Type its name to delete it: ")?;
+    write!(
+        output,
+        "All data of volume {volume:?} will be lost, except what its snapshots and clones hold. \
+         Type its name to delete it: "
+    )?;
     typed(volume, input, output)
 }
 

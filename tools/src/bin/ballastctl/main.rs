@@ -8,6 +8,7 @@ mod cli;
 mod confirm;
 mod create;
 mod find;
+mod kinds;
 mod leases;
 mod map;
 mod names;

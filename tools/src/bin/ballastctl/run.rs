@@ -11,6 +11,7 @@ use crate::cli::{
     Cli, ClusterCommand, Command, Format, LeaseCommand, NodeCommand, PoolCommand, VolumeCommand,
 };
 use crate::confirm::{self, confirm_delete};
+use crate::kinds::{self, Named};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
 use crate::{create, find, leases, names, verify, view};
@@ -139,10 +140,17 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
     // Time spent at the confirmation prompt does not count towards the timeout.
     let deadline = Instant::now() + cli.timeout;
     let client = client.with_deadline(deadline).with_reason(cli.why.as_deref().unwrap_or_default());
+    match ask(cli, &client, deadline).await {
+        Err(failure) => Err(kinds::explain(&client, &cli.command, failure).await),
+        answer => answer,
+    }
+}
+
+async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Failure> {
     match &cli.command {
-        Command::Volume(command) => volume(cli, &client, deadline, command).await,
-        Command::Snapshot(command) => snapshots::run(cli, &client, command).await,
-        Command::Lease(command) => leases::lease(cli, &client, command).await,
+        Command::Volume(command) => volume(cli, client, deadline, command).await,
+        Command::Snapshot(command) => snapshots::run(cli, client, command).await,
+        Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(NodeCommand::List) => {
             let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
             Ok(show(cli, &view::Nodes { nodes: all(nodes) }))
@@ -150,12 +158,12 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
         Command::Node(NodeCommand::Show { node }) => {
             let answer = client.get_node(v1::GetNodeRequest { node: node.clone() }).await?;
             let node = answer.node.ok_or(Failure::AnswerIncomplete("node"))?.into();
-            Ok(show_named(cli, &client, &view::NodeDetail { node, pools: all(answer.pools) }).await)
+            Ok(show_named(cli, client, &view::NodeDetail { node, pools: all(answer.pools) }).await)
         }
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
-            Ok(show_named(cli, &client, &view::Pools { pools: all(pools) }).await)
+            Ok(show_named(cli, client, &view::Pools { pools: all(pools) }).await)
         }
         Command::Pool(PoolCommand::Replace { node, pool, force, reason, .. }) => {
             let request = v1::ReplacePoolRequest {
@@ -168,7 +176,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
             let (pool, node, replacement) = (it.pool_id, it.node, it.replacement);
             let (shard, without_number) = (it.shard, it.without_number);
             let replaced = view::PoolReplaced { pool, node, shard, replacement, without_number };
-            Ok(show_named(cli, &client, &replaced).await)
+            Ok(show_named(cli, client, &replaced).await)
         }
         Command::Cluster(ClusterCommand::Level { raise }) => {
             let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
@@ -180,7 +188,7 @@ pub async fn run(cli: &Cli) -> Result<String, Failure> {
             let status = client.get_status(v1::GetStatusRequest {}).await?;
             let health = status.health();
             let answer =
-                show_named(cli, &client, &view::Status { detail: *detail, ..status.into() }).await;
+                show_named(cli, client, &view::Status { detail: *detail, ..status.into() }).await;
             match health {
                 v1::ClusterHealth::Degraded if *exit_code => Err(Failure::Degraded(answer)),
                 v1::ClusterHealth::Unavailable if *exit_code => Err(Failure::Unavailable(answer)),
@@ -216,6 +224,9 @@ async fn volume(
             let request = v1::DeleteVolumeRequest { volume: volume.clone() };
             let v1::DeleteVolumeResponse { deleted, snapshots, clones } =
                 client.delete_volume(request).await?;
+            if !deleted {
+                Named::Volume(volume).warn_of_deletion(client).await;
+            }
             Ok(show(cli, &view::Deleted { deleted, snapshots, clones }))
         }
         VolumeCommand::Resize { volume, size } => {

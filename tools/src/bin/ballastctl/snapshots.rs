@@ -7,6 +7,7 @@ use serde::Serialize;
 
 use crate::cli::Cli;
 use crate::confirm;
+use crate::kinds::Named;
 use crate::leases::{Released, server};
 use crate::names::{natural_key, some_names};
 use crate::render::{Answer, or_dash};
@@ -128,6 +129,9 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
         SnapshotCommand::Delete { snapshot, force, .. } => {
             let request = v1::DeleteSnapshotRequest { snapshot: snapshot.clone(), force: *force };
             let answer = client.delete_snapshot(request).await?;
+            if !answer.deleted {
+                Named::Snapshot(snapshot).warn_of_deletion(client).await;
+            }
             Ok(show(cli, &Deleted { deleted: answer.deleted, clones: answer.clones }))
         }
         SnapshotCommand::Attach { snapshot, host } => {

@@ -1,0 +1,80 @@
+//! Tells a user who has named a snapshot in place of a volume, or the reverse. Changes nothing.
+
+use std::io::Write;
+
+use ballast_api::{Client, v1};
+use tonic::{Code, Status};
+
+use crate::cli::{Command, VolumeCommand};
+use crate::run::Failure;
+use crate::snapshots::SnapshotCommand;
+
+/// What a command expects a name to be.
+#[derive(Clone, Copy)]
+pub enum Named<'a> {
+    /// A volume.
+    Volume(&'a str),
+    /// A snapshot.
+    Snapshot(&'a str),
+}
+
+impl<'a> Named<'a> {
+    /// The volume or snapshot that must exist for `command`.
+    fn by(command: &'a Command) -> Option<Self> {
+        use {SnapshotCommand as S, VolumeCommand as V};
+        match command {
+            Command::Volume(V::Create(it)) => {
+                let volume = it.from_volume.as_deref().map(Self::Volume);
+                volume.or(it.from_snapshot.as_deref().map(Self::Snapshot))
+            }
+            Command::Volume(V::Attach(it)) => Some(Self::Volume(&it.volume)),
+            Command::Volume(
+                V::Show { volume } | V::Verify { volume } | V::Resize { volume, .. },
+            )
+            | Command::Snapshot(S::Create { volume, .. } | S::List { volume: Some(volume), .. }) => {
+                Some(Self::Volume(volume))
+            }
+            Command::Snapshot(S::Show { snapshot } | S::Attach { snapshot, .. }) => {
+                Some(Self::Snapshot(snapshot))
+            }
+            _ => None,
+        }
+    }
+
+    /// What the name is instead, if the other kind has it.
+    async fn instead(self, client: &Client) -> Option<&'static str> {
+        match self {
+            Self::Volume(name) => {
+                let request =
+                    v1::GetSnapshotRequest { snapshot: name.to_owned(), ..Default::default() };
+                client.get_snapshot(request).await.ok().map(|_| "snapshot")
+            }
+            Self::Snapshot(name) => {
+                let request = v1::GetVolumeRequest { volume: name.to_owned(), fresh: false };
+                client.get_volume(request).await.ok().map(|_| "volume")
+            }
+        }
+    }
+
+    /// Warns after a deletion that found nothing. That is no failure, so a script would go on.
+    pub async fn warn_of_deletion(self, client: &Client) {
+        let (Self::Volume(name) | Self::Snapshot(name)) = self;
+        if let Some(kind) = self.instead(client).await {
+            let warning = format!("{name:?} is a {kind}: `ballastctl {kind} delete` deletes it");
+            // The command has succeeded even if the warning cannot be printed.
+            let _ = writeln!(std::io::stderr(), "warning: {warning}");
+        }
+    }
+}
+
+/// Adds to a refusal for an unknown name that the other kind has it.
+pub async fn explain(client: &Client, command: &Command, failure: Failure) -> Failure {
+    if let Failure::Refused(status) = &failure
+        && status.code() == Code::NotFound
+        && let Some(named) = Named::by(command)
+        && let Some(kind) = named.instead(client).await
+    {
+        return Status::not_found(format!("{}; a {kind} has that name", status.message())).into();
+    }
+    failure
+}
