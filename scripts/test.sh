@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # All tests of the short tier, from a fresh clone: installs the tools, then runs the stages below
-# one after another and stops at the first that fails. Ends with `N passed, N failed`.
+# in turn and stops at the first that fails. Ends with `N passed, N failed`.
 #
 #   test.sh [STAGE...]     only these stages (names as printed); what they run is built first
 #
@@ -15,7 +15,7 @@ logs=target/test-logs
 # Seeds of the simulator that are always the same: 0 and up.
 fixed_seeds=${BALLAST_SIM_SEEDS:-50}
 only=("$@")
-passed=0 failed=0 current='' is_built=0 ran=()
+passed=0 failed=0 current='' seeds_pid='' is_built=0 ran=()
 mkdir -p "$logs"
 export CARGO_TERM_COLOR=never CARGO_TERM_PROGRESS_WHEN=never RUST_BACKTRACE=1
 # Property tests draw the same cases each time; without it, as `cargo test` runs them, new ones.
@@ -23,6 +23,8 @@ export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 finish() {
     local rc=$?
+    # The stage that runs there ends with its `timeout`, and the others are not begun.
+    [[ -z $seeds_pid ]] || pkill -P "$seeds_pid" || true
     if ((rc)); then
         ((failed)) || failed=1
         echo "FAILED: ${current:-test.sh}, after ${SECONDS} s; its output is in $logs"
@@ -167,6 +169,47 @@ commit_seed() { printf '%d' "0x$(git rev-parse HEAD | cut -c 1-8)"; }
 
 export BALLAST_SIM_SEED=${BALLAST_SIM_SEED:-$(commit_seed)}
 
+all_seeds() {
+    local seed
+    seeds_stage fixed-seeds --seeds "0..$fixed_seeds" --jobs 2
+    # Seeds that once failed. Their histories change with the product, so scripts hold what they found.
+    for seed in 50 77 93 238 340 450 10526 21681 22024 23818 43087 200321 201948 203149 303599 303933 304094 401819 810187 1766000162; do
+        seeds_stage "seed-$seed" --seed "$seed"
+    done
+    seeds_stage rot-seed --seed 5 --faults rot,kill-soon,cut-one-way,power-loss-of-all --every 300
+    # A full pool has no space for what a map has lost beside what only that knew of.
+    seeds_stage full-map-seed --seed 500053 --every 700 \
+        --faults rot-on-several,kill-soon,power-loss-of-all,forget-writes
+    # A follower is offered a resync to an entry that its log already has.
+    seeds_stage late-offer-seed --seed 7022 --steps 1500 --every 700 \
+        --faults rot,isolate-from-nodes,checkpoint-and-crash
+    seeds_stage commit-seed --seed "$BALLAST_SIM_SEED"
+}
+
+# A seed does the same however slowly it runs. So in a full run the seeds get the CPU time that the
+# stages after this leave idle.
+start_seeds() {
+    local before=$passed
+    ((${#only[@]} == 0)) || { all_seeds; return; }
+    (
+        renice -n 19 -p "$BASHPID" >/dev/null
+        all_seeds
+        echo "$((passed - before))" >"$logs/seeds.passed"
+    ) >"$logs/seeds.log" 2>&1 &
+    seeds_pid=$!
+}
+
+finish_seeds() {
+    local rc=0
+    [[ -n $seeds_pid ]] || return 0
+    current=seeds
+    wait "$seeds_pid" || rc=$?
+    seeds_pid=
+    cat "$logs/seeds.log"
+    ((rc == 0)) || return "$rc"
+    passed=$((passed + $(<"$logs/seeds.passed")))
+}
+
 stage tools scripts/install-test-tools.sh
 stage format cargo fmt --all --check
 stage lint scripts/lint.sh
@@ -179,26 +222,15 @@ if wanted built; then build_once; fi
 run_stage unit 1 '@(block|env|raft-store|volume|cluster|nbd|nvme-tcp|node|api|daemon|tools|csi-shim|benches)/*'
 echo "simulator seed of this commit: BALLAST_SIM_SEED=$BALLAST_SIM_SEED"
 run_stage simulator 1 'sim/*'
-seeds_stage fixed-seeds --seeds "0..$fixed_seeds" --jobs 2
-# Seeds that once failed. Their histories change with the product, so scripts hold what they found.
-for seed in 50 77 93 238 340 450 10526 21681 22024 23818 43087 200321 201948 203149 303599 303933 304094 401819 810187 1766000162; do
-    seeds_stage "seed-$seed" --seed "$seed"
-done
-seeds_stage rot-seed --seed 5 --faults rot,kill-soon,cut-one-way,power-loss-of-all --every 300
-# A full pool has no space for what a map has lost beside what only that knew of.
-seeds_stage full-map-seed --seed 500053 --every 700 \
-    --faults rot-on-several,kill-soon,power-loss-of-all,forget-writes
-# A follower is offered a resync to an entry that its log already has.
-seeds_stage late-offer-seed --seed 7022 --steps 1500 --every 700 \
-    --faults rot,isolate-from-nodes,checkpoint-and-crash
-seeds_stage commit-seed --seed "$BALLAST_SIM_SEED"
 # These measure: each alone.
 measuring='failover|memory|network|pause|postgres|shards|csi_life'
 run_stage measured 1 "e2e/@($measuring)" --test-threads=1
+start_seeds
 # Much of their time these wait: two at a time. Kubernetes is in the long tier: it takes half an hour more.
 run_stage processes 2 "e2e/!(vm|kubernetes|$measuring)" --test-threads=1
 # With what it prints: the stalls that it measured.
 run_stage kernel 1 e2e/vm --test-threads=1 --show-output
+finish_seeds
 for current in "${only[@]}"; do
     [[ " ${ran[*]} " == *" $current "* ]] || { echo "there is no stage $current"; exit 2; }
 done
