@@ -9,6 +9,7 @@ import csv
 import json
 import os
 import resource
+import signal
 import subprocess
 import sys
 import time
@@ -29,10 +30,11 @@ WORKS = {
     "r128k-scattered": (["--rw=read", "--bs=128k", "--iodepth=8"], False),
     "w128k-seq": (["--rw=write", "--bs=128k", "--iodepth=8"], False),
     "r128k-seq": (["--rw=read", "--bs=128k", "--iodepth=8"], False),
+    "r128k-seq-qd1": (["--rw=read", "--bs=128k", "--iodepth=1"], False),
 }
 
 # Read in the order in which it was written: before it the whole region is written so.
-REWRITTEN = {"r128k-seq"}
+REWRITTEN = {"r128k-seq", "r128k-seq-qd1"}
 
 # The work whose time is told by step.
 SPLIT_WORK = "w4k-qd1"
@@ -99,8 +101,8 @@ def fio(options):
     """Runs fio; its result, and the CPU it took with its start-up."""
     before = children_us()
     done = subprocess.run(
-        ["fio", "--output-format=json", *options], stdin=subprocess.DEVNULL,
-        capture_output=True, text=True, timeout=600, check=False,
+        ["fio", "--output-format=json", "--name=global", "--group_reporting", *options],
+        stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=600, check=False,
     )
     used = children_us() - before
     start = done.stdout.find("{")
@@ -127,9 +129,8 @@ def one_run(target, work, round_number, arguments, base_us):
     busy_before, steal_before = machine_us()
     start = time.monotonic()
     job, client_us = fio([
-        f"--name={work}", *target.fio_options(), *options, *flush, "--time_based=1",
-        f"--runtime={arguments.seconds}", f"--size={arguments.size_mib}m", "--randrepeat=0",
-        "--norandommap=1", "--percentile_list=50:99",
+        *options, *flush, "--time_based=1", f"--runtime={arguments.seconds}", "--randrepeat=0",
+        "--norandommap=1", "--percentile_list=50:99", *target.fio_jobs(),
     ])
     wall_us = (time.monotonic() - start) * 1e6
     busy_after, steal_after = machine_us()
@@ -157,19 +158,18 @@ def one_run(target, work, round_number, arguments, base_us):
     }
 
 
-def fill(target, size_mib):
+def fill(target):
     """Every block is written, so that reads find data and writes allocate nothing new."""
     log(f"filling {target.name}")
     for _ in range(target.fills):
-        fio(["--name=fill", *target.fio_options(), "--rw=write", "--bs=1m", "--iodepth=8",
-             f"--size={size_mib}m"])
+        fio(["--rw=write", "--bs=1m", "--iodepth=8", *target.fio_jobs()])
         time.sleep(FILL_PAUSE)
 
 
-def rewrite(target, size_mib):
+def rewrite(target):
     """The region as a sequential writer leaves it: what lies in a log lies in order again."""
     options, _ = WORKS["w128k-seq"]
-    fio(["--name=rewrite", *target.fio_options(), *options, f"--size={size_mib}m"])
+    fio([*options, *target.fio_jobs()])
     time.sleep(FILL_PAUSE)
 
 
@@ -195,12 +195,19 @@ def idle(target, seconds):
 
 
 def arguments_from(words):
+    # So that the targets are stopped, as after Ctrl-C.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=5)
     parser.add_argument("--seconds", type=int, default=3, help="of each fio run")
     parser.add_argument("--size-mib", type=int, default=1024, help="region used on each target")
-    parser.add_argument("--targets", default="raw,nbdkit,qemu-nbd,ceph,ours")
+    parser.add_argument("--targets", default="raw,nbdkit,nbdkit-uncached,qemu-nbd,ceph,ours")
     parser.add_argument("--works", default=",".join(WORKS))
+    parser.add_argument("--pools", choices=["written", "fresh"], default="written",
+                        help="whether Ballast's pool files are written in full first")
+    parser.add_argument("--pools-per-node", type=int, default=1)
+    parser.add_argument("--volumes", type=int, default=1, help="share the region; a client each")
+    parser.add_argument("--link", choices=["tcp", "unix"], default="tcp", help="to Ballast")
     parser.add_argument("--work-dir", type=Path, default=Path("/var/tmp/ballast-bench"))
     parser.add_argument("--out", type=Path, default=HERE / "results", help="CSV, tables and plot")
     parser.add_argument("--quiet", type=int, default=2, help="longest wait for quiet, in seconds")
@@ -216,7 +223,7 @@ def measure(arguments, running, writer, flush, splits):
         for work in arguments.works.split(","):
             for target in running:
                 if work in REWRITTEN:
-                    rewrite(target, arguments.size_mib)
+                    rewrite(target)
                 before = target.stage_totals()
                 row = one_run(target, work, round_number, arguments, base_us)
                 writer.writerow(row)
@@ -240,7 +247,7 @@ def main():
             target = targets.make(name, arguments)
             running.append(target)
             target.start()
-            fill(target, arguments.size_mib)
+            fill(target)
         with (arguments.out / "speed.csv").open("w", newline="") as file:
             writer = csv.DictWriter(file, COLUMNS, lineterminator="\n")
             writer.writeheader()

@@ -3,6 +3,7 @@
 A shared machine changes its speed by a quarter from one second to the next, which hides a few
 percent. So both builds have a fio of their own, and these take turns many times a second. Each
 round has new clusters: where their pools and memory happen to lie makes a difference, too.
+`--link` applies to the current build, and `--link-before` (default: TCP) to the other one.
 """
 
 import argparse
@@ -22,8 +23,13 @@ import report
 import targets
 
 TURN_SECONDS = 0.013
-# Longer than fio takes to start and to connect.
-START_SECONDS = 0.7
+# Longer than fio takes to start and to connect, and buffer pools and caches to fill.
+START_SECONDS = 2.0
+
+
+def cpu_ns(pid: int) -> int:
+    """A process's CPU clock, as clock_getcpuclockid(3) names it. It counts ended threads, too."""
+    return time.clock_gettime_ns(~pid << 3 | 2)
 
 
 def progress(target: targets.Ours) -> tuple[float, int]:
@@ -31,16 +37,15 @@ def progress(target: targets.Ours) -> tuple[float, int]:
     totals = target.stage_totals().items()
     done = sum(count for step, (_, count) in totals
                if step.endswith(("command read", "command write")))
-    tasks = (task for pid in target.pids().values() for task in Path(f"/proc/{pid}/task").iterdir())
-    return done, sum(int((task / "schedstat").read_text().split()[0]) for task in tasks)
+    return done, sum(map(cpu_ns, target.pids().values()))
 
 
 def take_turns(pair: list[targets.Ours], work: str, options: argparse.Namespace) -> list[float]:
     """The second build's requests, and its CPU for each, as multiples of the first one's."""
     flags, flushes = bench.WORKS[work]
-    command = ["fio", "--name=turns", "--thread", "--time_based", "--runtime=1h", *flags,
-               f"--size={options.size_mib}M", f"--fsync={int(flushes)}"]
-    clients = [subprocess.Popen([*command, *target.fio_options()], stdout=subprocess.DEVNULL)
+    command = ["fio", "--name=global", "--thread", "--time_based", "--runtime=1h", *flags,
+               "--norandommap", "--randrepeat=0", f"--fsync={int(flushes)}"]
+    clients = [subprocess.Popen([*command, *target.fio_jobs()], stdout=subprocess.DEVNULL)
                for target in pair]
     try:
         time.sleep(START_SECONDS)
@@ -62,18 +67,17 @@ def take_turns(pair: list[targets.Ours], work: str, options: argparse.Namespace)
     return [requests, cpu / requests]
 
 
-def one_round(number: int, options: argparse.Namespace, before: Path) -> dict[str, list[float]]:
-    older = copy.copy(options)
-    older.binaries = before
+def one_round(number: int, options: argparse.Namespace,
+              older: argparse.Namespace) -> dict[str, list[float]]:
     pair = [targets.Ours("before", older), targets.Ours("ours", options)]
     ratios = {}
     try:
         for target in pair if number % 2 else reversed(pair):
             target.start()
-            bench.fill(target, options.size_mib)
+            bench.fill(target)
         for work in options.works.split(","):
             for target in pair if work in bench.REWRITTEN else []:
-                bench.rewrite(target, options.size_mib)
+                bench.rewrite(target)
             ratios[work] = take_turns(pair, work, options)
     finally:
         for target in pair:
@@ -86,16 +90,19 @@ def spread(ratios: tuple[float, ...]) -> str:
 
 
 def main() -> None:
-    parser = argparse.ArgumentParser(add_help=False)
+    parser = argparse.ArgumentParser(add_help=False, allow_abbrev=False)
     parser.add_argument("--before", type=Path, required=True)
+    parser.add_argument("--link-before", choices=["tcp", "unix"], default="tcp")
     own, rest = parser.parse_known_args(sys.argv[1:])
     options = bench.arguments_from(rest)
     options.work_dir.mkdir(parents=True, exist_ok=True)
+    older = copy.copy(options)
+    older.binaries, older.link = own.before, own.link_before
     # Pools of ten times the volume need no time to give room back.
     bench.FILL_PAUSE = 0
     rounds = defaultdict(list)
     for number in range(options.rounds):
-        ratios = one_round(number, options, own.before)
+        ratios = one_round(number, options, older)
         bench.log(json.dumps(ratios))
         for work, pair in ratios.items():
             rounds[work].append(pair)

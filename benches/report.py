@@ -22,11 +22,13 @@ TITLES = {
     "r128k-scattered": "128k sequential read of random writes, QD8",
     "w128k-seq": "128k sequential write, QD8",
     "r128k-seq": "128k sequential read, QD8",
+    "r128k-seq-qd1": "128k sequential read, QD1",
 }
 LABELS = {"ours": "Ballast, 3 replicas", "ceph": "Ceph RBD, 3 replicas", "raw": "raw file",
-          "nbdkit": "nbdkit, 1 copy", "qemu-nbd": "qemu-nbd, 1 copy"}
+          "nbdkit": "nbdkit, 1 copy", "nbdkit-uncached": "nbdkit, no cache",
+          "qemu-nbd": "qemu-nbd, 1 copy"}
 COLOURS = {"ours": "#0b6e4f", "ceph": "#b5541c", "raw": "#8a8f98", "nbdkit": "#4c78a8",
-           "qemu-nbd": "#7aa6d1"}
+           "nbdkit-uncached": "#6390bd", "qemu-nbd": "#7aa6d1"}
 
 
 def medians(rows):
@@ -179,7 +181,7 @@ def write(folder):
     facts = json.loads(facts_file.read_text()) if facts_file.exists() else {}
     table = medians(rows)
     works = [work for work in TITLES if any(row["work"] == work for row in rows)]
-    targets = [target for target in ("ours", "ceph", "nbdkit", "qemu-nbd", "raw")
+    targets = [target for target in ("ours", "ceph", "nbdkit", "nbdkit-uncached", "qemu-nbd", "raw")
                if any(row["target"] == target for row in rows)]
     lines = [*gate_table(table, facts), "", *speed_table(table, works, targets), "",
              *process_table(rows, works, targets), "", *split_table(facts)]

@@ -4,6 +4,8 @@
 #
 #   benches/run.sh [--rounds 5] [--seconds 3] [--targets raw,nbdkit,qemu-nbd,ceph,ours] [...]
 #   benches/run.sh --before FOLDER [...]     ratios to the ballastd in that folder instead
+#   benches/run.sh --counts [...]            system calls, allocations and waits per request
+#   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
 # 8 works x 5 targets x 5 rounds x (seconds + 2), and some minutes more to set up: a quarter of
@@ -15,4 +17,6 @@ if [[ " $* " != *" --help "* ]]; then
     cargo build --release --locked -p ballast-daemon -p ballast-tools
 fi
 [[ " $* " != *" --before"* ]] || exec python3 benches/compare.py "$@"
+[[ " $* " != *" --counts "* ]] || exec python3 benches/counts.py "$@"
+[[ " $* " != *" --many"* ]] || exec python3 benches/volumes.py "$@"
 exec python3 benches/bench.py "$@"

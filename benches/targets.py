@@ -6,7 +6,9 @@ replicas, and without the client's cache, so that a write is acknowledged by all
 """
 
 import json
+import mmap
 import os
+import re
 import shutil
 import signal
 import socket
@@ -18,7 +20,8 @@ from pathlib import Path
 
 
 def make(name, arguments):
-    kinds = {"raw": Raw, "nbdkit": Nbdkit, "qemu-nbd": QemuNbd, "ceph": Ceph, "ours": Ours}
+    kinds = {"raw": Raw, "nbdkit": Nbdkit, "nbdkit-uncached": NbdkitUncached, "qemu-nbd": QemuNbd,
+             "ceph": Ceph, "ours": Ours}
     return kinds[name](name, arguments)
 
 
@@ -36,6 +39,23 @@ def wait_for(what, seconds, condition):
         if time.monotonic() > end:
             raise RuntimeError(f"{what} did not come in {seconds} s")
         time.sleep(0.1)
+
+
+def write_in_full(path: Path) -> None:
+    """Writes zeroes where a file is unwritten, which leaves its contents as they are."""
+    zeroes, size, at = mmap.mmap(-1, 4 << 20), path.stat().st_size, 0
+    file = os.open(path, os.O_WRONLY | os.O_DIRECT)
+    try:
+        while at < size and (at := os.lseek(file, at, os.SEEK_HOLE)) < size:
+            try:
+                end = os.lseek(file, at, os.SEEK_DATA)
+            except OSError:
+                end = size
+            while at < end:
+                at += os.pwrite(file, memoryview(zeroes)[:end - at], at)
+        os.fsync(file)
+    finally:
+        os.close(file)
 
 
 def listens(port):
@@ -76,6 +96,13 @@ class Target:
     def pids(self):
         """The processes whose CPU and memory count as the server's."""
         return {name: process.pid for name, process in self.processes.items()}
+
+    def fio_jobs(self) -> list[str]:
+        """The end of fio's command line, after the options that all its jobs share."""
+        return ["--name=job", f"--size={self.arguments.size_mib}m", *self.fio_options()]
+
+    def fio_options(self) -> list[str]:
+        raise NotImplementedError
 
     def stage_totals(self):
         """Where it counts the time of its steps: name to (seconds, times) so far."""
@@ -128,6 +155,15 @@ class Nbdkit(NbdTarget):
     def command(self):
         return ["nbdkit", "-f", "-i", "127.0.0.1", "-p", str(self.port), "-e", "vol", "file",
                 str(self.file)]
+
+
+class NbdkitUncached(Nbdkit):
+    """The same, dropping from the page cache what it has read or written."""
+
+    port = 10963
+
+    def command(self):
+        return [*super().command(), "cache=none"]
 
 
 class QemuNbd(NbdTarget):
@@ -241,28 +277,48 @@ class Ceph(Target):
 class Ours(Target):
     """Ballast: three nodes, three replicas, through NBD on one of them, which then leads.
 
-    The pools are ten times as large as the volume, and more than half of each is written before
-    anything is measured: for most of what follows the file system has nothing left to allocate.
+    A node's pools are ten times as large as the volumes. Unless `--pools fresh` is given, they are
+    written in full first, so that no measured write pays for a new extent.
     """
-
-    fills = 6
 
     def start(self):
         super().start()
+        options = self.arguments
         self.data = self.folder / "data"
-        self.spawn("dev", [str(self.arguments.binaries / "ballastd"), "dev",
-                           "--data", str(self.data), "--nodes", "3",
-                           "--pool-size", f"{self.arguments.size_mib * 10}MiB",
-                           "--volume", f"vol={self.arguments.size_mib}MiB"])
-        wait_for("three nodes", 60, lambda: len(self.nodes()) == 3)
-        self.uri = self.nodes()[0]["nbd"].rstrip("/") + "/vol"
-        wait_for("the volume", 60, self.served)
+        self.volumes = [f"vol-{number}" for number in range(options.volumes)]
+        self.fills = 6 if options.pools == "fresh" else 2
+        self.launch()
+        if options.pools == "written":
+            self.halt()
+            for pool in self.data.glob("node-*/pool*"):
+                write_in_full(pool)
+            self.launch()
+
+    def launch(self) -> None:
+        options = self.arguments
+        mib = options.size_mib // options.volumes
+        volumes = [word for name in self.volumes for word in ("--volume", f"{name}={mib}MiB")]
+        pool_mib = options.size_mib * 10 // options.pools_per_node
+        self.spawn("dev", [str(options.binaries / "ballastd"), "dev", "--data", str(self.data),
+                           "--nodes", "3", "--pools", str(options.pools_per_node),
+                           "--pool-size", f"{pool_mib}MiB", *volumes])
+        wait_for("three nodes", 60, lambda: sum(bool(it["pid"]) for it in self.nodes()) == 3)
+        wait_for("the volumes", 60, self.served)
+
+    def uris(self) -> list[str]:
+        node = self.nodes()[0]
+        url = node["nbd_unix"] if self.arguments.link == "unix" else node["nbd"] + "/VOLUME"
+        return [url.replace("VOLUME", name) for name in self.volumes]
+
+    def ctl(self, *words: str) -> str:
+        program = str(self.arguments.binaries / "ballastctl")
+        return run([program, "--endpoint", self.nodes()[0]["grpc"], *words])
 
     def served(self):
         if self.processes["dev"].poll() is not None:
             raise RuntimeError((self.folder / "dev.log").read_text())
-        done = subprocess.run(["nbdinfo", "--size", self.uri], capture_output=True, check=False)
-        return done.returncode == 0
+        return all(subprocess.run(["nbdinfo", "--size", uri], capture_output=True,
+                                  check=False).returncode == 0 for uri in self.uris())
 
     def nodes(self):
         try:
@@ -272,35 +328,45 @@ class Ours(Target):
         return nodes["nodes"] if isinstance(nodes, dict) else nodes
 
     def pids(self):
-        return {f"node{node['id']}": node["pid"] for node in self.nodes()}
+        return {f"node{node['id']}": node["pid"] for node in self.nodes() if node["pid"]}
+
+    @staticmethod
+    def metrics(node: dict) -> list[tuple[str, float]]:
+        """A node's series: name with labels, and value."""
+        with urllib.request.urlopen(node["metrics"], timeout=10) as answer:
+            lines = answer.read().decode().splitlines()
+        series = (line.rpartition(" ") for line in lines if line.startswith("ballast_"))
+        return [(name, float(value)) for name, _, value in series]
 
     def stage_totals(self):
         totals = {}
         for node in self.nodes():
-            with urllib.request.urlopen(node["metrics"], timeout=10) as answer:
-                lines = answer.read().decode().splitlines()
-            for line in lines:
-                name, _, value = line.rpartition(" ")
+            for name, value in self.metrics(node):
                 for kind in ("_sum{", "_count{"):
                     metric, _, labels = name.partition(kind)
                     if labels and metric in ("ballast_stage_seconds", "ballast_command_seconds"):
-                        step = labels.split('"')[1]
+                        step = re.findall('(?:stage|operation)="([^"]*)"', labels)[0]
                         if metric == "ballast_command_seconds":
                             step = f"command {step}"
                         pair = totals.setdefault(f"node{node['id']} {step}", [0.0, 0.0])
-                        pair[kind == "_count{"] = float(value)
+                        pair[kind == "_count{"] += value
         return totals
 
     def create_idle_volumes(self, count):
-        endpoint = self.nodes()[0]["grpc"]
         for number in range(count):
-            run([str(self.arguments.binaries / "ballastctl"), "--endpoint", endpoint, "volume",
-                 "create", f"idle-{number}", "--size", "64MiB", "--wait"])
+            self.ctl("volume", "create", f"idle-{number}", "--size", "64MiB", "--wait")
 
-    def fio_options(self):
-        return ["--ioengine=nbd", f"--uri={self.uri}"]
+    def fio_jobs(self):
+        size = f"--size={self.arguments.size_mib // len(self.volumes)}m"
+        jobs = (["--name=job", size, "--ioengine=nbd", f"--uri={uri}"] for uri in self.uris())
+        return [word for job in jobs for word in job]
 
     def stop(self):
+        self.halt()
+        shutil.rmtree(self.folder, ignore_errors=True)
+
+    def halt(self) -> None:
+        """Ends the nodes and keeps their data."""
         pids = list(self.pids().values()) if self.processes else []
         for process in self.processes.values():
             process.send_signal(signal.SIGINT)
@@ -311,4 +377,4 @@ class Ours(Target):
                 process.wait()
         for pid in filter(alive, pids):
             os.kill(pid, signal.SIGKILL)
-        shutil.rmtree(self.folder, ignore_errors=True)
+        self.processes = {}

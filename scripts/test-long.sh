@@ -2,7 +2,7 @@
 # The long tier: hours. Real processes with the long counts, Kubernetes, the packages, 10,000 new seeds of the
 # simulator, every fuzz target for ten minutes. Ends with a summary.
 #
-#   test-long.sh [STAGE...]     processes, packages, simulator, fuzz (all)
+#   test-long.sh [STAGE...]     processes, volumes, packages, simulator, fuzz (all)
 #
 # Environment: BALLAST_SIM_HOURS     simulate for so long instead
 #              BALLAST_FUZZ_SECONDS  how long to fuzz each target (600)
@@ -12,7 +12,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/.."
 logs=target/test-logs/long
 fuzz_seconds=${BALLAST_FUZZ_SECONDS:-600}
 stages=("$@")
-((${#stages[@]})) || stages=(processes packages simulator fuzz)
+((${#stages[@]})) || stages=(processes volumes packages simulator fuzz)
 summary=() failed=0
 mkdir -p "$logs"
 export CARGO_TERM_COLOR=never RUST_BACKTRACE=1
@@ -33,6 +33,13 @@ processes() {
         cargo test --release -p ballast-e2e --locked --no-fail-fast -- --test-threads=1 --nocapture
     # What the tests measured: stalls and recovery times.
     grep -aE '(stall|ready after|resident).*[0-9]' "$logs/processes.log" || true
+}
+
+volumes() {
+    stage volumes-build cargo build --release --locked -p ballast-daemon -p ballast-tools
+    # A pool holds 4,096 replicas.
+    stage volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
+    cat "$logs/volumes.log"
 }
 
 packages() {
