@@ -68,11 +68,14 @@ fn after_a_restart_of_all_nodes_groups_elect_a_few_at_a_time() {
     for seed in 0..2 {
         play(seed, Sizes::default(), None, async |scene| {
             many_volumes_lose_power(&scene).await;
-            start(&scene, &[N1, N2, N3]).await;
-            let mut most = 0;
+            let (nodes, mut most) = ([N1, N2, N3], 0);
+            nodes.iter().for_each(|&id| scene.start_node(id));
+            // The elections may be over before the nodes report ready.
             let elected = || {
-                most = most.max(count(&scene, N1, |group| !group.is_asleep()));
-                all_are_led(&scene, &[N1, N2, N3])
+                if scene.ballast.running(N1).is_some() {
+                    most = most.max(count(&scene, N1, |group| !group.is_asleep()));
+                }
+                nodes.iter().all(|&id| scene.is_ready(id)) && all_are_led(&scene, &nodes)
             };
             scene.until_within(15_000, "all have a leader", elected).await;
             assert!((1..=VOLUMES / 3).contains(&most), "{most} were awake at once");
