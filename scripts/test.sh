@@ -183,6 +183,8 @@ all_seeds() {
     # A follower is offered a resync to an entry that its log already has.
     seeds_stage late-offer-seed --seed 7022 --steps 1500 --every 700 \
         --faults rot,isolate-from-nodes,checkpoint-and-crash
+    # A pool is left idle before it could sweep what a lost map had referred to.
+    seeds_stage open-sweep-seed --seed 10 --faults rot-on-several
     seeds_stage commit-seed --seed "$BALLAST_SIM_SEED"
 }
 

@@ -134,12 +134,18 @@ impl Ballast {
         Ok(())
     }
 
-    /// Checks that the segments of each pool keep exactly the blocks that its maps refer to.
+    /// Checks that the segments of each pool keep exactly the blocks that its maps refer to,
+    /// unless the pool knows of a leak that it has yet to sweep.
     async fn count_live(&self, world: &World, id: NodeId) -> Result<(), Finding> {
         for shard in self.shards() {
             let counted = self.call(world, id, shard, |node| async move {
                 // Only a checkpoint disposes of the map of an installed resync.
                 node.pool().checkpoint().await?;
+                // The sweep after a lost map waits for open segments, which an idle pool never
+                // fills.
+                if node.pool().replicas().iter().any(|it| it.has_leaked() && it.lost().is_none()) {
+                    return Ok(Some((0, 0)));
+                }
                 node.pool().count_live().await
             });
             match counted.await {
