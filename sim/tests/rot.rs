@@ -10,7 +10,7 @@ use ballast_raft_store::format::vote_slot::SlotNumber;
 use ballast_raft_store::stream::StreamId;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::SimEnv;
-use ballast_sim::env::disk::DiskImage;
+use ballast_sim::env::disk::{DiskFaults, DiskImage};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
 use ballast_sim::oracle::{Outcome, Value};
@@ -119,6 +119,39 @@ async fn an_entry_rots(scene: Scene) {
 fn rot_on_a_leader_is_survived_while_another_replica_has_the_data() {
     for seed in 0..SEEDS {
         play(seed, Sizes::default(), None, an_entry_rots);
+    }
+}
+
+/// The leader's disk dies, and a host's read is the first to notice: its repair can't be written.
+async fn a_disk_dies_under_a_read(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+    writer.must_write(BLOCKS).await;
+    scene.world.sleep_ms(50).await;
+    let before = image_of_2(&scene);
+    writer.must_write(ROTTEN).await;
+    scene.world.sleep_ms(50).await;
+    rot_at(&scene, N2, &before);
+    scene.move_leader(N2).await;
+    scene.world.sleep_ms(500).await;
+    assert_eq!(scene.leader(), Some(N2));
+    let failure = scene.node(N2).failure();
+    scene
+        .world
+        .disk(N2)
+        .set_faults(DiskFaults { write_error_rate: 1_000_000, ..Default::default() });
+    let read = writer.read(ROTTEN).within(30_000).await;
+    assert!(matches!(read, Some(Some(_))), "two of three have the blocks: {read:?}");
+    let failure = format!("{:?}", failure.borrow());
+    assert!(failure.contains("cold"), "the repair was to stop the pool: {failure}");
+    scene.check();
+}
+
+#[test]
+fn a_read_whose_repair_stops_the_pool_is_answered_by_the_next_leader() {
+    for seed in 0..SEEDS {
+        play(seed, Sizes::default(), None, a_disk_dies_under_a_read);
     }
 }
 

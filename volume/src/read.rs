@@ -12,7 +12,9 @@ use ballast_block::limits::{CLONE_DEPTH_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MA
 use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
 use ballast_env::Env;
 use ballast_raft_store::entry::Origin;
-use ballast_raft_store::replica::{DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart};
+use ballast_raft_store::replica::{
+    DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
+};
 
 use crate::read_gate::Reads;
 use crate::stages;
@@ -171,17 +173,26 @@ impl<E: Env> VolumeGroup<E> {
         Err(IoError::Damaged.into())
     }
 
-    /// Repairs a block of this replica, or of a base from that one's peers.
+    /// Repairs a block of this replica, or of a base from that one's peers. If the pool stops
+    /// meanwhile, as a dying disk makes it, the host is sent on to the next leader.
     async fn repair(&self, of: ReplicaId, damaged: DamagedBlock) -> Result<(), ExecuteError> {
         let replica = self.inner.group.replica().layer(of).ok_or(ExecuteError::Stopped)?;
         let fetched = self.inner.services.fetch_block(replica.group_id(), damaged).await;
         let Some(payload) = fetched else {
+            // A pool that stops takes the links to the peers with it.
+            if let Err(ReadError::Pool(_)) = replica.read_record(damaged).await {
+                return Err(ExecuteError::Stopped);
+            }
             tracing::error!(family = %replica.group_id(), ?damaged, "no replica has this block");
             return Err(IoError::Damaged.into());
         };
         replica.repair(damaged, payload).await.map_err(|error| {
             tracing::error!(family = %replica.group_id(), ?damaged, %error, "can't repair block");
-            ExecuteError::Failed(IoError::Damaged)
+            match error {
+                RepairError::Pool(_) => ExecuteError::Stopped,
+                RepairError::Read(error) => self.unreadable(error),
+                _ => ExecuteError::Failed(IoError::Damaged),
+            }
         })
     }
 
