@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# A guest for tests with a real kernel's NBD and NVMe/TCP clients (e2e/src/vm.rs): a stock Debian kernel, and a small
+# A guest for tests with a real kernel's NBD and NVMe/TCP clients (tests/e2e/src/vm.rs): a stock Debian kernel, and a small
 # file system in memory with what the CSI driver calls. Kernel and tools are made once, until this
 # file changes; the kernel's package is downloaded with apt and not installed.
 #

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Kubernetes for the tests (e2e/src/kubernetes.rs): its programs, built from the Go module proxy, and the images that our
+# Kubernetes for the tests (tests/e2e/src/kubernetes.rs): its programs, built from the Go module proxy, and the images that our
 # manifests name, made of Debian's packages. No registry of images is asked. All of it is made once, until something that
 # it is made from changes; the layer with our own programs is made each time.
 #
@@ -28,10 +28,10 @@ install_packages() {
     DEBIAN_FRONTEND=noninteractive apt-get -qq install -y --no-install-recommends "${packages[@]}" </dev/null >/dev/null
 }
 
-# build MODULE ARGUMENT...: a Go module of e2e/kubernetes.
+# build MODULE ARGUMENT...: a Go module of tests/e2e/kubernetes.
 build() {
     log "building $1"
-    (cd "e2e/kubernetes/$1" && CGO_ENABLED=0 go build -trimpath "${@:2}")
+    (cd "tests/e2e/kubernetes/$1" && CGO_ENABLED=0 go build -trimpath "${@:2}")
 }
 
 build_programs() {
@@ -74,7 +74,7 @@ make_layers() {
     wanted=$(sed -n 's/.*--no-install-recommends \(.*\) \\$/\1/p' deploy/Containerfile)
     debian debian :
     debian ballast "apt-get update && apt-get install -y --no-install-recommends $wanted"
-    debian postgres "$(cat e2e/kubernetes/postgres.sh)"
+    debian postgres "$(cat tests/e2e/kubernetes/postgres.sh)"
     rm -rf "$folder/roots"
 }
 
@@ -133,7 +133,7 @@ make_own_image() {
 }
 
 install_packages
-made_from=$(find scripts/kubernetes.sh e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt -type f -print0 |
+made_from=$(find scripts/kubernetes.sh tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt -type f -print0 |
     sort -z | xargs -0 sha256sum | sha256sum)
 if [[ $(cat "$folder/made-from" 2>/dev/null) != "$made_from" ]]; then
     build_programs

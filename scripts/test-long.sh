@@ -70,8 +70,8 @@ simulator() {
 fuzz() {
     local target
     cargo fuzz --version >/dev/null 2>&1 || stage fuzz-tool cargo install --quiet --locked cargo-fuzz
-    for target in $(cargo +nightly fuzz list); do
-        stage "fuzz-$target" cargo +nightly fuzz run "$target" -- -max_total_time="$fuzz_seconds"
+    for target in $(cargo +nightly fuzz list --fuzz-dir tests/fuzz); do
+        stage "fuzz-$target" cargo +nightly fuzz run --fuzz-dir tests/fuzz "$target" -- -max_total_time="$fuzz_seconds"
     done
 }
 

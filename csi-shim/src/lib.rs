@@ -4,7 +4,7 @@
 //! the administration interface; the kernel holds what is attached and mounted, supplemented by a
 //! small record on the host. The driver is never on the write path: once a volume is staged, its
 //! I/O goes from the kernel (or, in development, from the process in `link`) to a node's NBD
-//! target. `docs/csi.md` is the page for users.
+//! target. `docs/reference/csi.md` is the page for users.
 
 pub mod attach;
 pub mod cli;

@@ -62,7 +62,7 @@ const WIPE_HELP: &str = "Example:
 /// Of `ballastd check`.
 #[derive(Debug, Args)]
 pub struct CheckArguments {
-    /// The configuration file of the node (TOML; docs/configuration.md).
+    /// The configuration file of the node (TOML; docs/reference/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Files of other nodes, which must describe the same cluster.
@@ -87,7 +87,7 @@ pub struct WipeArguments {
 /// Of `ballastd run`.
 #[derive(Debug, Args)]
 pub struct RunArguments {
-    /// The configuration file (TOML; docs/configuration.md).
+    /// The configuration file (TOML; docs/reference/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Settings that replace those of the file.
@@ -133,7 +133,7 @@ pub struct Overrides {
 /// Of `ballastd format`.
 #[derive(Debug, Args)]
 pub struct FormatArguments {
-    /// The configuration file of the node (TOML; docs/configuration.md).
+    /// The configuration file of the node (TOML; docs/reference/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// Create each pool as a new file of this size (4GiB); without it, they must exist.
@@ -158,7 +158,7 @@ pub struct FormatArguments {
 /// Of `ballastd recover`.
 #[derive(Debug, Args)]
 pub struct RecoverArguments {
-    /// The configuration file of the node (TOML; docs/configuration.md).
+    /// The configuration file of the node (TOML; docs/reference/configuration.md).
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// A node, by name or number, or a pool, by id, that never comes back; may be given more than

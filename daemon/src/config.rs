@@ -1,4 +1,4 @@
-//! The configuration file's schema and parsing. `docs/configuration.md` is the page for users; a
+//! The configuration file's schema and parsing. `docs/reference/configuration.md` is the page for users; a
 //! test here parses its example.
 
 use std::path::{Path, PathBuf};
@@ -287,7 +287,7 @@ mod tests {
     }
 
     /// The page for users, with the golden example.
-    const PAGE: &str = include_str!("../../docs/configuration.md");
+    const PAGE: &str = include_str!("../../docs/reference/configuration.md");
 
     fn example() -> String {
         let (_, rest) = PAGE.split_once("```toml\n").expect("there is an example");

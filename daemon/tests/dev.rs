@@ -185,10 +185,13 @@ fn one_node_is_a_cluster_with_pages_for_prometheus_and_probes() {
     let file = cluster.scratch.file("metrics.txt");
     fs::write(&file, &page).unwrap();
     run("bash", &["-c", &format!("promtool check metrics <'{file}'")]);
-    let documented = include_str!("../../docs/metrics.md");
+    let documented = include_str!("../../docs/reference/metrics.md");
     for line in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
         let name = line.split(' ').next().unwrap();
-        assert!(documented.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+        assert!(
+            documented.contains(&format!("`{name}`")),
+            "{name} is not in docs/reference/metrics.md"
+        );
     }
     for wanted in [
         "ballast_volume_bytes_total{volume=\"demo\",operation=\"write\",shard=\"0\"} 1048576",
@@ -232,7 +235,7 @@ fn alert_rules_are_valid_and_name_documented_metrics() {
     let rules = format!("{root}/deploy/prometheus/ballast-alerts.yaml");
     run("promtool", &["check", "rules", &rules]);
     run("promtool", &["test", "rules", &rules.replace(".yaml", "-test.yaml")]);
-    let documented = include_str!("../../docs/metrics.md");
+    let documented = include_str!("../../docs/reference/metrics.md");
     let text = fs::read_to_string(&rules).unwrap();
     let cases = include_str!("../../deploy/prometheus/ballast-alerts-test.yaml");
     for alert in text.lines().filter_map(|line| line.trim().strip_prefix("- alert: ")) {
@@ -241,6 +244,9 @@ fn alert_rules_are_valid_and_name_documented_metrics() {
     let is_name = |c: char| c.is_ascii_alphanumeric() || c == '_';
     for word in text.split(|c| !is_name(c)).filter(|word| word.starts_with("ballast_")) {
         let name = word.strip_suffix("_bucket").unwrap_or(word);
-        assert!(documented.contains(&format!("`{name}`")), "{name} is not in docs/metrics.md");
+        assert!(
+            documented.contains(&format!("`{name}`")),
+            "{name} is not in docs/reference/metrics.md"
+        );
     }
 }

@@ -27,7 +27,7 @@ nvme: false
 # error, warn, info, debug or trace. Empty: info.
 logLevel: ""
 
-# Further lines for each node's configuration, which docs/configuration.md explains.
+# Further lines for each node's configuration, which docs/reference/configuration.md explains.
 settings:
   # Keys that stand before all tables: level_max = 5
   keys: ""

@@ -1,4 +1,4 @@
-# The cluster, to be changed: ids, names, addresses and pools. docs/configuration.md explains every key.
+# The cluster, to be changed: ids, names, addresses and pools. docs/reference/configuration.md explains every key.
 # One file per storage node, named after the node in Kubernetes: the DaemonSet picks its own by that name.
 # The addresses here are the nodes' InternalIP, where the kubelet probes: with a network of its own for storage let `metrics`
 # listen on 0.0.0.0. `cluster` and [[nodes]] are the same in all of them. Changes need a restart of the pod.

@@ -33,7 +33,7 @@ spec:
       # It connects volumes again whose server was lost: pods wait for it.
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
-      # Calls that run are let end: 20 s at most (docs/csi.md).
+      # Calls that run are let end: 20 s at most (docs/reference/csi.md).
       terminationGracePeriodSeconds: 30
       initContainers:
         # Loads the kernel's NBD and NVMe/TCP clients where they are modules. Without the second, volumes use the first.

@@ -1,4 +1,4 @@
-# Parameters: docs/csi.md. A parameter that the driver does not know is refused by its name.
+# Parameters: docs/reference/csi.md. A parameter that the driver does not know is refused by its name.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:

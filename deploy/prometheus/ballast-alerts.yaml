@@ -1,4 +1,4 @@
-# Alert rules for Ballast: what an administrator must see to, worst first. docs/metrics.md says what
+# Alert rules for Ballast: what an administrator must see to, worst first. docs/reference/metrics.md says what
 # each metric means. Checked by `promtool check rules` in the daemon's tests.
 groups:
   - name: ballast

@@ -16,7 +16,7 @@ pub const DISCOVERY: &str = "nqn.2014-08.org.nvmexpress.discovery";
 /// The model that all of Ballast's controllers report.
 pub const MODEL: &str = "Ballast";
 
-/// Linux's options for a path, as name and value. docs/nvme.md has the reason for each.
+/// Linux's options for a path, as name and value. docs/reference/nvme.md has the reason for each.
 pub const OPTIONS: [(&str, i32); 4] =
     [("nr_io_queues", 1), ("keep_alive_tmo", 3), ("reconnect_delay", 2), ("ctrl_loss_tmo", -1)];
 

@@ -1,6 +1,6 @@
 //! A log entry: what it carries, and its encoding, the same on disk and between peers.
 //!
-//! The encoding is frozen per version (docs/disk-format.md, "Entry"). A payload of blocks is never
+//! The encoding is frozen per version (docs/internals/disk-format.md, "Entry"). A payload of blocks is never
 //! part of the encoded header: it travels beside it, on its own pages, and is never copied.
 
 use std::collections::{BTreeMap, BTreeSet};

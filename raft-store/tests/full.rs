@@ -475,7 +475,7 @@ fn an_install_without_changes_waits_for_no_space() {
             let Ok(batch) = Batch::decode(&image.block(block).into()) else { continue };
             let payload = (1..=u64::from(batch.fields.payload_blocks)).map(|nth| block + nth);
             for at in payload.filter(|_| batch.fields.stream == StreamId::Meta) {
-                // A head page: see docs/disk-format.md.
+                // A head page: see docs/internals/disk-format.md.
                 if matches!(image.block(at)[4], 1 | 2) {
                     image.make_unreadable(at);
                 }

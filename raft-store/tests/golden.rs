@@ -1,5 +1,5 @@
 //! The blocks of the disk format, byte by byte: a change here is a change of the format
-//! (docs/disk-format.md), and needs a new version or a feature bit.
+//! (docs/internals/disk-format.md), and needs a new version or a feature bit.
 //!
 //! A golden file is a hex dump without the zeroes at the end of the block.
 

@@ -1,7 +1,7 @@
 //! The client's side of NBD: the handshake, and the layout of requests and replies.
 //!
 //! Fixed newstyle with `INFO` and `GO`, simple replies: all that a block device needs, and what the
-//! kernel's client understands. See `docs/nbd.md` for the servers' side.
+//! kernel's client understands. See `docs/reference/nbd.md` for the servers' side.
 
 use std::io::ErrorKind;
 use std::os::fd::AsFd;

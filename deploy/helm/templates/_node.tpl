@@ -3,7 +3,7 @@
 {{ contains ":" .address | ternary (printf "[%s]" .address) .address }}
 {{- end -}}
 
-{{- /* The configuration of one node: docs/configuration.md. Texts are quoted as JSON does it, which TOML reads alike. */ -}}
+{{- /* The configuration of one node: docs/reference/configuration.md. Texts are quoted as JSON does it, which TOML reads alike. */ -}}
 {{- define "ballast.node" -}}
 {{- $listen := .node.listen | default .node.address -}}
 {{- $host := include "ballast.host" (dict "address" $listen) -}}

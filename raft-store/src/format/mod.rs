@@ -1,5 +1,5 @@
 //! A pool's on-disk format: superblocks, segment headers, batch headers, vote slots
-//! (docs/disk-format.md).
+//! (docs/internals/disk-format.md).
 //!
 //! Owns the encodings, each with its golden file. Does no I/O, except in [`create`], which makes a
 //! pool, and [`wipe`], which destroys one. Write path: step 5 (append) encodes a [`batch`] header.

@@ -1,7 +1,7 @@
 //! Unmerged changes of one range: packed records in arrival order.
 //!
 //! Bounded by the caller's back-pressure on [`super::ExtentMap::delta_bytes`]. A checkpoint writes
-//! the records in this same encoding (docs/extent-map.md, "Changes").
+//! the records in this same encoding (docs/internals/extent-map.md, "Changes").
 
 use super::version::{TOMBSTONE, Version, get, get32, put};
 

@@ -4,7 +4,7 @@
 //! read's map look-up ([`ExtentMap::try_lookup`]). The key is (block, branch, sequence), with one
 //! record per payload. Owns the delta, pages, history, branch table and pins. Accesses the disk
 //! only through [`PageIo`], never decides what a write means, and reports free space to a
-//! [`FreedSink`] instead of freeing it. Formats: docs/extent-map.md; reasons:
+//! [`FreedSink`] instead of freeing it. Formats: docs/internals/extent-map.md; reasons:
 //! docs/decisions/0002-extent-map.md.
 //!
 //! All state is in one cell that is never borrowed across an await. An operation that finds pages

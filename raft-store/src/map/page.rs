@@ -1,6 +1,6 @@
 //! Pages: a branch's newest versions of 256 blocks (dense or run-coded), and history chunks.
 //!
-//! Formats: docs/extent-map.md. A page stays encoded in memory and is immutable: a merge builds a
+//! Formats: docs/internals/extent-map.md. A page stays encoded in memory and is immutable: a merge builds a
 //! new one. A page read from disk is validated once, here, and the accessors then trust it.
 
 use ballast_block::checksum::crc32;

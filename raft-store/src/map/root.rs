@@ -1,4 +1,4 @@
-//! The root of a map: the part stored in a checkpoint body (docs/extent-map.md, "Root").
+//! The root of a map: the part stored in a checkpoint body (docs/internals/extent-map.md, "Root").
 
 use ballast_block::checksum::crc32;
 use bytes::{Buf, BufMut};

@@ -1,4 +1,4 @@
-//! How a pool's segments are budgeted: docs/disk-format.md, "Space".
+//! How a pool's segments are budgeted: docs/internals/disk-format.md, "Space".
 //!
 //! All limits derive from the pool's size, so that data that fits can be overwritten indefinitely
 //! on a pool of any size, however many volumes share it. Pure arithmetic.
@@ -128,7 +128,7 @@ impl Budget {
 mod tests {
     use super::*;
 
-    /// The table of docs/disk-format.md.
+    /// The table of docs/internals/disk-format.md.
     #[test]
     fn capacities() {
         let capacity = |bytes: u64| {

@@ -68,7 +68,7 @@ pub struct Space {
     /// All segments of the pool.
     pub total: u64,
     /// Limit on live data, maps included. The rest of the pool is the headroom that sustains
-    /// overwrites indefinitely (docs/disk-format.md, "Space").
+    /// overwrites indefinitely (docs/internals/disk-format.md, "Space").
     pub capacity: u64,
     /// In segments that hold live blocks, retained entries or dead ones not cleaned yet, or are
     /// being written.

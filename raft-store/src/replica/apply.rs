@@ -1,6 +1,6 @@
 //! Apply: step 7 of a write. Points the map at payload in the log. Memory only, no await.
 //!
-//! Before: `raft-store/src/replica/mod.rs`, called by `volume/src/machine.rs`. After:
+//! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/machine.rs`. After:
 //! `raft-store/src/map/mod.rs`.
 
 use ballast_block::{BranchId, Sequence};

@@ -1,5 +1,5 @@
 //! What a checkpoint keeps of the replicas: the encoding of the checkpoint body's part that is not
-//! the segment table (docs/disk-format.md, "Checkpoint body"). Protobuf, with the retained entries
+//! the segment table (docs/internals/disk-format.md, "Checkpoint body"). Protobuf, with the retained entries
 //! packed: they are many.
 
 use bytes::{Buf, BufMut, Bytes};

@@ -160,7 +160,7 @@ mod tests {
         bytes
     }
 
-    /// Byte by byte: a change here is a change of the format (docs/disk-format.md).
+    /// Byte by byte: a change here is a change of the format (docs/internals/disk-format.md).
     #[test]
     fn golden_bytes() {
         let mut expected = vec![1, 0, 0, 0, 2, 0, 0, 0];

@@ -2,7 +2,7 @@
 //!
 //! A record comes from `raft-store/src/replica/core.rs` and waits in
 //! `raft-store/src/stream/queue.rs`. A read comes from `raft-store/src/replica/read.rs`. Both
-//! continue in `env/src/linux/disk.rs`.
+//! continue in `crates/env/src/linux/disk.rs`.
 //!
 //! Owns the writers (one write in flight per stream), the durable watermark, reads of blocks, and
 //! the pool's failure. Never decides what a record means; never retries a write (hazard

@@ -1,7 +1,7 @@
 //! Grows a device that is in use.
 //!
 //! The kernel accepts a new size without a new connection, and the server's sessions accept
-//! requests up to the volume's new end (`docs/nbd.md`, "Size"). So connections stay up, and a
+//! requests up to the volume's new end (`docs/reference/nbd.md`, "Size"). So connections stay up, and a
 //! writer waits only while the kernel drains requests in flight. The fallback is to reconnect.
 
 use super::super::Attachment;

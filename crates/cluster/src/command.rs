@@ -1,0 +1,378 @@
+//! The cluster group's commands, and their replicated form.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_block::{
+    Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
+};
+use prost::Message;
+use thiserror::Error;
+
+use crate::snapshots::{CloneVolume, CreateSnapshot, ViewsTaken};
+use crate::view::{LeaseMode, PoolSpace, PoolState};
+use crate::wire::{CommandKind, CommandRecord};
+
+/// The highest reader version of commands and states that this build understands.
+pub const READER_VERSION: u32 = Level::NEWEST.reader_version();
+
+/// One entry of the cluster group's log. Each may be applied twice: the second time changes
+/// nothing.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Command {
+    /// Register a node, or change its address and labels. Id and name together identify the node.
+    RegisterNode(RegisterNode),
+    /// A node reports that it has opened a pool, before it uses any replica there.
+    NodeBooted(NodeBooted),
+    /// Mark a node's pool as lost, so that a freshly formatted one can replace it. A retry gets the
+    /// same reply. A pool of shard 0 takes its cluster group member with it, so its replacement
+    /// needs the new member id from the reply.
+    ReplacePool {
+        /// The pool's node.
+        node: NodeId,
+        /// The pool to abandon.
+        pool: PoolId,
+        /// Refuse if a volume or the cluster group would have no majority without the pool. False
+        /// if the caller accepts that loss, and in all entries before reader version 5.
+        guarded: bool,
+    },
+    /// Replace a replica that can't be repaired, because its vote or extent map is lost, by one
+    /// with a new id in the same pool. A no-op if it was replaced already.
+    ReplaceReplica {
+        /// The replica to replace.
+        replica: ReplicaId,
+    },
+    /// A pool's use or health changed.
+    ReportPool {
+        /// The pool.
+        pool: PoolId,
+        /// Its size and use now.
+        space: PoolSpace,
+        /// Its health now. `Lost` is final and loses its replicas.
+        state: PoolState,
+    },
+    /// Create a volume and place its replicas. Returns the existing volume if name, size and
+    /// replica count match.
+    CreateVolume(CreateVolume),
+    /// A node has made a replica in its pool.
+    ReplicaReady {
+        /// The new replica.
+        replica: ReplicaId,
+    },
+    /// A volume's Raft group was initialised.
+    GroupFormed {
+        /// The group.
+        group_id: GroupId,
+    },
+    /// Grow a volume. A no-op if it has that size already.
+    ResizeVolume {
+        /// The volume.
+        volume: VolumeId,
+        /// Its new size in bytes.
+        size_bytes: u64,
+    },
+    /// Delete a volume that has no leases. One with snapshots becomes headless. A no-op if it is
+    /// gone already.
+    DeleteVolume {
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// A pool holds nothing of a removed replica any more.
+    ReplicaRemoved {
+        /// The removed replica.
+        replica: ReplicaId,
+    },
+    /// Let a host use a volume. Returns the existing lease if host, mode and access match.
+    AcquireLease(AcquireLease),
+    /// End a host's lease. Ends nothing if the host has none, or one with another epoch: a delayed
+    /// release must not end a later lease.
+    ReleaseLease {
+        /// The leased volume.
+        volume: VolumeId,
+        /// The lease's holder.
+        host: String,
+        /// The lease to end; `None` = whichever the host has.
+        epoch: Option<Epoch>,
+        /// The [`crate::Volume::lease_revision`] that the caller saw. If it has changed, the
+        /// command is refused. Otherwise it is raised, even with no lease to end, so that no
+        /// earlier request is granted afterwards. `None` = release unconditionally.
+        seen_revision: Option<u64>,
+    },
+    /// Raise the feature level, allowing formats that older versions don't know. Refused unless
+    /// `starts` has the latest start of every pool that is not lost, which proves that no node was
+    /// downgraded after it reported support for the level. A no-op if the level is reached already.
+    RaiseLevel {
+        /// The level.
+        to: Level,
+        /// The starts, each by a process that knows the level and has raised its pool to it.
+        starts: BTreeMap<PoolId, PoolStart>,
+    },
+    /// Continue without pools that majorities depend on, including the cluster group's. Never
+    /// proposed: recovery writes it directly into the surviving log. The surviving copy of the
+    /// state may lack the latest changes.
+    Recover {
+        /// The cluster's generation after the recovery. A no-op if it is reached already.
+        generation: u64,
+        /// The pools, lost from then on.
+        lost: BTreeSet<PoolId>,
+    },
+    /// A recovery has removed lost replicas from a volume's group. Forget them, and place new
+    /// replicas where possible.
+    ReplicasLeft {
+        /// The volume's group.
+        group_id: GroupId,
+        /// The group's current members, as reported by its leader.
+        members: BTreeSet<ReplicaId>,
+    },
+    /// Ask a volume's group for a snapshot. Returns the existing one if name and volume match.
+    CreateSnapshot(CreateSnapshot),
+    /// Delete a snapshot. Its name is free at once; its data stays while clones rest on it. A no-op
+    /// if it is not listed.
+    DeleteSnapshot {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// End its readers' leases, which otherwise prevent this.
+        force: bool,
+    },
+    /// A volume's leader reports what its group has cut and forgotten.
+    ViewsTaken(ViewsTaken),
+    /// A volume's leader has found its group at an older views revision than was reported: the
+    /// group alone was recovered. Has it report all its snapshots. A no-op if that is due already.
+    DoubtViews {
+        /// The volume.
+        volume: VolumeId,
+    },
+    /// Let a host read a snapshot. Returns the existing lease if the host has one.
+    AcquireSnapshotLease {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The host that will read it.
+        host: String,
+        /// The proposer's wall clock, milliseconds since 1970. For display only.
+        at_ms: u64,
+    },
+    /// End a host's lease of a snapshot. Ends nothing if it has none, or one with another epoch.
+    ReleaseSnapshotLease {
+        /// The snapshot.
+        snapshot: SnapshotId,
+        /// The lease's holder.
+        host: String,
+        /// The lease to end; `None` = whichever the host has.
+        epoch: Option<Epoch>,
+    },
+    /// Create a volume that begins as a copy of a snapshot or of another volume. Returns the
+    /// existing volume if name, source, size and replica count match.
+    CloneVolume(CloneVolume),
+}
+
+/// See [`Command::RegisterNode`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RegisterNode {
+    /// Its number, from 1.
+    pub node: NodeId,
+    /// Its name: a DNS subdomain.
+    pub name: String,
+    /// Where peers reach it: `host:port`.
+    pub peer_address: String,
+    /// Topology and the like.
+    pub labels: BTreeMap<String, String>,
+}
+
+/// See [`Command::NodeBooted`].
+///
+/// A counter that is not newer than the known one means that the pool's contents were rolled back
+/// (hazard **amnesia**): the pool and its replicas are lost. Two cases must not be mistaken for
+/// that. A *repeated* report is recognised because it names its process. A *delayed* report may
+/// come from an earlier process, so the cluster first replies with the start it knows, and the pool
+/// is lost only if the process is alive to echo it ([`NodeBooted::told`]).
+///
+/// The counter alone is not enough: it grows with each start, even of a pool that was refused. The
+/// marks do not: see [`crate::view::Pool::mark`] and `docs/internals/disk-format.md`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct NodeBooted {
+    /// The node.
+    pub node: NodeId,
+    /// Its pool.
+    pub pool: PoolId,
+    /// The node's shard that serves the pool.
+    pub shard: ShardId,
+    /// The counter that this start wrote to the pool's superblocks, from 1.
+    pub boot_counter: u64,
+    /// Random, drawn once per process start.
+    pub incarnation: u64,
+    /// The pool's size and use.
+    pub space: PoolSpace,
+    /// The last mark that the pool knows to be accepted; 0 = none.
+    pub settled: u64,
+    /// The boot counter of the start that was accepted with it.
+    pub settled_boot: u64,
+    /// The mark that the pool offers; 0 from versions without marks.
+    pub offered: u64,
+    /// The pool's member of the cluster group, if it has one: only pools of shard 0 do.
+    pub member: Option<ReplicaId>,
+    /// The start from a `PoolOlder` reply, echoed to prove that this process is alive after it.
+    pub told: Option<PoolStart>,
+    /// The feature level in the pool's superblocks; the first from versions without levels.
+    pub level: Level,
+}
+
+/// A start of a pool by a process.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct PoolStart {
+    /// The counter that it wrote to the pool's superblocks, from 1.
+    pub boot_counter: u64,
+    /// Random, drawn once per process start.
+    pub incarnation: u64,
+}
+
+/// See [`Command::CreateVolume`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct CreateVolume {
+    /// Random, drawn by the proposer; unused when the volume exists.
+    pub volume: VolumeId,
+    /// A DNS label.
+    pub name: String,
+    /// Size in bytes: whole blocks.
+    pub size_bytes: u64,
+    /// 1, 3 or 5.
+    pub replicas: u32,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    pub created_at_ms: u64,
+    /// Nodes that should get replicas if they have space, most preferred first. Only a hint: it
+    /// never causes a refusal, and is ignored when comparing with an existing volume.
+    pub preferred: Vec<NodeId>,
+    /// Nodes that did not answer when the volume was asked for: they get a replica only where there
+    /// are not enough others.
+    pub absent: Vec<NodeId>,
+}
+
+/// See [`Command::AcquireLease`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AcquireLease {
+    /// The volume to lease.
+    pub volume: VolumeId,
+    /// The host that will use it.
+    pub host: String,
+    /// How the host uses the volume, and whether others may too.
+    pub mode: LeaseMode,
+    /// Whether its writes are to be refused. Readers never write, whatever this says.
+    pub read_only: bool,
+    /// End other hosts' conflicting leases.
+    pub force: bool,
+    /// The reason for `force`; ignored without it.
+    pub reason: String,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    pub at_ms: u64,
+    /// Whether the epoch must be unique in the whole cluster; always set since reader version 6. An
+    /// older entry gets its volume's next epoch, as it would on the version that wrote it.
+    pub unique_epoch: bool,
+    /// The [`crate::Volume::lease_revision`] that the caller saw. If it has changed, nothing is
+    /// granted, so a delayed request has no effect once others have followed it. `None` = grant
+    /// unconditionally.
+    pub seen_revision: Option<u64>,
+}
+
+/// Bytes of the log that are not a command this build can apply.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum CommandError {
+    /// A newer build wrote it. The replica must halt, not skip it.
+    #[error(
+        "cluster command needs reader version {needs}, this build has {READER_VERSION}: \
+         upgrade this node"
+    )]
+    TooNew {
+        /// The version it needs.
+        needs: u32,
+    },
+    /// Not a command.
+    #[error("cluster command is malformed ({0}): the log entry is damaged")]
+    Malformed(&'static str),
+    /// Not even protobuf.
+    #[error("cluster command is not valid protobuf ({0}): the log entry is damaged")]
+    NotProtobuf(#[from] prost::DecodeError),
+}
+
+impl Command {
+    /// Its name, for logs and metrics.
+    pub fn name(&self) -> &'static str {
+        match self {
+            Command::RegisterNode(_) => "register-node",
+            Command::NodeBooted(_) => "node-booted",
+            Command::ReplacePool { .. } => "replace-pool",
+            Command::ReplaceReplica { .. } => "replace-replica",
+            Command::ReportPool { .. } => "report-pool",
+            Command::CreateVolume(_) => "create-volume",
+            Command::ReplicaReady { .. } => "replica-ready",
+            Command::GroupFormed { .. } => "family-formed",
+            Command::ResizeVolume { .. } => "resize-volume",
+            Command::DeleteVolume { .. } => "delete-volume",
+            Command::ReplicaRemoved { .. } => "replica-removed",
+            Command::AcquireLease(_) => "acquire-lease",
+            Command::ReleaseLease { .. } => "release-lease",
+            Command::RaiseLevel { .. } => "raise-level",
+            Command::Recover { .. } => "recover",
+            Command::ReplicasLeft { .. } => "replicas-left",
+            Command::CreateSnapshot(_) => "create-snapshot",
+            Command::DeleteSnapshot { .. } => "delete-snapshot",
+            Command::ViewsTaken(_) => "views-taken",
+            Command::DoubtViews { .. } => "doubt-views",
+            Command::AcquireSnapshotLease { .. } => "acquire-snapshot-lease",
+            Command::ReleaseSnapshotLease { .. } => "release-snapshot-lease",
+            Command::CloneVolume(_) => "clone-volume",
+        }
+    }
+
+    /// The oldest reader version that applies the command correctly; an older node halts at it. A
+    /// command whose meaning changes gets a higher version. From 7 on, a command is proposed only
+    /// once the feature level shows that all nodes understand it
+    /// ([`crate::ClusterState::check_level`]).
+    pub fn min_reader(&self) -> u32 {
+        match self {
+            Command::RaiseLevel { to, .. } => to.reader_version(),
+            Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
+            Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
+                Feature::Snapshots.since().reader_version()
+            }
+            Command::CreateSnapshot(_)
+            | Command::DeleteSnapshot { .. }
+            | Command::ViewsTaken(_)
+            | Command::DoubtViews { .. } => Feature::History.since().reader_version(),
+            Command::Recover { .. } | Command::ReplicasLeft { .. } => 7,
+            Command::AcquireLease(it) if it.unique_epoch || it.seen_revision.is_some() => 6,
+            Command::ReleaseLease { seen_revision: Some(_), .. } => 6,
+            Command::AcquireLease(_) | Command::ReleaseLease { .. } => 4,
+            Command::CreateVolume(it) if !it.absent.is_empty() => 5,
+            Command::CreateVolume(it) if !it.preferred.is_empty() => 4,
+            Command::NodeBooted(it) if it.shard != ShardId(0) || it.told.is_some() => 3,
+            Command::NodeBooted(it) if it.offered != 0 || it.member.is_some() => 2,
+            Command::ReplacePool { guarded: true, .. } => 5,
+            Command::ReplacePool { .. } | Command::ReplaceReplica { .. } => 2,
+            _ => 1,
+        }
+    }
+
+    /// Its replicated form.
+    pub fn encode(&self) -> Vec<u8> {
+        let record =
+            CommandRecord { min_reader: self.min_reader(), kind: Some(CommandKind::from(self)) };
+        record.encode_to_vec()
+    }
+
+    /// From its replicated form.
+    ///
+    /// # Errors
+    /// [`CommandError::TooNew`] for one of a newer build, the others for damage.
+    pub fn decode(bytes: &[u8]) -> Result<Self, CommandError> {
+        let record = CommandRecord::decode(bytes)?;
+        if record.min_reader > READER_VERSION {
+            return Err(CommandError::TooNew { needs: record.min_reader });
+        }
+        let kind = record.kind.ok_or(CommandError::Malformed("its kind is unknown"))?;
+        Command::try_from(kind)
+    }
+}
+
+impl std::fmt::Display for Command {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(self.name())
+    }
+}

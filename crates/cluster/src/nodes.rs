@@ -1,0 +1,220 @@
+//! Commands about nodes and pools.
+
+use ballast_block::limits::CLUSTER_NODES_MAX;
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
+
+use crate::command::RegisterNode;
+use crate::error::Refusal;
+use crate::state::{ClusterState, Outcome, Reply};
+use crate::validate::check_register_node;
+use crate::view::{
+    Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume, VolumePhase,
+};
+
+impl ClusterState {
+    pub(crate) fn register_node(&mut self, command: RegisterNode) -> Result<Outcome, Refusal> {
+        check_register_node(&command)?;
+        let RegisterNode { node: id, name, peer_address, labels } = command;
+        if let Some(owner) = self.nodes.values().find(|node| node.name == name && node.id != id) {
+            return Err(Refusal::NodeNameTaken { node: id, name, owner: owner.id });
+        }
+        if let Some(known) = self.nodes.get_mut(&id) {
+            if known.name != name {
+                return Err(Refusal::NodeDiffers {
+                    node: id,
+                    name: known.name.clone(),
+                    asked: name,
+                });
+            }
+            let changed = known.peer_address != peer_address || known.labels != labels;
+            known.peer_address = peer_address;
+            known.labels = labels;
+            return Ok(Outcome::done(changed));
+        }
+        if self.nodes.len() >= CLUSTER_NODES_MAX {
+            return Err(Refusal::TooManyNodes { node: id, limit: CLUSTER_NODES_MAX });
+        }
+        let state = NodeState::Registered;
+        let (member, replacing) = (None, false);
+        let node = Node { id, name, peer_address, labels, state, member, replacing };
+        self.nodes.insert(id, node);
+        Ok(Outcome::done(true))
+    }
+
+    /// Abandons a node's pool. Returns the cluster group member that its replacement must have, if
+    /// any.
+    pub(crate) fn replace_pool(
+        &mut self,
+        node: NodeId,
+        id: PoolId,
+        guarded: bool,
+    ) -> Result<Outcome, Refusal> {
+        if !self.nodes.contains_key(&node) {
+            return Err(Refusal::UnknownNode { node });
+        }
+        let pool = self.pools.get(&id).ok_or(Refusal::UnknownPool { pool: id })?;
+        if pool.node != node {
+            return Err(Refusal::PoolOnOtherNode { pool: id, owner: pool.node, node });
+        }
+        if self.nodes.len() < 3 {
+            return Err(Refusal::NotReplaceable { pool: id, nodes: self.nodes.len() });
+        }
+        let serves = |other: &Pool| other.state != PoolState::Lost;
+        if !serves(pool) && self.pools_of(node, pool.shard).any(serves) {
+            return Ok(Outcome::done(false));
+        }
+        if guarded && serves(pool) {
+            self.check_can_be_given_up(pool)?;
+        }
+        let pool = *pool;
+        Ok(self.give_up(&pool))
+    }
+
+    /// Marks a pool as lost. On shard 0, also allocates the member id for its replacement.
+    pub(crate) fn give_up(&mut self, pool: &Pool) -> Outcome {
+        if pool.shard != ShardId(0) {
+            return Outcome { changed: self.lose_pool(pool.id), reply: Reply::GivenUp };
+        }
+        let next = ReplicaId(self.next_replica);
+        let node = self.nodes.get_mut(&pool.node).expect("pools and nodes agree");
+        // Reuse a member id that no pool has started with yet.
+        if let Some(member) = node.member.filter(|_| node.replacing) {
+            return Outcome { reply: Reply::Replacing { member }, changed: false };
+        }
+        node.member = Some(next);
+        node.replacing = true;
+        self.next_replica += 1;
+        self.lose_pool(pool.id);
+        Outcome { reply: Reply::Replacing { member: next }, changed: true }
+    }
+
+    /// Replaces the shard's lost replicas by ones with new ids on its new pool, for every volume
+    /// that still has a majority. The others stay lost, because their contents can't be determined.
+    pub(crate) fn replace_replicas(&mut self, node: NodeId, shard: ShardId, pool: PoolId) {
+        if shard == ShardId(0) {
+            self.nodes.get_mut(&node).expect("the caller found it").replacing = false;
+        }
+        let mut lost: Vec<Replica> = self
+            .replicas_on_shard(node, shard)
+            .filter(|replica| replica.state == ReplicaState::Lost)
+            .copied()
+            .collect();
+        // Bases come before the clones that rest on them. The sort is stable.
+        lost.sort_by_key(|replica| self.volume_of_group(replica.group_id).map(Volume::depth));
+        for old in lost {
+            self.give_new_id(&old, pool);
+        }
+    }
+
+    /// Replaces a replica that can't be repaired by a new one in the same pool.
+    pub(crate) fn replace_replica(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
+        let Some(&old) = self.replicas.get(&id) else { return Ok(Outcome::done(false)) };
+        match old.state {
+            ReplicaState::Ready if self.give_new_id(&old, old.pool) => Ok(Outcome::done(true)),
+            ReplicaState::Ready => Err(Refusal::ReplicaNotReplaceable { replica: id }),
+            ReplicaState::Lost => Err(Refusal::ReplicaLost { replica: id }),
+            ReplicaState::Creating | ReplicaState::Removing | ReplicaState::Removed => {
+                Ok(Outcome::done(false))
+            }
+        }
+    }
+
+    /// Replaces `old`, which has lost data, by a replica with a new id, provided that the volume
+    /// has a majority without it and, if it is a clone, its base on `pool`. Returns whether it did.
+    fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
+        let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
+        if !self.has_base_on(&self.volumes[volume], pool) {
+            return false;
+        }
+        let volume = self.volumes.get_mut(volume).expect("groups and volumes agree");
+        let replicas = &self.replicas;
+        let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
+        let kept = volume.replicas.iter().filter(kept).count();
+        // Not while the volume is being created: each replica writes the initial membership to its
+        // own log, and all must agree on it (`crates/node/src/groups/forming.rs`).
+        if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
+            return false;
+        }
+        let id = ReplicaId(self.next_replica);
+        self.next_replica += 1;
+        let Replica { group_id, node, .. } = *old;
+        let state = ReplicaState::Creating;
+        self.replicas.remove(&old.id);
+        self.replicas.insert(id, Replica { id, group_id, node, pool, state });
+        volume.replicas.retain(|&replica| replica != old.id);
+        // The new id is the highest, so the list stays sorted.
+        volume.replicas.push(id);
+        true
+    }
+
+    /// Forgets a lost pool that no replica refers to any more. If the pool starts again, it is
+    /// refused as unknown.
+    pub(crate) fn forget_empty(&mut self, id: PoolId) {
+        if !self.replicas.values().any(|replica| replica.pool == id) {
+            self.pools.remove(&id);
+        }
+    }
+
+    pub(crate) fn report_pool(
+        &mut self,
+        id: PoolId,
+        space: PoolSpace,
+        state: PoolState,
+    ) -> Result<Outcome, Refusal> {
+        let pool = self.pools.get_mut(&id).ok_or(Refusal::UnknownPool { pool: id })?;
+        if state == PoolState::Lost {
+            let changed = pool.space != space;
+            pool.space = space;
+            return Ok(Outcome::done(self.lose_pool(id) || changed));
+        }
+        if pool.state == PoolState::Lost {
+            return Err(Refusal::PoolLost { pool: id });
+        }
+        let changed = (pool.space, pool.state) != (space, state);
+        (pool.space, pool.state) = (space, state);
+        Ok(Outcome::done(changed))
+    }
+
+    /// Marks a pool and its replicas as lost. Replicas that awaited removal count as removed, since
+    /// a lost pool never serves again. Returns whether anything changed.
+    pub(crate) fn lose_pool(&mut self, id: PoolId) -> bool {
+        let pool = self.pools.get_mut(&id).expect("the caller found it");
+        if pool.state == PoolState::Lost {
+            return false;
+        }
+        pool.state = PoolState::Lost;
+        let mut removed: Vec<GroupId> = Vec::new();
+        for replica in self.replicas.values_mut().filter(|replica| replica.pool == id) {
+            match replica.state {
+                ReplicaState::Creating | ReplicaState::Ready => replica.state = ReplicaState::Lost,
+                ReplicaState::Removing => {
+                    replica.state = ReplicaState::Removed;
+                    removed.push(replica.group_id);
+                }
+                ReplicaState::Lost | ReplicaState::Removed => {}
+            }
+        }
+        for group_id in removed {
+            self.drop_if_removed(group_id);
+        }
+        true
+    }
+
+    pub(crate) fn lost_replicas_in(&self, pool: PoolId) -> Vec<ReplicaId> {
+        let lost = |state| state == ReplicaState::Lost;
+        let replicas = self.replicas.values();
+        replicas.filter(|it| it.pool == pool && lost(it.state)).map(|it| it.id).collect()
+    }
+
+    /// The pools of a node, by id.
+    pub fn pools_on(&self, node: NodeId) -> impl Iterator<Item = &Pool> {
+        self.pools.values().filter(move |pool| pool.node == node)
+    }
+
+    /// The pools of a node's shard, by id: one that may serve, and lost ones that are still on
+    /// record. Shard 0 may have several that serve, if older versions reported them without a
+    /// member.
+    pub fn pools_of(&self, node: NodeId, shard: ShardId) -> impl Iterator<Item = &Pool> {
+        self.pools_on(node).filter(move |pool| pool.shard == shard)
+    }
+}

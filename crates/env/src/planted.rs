@@ -1,0 +1,80 @@
+//! Bugs planted on purpose, to prove that the simulator finds them.
+//!
+//! Only the simulated environment ever enables one. Every other environment keeps the default, a
+//! constant `false` that the compiler removes together with the bug; `tidy` checks that nothing
+//! else overrides it.
+
+use crate::knobs::Knob;
+
+/// A bug that one line of production code could contain. docs/internals/simulator.md lists them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PlantedBug {
+    /// Entries count as durable when they are queued, before they are on the disk.
+    EarlyAck,
+    /// A restarted leader keeps leading in its old term (hazard **restarted-leader**).
+    LeaderRestore,
+    /// A replica that believes it is the leader serves reads without checking (hazard
+    /// **stale-lease-read**).
+    SkippedReadGate,
+    /// The cleaner frees a block that the map still points to (hazard **segment-reuse**).
+    LiveBlockFreed,
+    /// A checkpoint does not wait for what it covers to be durable (hazard **apply-before-flush**).
+    EarlyCheckpoint,
+    /// A volume's formatting state is not tied to a holder, so formatting may restart even though
+    /// another host has written in the meantime.
+    LooseFormatting,
+    /// Lease epochs restart with each volume, even when it reuses the name of a deleted volume.
+    EpochsAnew,
+    /// A suspect, which may have lost entries, never grants a vote (hazard **lost-log-tail**).
+    IdleSuspects,
+    /// A replica is freed as soon as its successor is made (hazard **early-free**).
+    EarlyFree,
+    /// A suspect is cleared by a commit of an older term.
+    EarlyClear,
+    /// A checkpoint does not record how far an installed resync has moved into the map.
+    InstallAnew,
+    /// A resync carries only the newest version of each block (hazard **resync-without-history**).
+    OnlyNewestVersions,
+    /// A resync carries versions that are newer than the offered view.
+    VersionsBeyondView,
+    /// A resync's map learns of the offered snapshots only at the install, after their versions.
+    SnapshotsAfterVersions,
+    /// The view of a resync does not hold the snapshots that it offers.
+    PinWithoutSnapshots,
+    /// A volume takes a change of its snapshots whatever its revision, so a leader with an old copy
+    /// of the cluster's state cuts a deleted snapshot again.
+    StaleCut,
+    /// A clone's replica is made before a checkpoint has its base (hazard **missing-base**).
+    CloneBeforeCheckpoint,
+    /// A snapshot that its user deletes is forgotten although clones rest on it.
+    BaseForgotten,
+    /// A clone's trim leaves no tombstone where the clone has written nothing.
+    TrimShowsBase,
+    /// A clone's replica takes a base that is not on its pool for an empty one.
+    MissingBaseIsEmpty,
+    /// A fenced NVMe path attaches again, and runs its writes under the new generation.
+    PathReopened,
+    /// A slow NVMe command is answered with a path error, and goes on.
+    PathErrorAfterStart,
+    /// Only events open a standby NVMe path.
+    NobodyLooks,
+    /// An NVMe path is optimized as soon as it opens (hazard **two-open-paths**).
+    OpensOptimized,
+}
+
+/// Whether a bug is planted in this environment.
+pub trait Planted {
+    /// Whether the code must behave as if it had `bug`.
+    #[inline]
+    fn is_planted(&self, bug: PlantedBug) -> bool {
+        let _ = bug;
+        false
+    }
+
+    /// The value of `knob`: always `usual` in production.
+    #[inline]
+    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
+        let _ = knob;
+        usual
+    }
+}

@@ -1,0 +1,27 @@
+//! The server side of one NBD connection: bytes in, commands out; completions in, bytes out.
+//!
+//! Owns the protocol: the fixed newstyle handshake, requests, replies and per-client limits. Does
+//! no I/O, knows no volumes and has no clock: the caller reads and writes the socket, looks up
+//! exports and runs the commands. `docs/reference/nbd.md` describes what is supported and how exports are
+//! named.
+//!
+//! On the write path it is step 2: [`Session`] hands out a `Write` whose payload was read from the
+//! socket straight into its buffer.
+
+mod error;
+mod export;
+mod handshake;
+mod io_command;
+mod multi_conn;
+mod reply;
+mod session;
+mod wire;
+
+pub use ballast_session::{CommandId, ReplyQueue, RequestMemory, Want};
+pub use error::SessionError;
+pub use export::{
+    Access, ExportInfo, ExportName, ExportNameError, ListExportsError, OpenExport, OpenExportError,
+    Purpose,
+};
+pub use multi_conn::{HandleOrders, SESSION_CONNECTIONS_MAX, SessionConnection};
+pub use session::{Event, Session, SuspendedHandshake};

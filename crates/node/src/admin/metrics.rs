@@ -1,0 +1,420 @@
+//! This node's metrics. `docs/reference/metrics.md` describes them for users.
+//!
+//! Gauges and most counters are sampled on request ([`Admin::collect_metrics`]), so the write path
+//! pays only for its histograms. Never decides anything.
+
+use std::cmp::Reverse;
+
+use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_raft_store::replica::Health;
+use ballast_volume::group::Group;
+use ballast_volume::volume_group::VolumeGroup;
+use metrics::{counter, describe_counter, describe_gauge, describe_histogram, gauge};
+use openraft::async_runtime::WatchReceiver;
+
+use super::Admin;
+use crate::hosts::KINDS;
+use crate::peers::links::Lane;
+
+/// The label of the cluster group, which replicates no volume.
+const CLUSTER_GROUP: &str = "(cluster group)";
+
+/// Snapshots of a pool that get a series of their own: a cluster may have tens of thousands.
+const SNAPSHOT_SERIES_MAX: usize = 20;
+
+const HISTOGRAMS: [(&str, &str); 2] = [
+    ("ballast_command_seconds", "From a host's command to its answer, on the serving node."),
+    ("ballast_stage_seconds", "Stages of writes and reads, most on the leading node."),
+];
+
+const COUNTERS: [(&str, &str); 28] = [
+    ("ballast_volume_commands_total", "Commands of hosts that this node answered."),
+    ("ballast_volume_bytes_total", "Bytes that they were about, errors not counted."),
+    ("ballast_volume_errors_total", "Commands that were answered with an error."),
+    ("ballast_resync_received_bytes_total", "Pulled by replicas here that were far behind."),
+    ("ballast_resync_sent_bytes_total", "Pulled from here by peers that were far behind."),
+    ("ballast_resyncs_total", "Resyncs that were installed here."),
+    ("ballast_log_written_bytes_total", "Written for log entries, payload and headers."),
+    ("ballast_log_writes_total", "Disk writes that carried log entries."),
+    ("ballast_read_memory_bytes_total", "Data of hosts' reads that came from memory."),
+    ("ballast_read_disk_bytes_total", "Data of hosts' reads that came from the disk."),
+    ("ballast_read_ahead_bytes_total", "Read from the disk ahead of hosts."),
+    ("ballast_pool_prewritten_bytes_total", "Zeroes written to the pool file ahead of its use."),
+    ("ballast_buffers_allocated_total", "I/O buffers allocated because none was idle."),
+    ("ballast_cleaner_moved_bytes_total", "Moved by the cleaner."),
+    ("ballast_cleaner_segments_total", "Segments that the cleaner emptied."),
+    ("ballast_checkpoints_total", "Checkpoints made."),
+    ("ballast_damaged_blocks_total", "Blocks on this disk whose checksum failed."),
+    ("ballast_damaged_pages_total", "Map pages that could not be read: a peer refills them."),
+    (
+        "ballast_damaged_headers_total",
+        "Headers of batches and segments found damaged at the start.",
+    ),
+    ("ballast_damaged_superblocks_total", "Superblocks found damaged at the start."),
+    ("ballast_damaged_votes_total", "Vote slots found damaged at the start."),
+    ("ballast_repaired_blocks_total", "Damaged blocks that were repaired from a peer."),
+    ("ballast_scrub_read_bytes_total", "Read by scrubs, whoever asked for them."),
+    ("ballast_scrub_compared_blocks_total", "Blocks that were compared with another replica's."),
+    ("ballast_scrub_damaged_total", "Blocks, map pages and log entries that scrubs found damaged."),
+    ("ballast_nvme_paths_timed_out_total", "NVMe paths ended for a silent host or a cut-off node."),
+    ("ballast_pool_boots_total", "How often the pool was opened, ever."),
+    ("ballast_cluster_changes_total", "Changes of the cluster's state, ever, as applied here."),
+];
+
+const GAUGES: [(&str, &str); 63] = [
+    ("ballast_volume_size_bytes", "The size that hosts see."),
+    ("ballast_volume_used_bytes", "Written and not trimmed, in this node's replica."),
+    ("ballast_volume_snapshots", "The volume's snapshots, without deleted ones."),
+    ("ballast_volume_snapshot_bytes", "What only snapshots need, in this node's replica."),
+    ("ballast_volume_shared_bytes", "What a clone's source had written when it was cloned."),
+    ("ballast_snapshot_held_bytes", "What this snapshot needs and no newer one; the largest only."),
+    ("ballast_pool_snapshot_bytes", "What only snapshots need, all volumes."),
+    ("ballast_raft_base_missing", "Whether this clone's replica waits for that of its source."),
+    ("ballast_rebuild_done_bytes", "On the leader: what the replica on the peer has pulled."),
+    ("ballast_rebuild_left_bytes", "On the leader: what it has yet to pull; an estimate."),
+    (
+        "ballast_nbd_request_memory_bytes",
+        "What clients' requests hold beyond each connection's own.",
+    ),
+    ("ballast_nbd_request_memory_waiting", "Connections that wait for memory for a request."),
+    ("ballast_nvme_connections", "Connections of NVMe hosts: two for each path."),
+    ("ballast_nvme_open_paths", "NVMe paths through this node that may carry I/O."),
+    ("ballast_nvme_standby_paths", "NVMe paths through this node that wait to take over."),
+    ("ballast_recovery_seconds", "How long the last start took to open the pool."),
+    ("ballast_peer_queue_bytes", "Waiting to be sent to the peer."),
+    ("ballast_node_ready", "Whether the cluster has accepted this start of the node."),
+    ("ballast_pool_refused", "Whether the cluster calls the pool lost: the node takes no part."),
+    ("ballast_pool_failed", "Whether the pool stopped: the node then ends."),
+    ("ballast_pool_size_bytes", "All segments of the pool."),
+    ("ballast_pool_capacity_bytes", "What may live on the pool, data and map."),
+    ("ballast_pool_used_bytes", "Capacity that something lives in."),
+    ("ballast_pool_live_bytes", "In live blocks; an upper bound under load."),
+    ("ballast_pool_free_bytes", "Capacity that nothing lives in."),
+    ("ballast_pool_writable", "Whether the pool admits writes now: not full, and some credit."),
+    ("ballast_pool_credit_bytes", "What can be appended before space has to be freed."),
+    ("ballast_pool_full", "Whether what lives fills the pool: writes that add blocks are held."),
+    (
+        "ballast_writes_held",
+        "On the leader: writes that wait because a pool has no space for their volume.",
+    ),
+    ("ballast_pool_meta_segments", "Segments of map pages."),
+    ("ballast_retention_limit_bytes", "What the log kept for followers may be at most."),
+    ("ballast_pool_segments", "Segments of the pool."),
+    ("ballast_pool_free_segments", "Free segments of the pool."),
+    ("ballast_checkpoint_log_bytes", "Log since the last checkpoint: what a start would read."),
+    ("ballast_retained_bytes", "Log kept on disk for followers that lag, all volumes."),
+    ("ballast_log_cache_bytes", "Payload of recent log entries in memory."),
+    ("ballast_read_cache_bytes", "Memory that holds blocks which hosts have read."),
+    ("ballast_replicas_awake", "Replicas of volumes whose heartbeats and timers run."),
+    ("ballast_map_delta_bytes", "Changes of extent maps in memory that no page has yet."),
+    ("ballast_suspect_replicas", "Replicas that may have forgotten what they acknowledged."),
+    ("ballast_recovery_replayed_records", "Records replayed by the last start."),
+    ("ballast_recovery_replayed_bytes", "Log read by the last start."),
+    ("ballast_recovery_damaged_entries", "Log entries with a damaged payload, at the last start."),
+    ("ballast_damaged_entries", "Log entries known to be damaged here and not repaired yet."),
+    ("ballast_recovery_torn_tail", "Whether the last write was not whole at the last start."),
+    ("ballast_scrub_period_seconds", "In which time everything on the pool is read; 0 = never."),
+    ("ballast_scrub_unread_seconds", "Since the pool was read whole, or since the start."),
+    ("ballast_scrub_last_timestamp_seconds", "When the pool was last read whole, since 1970."),
+    ("ballast_scrub_last_damaged", "What was damaged then."),
+    ("ballast_scrub_unmended_blocks", "Damaged blocks that no peer could give."),
+    ("ballast_raft_differing_blocks", "Blocks that another replica has otherwise."),
+    ("ballast_peer_link_up", "Whether there is a link to the peer."),
+    ("ballast_attachments", "Clients of this node that may write."),
+    ("ballast_replicas", "Replicas of volumes that run on this node."),
+    ("ballast_raft_leader", "Whether this node's replica leads, and a majority follows it."),
+    ("ballast_raft_term", "Raft's term."),
+    ("ballast_raft_last_log_index", "The last entry in this replica's log."),
+    ("ballast_raft_applied_index", "The last entry that this replica applied."),
+    ("ballast_raft_suspect", "Whether this replica may have forgotten what it acknowledged."),
+    (
+        "ballast_raft_cramped",
+        "Whether this replica can't catch up because its pool has no space for what it lacks.",
+    ),
+    ("ballast_raft_mixed", "Whether a resync replaces this replica's blocks in place."),
+    ("ballast_raft_retained_bytes", "Log of this replica kept on disk."),
+    (
+        "ballast_raft_follower_lag_entries",
+        "On the leader: entries that the replica on the peer is not known to have.",
+    ),
+];
+
+/// Registers each metric's help text. Call once per process, after installing the recorder.
+pub fn describe_metrics() {
+    for (name, text) in COUNTERS {
+        describe_counter!(name, text);
+    }
+    for (name, text) in GAUGES {
+        describe_gauge!(name, text);
+    }
+    for (name, text) in HISTOGRAMS {
+        describe_histogram!(name, text);
+    }
+}
+
+fn flag(value: bool) -> f64 {
+    if value { 1.0 } else { 0.0 }
+}
+
+impl<E: Env> Admin<E> {
+    /// Sets all gauges and counters to what they are now.
+    pub fn collect_metrics(&self) {
+        gauge!("ballast_node_ready").set(flag(self.is_ready()));
+        pool(self);
+        scrubs(self);
+        recovery(self);
+        clients(self);
+        peers(self);
+        volumes(self);
+        let damaged = |group: &Group<E>| group.replica().damaged_entries().len();
+        let damaged: usize = self.groups.all().iter().map(damaged).sum();
+        gauge!("ballast_damaged_entries").set(damaged as f64);
+        gauge!("ballast_attachments").set(self.groups.attachment_count() as f64);
+        if let Some(member) = self.cluster.group() {
+            counter!("ballast_cluster_changes_total").absolute(self.cluster.state().revision());
+            group(self, CLUSTER_GROUP, member);
+        }
+        let volume_groups = self.groups.volume_groups();
+        gauge!("ballast_replicas").set(volume_groups.len() as f64);
+        snapshots(self, &volume_groups);
+        for member in volume_groups {
+            let id = member.group().replica().group_id();
+            let volume = volume_name(self, id);
+            group(self, &volume, member.group());
+            space(self, &volume, &member);
+        }
+    }
+}
+
+fn volume_name<E: Env>(admin: &Admin<E>, group_id: GroupId) -> String {
+    let state = admin.cluster.state();
+    match state.volume_of_group(group_id) {
+        None => group_id.to_string(),
+        // Its name may be another volume's by now.
+        Some(volume) if volume.headless => volume.id.to_string(),
+        Some(volume) => volume.name.clone(),
+    }
+}
+
+/// Sets what snapshots hold and clones share. Volumes that have neither get no series.
+fn snapshots<E: Env>(admin: &Admin<E>, members: &[VolumeGroup<E>]) {
+    let state = admin.cluster.state();
+    let (mut held, mut total) = (Vec::new(), 0);
+    for replica in members.iter().map(|member| member.group().replica()) {
+        let Some(volume) = state.volume_of_group(replica.group_id()) else { continue };
+        let labels = [("volume", volume_name(admin, volume.group_id))];
+        if let Some((_, base)) = volume.base().and_then(|base| state.snapshot(base.snapshot)) {
+            gauge!("ballast_volume_shared_bytes", &labels).set(base.data_bytes as f64);
+            gauge!("ballast_raft_base_missing", &labels).set(flag(!replica.has_base()));
+        }
+        let history_bytes = replica.history_bytes();
+        total += history_bytes;
+        if history_bytes > 0 || !volume.snapshots.is_empty() {
+            let listed = volume.snapshots.iter().filter(|it| it.is_listed()).count();
+            gauge!("ballast_volume_snapshots", &labels).set(listed as f64);
+            gauge!("ballast_volume_snapshot_bytes", &labels).set(history_bytes as f64);
+            held.extend(replica.snapshot_bytes().into_iter().filter(|(_, bytes)| *bytes > 0));
+        }
+    }
+    gauge!("ballast_pool_snapshot_bytes").set(total as f64);
+    held.sort_unstable_by_key(|&(id, bytes)| (Reverse(bytes), id));
+    for (id, bytes) in held.into_iter().take(SNAPSHOT_SERIES_MAX) {
+        let Some((volume, snapshot)) = state.snapshot(id) else { continue };
+        let name = if snapshot.is_listed() { snapshot.name.clone() } else { id.to_string() };
+        let labels = [("volume", volume_name(admin, volume.group_id)), ("snapshot", name)];
+        gauge!("ballast_snapshot_held_bytes", &labels).set(bytes as f64);
+    }
+}
+
+fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
+    let founder = admin.config.founders.iter().find(|founder| founder.node == node);
+    founder.map_or_else(|| node.to_string(), |founder| founder.name.clone())
+}
+
+/// Sets a volume's size and usage, and the progress of resyncs to its other replicas.
+fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
+    let replica = member.group().replica();
+    let labels = [("volume", volume.to_owned())];
+    if !member.state().views().has_ended() {
+        gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);
+        gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
+    }
+    for rebuild in admin.repair.rebuilds_of(replica.group_id()) {
+        let node = admin.cluster.state().replica(ReplicaId(rebuild.replica)).map(|it| it.node);
+        let Some(node) = node else { continue };
+        let labels = [("volume", volume.to_owned()), ("peer", peer_name(admin, node))];
+        gauge!("ballast_rebuild_done_bytes", &labels).set(rebuild.done_bytes as f64);
+        gauge!("ballast_rebuild_left_bytes", &labels).set(rebuild.left_bytes as f64);
+    }
+}
+
+fn pool<E: Env>(admin: &Admin<E>) {
+    let stats = admin.pool.stats();
+    let space = stats.space;
+    let report = admin.pool.space_report();
+    for (name, value) in [
+        ("ballast_pool_capacity_bytes", space.capacity),
+        ("ballast_pool_size_bytes", space.total),
+        ("ballast_pool_used_bytes", space.taken()),
+        ("ballast_pool_live_bytes", space.live),
+        ("ballast_pool_free_bytes", space.free),
+        ("ballast_pool_writable", u64::from(report.credit > 0 && !report.full)),
+        ("ballast_pool_credit_bytes", report.credit),
+        ("ballast_pool_full", u64::from(report.full)),
+        ("ballast_writes_held", admin.space.table().held() as u64),
+        ("ballast_pool_meta_segments", stats.meta_segments),
+        ("ballast_retention_limit_bytes", stats.retention_limit),
+        ("ballast_pool_refused", u64::from(admin.groups.refusal().is_some())),
+        ("ballast_pool_failed", u64::from(admin.pool.failure().borrow().is_some())),
+        ("ballast_pool_segments", stats.segments),
+        ("ballast_pool_free_segments", stats.segments_free),
+        ("ballast_checkpoint_log_bytes", stats.log_since_checkpoint),
+        ("ballast_retained_bytes", stats.retained_bytes),
+        ("ballast_log_cache_bytes", stats.cache_bytes),
+        ("ballast_read_cache_bytes", stats.read_cache_bytes),
+        ("ballast_replicas_awake", admin.groups.awake().len() as u64),
+        ("ballast_map_delta_bytes", stats.map_delta_bytes),
+        ("ballast_suspect_replicas", stats.suspects),
+    ] {
+        gauge!(name).set(value as f64);
+    }
+    for (name, value) in [
+        ("ballast_log_written_bytes_total", stats.log_bytes_written),
+        ("ballast_log_writes_total", stats.log_writes),
+        ("ballast_read_memory_bytes_total", stats.read_memory_bytes),
+        ("ballast_read_disk_bytes_total", stats.read_disk_bytes),
+        ("ballast_read_ahead_bytes_total", stats.read_ahead_bytes),
+        ("ballast_pool_prewritten_bytes_total", stats.prewritten_bytes),
+        ("ballast_buffers_allocated_total", stats.buffers_made + admin.groups.buffers_made()),
+        ("ballast_cleaner_moved_bytes_total", stats.cleaner_bytes_moved),
+        ("ballast_cleaner_segments_total", stats.cleaner_segments),
+        ("ballast_checkpoints_total", stats.checkpoints),
+        ("ballast_damaged_blocks_total", stats.damaged_blocks),
+        ("ballast_damaged_pages_total", stats.damaged_pages),
+        ("ballast_damaged_headers_total", stats.damaged_headers),
+        ("ballast_damaged_superblocks_total", stats.damaged_superblocks),
+        ("ballast_damaged_votes_total", stats.damaged_votes),
+        ("ballast_repaired_blocks_total", stats.repaired_blocks),
+        ("ballast_pool_boots_total", admin.pool.openings()),
+    ] {
+        counter!(name).absolute(value);
+    }
+}
+
+/// Sets the per-volume counters of host I/O through this node, and the resync totals of all
+/// volumes.
+fn volumes<E: Env>(admin: &Admin<E>) {
+    let exists = |group_id| admin.cluster.state().volume_of_group(group_id).is_some();
+    for (group_id, meter) in admin.hosts.meters().volumes(exists) {
+        let volume = volume_name(admin, group_id);
+        for (kind, operation) in KINDS.into_iter().enumerate() {
+            for (name, value) in [
+                ("ballast_volume_commands_total", &meter.commands[kind]),
+                ("ballast_volume_bytes_total", &meter.bytes[kind]),
+                ("ballast_volume_errors_total", &meter.errors[kind]),
+            ] {
+                let labels = [("volume", volume.clone()), ("operation", operation.to_owned())];
+                counter!(name, &labels).absolute(value.get());
+            }
+        }
+    }
+    let resyncs = admin.repair.resyncs();
+    for (name, value) in [
+        ("ballast_resync_received_bytes_total", resyncs.received),
+        ("ballast_resync_sent_bytes_total", resyncs.sent),
+        ("ballast_resyncs_total", resyncs.installed),
+    ] {
+        counter!(name).absolute(value);
+    }
+}
+
+fn recovery<E: Env>(admin: &Admin<E>) {
+    gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
+    let found = &admin.recovery;
+    for (name, value) in [
+        ("ballast_recovery_replayed_records", found.replayed_records),
+        ("ballast_recovery_replayed_bytes", found.replayed_bytes),
+        ("ballast_recovery_damaged_entries", found.damaged_entries),
+        ("ballast_recovery_torn_tail", u64::from(found.torn_tail)),
+    ] {
+        gauge!(name).set(value as f64);
+    }
+}
+
+fn scrubs<E: Env>(admin: &Admin<E>) {
+    let scrubs = admin.repair.scrubs();
+    let last = scrubs.last.get();
+    let since = last.map_or(admin.begun, |(at, ..)| at);
+    let unread = admin.env.now().since(since).as_secs_f64();
+    let period = admin.config.scrub_period.map_or(0.0, |period| period.as_secs_f64());
+    for (name, value) in [
+        ("ballast_scrub_period_seconds", period),
+        ("ballast_scrub_unread_seconds", unread),
+        ("ballast_scrub_last_timestamp_seconds", last.map_or(0.0, |(_, ms, _)| ms as f64 / 1e3)),
+        ("ballast_scrub_last_damaged", last.map_or(0.0, |(.., damaged)| damaged as f64)),
+        ("ballast_scrub_unmended_blocks", scrubs.unrepaired.borrow().len() as f64),
+    ] {
+        gauge!(name).set(value);
+    }
+    counter!("ballast_scrub_read_bytes_total").absolute(scrubs.bytes.get());
+    counter!("ballast_scrub_compared_blocks_total").absolute(scrubs.compared.get());
+    counter!("ballast_scrub_damaged_total").absolute(scrubs.damaged.get());
+}
+
+fn clients<E: Env>(admin: &Admin<E>) {
+    let memory = admin.hosts.request_memory();
+    gauge!("ballast_nbd_request_memory_bytes").set(memory.used() as f64);
+    gauge!("ballast_nbd_request_memory_waiting").set(memory.waiting() as f64);
+    let nvme = admin.hosts.nvme_counts();
+    gauge!("ballast_nvme_connections").set(nvme.connections as f64);
+    gauge!("ballast_nvme_open_paths").set(nvme.open as f64);
+    gauge!("ballast_nvme_standby_paths").set(nvme.standby as f64);
+    counter!("ballast_nvme_paths_timed_out_total").absolute(nvme.timed_out);
+}
+
+fn peers<E: Env>(admin: &Admin<E>) {
+    for founder in &admin.config.founders {
+        if founder.node != admin.config.node {
+            let up = admin.links.peer(founder.node).is_some();
+            gauge!("ballast_peer_link_up", "peer" => founder.name.clone()).set(flag(up));
+            for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
+                let connection = admin.links.connection(founder.node, lane);
+                let queued = connection.map_or(0, |connection| connection.queued_bytes());
+                let labels = [("peer", founder.name.clone()), ("lane", name.to_owned())];
+                gauge!("ballast_peer_queue_bytes", &labels).set(queued as f64);
+            }
+        }
+    }
+}
+
+fn group<E: Env>(admin: &Admin<E>, volume: &str, group: &Group<E>) {
+    let metrics = group.raft().metrics();
+    let metrics = metrics.borrow_watched();
+    let store = group.replica();
+    let last = metrics.last_log_index.unwrap_or(0);
+    let leads = admin.groups.is_followed(group);
+    for (name, value) in [
+        ("ballast_raft_leader", flag(leads)),
+        ("ballast_raft_term", metrics.current_term as f64),
+        ("ballast_raft_last_log_index", last as f64),
+        ("ballast_raft_applied_index", metrics.last_applied.map_or(0, |id| id.index) as f64),
+        ("ballast_raft_retained_bytes", store.retained_bytes() as f64),
+        ("ballast_raft_suspect", flag(store.health() != Health::Good)),
+        ("ballast_raft_cramped", flag(store.lacks_space_for_resync())),
+        ("ballast_raft_mixed", flag(store.is_partly_resynced())),
+        ("ballast_raft_differing_blocks", admin.repair.scrubs().found(store.id()).0 as f64),
+    ] {
+        gauge!(name, "volume" => volume.to_owned()).set(value);
+    }
+    let membership = metrics.membership_config.membership();
+    for (id, matched) in metrics.replication.iter().flatten() {
+        let Some(member) = membership.get_node(id).filter(|m| m.node != admin.config.node) else {
+            continue;
+        };
+        let peer = peer_name(admin, member.node);
+        let lag = last.saturating_sub(matched.map_or(0, |id| id.index));
+        let labels = [("volume", volume.to_owned()), ("peer", peer)];
+        gauge!("ballast_raft_follower_lag_entries", &labels).set(lag as f64);
+    }
+}

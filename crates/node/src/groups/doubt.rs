@@ -1,0 +1,90 @@
+//! Resolves a replica's last log entries if a crash left them without a valid payload. Runs before
+//! the replica joins its group.
+//!
+//! Such a write was either torn by a power loss and never acknowledged, or acknowledged and
+//! corrupted since. The disk can't distinguish the two (docs/internals/disk-format.md, row R5), but the other
+//! members can: one has the payload, or one knows that the entry was committed, or none has it and
+//! it is void. Until they reply, the replica neither votes nor acknowledges. Without it, the
+//! members that lack the entry usually can't form a majority.
+
+use std::time::Duration;
+
+use ballast_block::limits::DOUBT_SECONDS_MAX;
+use ballast_env::Env;
+use ballast_raft_store::replica::Replica;
+use ballast_raft_store::types::LogId;
+use bytes::Bytes;
+
+use super::Groups;
+use super::fetch::Told;
+
+/// Longest wait for a member's reply; the next round asks again.
+const ANSWER_MAX: Duration = Duration::from_secs(1);
+
+/// What is known of an entry in doubt.
+enum Verdict {
+    /// A peer supplied the payload.
+    Payload(Bytes),
+    /// The entry at this log index is committed.
+    Committed,
+    /// The entry was never acknowledged, or no member has it any more.
+    Void,
+    /// Too few members have answered.
+    Open,
+}
+
+/// Asks the members once about each entry in doubt. Returns whether the replica may join its group.
+pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>) -> bool {
+    let own = replica.id();
+    while let Some(id) = replica.doubtful_entry() {
+        let settled = match verdict_on(groups, replica, id).await {
+            Verdict::Payload(payload) => {
+                tracing::info!(replica = %own, %id, "last write is had from a peer");
+                replica.repair_entry(id, payload).await.map_err(|error| error.to_string())
+            }
+            Verdict::Committed => {
+                replica.end_doubt(id);
+                Ok(())
+            }
+            Verdict::Void => {
+                tracing::info!(replica = %own, %id, "last write was torn: nobody has it");
+                replica.void_from(id).await.map_err(|error| error.to_string())
+            }
+            Verdict::Open => {
+                tracing::warn!(replica = %own, %id,
+                    "last write is damaged: waiting for the other members' replies");
+                return false;
+            }
+        };
+        if let Err(error) = settled {
+            tracing::error!(replica = %own, %id, error, "last write is not repaired yet");
+            return false;
+        }
+    }
+    true
+}
+
+async fn verdict_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) -> Verdict {
+    let own = replica.id();
+    let (mut voters, mut heard) = (0, 0);
+    let mut committed = false;
+    for (to, (node, votes)) in replica.members() {
+        voters += usize::from(votes);
+        let told = match to == own {
+            true => Ok(Told::Nothing),
+            false => groups.fetch_entry(replica, (node, to), id, ANSWER_MAX).await,
+        };
+        match told {
+            Ok(Told::Payload(payload)) => return Verdict::Payload(payload),
+            Ok(Told::Committed) => committed = true,
+            Ok(Told::Nothing) => heard += usize::from(votes),
+            Err(error) => tracing::debug!(replica = %own, %node, %error, "no reply about {id}"),
+        }
+    }
+    let waited = groups.env.now().since(groups.begun) >= Duration::from_secs(DOUBT_SECONDS_MAX);
+    match heard == voters || waited && heard * 2 > voters {
+        _ if committed => Verdict::Committed,
+        true => Verdict::Void,
+        false => Verdict::Open,
+    }
+}

@@ -1,0 +1,250 @@
+//! Copies leases and sizes from the cluster group into each volume's own log.
+//!
+//! The cluster group decides who holds a lease, but a volume fences writes (hazard **late-write**)
+//! and checks their range by its own log. The volume's leader proposes the cluster's leases and
+//! size on request, when a client attaches under a lease that the log lacks, and in each round of
+//! `reconcile`. Never decides about a lease. This happens before step 3 of a write
+//! (`crates/volume/src/write.rs`).
+
+use std::time::Duration;
+
+use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
+use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
+use ballast_env::Env;
+use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
+use ballast_volume::volume_group::VolumeGroup;
+use prost::Message;
+
+use super::Groups;
+use super::ask_leader::{LeaseError, at_leader, call};
+use crate::peers::calls::Tag;
+use crate::peers::redirect::{DONE, Redirect};
+
+/// How much later than another node this one may know what the cluster group has decided.
+pub(crate) const COPY_LAG_MAX: Duration = Duration::from_secs(1);
+
+/// Asks a volume's leader to commit the cluster group's decisions about the volume.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct CommitLeasesV1 {
+    /// The lease revision that the caller knows. The leader must commit this or a newer one.
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    /// The size in bytes that the caller knows. The leader must commit this or a larger one.
+    #[prost(uint64, tag = "2")]
+    size: u64,
+    /// The lease whose holder waits for the reply; 0 = none.
+    #[prost(uint64, tag = "3")]
+    epoch: u64,
+    /// The revision of the cluster state that the leader must have reached; 0 = any.
+    #[prost(uint64, tag = "4")]
+    cluster_revision: u64,
+}
+
+/// The answer to a [`CommitLeasesV1`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CommitLeasesReplyV1 {
+    /// With `node`: see [`Redirect`].
+    #[prost(uint32, tag = "1")]
+    code: u32,
+    #[prost(uint32, tag = "2")]
+    node: u32,
+    #[prost(bool, tag = "7")]
+    lease_ended: bool,
+}
+
+/// The volume's log has the leases and the size that were asked for.
+#[derive(Clone, Copy)]
+pub(crate) struct Committed {
+    /// The lease that the caller named is no longer among them.
+    pub(crate) lease_ended: bool,
+}
+
+impl CommitLeasesReplyV1 {
+    pub(crate) fn of(outcome: Result<Committed, Redirect>) -> Self {
+        let (code, node) = outcome.err().map_or((DONE, 0), Redirect::encode);
+        Self { code, node, lease_ended: outcome.is_ok_and(|it| it.lease_ended) }
+    }
+
+    fn outcome(self) -> Result<Committed, Redirect> {
+        Redirect::check(self.code, self.node)?;
+        Ok(Committed { lease_ended: self.lease_ended })
+    }
+}
+
+impl<E: Env> Groups<E> {
+    /// Has the volume's leader commit the leases and the size that the cluster group knows. After
+    /// that no write under an ended lease is applied. `lease` is the one whose holder waits for
+    /// this.
+    pub(crate) async fn commit_leases(
+        &self,
+        volume: VolumeId,
+        lease: Option<Epoch>,
+    ) -> Result<Committed, LeaseError> {
+        let known = self.cluster.state().volume(volume).cloned();
+        let known = known.ok_or(LeaseError::VolumeUnknown(volume))?;
+        let (revision, size) = (known.lease_revision, known.size_bytes);
+        let ask =
+            CommitLeasesV1 { revision, size, epoch: Epoch::encode(lease), cluster_revision: 0 };
+        at_leader(self, &known, async |target| {
+            self.commit_leases_at(target, known.group_id, ask).await
+        })
+        .await
+    }
+
+    /// Makes a volume's leader hand over if it knows less of the cluster's state than this node.
+    /// Best effort. On the wire it is the same call, which names only that state's revision.
+    pub(super) async fn probe_leader(&self, leader: NodeId, group_id: GroupId) {
+        let cluster_revision = self.cluster.state().revision();
+        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        let _ = self.commit_leases_at(leader, group_id, ask).await;
+    }
+
+    /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
+    /// and begin at once with the snapshots that are open there (`crates/node/src/groups/views.rs`).
+    pub(crate) async fn ask_for_views(&self, volume: &Volume) -> Result<(), LeaseError> {
+        let cluster_revision = self.cluster.state().revision();
+        let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
+        at_leader(self, volume, async |target| {
+            self.commit_leases_at(target, volume.group_id, ask).await.map(drop)
+        })
+        .await
+    }
+
+    async fn commit_leases_at(
+        &self,
+        target: NodeId,
+        group_id: GroupId,
+        ask: CommitLeasesV1,
+    ) -> Result<Committed, Redirect> {
+        if target == self.config.node {
+            return self.commit_leases_here(group_id, ask).await;
+        }
+        CommitLeasesReplyV1::outcome(
+            call(self, target, group_id, Tag::CommitLeases.message(&ask)).await?,
+        )
+    }
+
+    /// The leader's side of [`Self::commit_leases`], [`Self::probe_leader`] and
+    /// [`Self::ask_for_views`].
+    pub(crate) async fn commit_leases_here(
+        &self,
+        group_id: GroupId,
+        ask: CommitLeasesV1,
+    ) -> Result<Committed, Redirect> {
+        let member = self.volume_group(group_id).ok_or(Redirect::Unavailable)?;
+        if member.group().leading_term().is_none() {
+            return Err(Redirect::NotLeader(member.group().leader_node()));
+        }
+        catch_up_or_hand_over(self, &member, ask).await?;
+        if ask.cluster_revision > 0 {
+            self.views_asked.notify_one();
+        }
+        commit_leases_and_size(self, &member).await?;
+        let lease = Epoch::new(ask.epoch);
+        if lease.is_some() {
+            // A deposed leader may not know that the lease has ended.
+            member.group().wake_and_pass_gate().await?;
+        }
+        let state = member.state();
+        if state.leases().revision() < ask.revision || state.size() < ask.size {
+            return Err(Redirect::Unavailable);
+        }
+        Ok(Committed { lease_ended: state.leases().has_ended(lease) })
+    }
+}
+
+/// Waits until this node knows as much of the cluster's state as the caller.
+async fn catch_up_or_hand_over<E: Env>(
+    groups: &Groups<E>,
+    member: &VolumeGroup<E>,
+    ask: CommitLeasesV1,
+) -> Result<(), Redirect> {
+    let group_id = member.group().replica().group_id();
+    let is_known = |state: &ClusterState| {
+        state.revision() >= ask.cluster_revision
+            && state.volume_of_group(group_id).is_none_or(|known| {
+                known.lease_revision >= ask.revision && known.size_bytes >= ask.size
+            })
+    };
+    if groups.cluster.until(&groups.env, COPY_LAG_MAX, is_known).await {
+        return Ok(());
+    }
+    // This node is cut off from the cluster group, not just behind. Another member may reach it.
+    let heir = groups.pass_lead_on(member.group()).await;
+    tracing::warn!(family = %group_id, ?heir, "leader is cut off from the cluster group: handing over");
+    Err(Redirect::NotLeader(heir))
+}
+
+/// On the leader: proposes the size and leases from the cluster state, if the volume's log has
+/// older ones.
+pub(crate) async fn commit_leases_and_size<E: Env>(
+    groups: &Groups<E>,
+    member: &VolumeGroup<E>,
+) -> Result<(), Redirect> {
+    let id = member.group().replica().group_id();
+    let known = groups.cluster.state().volume_of_group(id).cloned();
+    let Some(volume) = known else { return Ok(()) };
+    if member.state().size() < volume.size_bytes {
+        let resize = VolumeCommand::Resize(ResizeV1 { size: volume.size_bytes });
+        member.control(resize).await?;
+    }
+    if member.state().leases().revision() < volume.lease_revision {
+        release_revived(groups, member, &volume).await?;
+        let grants = volume.leases.iter().map(grant).collect();
+        let leases = SetLeasesV1 { revision: volume.lease_revision, grants };
+        member.control(VolumeCommand::SetLeases(leases)).await?;
+    }
+    Ok(())
+}
+
+/// A cluster recovered from an old copy of its state may list leases that the volume has since
+/// ended. Their holders must stay fenced, so this releases them in the cluster, and fails the
+/// commit until none is left.
+async fn release_revived<E: Env>(
+    groups: &Groups<E>,
+    member: &VolumeGroup<E>,
+    volume: &Volume,
+) -> Result<(), Redirect> {
+    let revision = member.state().leases().revision();
+    let mut revived = groups.cluster.state().leases_in_doubt(volume, revision);
+    if revived.is_empty() {
+        return Ok(());
+    }
+    // A new leader may not have applied the end of a lease yet.
+    member.group().wake_and_pass_gate().await?;
+    revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
+    let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
+    tracing::warn!(volume = volume.name, host, %epoch, "a recovery revived a lease: it is released");
+    let release =
+        Command::ReleaseLease { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
+    let _ = groups.cluster.propose(&release).await;
+    // The caller tries again, and then finds this lease gone.
+    Err(Redirect::Unavailable)
+}
+
+/// Whether the lease is in force in the volume's group, after committing the cluster group's
+/// decisions if necessary. The leader calls this before it admits an attachment.
+pub(crate) async fn is_in_force<E: Env>(
+    groups: &Groups<E>,
+    member: &VolumeGroup<E>,
+    epoch: Epoch,
+) -> Result<bool, Redirect> {
+    let id = member.group().replica().group_id();
+    if member.state().leases().grant(epoch).is_some() {
+        return Ok(true);
+    }
+    let is_granted = |state: &ClusterState| {
+        state.volume_of_group(id).is_some_and(|known| known.last_epoch >= Some(epoch))
+    };
+    groups.cluster.until(&groups.env, COPY_LAG_MAX, is_granted).await;
+    commit_leases_and_size(groups, member).await?;
+    Ok(member.state().leases().grant(epoch).is_some())
+}
+
+fn grant(lease: &Lease) -> GrantV1 {
+    GrantV1 {
+        epoch: lease.epoch.get(),
+        writes: !lease.read_only,
+        shared: matches!(lease.mode, LeaseMode::Readers | LeaseMode::Writers),
+    }
+}

@@ -1,0 +1,166 @@
+//! The receiving side of Raft: votes, heartbeats and streams of entries from other nodes.
+//!
+//! Step 5 of a write, on a follower: entries come from `crates/node/src/server.rs` and go through openraft
+//! to `raft-store/src/log/append.rs`. A message never creates a missing replica, and a suspect
+//! neither leads nor acknowledges to its old leader (hazards **amnesia**, **lost-log-tail**).
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_cluster::VolumePhase;
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_raft_store::types::TypeConfig;
+use ballast_volume::group::Group;
+use bytes::Bytes;
+use futures_util::StreamExt;
+use openraft::raft::AppendEntriesRequest;
+use tokio::sync::mpsc;
+
+use super::Groups;
+use crate::peers::calls::{CallReply, Tag, refused};
+use crate::peers::connection::PeerError;
+use crate::peers::raft_codec as codec;
+use crate::peers::wire::Frame;
+
+/// Longest that a message waits for a member that is about to start.
+const STARTING_MAX: Duration = Duration::from_millis(250);
+
+impl<E: Env> Groups<E> {
+    /// The group that a frame is addressed to, if exactly that replica is here.
+    pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+        let group = self.group(frame.group_id);
+        group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
+    }
+
+    /// Like [`Self::addressed_by`], but waits briefly for the member of a new volume. Its peers may
+    /// learn before this node that it may start, and a refusal would cost them an election timeout.
+    pub(crate) async fn addressed_soon(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+        let is_starting = || {
+            let state = self.cluster.state();
+            let volume = state.volume_of_group(frame.group_id);
+            self.volume_group(frame.group_id).is_none()
+                && volume.is_some_and(|it| it.phase == VolumePhase::Creating)
+                && self.pool.replica(frame.to).is_some()
+        };
+        if is_starting() {
+            let started = async {
+                while is_starting() {
+                    self.started.notified().await;
+                }
+            };
+            timeout(&self.env, STARTING_MAX, started).await;
+        }
+        self.addressed_by(frame)
+    }
+
+    /// Answers a vote, a leadership transfer or a heartbeat.
+    pub(crate) async fn answer_raft(&self, tag: Tag, frame: &Frame, body: &[u8]) -> CallReply {
+        let group = self.addressed_soon(frame).await?;
+        let answer = match tag {
+            Tag::Vote | Tag::PreVote => {
+                let request = codec::decode_vote(body).map_err(refused)?;
+                if !group.may_vote(&request) {
+                    return Err(refused("this replica does not vote for that now"));
+                }
+                let reply = match tag {
+                    Tag::Vote => group.raft().vote(request).await,
+                    _ => group.raft().pre_vote(request).await,
+                };
+                group.wake();
+                codec::encode_vote_reply(&reply.map_err(refused)?).into()
+            }
+            Tag::Transfer => {
+                let request = codec::decode_transfer(body).map_err(refused)?;
+                let is_next = request.to_node_id() == &group.replica().id().0;
+                // openraft would campaign even with elections disabled, although this replica may
+                // have lost entries or a vote (hazard **lost-log-tail**).
+                if is_next && !group.replica().condition().may_take_lead() {
+                    return Err(refused("this replica has lost something: it does not lead"));
+                }
+                let taken = group.raft().handle_transfer_leader(request).await.map_err(refused)?;
+                taken.map_err(refused)?;
+                if is_next {
+                    // A leader that sleeps sends no heartbeats: the others would replace it.
+                    group.wake();
+                }
+                Bytes::new()
+            }
+            _ => {
+                let request = codec::decode_append(body, &frame.payload).map_err(refused)?;
+                accept_from(&group, &request)?;
+                let previous = request.prev_log_id;
+                let last = request.entries.last().map(|entry| entry.log_id).or(previous);
+                let arrived = self.env.now();
+                let reply = group.raft().append_entries(request).await.map_err(refused)?;
+                group.wake_for_append(arrived);
+                codec::encode_append_reply(
+                    &reply.into_stream_result(previous, last),
+                    group.is_whole(),
+                )
+            }
+        };
+        Ok((answer, Vec::new()))
+    }
+}
+
+/// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
+pub(crate) async fn serve_append_stream<E: Env>(
+    group: Group<E>,
+    frames: mpsc::Receiver<Frame>,
+    reply: Box<dyn Fn(Bytes)>,
+) -> Result<(), PeerError> {
+    let stop = Rc::new(std::cell::RefCell::new(None));
+    let failed = stop.clone();
+    let member = group.clone();
+    let requests = futures_util::stream::unfold(frames, move |mut frames| {
+        let (failed, member) = (failed.clone(), member.clone());
+        async move {
+            let frame = frames.recv().await?;
+            match decode_request(&member, &frame) {
+                Ok(request) => Some((request, frames)),
+                Err(error) => {
+                    *failed.borrow_mut() = Some(error);
+                    None
+                }
+            }
+        }
+    });
+    let mut answers = std::pin::pin!(group.raft().stream_append(requests));
+    while let Some(answer) = answers.next().await {
+        reply(codec::encode_append_reply(&answer.map_err(refused)?, group.is_whole()));
+        // Wake only after the entry has shown that the leader is alive. Otherwise the member would
+        // campaign on its first tick (hazard **election-on-wake**).
+        group.wake_for_append(group.env().now());
+    }
+    match stop.borrow_mut().take() {
+        Some(error) => Err(error),
+        None => Ok(()),
+    }
+}
+
+fn decode_request<E: Env>(
+    group: &Group<E>,
+    frame: &Frame,
+) -> Result<AppendEntriesRequest<TypeConfig>, PeerError> {
+    let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
+    accept_from(group, &request)?;
+    Ok(request)
+}
+
+fn accept_from<E: Env>(
+    group: &Group<E>,
+    request: &AppendEntriesRequest<TypeConfig>,
+) -> Result<(), PeerError> {
+    let term = request.vote.leader_id.term;
+    if !group.may_acknowledge(term) {
+        return Err(PeerError::Refused(format!(
+            "{} may have lost entries: it waits for a leader of a newer term than {term}",
+            group.replica().id()
+        )));
+    }
+    if let Some(commit) = request.leader_commit {
+        group.note_commit(term, commit);
+    }
+    Ok(())
+}

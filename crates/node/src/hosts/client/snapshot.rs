@@ -1,0 +1,110 @@
+//! Routes a host's reads of a snapshot to a replica that has it.
+//!
+//! A snapshot never changes, so any replica may answer, without a leader or a majority. Its lease
+//! protects no data, and is checked against this node's cluster state alone. Reads arrive from
+//! `crates/node/src/hosts/client/commands.rs`.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use ballast_block::{Epoch, IoError, NodeId, SnapshotId};
+use ballast_cluster::{Snapshot, Volume};
+use ballast_env::Env;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
+
+use super::VolumeClient;
+use crate::hosts::Hosts;
+use crate::hosts::operate::{self, Look};
+use crate::peers::leader_search::Backoff;
+
+/// The snapshot that a client reads.
+pub(super) struct OpenSnapshot {
+    id: SnapshotId,
+    /// The other node that answered last. An attempt at a silent node takes seconds.
+    answered: Cell<Option<NodeId>>,
+}
+
+impl<E: Env> VolumeClient<E> {
+    /// Opens a snapshot of `volume` under its lease `epoch`. Asks no other node.
+    pub(crate) fn of_snapshot(
+        hosts: Rc<Hosts<E>>,
+        volume: &Volume,
+        snapshot: &Snapshot,
+        epoch: Option<Epoch>,
+    ) -> Self {
+        let mut client = Self::new(hosts, volume, true, epoch);
+        client.snapshot = Some(OpenSnapshot { id: snapshot.id, answered: Cell::new(None) });
+        client.size = snapshot.size_bytes;
+        client
+    }
+
+    /// Runs a read or a status on what the client has opened.
+    pub(super) async fn look(&self, look: Look) -> Result<OperationReply, IoError> {
+        match &self.snapshot {
+            None => self.run_at_leader(look.into()).await,
+            Some(snapshot) => Box::pin(self.run_at_any_replica(snapshot, look)).await,
+        }
+    }
+
+    /// Asks the replicas in turn until one answers. An error of one replica counts only if no other
+    /// answers in the same round.
+    async fn run_at_any_replica(
+        &self,
+        snapshot: &OpenSnapshot,
+        look: Look,
+    ) -> Result<OperationReply, IoError> {
+        let start = self.hosts.env.now();
+        let mut backoff = Backoff::new();
+        loop {
+            self.may_read(snapshot.id)?;
+            let mut failed = None;
+            for target in self.replica_nodes(snapshot) {
+                match self.look_at(target, snapshot, look).await {
+                    Ok(reply) => return Ok(reply),
+                    Err(ExecuteError::Failed(error)) => failed = Some(error),
+                    Err(_) => {}
+                }
+            }
+            if let Some(error) = failed {
+                return Err(error);
+            }
+            self.may_retry(start)?;
+            self.hosts.env.sleep(backoff.pause()).await;
+        }
+    }
+
+    /// Fails once the snapshot is deleted or the lease has ended. Both errors end the session.
+    fn may_read(&self, id: SnapshotId) -> Result<(), IoError> {
+        let state = self.hosts.cluster.state();
+        let ready = state.snapshot(id).filter(|(_, it)| it.is_readable());
+        let (_, snapshot) = ready.ok_or(IoError::ShuttingDown)?;
+        match self.epoch {
+            Some(epoch) if snapshot.lease_of_epoch(epoch).is_none() => Err(IoError::Fenced),
+            _ => Ok(()),
+        }
+    }
+
+    /// The nodes with a replica: this one first, then the one that answered last.
+    fn replica_nodes(&self, snapshot: &OpenSnapshot) -> Vec<NodeId> {
+        let (own, state) = (self.hosts.config.node, self.hosts.cluster.state());
+        let mut nodes: Vec<NodeId> = state.replicas_of(self.group_id).map(|it| it.node).collect();
+        nodes.sort_by_key(|&node| (node != own, Some(node) != snapshot.answered.get(), node));
+        nodes.dedup();
+        nodes
+    }
+
+    async fn look_at(
+        &self,
+        target: NodeId,
+        snapshot: &OpenSnapshot,
+        look: Look,
+    ) -> Result<OperationReply, ExecuteError> {
+        if target == self.hosts.config.node {
+            return self.hosts.look_here(self.group_id, snapshot.id, look).await;
+        }
+        let message = operate::encode_look(snapshot.id, look);
+        let reply = self.forward(target, &look.into(), &message, Vec::new()).await?;
+        snapshot.answered.set(Some(target));
+        Ok(reply)
+    }
+}

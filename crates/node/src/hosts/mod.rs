@@ -1,0 +1,181 @@
+//! Serves volumes to hosts: NBD and NVMe connections, and the routing of their commands to each
+//! volume's leader.
+//!
+//! Owns connections, sessions and request memory. Never decides whether a write is applied. Reads
+//! and writes forwarded by other nodes pass through here, from `crates/node/src/server.rs` to
+//! `crates/volume/src/volume_group.rs`.
+
+mod client;
+mod meters;
+mod nbd_exports;
+mod nbd_sessions;
+mod nbd_sizes;
+mod nbd_snapshots;
+mod nbd_target;
+mod nvme;
+mod operate;
+mod socket;
+
+use std::cell::{Cell, RefCell};
+use std::future::Future;
+use std::rc::Rc;
+
+use ballast_block::buffer::BufferPool;
+use ballast_block::{GroupId, ShardId, SnapshotId};
+use ballast_env::Env;
+use ballast_env::network::{Address, Listener};
+use ballast_session::RequestMemory;
+use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use futures_util::{Stream, StreamExt};
+use prost::Message;
+use tokio::sync::{Notify, watch};
+
+use crate::cluster_group::ClusterGroup;
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::groups::Groups;
+use crate::peers::calls::CallReply;
+use crate::peers::links::Links;
+use crate::peers::wire::Frame;
+use crate::shards::ShardChannels;
+
+pub(crate) use self::meters::KINDS;
+use self::meters::Meters;
+use self::nbd_sessions::Sessions;
+use self::nbd_sizes::SizesTold;
+use self::operate::{Look, OperateV1};
+use self::socket::CLOSING_MAX;
+
+/// The hosts that one shard serves.
+pub(crate) struct Hosts<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    shard: ShardId,
+    buffers: BufferPool,
+    stopping: watch::Sender<bool>,
+    channels: Rc<ShardChannels<E>>,
+    links: Rc<Links<E>>,
+    cluster: Rc<ClusterGroup<E>>,
+    groups: Rc<Groups<E>>,
+    meters: Meters,
+    /// NBD clients connected now.
+    nbd_connections: Cell<usize>,
+    nbd_sessions: Sessions<E>,
+    nbd_sizes: SizesTold,
+    /// Notified whenever a connection closes.
+    closed: Notify,
+    nvme: nvme::Paths<E>,
+    request_memory: Rc<RequestMemory>,
+    nbd_addresses: RefCell<Vec<Address>>,
+}
+
+impl<E: Env> Hosts<E> {
+    pub(crate) fn new(
+        context: &ShardContext<E>,
+        channels: &Rc<ShardChannels<E>>,
+        links: &Rc<Links<E>>,
+        cluster: &Rc<ClusterGroup<E>>,
+        groups: &Rc<Groups<E>>,
+    ) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            shard: context.shard,
+            buffers: context.buffers.clone(),
+            stopping: context.stopping.clone(),
+            channels: channels.clone(),
+            links: links.clone(),
+            cluster: cluster.clone(),
+            groups: groups.clone(),
+            meters: Meters::default(),
+            nbd_connections: Cell::new(0),
+            nbd_sessions: RefCell::default(),
+            nbd_sizes: SizesTold::default(),
+            closed: Notify::new(),
+            nvme: nvme::Paths::default(),
+            request_memory: RequestMemory::new(context.config.request_memory),
+            nbd_addresses: RefCell::default(),
+        })
+    }
+
+    /// The task that accepts NBD clients at `listener`.
+    pub(crate) fn serve_nbd<L>(self: &Rc<Self>, listener: L) -> impl Future<Output = ()> + use<E, L>
+    where
+        L: Listener<Stream = E::Stream>,
+    {
+        self.nbd_addresses.borrow_mut().push(listener.address());
+        nbd_target::accept(self.clone(), listener)
+    }
+
+    /// Waits until all client connections are closed, for at most `CLOSING_MAX`.
+    pub(crate) async fn all_closed(&self) {
+        let closed = async {
+            loop {
+                let next = self.closed.notified();
+                if self.nbd_connections.get() + self.nvme.connections() == 0 {
+                    return;
+                }
+                next.await;
+            }
+        };
+        tokio::select! {
+            biased;
+            () = closed => {}
+            () = self.env.sleep(CLOSING_MAX) => {}
+        }
+    }
+
+    /// Lets a closed connection's commands finish, unless the node stops. A dropped write would
+    /// release its range lock while its entry is still in flight.
+    async fn let_finish(&self, running: &mut (impl Stream + Unpin)) {
+        let mut stopping = self.stopping.subscribe();
+        tokio::select! {
+            biased;
+            _ = stopping.wait_for(|&stop| stop) => {}
+            () = async { while running.next().await.is_some() {} } => {}
+        }
+    }
+
+    /// Where NBD clients connect.
+    pub(crate) fn nbd_addresses(&self) -> Vec<Address> {
+        self.nbd_addresses.borrow().clone()
+    }
+
+    pub(crate) fn meters(&self) -> &Meters {
+        &self.meters
+    }
+
+    pub(crate) fn request_memory(&self) -> &RequestMemory {
+        &self.request_memory
+    }
+
+    /// Runs an operation that another node routed here, if this node leads the volume or has the
+    /// snapshot.
+    pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
+        let result = if let Some((snapshot, look)) = operate::decode_look(&ask)? {
+            self.look_here(frame.group_id, snapshot, look).await
+        } else {
+            let (origin, operation) = operate::decode(&ask, &frame.payload)?;
+            match self.groups.volume_group(frame.group_id) {
+                Some(member) => member.execute(origin, operation).await,
+                None => Err(ExecuteError::Stopped),
+            }
+        };
+        let (reply, payload) = operate::encode_reply(result);
+        Ok((reply.encode_to_vec().into(), payload))
+    }
+
+    /// Asks this node's replica about a snapshot.
+    async fn look_here(
+        &self,
+        group_id: GroupId,
+        snapshot: SnapshotId,
+        look: Look,
+    ) -> Result<OperationReply, ExecuteError> {
+        let member = self.groups.volume_group(group_id).ok_or(ExecuteError::Stopped)?;
+        match look {
+            Look::Read(range) => member.read_snapshot(snapshot, range).await,
+            Look::Status(range) => member.snapshot_status(snapshot, range).await,
+        }
+    }
+}

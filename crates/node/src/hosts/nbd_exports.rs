@@ -1,0 +1,249 @@
+//! Volumes as NBD exports: lists them, and attaches a client to the volume or snapshot that it
+//! opens.
+//!
+//! Never touches a socket: `crates/node/src/hosts/nbd_target.rs` owns the connection.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
+use ballast_block::{NodeId, ShardId};
+use ballast_cluster::{ReplicaState, Volume, VolumePhase};
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
+
+use super::Hosts;
+use super::client::{AttachError, VolumeClient};
+use super::nbd_sessions::{self, SessionMember};
+use super::nbd_snapshots;
+use crate::config::{LeasePolicy, NodeConfig};
+use crate::groups::COPY_LAG_MAX;
+use crate::shards::HandOverError;
+
+/// The exports of a shard, for one client.
+pub(crate) struct Exports<'a, E: Env> {
+    pub(crate) hosts: &'a Rc<Hosts<E>>,
+    /// The client's address, for the log.
+    pub(crate) from: &'a str,
+}
+
+/// An export that a client has opened.
+pub(crate) struct Opened<E: Env> {
+    pub(crate) info: ExportInfo,
+    pub(crate) attached: Attached<E>,
+}
+
+/// How a connection is attached to its volume.
+pub(crate) enum Attached<E: Env> {
+    /// Not at all: the client is in its handshake, or has only asked for a description.
+    No,
+    /// By an attachment of its own.
+    Alone(Rc<VolumeClient<E>>),
+    /// By the attachment that all connections of its client share.
+    Shared(Rc<VolumeClient<E>>, SessionMember<E>),
+}
+
+impl<E: Env> Attached<E> {
+    pub(crate) fn client(&self) -> Option<&Rc<VolumeClient<E>>> {
+        match self {
+            Self::No => None,
+            Self::Alone(client) | Self::Shared(client, _) => Some(client),
+        }
+    }
+}
+
+impl<E: Env> Exports<'_, E> {
+    pub(crate) fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
+        if *self.hosts.stopping.borrow() {
+            return Err(ListExportsError::ShuttingDown);
+        }
+        let state = self.hosts.cluster.state();
+        let ready = state.volumes().filter(|it| it.phase == VolumePhase::Ready && !it.headless);
+        Ok(ready.map(|volume| volume.name.clone()).collect())
+    }
+
+    /// The shard that serves an export.
+    pub(crate) fn shard_of(&self, open: &OpenExport) -> Option<ShardId> {
+        let Some(wanted) = &open.name.snapshot else {
+            return self.volume_of(open).ok().map(|volume| volume.shard);
+        };
+        let state = self.hosts.cluster.state();
+        let volume = state.find_snapshot(wanted).map(|(volume, _)| volume);
+        // This node may not have heard of the snapshot yet.
+        let volume = volume.or_else(|| state.find_volume(open.name.volume.as_ref()?));
+        volume.map(|volume| volume.shard)
+    }
+
+    /// The volume that a client's export name refers to.
+    fn volume_of(&self, open: &OpenExport) -> Result<Volume, OpenExportError> {
+        let mut names = self.volume_names().map_err(|_| OpenExportError::ShuttingDown)?;
+        let name = match (&open.name.volume, names.len()) {
+            (Some(name), _) => name.clone(),
+            (None, 1) => names.remove(0),
+            (None, volumes) => return Err(OpenExportError::NotTheOnlyVolume { volumes }),
+        };
+        let state = self.hosts.cluster.state();
+        state.volume_by_name(&name).cloned().ok_or(OpenExportError::Unknown)
+    }
+
+    /// Opens an export, or refuses it when the volume has had no leader for too long.
+    pub(crate) async fn open_in_time(
+        &self,
+        open: &OpenExport,
+        handed_over: bool,
+    ) -> Result<Opened<E>, OpenExportError> {
+        if let Some(wanted) = &open.name.snapshot {
+            return self.open_snapshot(open, wanted).await;
+        }
+        let opening = async {
+            if handed_over {
+                self.hear_of(open).await;
+            }
+            self.open(open).await
+        };
+        let opened = timeout(&self.hosts.env, open_max(&self.hosts.config), opening).await;
+        opened.unwrap_or_else(|| Err(self.no_leader(open)))
+    }
+
+    /// Opens a snapshot. Before refusing it waits briefly: the snapshot or its lease may have been
+    /// made through another node a moment ago.
+    async fn open_snapshot(
+        &self,
+        open: &OpenExport,
+        wanted: &str,
+    ) -> Result<Opened<E>, OpenExportError> {
+        let (hosts, policy) = (self.hosts, self.hosts.config.leases);
+        let may_open =
+            || nbd_snapshots::admit(&hosts.cluster.state(), open, wanted, policy).is_ok();
+        let heard = async {
+            let mut changes = hosts.cluster.changes();
+            while !may_open() && changes.next().await {}
+        };
+        timeout(&hosts.env, COPY_LAG_MAX, heard).await;
+        if *hosts.stopping.borrow() {
+            return Err(OpenExportError::ShuttingDown);
+        }
+        let state = hosts.cluster.state();
+        let (volume, snapshot) = nbd_snapshots::admit(&state, open, wanted, policy)?;
+        let description = snapshot.id.to_string();
+        let info = ExportInfo { description, ..export_info(volume, snapshot.size_bytes, open) };
+        if open.purpose == Purpose::Describe {
+            return Ok(Opened { info, attached: Attached::No });
+        }
+        self.check_shard(volume)?;
+        let client = VolumeClient::of_snapshot(hosts.clone(), volume, snapshot, open.name.lease);
+        let (from, volume, snapshot) = (self.from, &volume.name, &snapshot.name);
+        tracing::info!(from, volume, snapshot, "NBD client attached");
+        Ok(Opened { info, attached: Attached::Alone(Rc::new(client)) })
+    }
+
+    /// Refuses a volume of another shard: the connection could not be handed over.
+    fn check_shard(&self, volume: &Volume) -> Result<(), OpenExportError> {
+        if volume.shard == self.hosts.shard {
+            return Ok(());
+        }
+        let error = self.hosts.channels.reserve(volume.shard).err();
+        let error = error.unwrap_or(HandOverError::ShardBusy(volume.shard));
+        Err(OpenExportError::NotServedHere { why: error.to_string() })
+    }
+
+    /// Waits briefly for the volume to appear: the shard that handed the client over may have a
+    /// newer cluster state.
+    async fn hear_of(&self, open: &OpenExport) {
+        let known = async {
+            let mut changes = self.hosts.cluster.changes();
+            while self.volume_of(open).is_err() && changes.next().await {}
+        };
+        timeout(&self.hosts.env, COPY_LAG_MAX, known).await;
+    }
+
+    /// The error for a volume without a leader. It lists the replicas' nodes that this node can't
+    /// reach.
+    fn no_leader(&self, open: &OpenExport) -> OpenExportError {
+        let volume = match self.volume_of(open) {
+            Ok(volume) => volume,
+            Err(error) => return error,
+        };
+        let hosts = &self.hosts;
+        let state = hosts.cluster.state();
+        let replicas = state.replicas_of(volume.group_id);
+        let nodes = replicas.filter(|it| it.state == ReplicaState::Ready).map(|it| it.node);
+        let is_away =
+            |&node: &NodeId| node != hosts.config.node && hosts.links.peer(node).is_none();
+        let name = |id| state.node(id).map_or_else(|| id.to_string(), |node| node.name.clone());
+        let unreachable = nodes.filter(is_away).map(name).collect::<Vec<_>>().join(", ");
+        let (from, volume) = (&self.from, volume.name);
+        tracing::warn!(from, volume, unreachable, "NBD client refused: no leader");
+        OpenExportError::NoQuorum { unreachable }
+    }
+
+    async fn open(&self, open: &OpenExport) -> Result<Opened<E>, OpenExportError> {
+        let volume = self.volume_of(open)?;
+        let read_only = open.name.access == Access::ReadOnly;
+        if open.purpose == Purpose::Describe {
+            // Nothing is attached: the size is what the cluster knows.
+            let info = export_info(&volume, volume.size_bytes, open);
+            return Ok(Opened { info, attached: Attached::No });
+        }
+        self.check_shard(&volume)?;
+        let epoch = open.name.lease;
+        if epoch.is_none() && self.hosts.config.leases == LeasePolicy::Required {
+            return Err(OpenExportError::LeaseNeeded);
+        }
+        let attach = || VolumeClient::open(self.hosts.clone(), &volume.name, read_only, epoch);
+        let join = |conn| nbd_sessions::join(self.hosts, (volume.group_id, epoch), conn);
+        let member = open.name.conn.map(join);
+        let client = match &member {
+            None => attach().await.map(|client| Some(Rc::new(client))),
+            Some(member) => member.attached(attach).await,
+        };
+        let client = client.map_err(|error| refusal(error, &volume))?;
+        let client = client.ok_or_else(|| OpenExportError::NotServedHere {
+            why: "another connection of this session has ended".to_owned(),
+        })?;
+        tracing::info!(from = self.from, volume = volume.name, read_only, "NBD client attached");
+        let info = export_info(&volume, client.size(), open);
+        let state = self.hosts.cluster.state();
+        let known = |group_id| state.volume_of_group(group_id).map(|volume| volume.size_bytes);
+        self.hosts.nbd_sizes.tell(volume.group_id, info.size, known);
+        let attached = match member {
+            Some(member) => Attached::Shared(client, member),
+            None => Attached::Alone(client),
+        };
+        Ok(Opened { info, attached })
+    }
+}
+
+fn refusal(error: AttachError, volume: &Volume) -> OpenExportError {
+    match error {
+        AttachError::VolumeUnknown(_) => OpenExportError::Unknown,
+        AttachError::Held(node) => {
+            OpenExportError::AlreadyAttached { holder: format!("a client of {node}") }
+        }
+        AttachError::NotLeased(epoch) => OpenExportError::LeaseNotInForce(epoch),
+        AttachError::Leased => OpenExportError::LeasedElsewhere { holder: holders(volume) },
+    }
+}
+
+/// How long a client waits until its export is open.
+fn open_max(config: &NodeConfig) -> Duration {
+    let elections = config.raft.election_max * NBD_OPEN_ELECTIONS;
+    let most = Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX - 1);
+    Duration::from_secs(NBD_OPEN_SECONDS_MAX).max(elections).min(most)
+}
+
+/// A human-readable list of the volume's lease holders.
+fn holders(volume: &Volume) -> String {
+    let hosts: Vec<&str> = volume.leases.iter().map(|lease| &lease.host[..]).collect();
+    if hosts.is_empty() { "another host".to_owned() } else { hosts.join(", ") }
+}
+
+fn export_info(volume: &Volume, size: u64, open: &OpenExport) -> ExportInfo {
+    let read_only = open.name.access == Access::ReadOnly;
+    let multi_connection = read_only || open.name.conn.is_some();
+    // Names and epochs can repeat across clusters. The id lets a client check that it has the right
+    // volume.
+    let (name, description) = (volume.name.clone(), volume.id.to_string());
+    ExportInfo { name, description, size, read_only, multi_connection }
+}

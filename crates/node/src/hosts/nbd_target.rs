@@ -1,0 +1,382 @@
+//! NBD clients: the socket, the session, and the commands in flight. Steps 1, 2 and 8 of a write.
+//!
+//! Reads and writes begin and end here. `crates/nbd/src/session.rs` parses the host's bytes into commands,
+//! which continue in `crates/node/src/hosts/client/commands.rs`.
+//!
+//! Each connection has one task; `crates/node/src/hosts/nbd_sessions.rs` has the state that a client's
+//! connections share. Shard 0 accepts a connection, and hands it to the volume's shard when the
+//! client opens an export. The task reads only while the session wants input, which bounds what a
+//! client has in flight. A write's payload goes from the socket straight into an aligned, pooled
+//! buffer.
+
+use std::cell::Cell;
+use std::future::poll_fn;
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use ballast_block::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
+use ballast_block::{IoError, IoReply, ShardId};
+use ballast_env::Env;
+use ballast_env::network::Listener;
+use ballast_nbd::{
+    Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
+};
+use bytes::Buf;
+use futures_util::future::{FutureExt, LocalBoxFuture, join};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+use tokio::io::{AsyncRead, AsyncReadExt};
+
+use super::Hosts;
+use super::nbd_exports::{Attached, Exports, Opened};
+use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, flush, poll_receive, poll_send};
+use crate::shards::HandOver;
+
+impl<E: Env> Hosts<E> {
+    /// Resumes a connection that another shard of this node accepted.
+    pub(crate) fn resume_nbd(
+        self: &Rc<Self>,
+        stream: E::Stream,
+        handshake: SuspendedHandshake,
+        open: OpenExport,
+        from: String,
+    ) {
+        if self.nbd_connections.get() >= NBD_CONNECTIONS_MAX {
+            tracing::warn!(from, limit = NBD_CONNECTIONS_MAX, "too many NBD clients");
+            return;
+        }
+        let connection = Connection::new(self.clone(), stream, from, Session::resume(handshake));
+        self.env.spawn(connection.run(Some(open)));
+    }
+}
+
+pub(crate) async fn accept<E: Env, L>(hosts: Rc<Hosts<E>>, listener: L)
+where
+    L: Listener<Stream = E::Stream>,
+{
+    loop {
+        let accepted = listener.accept().await;
+        match accepted {
+            Ok((_, from)) if hosts.nbd_connections.get() >= NBD_CONNECTIONS_MAX => {
+                tracing::warn!(from, limit = NBD_CONNECTIONS_MAX, "too many NBD clients");
+            }
+            Ok((stream, from)) => {
+                let connection = Connection::new(hosts.clone(), stream, from, Session::new());
+                hosts.env.spawn(connection.run(None));
+            }
+            Err(error) => {
+                tracing::warn!(%error, "can't accept an NBD client");
+                hosts.env.sleep(ACCEPT_PAUSE).await;
+            }
+        }
+    }
+}
+
+type Completion = (CommandId, Result<IoReply, IoError>);
+
+struct Connection<E: Env> {
+    hosts: Rc<Hosts<E>>,
+    stream: E::Stream,
+    from: String,
+    session: Session,
+    attached: Attached<E>,
+    /// Completes when another connection has ended the session that this one shares.
+    others_ended: LocalBoxFuture<'static, ()>,
+    running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
+    /// Disarms the time limit of the handshake.
+    handshake_done: Rc<Cell<bool>>,
+    /// Whether the client resends the requests that are unanswered when a session ends.
+    client_resends: bool,
+    /// The cluster state's revision when the volume's size was last checked.
+    revision_seen: u64,
+    _counted: Counted<E>,
+}
+
+/// Counts a connection against the connection limit until dropped.
+struct Counted<E: Env>(Rc<Hosts<E>>);
+
+impl<E: Env> Counted<E> {
+    fn new(hosts: Rc<Hosts<E>>) -> Self {
+        hosts.nbd_connections.set(hosts.nbd_connections.get() + 1);
+        Self(hosts)
+    }
+}
+
+impl<E: Env> Drop for Counted<E> {
+    fn drop(&mut self) {
+        self.0.nbd_connections.set(self.0.nbd_connections.get() - 1);
+        self.0.closed.notify_waiters();
+    }
+}
+
+/// How serving a connection ended.
+enum Served {
+    /// The client has disconnected, or its session is over.
+    Ended,
+    /// The export is another shard's.
+    Elsewhere(ShardId, OpenExport),
+}
+
+/// Why a connection is closed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Ending {
+    /// The client disconnected in good order, with nothing in flight.
+    GoodBye,
+    /// This side ends it: the node stops, or the session was fenced. Pending replies are still
+    /// sent.
+    Closing,
+    /// The socket failed, or the client broke the protocol. Nothing more is sent.
+    Lost,
+}
+
+impl<E: Env> Connection<E> {
+    fn new(hosts: Rc<Hosts<E>>, stream: E::Stream, from: String, mut session: Session) -> Self {
+        session.share(hosts.request_memory.clone());
+        Self {
+            _counted: Counted::new(hosts.clone()),
+            hosts,
+            stream,
+            from,
+            session,
+            attached: Attached::No,
+            others_ended: std::future::pending().boxed_local(),
+            running: FuturesUnordered::new(),
+            handshake_done: Rc::default(),
+            client_resends: false,
+            revision_seen: 0,
+        }
+    }
+
+    /// Serves the client. `asked` is the pending request of a connection that was handed over.
+    async fn run(mut self, asked: Option<OpenExport>) {
+        let mut stopping = self.hosts.stopping.subscribe();
+        let limit = self.hosts.env.sleep(Duration::from_secs(NBD_HANDSHAKE_SECONDS_MAX));
+        let done = self.handshake_done.clone();
+        let handshake = async move {
+            limit.await;
+            if done.get() {
+                std::future::pending::<()>().await;
+            }
+        };
+        let served = tokio::select! {
+            biased;
+            served = self.serve(asked) => served,
+            _ = stopping.wait_for(|&stop| stop) => Ok(Served::Ended),
+            () = handshake => Err(io::ErrorKind::TimedOut.into()),
+        };
+        let is_lost = served.is_err();
+        match served {
+            Ok(Served::Ended) if self.attached.client().is_none() => {}
+            Ok(Served::Ended) => tracing::info!(from = self.from, "NBD client detached"),
+            Ok(Served::Elsewhere(shard, open)) => return self.hand_over(shard, open),
+            Err(error) => tracing::info!(from = self.from, %error, "NBD client gone"),
+        }
+        self.session.stop_waiting();
+        if *stopping.borrow() {
+            self.session.begin_shutdown();
+        }
+        let ending = if is_lost {
+            Ending::Lost
+        } else if self.session.is_over() || self.session.commands_in_flight() > 0 {
+            Ending::Closing
+        } else {
+            Ending::GoodBye
+        };
+        self.finish(ending).await;
+    }
+
+    /// Closes the connection, lets its commands finish, and ends its attachment.
+    async fn finish(self, ending: Ending) {
+        let Self { hosts, stream, mut session, attached, mut running, _counted, .. } = self;
+        // This comes before the close, to which the client reacts by sending its requests again.
+        match (&attached, ending) {
+            (Attached::No, _) | (Attached::Shared(..), Ending::GoodBye) => {}
+            (Attached::Shared(_, member), Ending::Closing | Ending::Lost) => member.end(),
+            (Attached::Alone(client), _) => client.release_attachment(),
+        }
+        let in_flight = hosts.let_finish(&mut running);
+        let closed = async {
+            if ending != Ending::Lost {
+                tokio::select! {
+                    biased;
+                    // Ignore errors: a client that has gone needs no replies.
+                    _ = close(stream, session.replies()) => {}
+                    () = hosts.env.sleep(CLOSING_MAX) => {}
+                }
+            }
+        };
+        join(in_flight, closed).await;
+        drop((session, _counted));
+        let left_behind = match attached {
+            Attached::No => None,
+            Attached::Alone(client) => Some(client),
+            Attached::Shared(_, member) => member.depart(ending == Ending::GoodBye),
+        };
+        if let Some(client) = left_behind {
+            client.detach().await;
+        }
+    }
+
+    async fn serve(&mut self, asked: Option<OpenExport>) -> io::Result<Served> {
+        if let Some(open) = asked {
+            self.open(open, true).await?;
+        }
+        loop {
+            self.note_growth();
+            while let Some(event) = self.session.next_event().map_err(io::Error::other)? {
+                match event {
+                    Event::OpenExport(open) => {
+                        if let Some(shard) = self.shard_elsewhere(&open) {
+                            flush(&mut self.stream, self.session.replies()).await?;
+                            return Ok(Served::Elsewhere(shard, open));
+                        }
+                        self.open(open, false).await?;
+                    }
+                    event => self.handle(event),
+                }
+            }
+            if self.session.is_over() || matches!(self.session.want(), Want::Close) {
+                return Ok(Served::Ended);
+            }
+            poll_fn(|context| self.poll_progress(context)).await?;
+        }
+    }
+
+    /// Passes the volume's growth on to the session. Checks when the cluster state has changed, or
+    /// when another client here has received a size that the state lacks.
+    fn note_growth(&mut self) {
+        let Some(client) = self.attached.client() else { return };
+        let revision = self.hosts.cluster.state().revision();
+        if self.revision_seen != revision || client.size_told() > 0 {
+            self.revision_seen = revision;
+            self.session.grow(client.size_now());
+        }
+    }
+
+    /// The shard to hand this connection to, if the export belongs to another shard that can accept
+    /// it.
+    fn shard_elsewhere(&self, open: &OpenExport) -> Option<ShardId> {
+        let shard = self.exports().shard_of(open)?;
+        let elsewhere = open.purpose == Purpose::Attach && shard != self.hosts.shard;
+        (elsewhere && self.hosts.channels.reserve(shard).is_ok()).then_some(shard)
+    }
+
+    /// Moves the connection to another shard, with any input not yet parsed. No other path leaves a
+    /// shard.
+    fn hand_over(self, shard: ShardId, open: OpenExport) {
+        let Self { hosts, stream, from, session, .. } = self;
+        let handed =
+            hosts.channels.reserve(shard).map(|channel| (channel, hosts.env.detach(stream)));
+        match handed {
+            Ok((channel, Ok(stream))) => {
+                let handshake = Box::new(session.suspend());
+                channel.send(HandOver::Nbd { stream, handshake, open, from });
+            }
+            Ok((_, Err(error))) => tracing::warn!(from, %error, "NBD client not handed over"),
+            Err(error) => tracing::warn!(from, %error, "NBD client not handed over"),
+        }
+    }
+
+    /// Does whatever can be done now: completions, sending, receiving.
+    fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut progress = false;
+        if self.others_ended.poll_unpin(context).is_ready() {
+            self.others_ended = std::future::pending().boxed_local();
+            self.session.end();
+            return Poll::Ready(Ok(()));
+        }
+        while let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context) {
+            self.session.complete(id, result);
+            progress = true;
+        }
+        while self.session.replies().has_remaining() {
+            match poll_send(&mut self.stream, self.session.replies(), context) {
+                Poll::Ready(Ok(())) => progress = true,
+                Poll::Ready(Err(error)) => return Poll::Ready(Err(error)),
+                Poll::Pending => break,
+            }
+        }
+        if !progress
+            && let Want::Read { first, .. } = self.session.want()
+            && let Poll::Ready(count) = poll_receive(&mut self.stream, first, context)?
+        {
+            self.session.received(count);
+            progress = true;
+        }
+        if progress || self.session.poll_memory(context.waker()).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    }
+
+    fn handle(&mut self, event: Event) {
+        match event {
+            Event::ListExports => {
+                let names = self.exports().volume_names();
+                self.session.exports_listed(names);
+            }
+            Event::OpenExport(_) => unreachable!("taken by the caller"),
+            Event::PayloadBuffer { length } => {
+                self.session.payload_buffer(self.hosts.buffers.get(length));
+            }
+            Event::Command { id, command } => {
+                let handle = self.session.handle_of(id);
+                if let Attached::Shared(_, member) = &self.attached
+                    && !member.may_run(handle)
+                {
+                    return self.session.end();
+                }
+                let client =
+                    self.attached.client().cloned().expect("commands follow an attachment");
+                let client_resends = self.client_resends;
+                self.running.push(Box::pin(async move {
+                    let result = match client_resends {
+                        true => client.run_holding(command).await,
+                        false => client.run(command).await,
+                    };
+                    (id, result)
+                }));
+            }
+        }
+    }
+
+    fn exports(&self) -> Exports<'_, E> {
+        Exports { hosts: &self.hosts, from: &self.from }
+    }
+
+    /// Opens an export, unless the client hangs up first: it may have attached through another node
+    /// by then, and this attachment would fence that one.
+    async fn open(&mut self, open: OpenExport, handed_over: bool) -> io::Result<()> {
+        let exports = Exports { hosts: &self.hosts, from: &self.from };
+        let fences = open.purpose == Purpose::Attach && open.name.access != Access::ReadOnly;
+        let opened = tokio::select! {
+            biased;
+            error = hang_up(&mut self.stream, &mut self.session), if fences => return Err(error),
+            opened = exports.open_in_time(&open, handed_over) => opened,
+        };
+        let info = opened.map(|Opened { info, attached }| {
+            if let Attached::Shared(_, member) = &attached {
+                self.others_ended = member.ended().boxed_local();
+            }
+            self.handshake_done.set(attached.client().is_some());
+            (self.attached, self.client_resends) = (attached, open.name.holds);
+            info
+        });
+        self.session.export_opened(info);
+        Ok(())
+    }
+}
+
+/// Returns when a client disconnects while it waits in the handshake. The session keeps any bytes
+/// that the client sends early.
+async fn hang_up<S: AsyncRead + Unpin>(stream: &mut S, session: &mut Session) -> io::Error {
+    while let Some(space) = session.read_ahead() {
+        match stream.read(space).await {
+            Ok(0) => return io::ErrorKind::UnexpectedEof.into(),
+            Ok(count) => session.received(count),
+            Err(error) => return error,
+        }
+    }
+    std::future::pending().await
+}

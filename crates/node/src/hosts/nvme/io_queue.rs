@@ -1,0 +1,134 @@
+//! The task of an association's I/O queue: the commands in flight. Steps 2 and 8 of a write.
+//!
+//! `nvme-tcp/src/io_queue.rs` parses the host's bytes into commands, which continue in
+//! `crates/node/src/hosts/client/commands.rs`. Closing the queue is how a host learns that its path is
+//! over.
+
+use std::future::poll_fn;
+use std::io;
+use std::rc::Rc;
+use std::task::{Context, Poll};
+
+use ballast_block::limits::NVME_TRIMS_AT_ONCE_MAX;
+use ballast_block::{ByteRange, IoCommand, IoError, IoReply};
+use ballast_env::Env;
+use ballast_nvme_tcp::{Event, Status};
+use ballast_session::CommandId;
+use futures_util::future::{LocalBoxFuture, join};
+use futures_util::stream::{FuturesUnordered, StreamExt};
+
+use super::association::{Association, Ending};
+use super::connection::Connection;
+use super::planted;
+use crate::hosts::client::VolumeClient;
+
+/// A command's result; `None` only with a planted bug.
+type Completion = (CommandId, Option<Result<IoReply, IoError>>);
+
+struct IoQueue<E: Env> {
+    connection: Connection<E>,
+    association: Rc<Association<E>>,
+    running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
+}
+
+pub(super) async fn serve<E: Env>(mut connection: Connection<E>, association: Rc<Association<E>>) {
+    let hosts = connection.hosts.clone();
+    connection.session.share(hosts.request_memory.clone());
+    let running = FuturesUnordered::new();
+    let mut queue = IoQueue { connection, association: association.clone(), running };
+    tokio::select! {
+        // Once the association is over, no command may start or be answered.
+        biased;
+        () = association.until(Association::is_over) => {}
+        why = queue.run() => association.end(&hosts, why),
+    }
+    let IoQueue { connection, mut running, .. } = queue;
+    join(hosts.let_finish(&mut running), connection.close()).await;
+}
+
+impl<E: Env> IoQueue<E> {
+    async fn run(&mut self) -> Ending {
+        loop {
+            let client = self.association.client();
+            while let Some(event) = self.connection.take_event(client.is_some()) {
+                self.handle(event, client.clone().expect("only an open path has events"));
+            }
+            drop(client);
+            if self.connection.session.is_over() {
+                return Ending::Unanswerable;
+            }
+            let waiting_since = &self.association.waiting_since;
+            if waiting_since.get().is_none() && !self.running.is_empty() {
+                let now = self.connection.hosts.env.now();
+                waiting_since.set(Some(now));
+                self.association.heard.set(now);
+            }
+            if poll_fn(|context| self.poll_progress(context)).await.is_err() {
+                return Ending::HostLeft;
+            }
+        }
+    }
+
+    /// Does whatever can be done now: completions, sending, receiving.
+    fn poll_progress(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let mut progress = false;
+        while let Poll::Ready(Some((id, result))) = self.running.poll_next_unpin(context) {
+            match result {
+                Some(result) => self.connection.session.complete(id, result),
+                None => self.connection.session.refuse(id, Status::INACCESSIBLE),
+            }
+            self.association.waiting_since.set(None);
+            progress = true;
+        }
+        progress |= self.connection.poll_socket(context)?.is_ready();
+        if progress || self.connection.session.poll_memory(context.waker()).is_ready() {
+            return Poll::Ready(Ok(()));
+        }
+        Poll::Pending
+    }
+
+    fn handle(&mut self, event: Event, client: Rc<VolumeClient<E>>) {
+        let hosts = &self.connection.hosts;
+        if !self.association.was_used.replace(true) {
+            self.association.look();
+        }
+        match event {
+            Event::PayloadBuffer { length } => {
+                self.connection.session.payload_buffer(hosts.buffers.get(length));
+            }
+            Event::Command { id, command } if planted::is_any(&hosts.env) => {
+                let run = planted::run(hosts.clone(), self.association.clone(), client, command);
+                self.running.push(Box::pin(async move { (id, run.await) }));
+            }
+            Event::Command { id, command } => {
+                self.running
+                    .push(Box::pin(async move { (id, Some(client.run_holding(command).await)) }));
+            }
+            Event::Trim { id, ranges } => {
+                self.running.push(Box::pin(async move { (id, Some(trim(&client, ranges).await)) }));
+            }
+            Event::Connect(_) | Event::Admin(_) => unreachable!("not on an I/O queue"),
+        }
+    }
+}
+
+/// Trims the ranges, until one fails. If the outcome of one is unknown, that of the command is.
+async fn trim<E: Env>(
+    client: &VolumeClient<E>,
+    ranges: Vec<ByteRange>,
+) -> Result<IoReply, IoError> {
+    let mut running = FuturesUnordered::new();
+    let (mut waiting, mut worst) = (ranges.into_iter(), None);
+    loop {
+        let room = if worst.is_some() { 0 } else { NVME_TRIMS_AT_ONCE_MAX - running.len() };
+        let more = waiting.by_ref().take(room);
+        running.extend(more.map(|range| client.run_holding(IoCommand::Trim { range })));
+        match running.next().await {
+            Some(Err(error)) if worst.is_none() || Status::of(&error).is_none() => {
+                worst = Some(error)
+            }
+            Some(_) => {}
+            None => return worst.map_or(Ok(IoReply::Done), Err),
+        }
+    }
+}

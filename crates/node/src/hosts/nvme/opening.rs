@@ -1,0 +1,209 @@
+//! Opens a standby path when its lease has no living open one, and detaches it at its end.
+//!
+//! The volume's leader decides (`crates/node/src/groups/attach.rs`). A standby looks whenever its replica
+//! applies a control entry or a link goes down, which makes a failover quick, and every few seconds
+//! (`sweep`), which makes it certain. Never runs a command.
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_env::Env;
+use ballast_env::clock::timeout;
+use ballast_env::planted::PlantedBug;
+use ballast_nvme_tcp::AnaState;
+use tokio::sync::watch;
+
+use super::association::{Association, Ending};
+use crate::hosts::Hosts;
+use crate::hosts::client::{AttachError, VolumeClient};
+use crate::peers::leader_search::Backoff;
+
+/// The head start of the leader's node: if its path opens, the lead need not move.
+const HEAD_START: Duration = Duration::from_millis(50);
+
+/// After this long without a leader the volume has lost its majority, and is asked less often.
+const ELECTION_MAX: Duration = Duration::from_secs(5);
+const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
+
+/// How often a standby that waits to hear from its host checks for that.
+const LISTEN: Duration = Duration::from_millis(100);
+
+/// How long a node that stops keeps leading, so that the next path can open without an election.
+const SUCCESSOR_MAX: Duration = Duration::from_millis(500);
+
+/// Runs for as long as the association, and until its attachment has ended.
+pub(super) async fn attend<E: Env>(hosts: &Rc<Hosts<E>>, association: &Association<E>) {
+    let mut attached = None;
+    let life = async {
+        let client = attached.insert(open(hosts, association).await?);
+        watch_open(hosts, association, client).await;
+        Some(Ending::Fenced)
+    };
+    tokio::select! {
+        biased;
+        () = association.until(Association::is_over) => {}
+        why = life => association.end(hosts, why.unwrap_or(Ending::LeaseOver)),
+    }
+    let Some(client) = attached.filter(|_| !association.target.read_only) else { return };
+    if !client.is_fenced_here() {
+        Box::pin(client.detach()).await;
+    }
+    let handed_over = async {
+        while *hosts.stopping.borrow() && leads(hosts, association) {
+            hosts.env.sleep(HEAD_START / 5).await;
+        }
+    };
+    timeout(&hosts.env, SUCCESSOR_MAX, handed_over).await;
+}
+
+/// A new client for the association's lease. `None` if the volume is gone.
+pub(super) fn unattached<E: Env>(
+    hosts: &Rc<Hosts<E>>,
+    association: &Association<E>,
+    read_only: bool,
+) -> Option<VolumeClient<E>> {
+    let state = hosts.cluster.state();
+    let volume = state.volume_of_group(association.target.group_id)?;
+    Some(VolumeClient::unattached(
+        hosts.clone(),
+        volume,
+        read_only,
+        association.target.subsystem.lease,
+    ))
+}
+
+/// Stands by until the path is open. `None` if it never can be.
+async fn open<E: Env>(
+    hosts: &Rc<Hosts<E>>,
+    association: &Association<E>,
+) -> Option<Rc<VolumeClient<E>>> {
+    association.until(|it| it.controller.borrow().was_enabled()).await;
+    loop {
+        let mut controlled = subscribe(hosts, association);
+        association.should_look.set(false);
+        let is_first = association.decisions.get() == 0;
+        if is_first || Box::pin(is_wanted(hosts, association)).await {
+            let outcome = Box::pin(ask(hosts, association)).await?;
+            association.decisions.set(association.decisions.get() + 1);
+            association.notify();
+            match outcome {
+                Ok(client) => {
+                    if !association.target.read_only {
+                        client.expect_rivals();
+                    }
+                    let client = Rc::new(client);
+                    association.open(client.clone(), ana_state(hosts, association));
+                    return Some(client);
+                }
+                Err(AttachError::Held(_)) => {}
+                Err(_) => return None,
+            }
+        }
+        tokio::select! {
+            biased;
+            () = association.until(|it| it.should_look.get() || it.takes_over.get()) => {}
+            () = next_control(&mut controlled) => {}
+        }
+    }
+}
+
+/// Whether the lease has no living open path, as far as this node can tell, or an administrator
+/// wants this one. Then waits until the host could use it.
+async fn is_wanted<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> bool {
+    let target = &association.target;
+    let member = hosts.groups.volume_group(target.group_id);
+    let writer = member.and_then(|member| member.state().writer_before(target.subsystem.lease));
+    if !association.takes_over.get() {
+        if let Some(writer) = writer
+            && hosts.groups.is_alive_at_its_node(writer).await
+        {
+            return false;
+        }
+        if !leads(hosts, association) {
+            hosts.env.sleep(HEAD_START).await;
+        }
+    }
+    association.until(|it| it.has_io_queue.get()).await;
+    // Linux sends a keep-alive after half of the limit.
+    let limit = association.controller.borrow().keep_alive() * 3 / 4;
+    while !limit.is_zero() && hosts.env.now().since(association.heard.get()) > limit {
+        hosts.env.sleep(LISTEN).await;
+    }
+    true
+}
+
+/// Asks for an attachment until a leader decides. `None` if the volume is gone.
+async fn ask<E: Env>(
+    hosts: &Rc<Hosts<E>>,
+    association: &Association<E>,
+) -> Option<Result<VolumeClient<E>, AttachError>> {
+    let mut client = unattached(hosts, association, association.target.read_only)?;
+    let (begun, mut backoff) = (hosts.env.now(), Backoff::new());
+    loop {
+        let turn = hosts.nvme.opening.acquire().await.expect("it is never closed");
+        let takes_over = association.takes_over.get();
+        if let Some(outcome) = client.try_attach(!takes_over).await {
+            // Only a volume without a lease can refuse this wish, and would do so again at once.
+            association.takes_over.set(association.takes_over.get() && !takes_over);
+            return Some(outcome.map(|()| client));
+        }
+        drop(turn);
+        let is_outage = hosts.env.now().since(begun) > ELECTION_MAX;
+        hosts.env.sleep(if is_outage { OUTAGE_PAUSE } else { backoff.pause() }).await;
+    }
+}
+
+/// Returns when the open path is fenced. An idle host would not find out otherwise.
+async fn watch_open<E: Env>(
+    hosts: &Hosts<E>,
+    association: &Association<E>,
+    client: &VolumeClient<E>,
+) {
+    loop {
+        let mut controlled = subscribe(hosts, association);
+        association.should_look.set(false);
+        if client.is_fenced_here() {
+            return;
+        }
+        association.tell(|controller| controller.set_ana(ana_state(hosts, association)));
+        tokio::select! {
+            biased;
+            () = association.until(|it| it.should_look.get()) => {}
+            () = next_control(&mut controlled) => {}
+        }
+    }
+}
+
+/// The state of an open path. All paths of a reader are open, and that to the leader is the best.
+///
+/// A writer's path is non-optimized until it is used. The host may still have the one before as
+/// optimized, and must give that up first: its node may answer reads by a leader lease that a pause
+/// has outlived (hazard **two-open-paths**).
+fn ana_state<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> AnaState {
+    let is_best = match association.target.read_only {
+        true => leads(hosts, association),
+        false => association.was_used.get() || hosts.env.is_planted(PlantedBug::OpensOptimized),
+    };
+    if is_best { AnaState::Optimized } else { AnaState::NonOptimized }
+}
+
+fn leads<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> bool {
+    hosts.groups.group(association.target.group_id).is_some_and(|it| it.leading_term().is_some())
+}
+
+fn subscribe<E: Env>(
+    hosts: &Hosts<E>,
+    association: &Association<E>,
+) -> Option<watch::Receiver<()>> {
+    hosts.groups.group(association.target.group_id).map(|group| group.controlled())
+}
+
+/// Never returns if the replica does not run. The next look subscribes again.
+async fn next_control(controlled: &mut Option<watch::Receiver<()>>) {
+    if let Some(controlled) = controlled
+        && controlled.changed().await.is_ok()
+    {
+        return;
+    }
+    std::future::pending().await
+}

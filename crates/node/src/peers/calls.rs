@@ -1,0 +1,152 @@
+//! Calls between nodes: a tag byte, then a Raft message (`crates/node/src/peers/raft_codec.rs`) or
+//! protobuf.
+//!
+//! Fields are only ever added. An unknown tag is refused as an "unknown call".
+
+use bytes::{BufMut, Bytes};
+use prost::Message;
+
+use super::connection::PeerError;
+
+/// What a call asks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u8)]
+pub enum Tag {
+    /// Raft: a vote.
+    Vote = 1,
+    /// Raft: a pre-vote.
+    PreVote = 2,
+    /// Raft: take over leadership.
+    Transfer = 3,
+    /// Raft: one AppendEntries outside a stream (a heartbeat).
+    Append = 4,
+    /// Raft: offers a snapshot; the receiver pulls the changes and installs them.
+    Offer = 5,
+    /// One page of an offered resync.
+    ResyncPage = 6,
+    /// The bytes of one block, for a repair.
+    Block = 7,
+    /// An operation of a host on a volume, for the leader.
+    Operate = 8,
+    /// Make an attachment the writer of a volume.
+    Attach = 9,
+    /// End an attachment.
+    Detach = 10,
+    /// Whether an attachment is alive on this node.
+    AttachmentAlive = 11,
+    /// A command for the leader of the cluster group.
+    Propose = 12,
+    /// The receiver's report on its pool and groups.
+    NodeReport = 13,
+    /// Hand the leadership of a group to another replica.
+    MoveLeader = 14,
+    /// The space that leaders may reserve in the sender's pool.
+    SpaceReport = 15,
+    /// Put this member to sleep: its group is idle and in sync.
+    Sleep = 16,
+    /// The payload of one log entry, for a repair.
+    Entry = 17,
+    /// Take over the leadership of a volume, because the caller can't reach its leader.
+    TakeLead = 18,
+    /// Commit the cluster group's leases and size to the volume's log.
+    CommitLeases = 19,
+    /// Read or set a volume's content record: a `ContentAskV1`.
+    Content = 20,
+    /// The receiver has forgotten what it acknowledged.
+    Forgotten = 21,
+    /// Lend a view of the applied state to pull from: see `crates/node/src/repair/refill.rs`.
+    View = 22,
+    /// Raise the receiver's pools to a feature level, and report its levels.
+    Level = 23,
+    /// A replica's block versions in a range, for comparison: see `crates/node/src/repair/compare.rs`.
+    Stretch = 24,
+    /// The end of the leader's log, for a suspect that does not know where its own ended.
+    LogEnd = 25,
+    /// Asks a leader whether its group can do without a replica: see
+    /// `crates/node/src/groups/successor.rs`.
+    Retire = 26,
+    /// The bytes that each snapshot of a volume takes on the receiver's replica.
+    SnapshotBytes = 27,
+    /// Open the receiver's standby NVMe paths to a volume, in place of the open ones.
+    OpenPaths = 28,
+    /// Where the receiver listens for NVMe/TCP hosts.
+    Portal = 29,
+}
+
+impl Tag {
+    /// From its byte.
+    pub fn from_byte(byte: u8) -> Option<Self> {
+        use Tag::*;
+        [
+            Vote,
+            PreVote,
+            Transfer,
+            Append,
+            Offer,
+            ResyncPage,
+            Block,
+            Operate,
+            Attach,
+            Detach,
+            AttachmentAlive,
+            Propose,
+            NodeReport,
+            MoveLeader,
+            SpaceReport,
+            Sleep,
+            Entry,
+            TakeLead,
+            CommitLeases,
+            Content,
+            Forgotten,
+            View,
+            Level,
+            Stretch,
+            LogEnd,
+            Retire,
+            SnapshotBytes,
+            OpenPaths,
+            Portal,
+        ]
+        .into_iter()
+        .find(|&tag| tag as u8 == byte)
+    }
+
+    /// The body of a call.
+    pub fn body(self, message: &[u8]) -> Bytes {
+        let mut body = Vec::with_capacity(1 + message.len());
+        body.put_u8(self as u8);
+        body.put_slice(message);
+        body.into()
+    }
+
+    /// The body of a call with a protobuf message.
+    pub fn message(self, message: &impl Message) -> Bytes {
+        self.body(&message.encode_to_vec())
+    }
+}
+
+/// Decodes a protobuf body.
+///
+/// # Errors
+/// [`PeerError::Refused`].
+pub fn decode<M: Message + Default>(body: Bytes) -> Result<M, PeerError> {
+    M::decode(body)
+        .map_err(|error| PeerError::Refused(format!("message can't be decoded: {error}")))
+}
+
+/// Yes or no.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct FlagV1 {
+    /// The answer.
+    #[prost(bool, tag = "1")]
+    pub flag: bool,
+}
+
+/// Body and payload of the reply to a call.
+pub(crate) type CallReply = Result<(Bytes, Vec<Bytes>), PeerError>;
+
+/// Refuses a call. The text goes to the caller.
+pub(crate) fn refused(error: impl std::fmt::Display) -> PeerError {
+    PeerError::Refused(error.to_string())
+}

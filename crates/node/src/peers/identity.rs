@@ -1,0 +1,150 @@
+//! The identity that a process presents in the handshake: docs/internals/peer-wire.md.
+
+use ballast_block::{ClusterId, Level, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_cluster::Marks;
+use ballast_env::network::Address;
+use bytes::Bytes;
+
+use super::connection::PeerError;
+
+/// The identity that a process presents to its peers.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Identity {
+    /// The cluster.
+    pub cluster: ClusterId,
+    /// The node.
+    pub node: NodeId,
+    /// The shard. It links only to shards with the same number on other nodes.
+    pub shard: ShardId,
+    /// Its pool.
+    pub pool: PoolId,
+    /// The pool's boot counter, which rises with each start and each new mark.
+    pub boot: u64,
+    /// Random, new with each start of the process.
+    pub incarnation: u64,
+    /// The pool's marks, which reveal a rollback.
+    pub marks: Marks,
+    /// The pool's member of the cluster group. Only shard 0's has one.
+    pub member: Option<ReplicaId>,
+    /// The highest feature level that its version supports.
+    pub known: Level,
+    /// The cluster's feature level, as the sender knew it during the handshake.
+    pub level: Level,
+}
+
+/// Why a peer is not admitted, with a human-readable reason.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Refusal {
+    /// The peer may try again.
+    #[error("{0}")]
+    ForNow(String),
+    /// Its pool is lost or is a copy, and the peer must stop taking part.
+    #[error("{0}")]
+    ForGood(String),
+}
+
+impl From<String> for Refusal {
+    fn from(text: String) -> Self {
+        Self::ForNow(text)
+    }
+}
+
+#[derive(Clone, PartialEq, prost::Message)]
+struct HelloV1 {
+    #[prost(bytes = "vec", tag = "1")]
+    cluster: Vec<u8>,
+    #[prost(uint32, tag = "2")]
+    node: u32,
+    #[prost(bytes = "vec", tag = "3")]
+    pool: Vec<u8>,
+    #[prost(uint64, tag = "4")]
+    boot: u64,
+    #[prost(uint64, tag = "5")]
+    incarnation: u64,
+    #[prost(string, tag = "6")]
+    refusal: String,
+    #[prost(bool, tag = "7")]
+    lost: bool,
+    #[prost(fixed64, tag = "8")]
+    settled: u64,
+    #[prost(uint64, tag = "9")]
+    settled_boot: u64,
+    #[prost(fixed64, tag = "10")]
+    offered: u64,
+    #[prost(uint64, tag = "11")]
+    member: u64,
+    #[prost(uint32, tag = "12")]
+    shard: u32,
+    #[prost(uint32, tag = "13")]
+    known: u32,
+    #[prost(uint32, tag = "14")]
+    level: u32,
+    #[prost(string, tag = "15")]
+    address: String,
+}
+
+impl Identity {
+    /// The body of a hello from a node that is reached at `address`.
+    pub fn hello(&self, address: &Address) -> Bytes {
+        let hello = HelloV1 { address: address.to_string(), ..self.message(None) };
+        prost::Message::encode_to_vec(&hello).into()
+    }
+
+    /// The body of the answer to a hello, which may be a refusal.
+    pub fn encode(&self, refusal: Option<&Refusal>) -> Bytes {
+        prost::Message::encode_to_vec(&self.message(refusal)).into()
+    }
+
+    fn message(&self, refusal: Option<&Refusal>) -> HelloV1 {
+        HelloV1 {
+            cluster: self.cluster.as_bytes().to_vec(),
+            node: self.node.0,
+            pool: self.pool.as_bytes().to_vec(),
+            boot: self.boot,
+            incarnation: self.incarnation,
+            refusal: refusal.map(Refusal::to_string).unwrap_or_default(),
+            lost: matches!(refusal, Some(Refusal::ForGood(_))),
+            settled: self.marks.settled,
+            settled_boot: self.marks.settled_boot,
+            offered: self.marks.offered,
+            member: self.member.map_or(0, |member| member.0),
+            shard: self.shard.0,
+            known: self.known.number(),
+            level: self.level.number(),
+            address: String::new(),
+        }
+    }
+
+    /// Decodes a hello or its reply into the sender's identity and any refusal.
+    ///
+    /// # Errors
+    /// [`PeerError::Refused`] if the body is neither.
+    pub fn decode(body: Bytes) -> Result<(Self, Option<Refusal>), PeerError> {
+        let damaged = || PeerError::Refused("handshake can't be decoded".into());
+        let hello: HelloV1 = prost::Message::decode(body).map_err(|_| damaged())?;
+        let identity = Identity {
+            cluster: ClusterId::from_bytes(hello.cluster.try_into().map_err(|_| damaged())?),
+            node: NodeId(hello.node),
+            shard: ShardId(hello.shard),
+            pool: PoolId::from_bytes(hello.pool.try_into().map_err(|_| damaged())?),
+            boot: hello.boot,
+            incarnation: hello.incarnation,
+            marks: Marks {
+                settled: hello.settled,
+                settled_boot: hello.settled_boot,
+                offered: hello.offered,
+            },
+            member: (hello.member != 0).then_some(ReplicaId(hello.member)),
+            known: Level::from_number(hello.known),
+            level: Level::from_number(hello.level),
+        };
+        let kind = if hello.lost { Refusal::ForGood } else { Refusal::ForNow };
+        Ok((identity, Some(hello.refusal).filter(|text| !text.is_empty()).map(kind)))
+    }
+}
+
+/// The address that the sender of a hello announces. Older versions send none.
+pub fn address_in(hello: Bytes) -> Option<Address> {
+    let hello: HelloV1 = prost::Message::decode(hello).ok()?;
+    Address::parse_tcp(&hello.address)
+}

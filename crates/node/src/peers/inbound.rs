@@ -1,0 +1,223 @@
+//! Incoming connections: the accepting side of the handshake, and the frames that follow.
+//!
+//! Only shard 0 listens. If a hello names another shard, the connection is handed to that shard
+//! ([`crate::shards`]) before any reply. Entries and forwarded reads and writes come from
+//! `crates/node/src/peers/wire.rs` and continue in `crates/node/src/server.rs`.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+
+use ballast_env::Env;
+use bytes::Bytes;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::mpsc;
+
+use super::connection::{Connection, PeerError, encode_failure};
+use super::identity::{Identity, Refusal, address_in};
+use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
+use super::wire::{Frame, FrameReader, Kind};
+use crate::shards::{HandOver, HandOverError};
+
+/// Most frames of one stream that may wait for the group. At the limit, reading from the connection
+/// pauses.
+const STREAM_FRAMES_MAX: usize = 64;
+
+/// Serves a connection that was accepted: here, or on the shard that it is for.
+pub(super) async fn accept_one<E: Env>(
+    links: Rc<Links<E>>,
+    stream: E::Stream,
+    from: String,
+    handler: Rc<dyn Handler>,
+) {
+    let connection = Connection::new(links.env.now());
+    links.keep_accepted(&connection);
+    let mut reader = FrameReader::new(stream, links.buffers.clone());
+    let hello = tokio::select! {
+        biased;
+        hello = reader.next() => hello.map_err(|error| PeerError::Refused(error.to_string())),
+        () = links.env.sleep(HANDSHAKE_MAX) => Err(PeerError::TimedOut),
+        () = connection.closed() => Err(PeerError::ConnectionEnded),
+    };
+    let read = hello.and_then(|hello| {
+        let peer = identity_in(&hello)?;
+        let stream = reader.into_inner().map_err(|error| PeerError::Refused(error.to_string()))?;
+        Ok((stream, hello.body, peer))
+    });
+    let (stream, hello, peer) = match read {
+        Ok(read) => read,
+        Err(error) => {
+            if matches!(error, PeerError::Refused(_)) {
+                tracing::warn!(from, %error, "connection is no peer");
+            }
+            return connection.close();
+        }
+    };
+    if peer.shard == links.identity().shard {
+        return serve(links, connection, stream, (peer, hello), from, handler).await;
+    }
+    let handed =
+        links.channels.reserve(peer.shard).map(|channel| (channel, links.env.detach(stream)));
+    match handed {
+        Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
+        Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
+        Err(error @ HandOverError::ShardNotHere(_)) => {
+            tracing::debug!(from, peer = %peer.node, %error, "peer not served");
+        }
+        Err(error) => tracing::warn!(from, peer = %peer.node, %error, "peer not served"),
+    }
+    connection.close();
+}
+
+/// Serves a connection that shard 0 accepted for this one.
+pub(crate) async fn adopt_connection<E: Env>(
+    links: Rc<Links<E>>,
+    stream: E::Stream,
+    hello: Bytes,
+    from: String,
+    handler: Rc<dyn Handler>,
+) {
+    let Ok((peer, _)) = Identity::decode(hello.clone()) else { return };
+    let connection = Connection::new(links.env.now());
+    links.keep_accepted(&connection);
+    serve(links, connection, stream, (peer, hello), from, handler).await;
+}
+
+fn identity_in(hello: &Frame) -> Result<Identity, PeerError> {
+    if hello.kind != Kind::Hello {
+        return Err(PeerError::Refused("first frame is not a handshake".into()));
+    }
+    Identity::decode(hello.body.clone()).map(|(peer, _)| peer)
+}
+
+async fn serve<E: Env>(
+    links: Rc<Links<E>>,
+    connection: Connection,
+    stream: E::Stream,
+    (peer, hello): (Identity, Bytes),
+    from: String,
+    handler: Rc<dyn Handler>,
+) {
+    let verdict = links.check(&peer, None).map_err(Refusal::from);
+    let refusal = match verdict.and_then(|()| handler.admit(&peer, None)) {
+        Ok(()) => handler.raise_pool(peer.level).await.map_err(Refusal::from).err(),
+        Err(refusal) => Some(refusal),
+    };
+    if refusal.is_none() {
+        connection.belongs_to(&peer);
+        links.let_in(peer.node, address_in(hello));
+    }
+    let identity = Identity { level: handler.level(), ..links.identity() };
+    let reply = identity.encode(refusal.as_ref());
+    let _ = connection.send(Frame::plain(Kind::HelloReply, 0, reply));
+    let inbound = Inbound {
+        env: links.env.clone(),
+        connection: connection.clone(),
+        handler,
+        peer,
+        refused: refusal.is_some(),
+    };
+    if let Some(text) = refusal.as_ref().map(Refusal::to_string)
+        && links.turn_away(peer.node, &text)
+    {
+        tracing::warn!(from, peer = %peer.node, refusal = text, "peer refused");
+    }
+    let (reader, writer) = tokio::io::split(stream);
+    inbound.serve(FrameReader::new(reader, links.buffers.clone()), writer).await;
+    connection.close();
+}
+
+struct Inbound<E: Env> {
+    env: E,
+    connection: Connection,
+    handler: Rc<dyn Handler>,
+    peer: Identity,
+    refused: bool,
+}
+
+impl<E: Env> Inbound<E> {
+    async fn serve<R, W>(self, mut reader: FrameReader<R>, mut writer: W)
+    where
+        R: AsyncRead + Unpin,
+        W: AsyncWrite + Unpin,
+    {
+        let read = async {
+            let mut streams = BTreeMap::<u64, mpsc::Sender<Frame>>::new();
+            while let Ok(frame) = reader.next().await {
+                self.connection.heard(self.env.now());
+                if self.refused {
+                    return;
+                }
+                match frame.kind {
+                    Kind::Ping => {
+                        let pong = Frame::plain(Kind::Pong, frame.id, Bytes::new());
+                        let _ = self.connection.send(pong);
+                    }
+                    Kind::Call => self.start_call(frame),
+                    Kind::Append => self.feed_stream(&mut streams, frame).await,
+                    Kind::AppendEnd => drop(streams.remove(&frame.id)),
+                    _ => {}
+                }
+            }
+        };
+        let liveness = async {
+            // The dialling side pings; silence means that it is gone or stopped.
+            loop {
+                self.env.sleep(PING_INTERVAL).await;
+                if self.env.now().since(self.connection.last_heard()) > SILENCE_MAX {
+                    return;
+                }
+            }
+        };
+        tokio::select! {
+            biased;
+            () = read => {}
+            _ = self.connection.write_loop(&mut writer) => {}
+            () = liveness => {}
+        }
+    }
+
+    fn start_call(&self, frame: Frame) {
+        let (connection, id) = (self.connection.clone(), frame.id);
+        let answer = self.handler.clone().call(self.peer, frame);
+        self.env.spawn(async move {
+            let reply = match answer.await {
+                Ok((body, payload)) => Frame { payload, ..Frame::plain(Kind::CallReply, id, body) },
+                Err(error) => Frame::plain(Kind::Failed, id, encode_failure(&error)),
+            };
+            // If a peer requests data faster than the network carries it, its replies wait here
+            // without blocking other traffic. A closed connection needs no reply.
+            let _ = connection.send_in_turn(reply).await;
+        });
+    }
+
+    async fn feed_stream(&self, streams: &mut BTreeMap<u64, mpsc::Sender<Frame>>, frame: Frame) {
+        let id = frame.id;
+        if !streams.contains_key(&id) {
+            // Each group has a stream, so this can't be done for every new one.
+            if (streams.len() as u64).is_power_of_two() {
+                streams.retain(|_, sender| !sender.is_closed());
+            }
+            streams.insert(id, self.start_stream(&frame));
+        }
+        let sender = streams.get(&id).expect("inserted above");
+        if sender.send(frame).await.is_err() {
+            // The group has ended the stream and notified the sender. Drop late frames.
+        }
+    }
+
+    fn start_stream(&self, first: &Frame) -> mpsc::Sender<Frame> {
+        let (sender, receiver) = mpsc::channel(STREAM_FRAMES_MAX);
+        let (connection, id) = (self.connection.clone(), first.id);
+        let replies = connection.clone();
+        let reply = Box::new(move |body| {
+            let _ = replies.send(Frame::plain(Kind::AppendReply, id, body));
+        });
+        let running = self.handler.clone().stream(first, receiver, reply);
+        self.env.spawn(async move {
+            if let Err(error) = running.await {
+                let _ = connection.send(Frame::plain(Kind::Failed, id, encode_failure(&error)));
+            }
+        });
+        sender
+    }
+}

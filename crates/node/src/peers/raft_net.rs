@@ -1,0 +1,328 @@
+//! Raft's network: sends a local group's messages to its members on other nodes.
+//!
+//! Step 5 of a write, towards the followers: openraft calls this after the proposal in
+//! `crates/volume/src/group.rs`. Single calls are here; streams of entries continue in
+//! [`super::append_stream`], and arrive in `crates/node/src/groups/raft_server.rs`.
+
+use std::future::Future;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::{Replica, SnapshotV1};
+use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
+use ballast_volume::acks::{Acks, Answer, NotesAcks};
+use ballast_volume::snapshot::GroupSnapshot;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use futures_util::stream::LocalBoxStream;
+use futures_util::{Stream, StreamExt};
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::{RPCOption, RaftNetworkFactory, RaftNetworkV2};
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendError,
+    StreamAppendResult, TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::SnapshotOf;
+
+use super::append_sender::waits_for;
+use super::append_stream::OpenStream;
+use super::calls::Tag;
+use super::connection::PeerError;
+use super::links::{Lane, Links};
+use super::transfers::{OfferV1, Transfers};
+use super::wire::{Frame, Kind};
+use super::{forgotten, raft_codec as codec};
+
+/// Longest wait for the answer to a vote: a campaign is over by then.
+const VOTE_MAX: Duration = Duration::from_secs(1);
+
+/// Longest wait for the answer to a heartbeat. openraft gives up sooner, when the next one is due.
+const HEARTBEAT_MAX: Duration = Duration::from_secs(60);
+
+/// Longest that a receiver may take to pull and install a state.
+const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
+
+pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
+
+/// Makes the clients of one group.
+pub struct RaftNet<E: Env> {
+    /// The environment.
+    env: E,
+    /// Links to all peers.
+    links: Rc<Links<E>>,
+    /// This node's replica of the group.
+    replica: Replica<E>,
+    /// Where views are kept while a peer pulls them.
+    transfers: Rc<Transfers<E>>,
+    /// The members' acknowledgements, while this replica leads.
+    acks: Acks,
+}
+
+impl<E: Env> NotesAcks for RaftNet<E> {
+    fn acks(&self) -> Acks {
+        self.acks.clone()
+    }
+}
+
+impl<E: Env> RaftNet<E> {
+    /// The network of the group that `replica` is a member of.
+    pub(crate) fn new(
+        links: &Rc<Links<E>>,
+        transfers: &Rc<Transfers<E>>,
+        replica: Replica<E>,
+    ) -> Self {
+        let (env, acks) = (links.env.clone(), Acks::default());
+        Self { env, links: links.clone(), replica, transfers: transfers.clone(), acks }
+    }
+
+    fn client(&self, target: u64, member: &Member, lane: Lane) -> RaftClient<E> {
+        RaftClient {
+            env: self.env.clone(),
+            links: self.links.clone(),
+            replica: self.replica.clone(),
+            to: ReplicaId(target),
+            node: member.node,
+            lane,
+            transfers: self.transfers.clone(),
+            acks: self.acks.clone(),
+        }
+    }
+}
+
+impl<E: Env> RaftNetworkFactory<TypeConfig> for RaftNet<E> {
+    type Network = RaftClient<E>;
+
+    async fn new_client(&mut self, target: u64, member: &Member) -> RaftClient<E> {
+        self.client(target, member, Lane::Data)
+    }
+
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> RaftClient<E> {
+        self.client(target, member, Lane::Control)
+    }
+}
+
+/// A group's client for one remote member. Clones share the recorded acknowledgements.
+#[derive(Clone)]
+pub struct RaftClient<E: Env> {
+    pub(super) env: E,
+    links: Rc<Links<E>>,
+    replica: Replica<E>,
+    to: ReplicaId,
+    node: NodeId,
+    lane: Lane,
+    transfers: Rc<Transfers<E>>,
+    pub(super) acks: Acks,
+}
+
+pub(super) fn unreachable(error: &PeerError) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(error))
+}
+
+fn undecodable(error: codec::DecodeMessageError) -> RPCError<TypeConfig> {
+    RPCError::Unreachable(Unreachable::new(&error))
+}
+
+impl<E: Env> RaftClient<E> {
+    pub(super) fn group_id(&self) -> GroupId {
+        self.replica.group_id()
+    }
+
+    pub(super) fn frame(&self, kind: Kind, id: u64, body: Bytes) -> Frame {
+        let plain = Frame::plain(kind, id, body);
+        Frame { group_id: self.replica.group_id(), from: self.replica.id(), to: self.to, ..plain }
+    }
+
+    async fn call(&self, lane: Lane, body: Bytes, limit: Duration) -> Rpc<Bytes> {
+        let frame = self.frame(Kind::Call, 0, body);
+        match self.links.call(self.node, lane, frame, limit).await {
+            Ok(reply) => Ok(reply.body),
+            Err(error) => Err(unreachable(&error)),
+        }
+    }
+
+    /// openraft opens a stream for each heartbeat. A call does with two frames instead of four, and
+    /// with one task instead of three.
+    async fn heartbeat(
+        &self,
+        request: &AppendEntriesRequest<TypeConfig>,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        assert!(request.entries.is_empty(), "only heartbeats use the control lane");
+        if waits_for(request, self.acks.unsendable()) {
+            return Err(unreachable(&PeerError::BehindRetention));
+        }
+        let asked = self.asked_by(request);
+        let body = Tag::Append.body(&codec::encode_append(request).0);
+        self.note_answer(asked, &self.call(Lane::Control, body, HEARTBEAT_MAX).await?)
+    }
+
+    /// Decodes and records the member's reply. If the member has lost an entry that it acknowledged
+    /// before the request was sent, notifies it and returns an error, because openraft assumes that
+    /// members never lose entries.
+    pub(super) fn note_answer(
+        &self,
+        request: Asked,
+        reply: &Bytes,
+    ) -> Rpc<StreamAppendResult<TypeConfig>> {
+        let Asked { term, sent, acknowledged } = request;
+        let (result, whole) = codec::decode_append_reply(reply).map_err(undecodable)?;
+        match (&result, acknowledged) {
+            (&Ok(matched), _) => {
+                self.acks.note(self.to, Answer { term, sent, matched, whole });
+            }
+            (&Err(StreamAppendError::Conflict(missing)), Some(entry)) if missing <= entry => {
+                if self.acks.note_forgotten(self.to, term, self.env.now()) {
+                    let (links, node) = (self.links.clone(), self.node);
+                    let frame = self.frame(Kind::Call, 0, Bytes::new());
+                    self.env.spawn(async move {
+                        forgotten::tell(&links, node, frame, (term, entry)).await;
+                    });
+                }
+                return Err(unreachable(&PeerError::HasForgotten));
+            }
+            _ => {}
+        }
+        Ok(result)
+    }
+
+    /// If a request is empty because the next entry is damaged here, turns it into a probe for
+    /// whether the member has that entry. Otherwise a leader that has not applied the entry could
+    /// never commit, nor could the member be elected.
+    pub(super) fn skip_damaged(&self, request: &mut AppendEntriesRequest<TypeConfig>) -> bool {
+        let prev = request.prev_log_id.filter(|_| request.entries.is_empty());
+        let damaged = prev.and_then(|prev| self.replica.damaged_entry_after(prev));
+        request.prev_log_id = damaged.or(request.prev_log_id);
+        damaged.is_some()
+    }
+
+    /// Notes that `request` is sent now.
+    pub(super) fn asked_by(&self, request: &AppendEntriesRequest<TypeConfig>) -> Asked {
+        let (term, sent) = (request.vote.leader_id.term, self.env.now());
+        if let Some(commit) = request.leader_commit {
+            self.acks.note_commit(sent, commit.index);
+        }
+        Asked { term, sent, acknowledged: self.acks.acknowledged(self.to, term) }
+    }
+}
+
+/// The facts about a request that are needed to judge its reply.
+#[derive(Clone, Copy)]
+pub(super) struct Asked {
+    /// The leader's term.
+    pub(super) term: u64,
+    pub(super) sent: Instant,
+    /// The last entry that the member had acknowledged in that term when the request was sent.
+    pub(super) acknowledged: Option<LogId>,
+}
+
+impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
+    type SnapshotData = GroupSnapshot<E>;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<TypeConfig>,
+        option: RPCOption,
+    ) -> Rpc<AppendEntriesResponse<TypeConfig>> {
+        let (body, payload) = codec::encode_append(&request);
+        let frame = self.frame(Kind::Call, 0, Tag::Append.body(&body));
+        let frame = Frame { payload, ..frame };
+        let asked = self.asked_by(&request);
+        let reply = self.links.call(self.node, self.lane, frame, option.hard_ttl()).await;
+        let reply = reply.map_err(|error| unreachable(&error))?;
+        let result = self.note_answer(asked, &reply.body)?;
+        let last = request.entries.last().map(|entry| entry.log_id).or(request.prev_log_id);
+        Ok(match result {
+            Ok(matched) if matched == last => AppendEntriesResponse::Success,
+            Ok(matched) => AppendEntriesResponse::PartialSuccess(matched),
+            Err(error) => AppendEntriesResponse::from(Err(error)),
+        })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        mut input: S,
+        _option: RPCOption,
+    ) -> LocalBoxFuture<'s, Rpc<LocalBoxStream<'s, Rpc<StreamAppendResult<TypeConfig>>>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
+    {
+        Box::pin(async move {
+            // openraft backs off inside its request stream. Failing without reading from the stream
+            // would cause a busy loop of retries.
+            let Some(first) = input.next().await else {
+                return Ok(futures_util::stream::empty().boxed_local());
+            };
+            if self.lane == Lane::Control {
+                let answer = self.heartbeat(&first).await?;
+                return Ok(futures_util::stream::iter([Ok(answer)]).boxed_local());
+            }
+            let input = futures_util::stream::iter([first]).chain(input.fuse());
+            let connection = self.links.connection(self.node, self.lane);
+            let connection = connection.map_err(|error| unreachable(&error))?;
+            let stream = OpenStream::start(self, connection, input);
+            Ok(futures_util::stream::unfold(stream, OpenStream::next).boxed_local())
+        })
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
+        let body = Tag::Vote.body(&codec::encode_vote(&request));
+        let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
+        codec::decode_vote_reply(&reply).map_err(undecodable)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Rpc<VoteResponse<TypeConfig>> {
+        let body = Tag::PreVote.body(&codec::encode_vote(&request));
+        let reply = self.call(Lane::Control, body, VOTE_MAX).await?;
+        codec::decode_vote_reply(&reply).map_err(undecodable)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: Vote,
+        snapshot: SnapshotOf<TypeConfig, GroupSnapshot<E>>,
+        cancel: impl Future<Output = ReplicationClosed> + 'static,
+        _option: RPCOption,
+    ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        let GroupSnapshot::Own { pin, state, sequence } = snapshot.snapshot else {
+            let error = PeerError::Refused("only a group's own state can be offered".into());
+            return Err(unreachable(&error).into());
+        };
+        let snapshots = SnapshotV1::list(pin.snapshots());
+        let transfer = self.transfers.begin(pin);
+        let meta = codec::encode_offer(&vote, &snapshot.meta).into();
+        let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0, snapshots };
+        tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
+            "follower is behind the log: offering a resync");
+        let reply = tokio::select! {
+            biased;
+            closed = cancel => return Err(closed.into()),
+            reply = self.call(Lane::Data, Tag::Offer.message(&offer), RESYNC_MAX) => reply?,
+        };
+        let reply = codec::decode_vote_reply(&reply).map_err(undecodable)?;
+        if reply.vote == vote {
+            // openraft counts this as an acknowledgement, so losing it must be noticed as well.
+            self.acks.note_installed(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
+        }
+        Ok(SnapshotResponse::new(reply.vote))
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<TypeConfig>,
+        _option: RPCOption,
+    ) -> Rpc<TransferLeaderResponse<TypeConfig>> {
+        let body = Tag::Transfer.body(&codec::encode_transfer(&request));
+        self.call(Lane::Control, body, VOTE_MAX).await?;
+        Ok(Ok(()))
+    }
+}

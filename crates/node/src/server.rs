@@ -1,0 +1,178 @@
+//! Hands each call of a peer to the room that answers it. Decides nothing itself.
+//!
+//! Frames come from `crates/node/src/peers/inbound.rs`. Forwarded reads and writes continue in
+//! `crates/node/src/hosts/mod.rs`, and entries in `crates/node/src/groups/raft_server.rs`.
+
+use std::rc::{Rc, Weak};
+
+use ballast_block::{Level, NodeId};
+use ballast_cluster::Pool;
+use ballast_env::Env;
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+use openraft::raft::VoteResponse;
+use prost::Message;
+use tokio::sync::mpsc;
+
+use crate::cluster_group::ClusterCallV1;
+use crate::groups::{
+    AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
+    SleepV1, answer_about_log, serve_append_stream,
+};
+use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
+use crate::peers::connection::{PeerError, UNKNOWN_CALL};
+use crate::peers::identity::{Identity, Refusal};
+use crate::peers::links::Handler;
+use crate::peers::raft_codec as codec;
+use crate::peers::wire::Frame;
+use crate::repair::encode_page;
+use crate::rooms::Rooms;
+
+/// The node as its peers see it.
+pub(crate) struct Server<E: Env> {
+    rooms: Weak<Rooms<E>>,
+}
+
+impl<E: Env> Server<E> {
+    pub(crate) fn of(rooms: &Rc<Rooms<E>>) -> Rc<dyn Handler> {
+        Rc::new(Self { rooms: Rc::downgrade(rooms) })
+    }
+
+    fn rooms(&self) -> Result<Rc<Rooms<E>>, PeerError> {
+        self.rooms.upgrade().ok_or_else(|| PeerError::Refused("node is stopping".into()))
+    }
+}
+
+fn message(message: &impl Message) -> CallReply {
+    Ok((message.encode_to_vec().into(), Vec::new()))
+}
+
+impl<E: Env> Handler for Server<E> {
+    fn known(&self, node: NodeId) -> Vec<Pool> {
+        let Some(rooms) = self.rooms.upgrade() else { return Vec::new() };
+        rooms.cluster.state().pools_of(node, rooms.context.shard).copied().collect()
+    }
+
+    fn admit(&self, peer: &Identity, asked_with: Option<&[Pool]>) -> Result<(), Refusal> {
+        let rooms = self.rooms.upgrade().ok_or_else(|| "node is stopping".to_owned())?;
+        if let Some(reason) = rooms.groups.refusal() {
+            return Err(format!("this node is refused itself: {reason}").into());
+        }
+        let declare_lost = |pool: &Pool| rooms.groups.declare_lost(pool);
+        rooms.admission.admit(&rooms.cluster.state(), peer, asked_with, declare_lost)
+    }
+
+    fn level(&self) -> Level {
+        self.rooms.upgrade().map_or(Level::FIRST, |rooms| rooms.cluster.state().level())
+    }
+
+    fn raise_pool(&self, level: Level) -> LocalBoxFuture<'static, Result<(), String>> {
+        let rooms = self.rooms.upgrade();
+        Box::pin(async move { rooms.ok_or("node is stopping")?.admin.raise_pool(level).await })
+    }
+
+    fn lost(&self, reason: &str) {
+        if let Some(rooms) = self.rooms.upgrade() {
+            rooms.groups.refuse(reason);
+        }
+    }
+
+    fn call(self: Rc<Self>, peer: Identity, frame: Frame) -> LocalBoxFuture<'static, CallReply> {
+        Box::pin(async move { dispatch(self.rooms()?, peer, frame).await })
+    }
+
+    fn stream(
+        self: Rc<Self>,
+        first: &Frame,
+        frames: mpsc::Receiver<Frame>,
+        reply: Box<dyn Fn(Bytes)>,
+    ) -> LocalBoxFuture<'static, Result<(), PeerError>> {
+        let (groups, first) = (self.rooms().map(|rooms| rooms.groups.clone()), first.clone());
+        Box::pin(async move {
+            let group = groups?.addressed_soon(&first).await?;
+            drop(first);
+            serve_append_stream(group, frames, reply).await
+        })
+    }
+
+    fn link_up(&self, _peer: &Identity) {}
+
+    fn link_down(&self, node: NodeId) {
+        if let Some(rooms) = self.rooms.upgrade() {
+            rooms.groups.lost_node(node);
+            rooms.space.table().forget(node);
+            rooms.hosts.look_at_paths();
+        }
+    }
+}
+
+async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> CallReply {
+    let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*rooms;
+    let tag = frame.body.first().copied().and_then(Tag::from_byte);
+    let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
+    let (id, body) = (frame.group_id, frame.body.slice(1..));
+    let group = || groups.addressed_by(&frame);
+    match tag {
+        Tag::NodeReport => message(&admin.report(decode::<ReportAskV1>(body)?.cover())),
+        Tag::Level => message(&admin.answer_level(decode(body)?).await),
+
+        Tag::Operate => hosts.answer_operation(&frame, decode(body)?).await,
+        Tag::OpenPaths => message(&hosts.open_paths_here(id).await),
+        Tag::Portal => message(&hosts.nvme_portal()),
+
+        Tag::Offer => {
+            let vote = repair.accept_offer(group()?, peer.node, &frame, decode(body)?).await?;
+            Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
+        }
+        Tag::ResyncPage => {
+            let (page, payload) = encode_page(repair.answer_page(&frame, decode(body)?).await?);
+            Ok((page.encode_to_vec().into(), payload))
+        }
+        Tag::View => message(&repair.lend_view(&group()?, frame.from, decode(body)?).await?),
+        Tag::Stretch => message(&repair.answer_stretch(&group()?, decode(body)?).await?),
+
+        Tag::Vote | Tag::PreVote | Tag::Transfer | Tag::Append => {
+            groups.answer_raft(tag, &frame, &body).await
+        }
+        Tag::Block => groups.answer_block(&frame, decode(body)?).await,
+        Tag::Entry => groups.answer_entry(&frame, decode(body)?).await,
+        Tag::Attach => {
+            message(&AttachReplyV1::of_attach(groups.attach_here(id, decode(body)?).await))
+        }
+        Tag::Detach => {
+            message(&AttachReplyV1::of_detach(groups.detach_here(id, decode(body)?).await))
+        }
+        Tag::AttachmentAlive => {
+            let ask: AttachmentV1 = decode(body)?;
+            message(&FlagV1 { flag: groups.holds_attachment(ask.attachment) })
+        }
+        Tag::CommitLeases => {
+            message(&CommitLeasesReplyV1::of(groups.commit_leases_here(id, decode(body)?).await))
+        }
+        Tag::Content => message(&ContentReplyV1::of(groups.content_here(id, decode(body)?).await)),
+        Tag::MoveLeader => {
+            message(&MovedV1::of(groups.answer_move_leader(id, decode(body)?).await))
+        }
+        Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
+        Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
+        Tag::SnapshotBytes => message(&groups.snapshot_bytes_here(id)?),
+        Tag::Forgotten | Tag::LogEnd => {
+            message(&answer_about_log(&group()?, tag, decode(body)?).await?)
+        }
+        Tag::Sleep => {
+            let ask: SleepV1 = decode(body)?;
+            message(&FlagV1 { flag: group()?.sleep_under(ask.term, ask.last) })
+        }
+
+        Tag::Propose => {
+            let call: ClusterCallV1 = decode(body)?;
+            let member = cluster.member().ok_or(PeerError::ReplicaNotHere)?;
+            message(&member.propose_here(call.bytes).await)
+        }
+
+        Tag::SpaceReport => {
+            space.table().note(peer.node, decode(body)?, context.env.now());
+            Ok((Bytes::new(), Vec::new()))
+        }
+    }
+}

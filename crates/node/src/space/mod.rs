@@ -1,0 +1,162 @@
+//! Space in the pools of this node and its peers: reports to the peers, and reservations for
+//! writes.
+//!
+//! Step 3 of a write: `crates/volume/src/write.rs` calls in through `crates/node/src/groups/volume_groups.rs`.
+//! The rules follow in [`table`]; this file connects them with clock, pool and links.
+
+mod queue;
+mod table;
+mod usage;
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::NodeId;
+use ballast_block::limits::SPACE_ATTEMPT_MS_MAX;
+use ballast_env::Env;
+use ballast_raft_store::pool::Pool;
+use ballast_volume::volume_group::Reservation;
+
+use crate::config::NodeConfig;
+use crate::context::ShardContext;
+use crate::peers::calls::Tag;
+use crate::peers::links::{Lane, Links};
+use crate::peers::wire::{Frame, Kind};
+
+pub(crate) use self::queue::SpaceClaim;
+use self::queue::Waiter;
+pub(crate) use self::table::SpaceReportV1;
+use self::table::SpaceTable;
+
+/// How often a node sends its space report.
+pub const TELL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The report interval while writers could use up the credit in about one normal interval.
+pub const TELL_INTERVAL_SHORT: Duration = Duration::from_millis(50);
+
+/// How often a waiting write rescans the queue: a report may have arrived, or pacing may admit the
+/// next write.
+const ASK_AGAIN: Duration = Duration::from_millis(10);
+
+/// Credit below which a node reports more often, in bytes: half a second of writes to a fast disk.
+const CREDIT_SHORT: u64 = 256 << 20;
+
+/// The space reservations of one shard.
+pub(crate) struct Space<E: Env> {
+    env: E,
+    config: Rc<NodeConfig>,
+    pool: Pool<E>,
+    links: Rc<Links<E>>,
+    table: SpaceTable,
+}
+
+impl<E: Env> Space<E> {
+    pub(crate) fn new(context: &ShardContext<E>, links: &Rc<Links<E>>) -> Rc<Self> {
+        Rc::new(Self {
+            env: context.env.clone(),
+            config: context.config.clone(),
+            pool: context.pool.clone(),
+            links: links.clone(),
+            table: SpaceTable::new(context.config.no_space_patience),
+        })
+    }
+
+    /// Reserves space for a write on each of `nodes`, without waiting.
+    pub(crate) fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim) -> Reservation {
+        note_own_space(self);
+        self.table.reserve(nodes, claim, self.env.now())
+    }
+
+    /// Whether one of `nodes` is nearly full.
+    pub(crate) fn is_scarce(&self, nodes: &[NodeId]) -> bool {
+        note_own_space(self);
+        self.table.is_scarce(nodes, self.env.now())
+    }
+
+    /// The reports received, and the writes that wait.
+    pub(crate) fn table(&self) -> &SpaceTable {
+        &self.table
+    }
+
+    /// Queues for space. Returns [`Reservation::Taken`], [`Reservation::Full`], or
+    /// [`Reservation::Wait`] if this attempt times out.
+    pub(crate) async fn wait(
+        self: &Rc<Self>,
+        claim: SpaceClaim,
+        nodes: Vec<NodeId>,
+    ) -> Reservation {
+        let start = self.env.now();
+        let place = self.table.queue.borrow_mut().enter(claim, nodes, start);
+        let kept = PlaceKept { space: self.clone(), place };
+        let place = &kept.place;
+        loop {
+            note_own_space(self);
+            self.table.serve_if_due(self.env.now());
+            if let Some(reservation) = place.answer.get() {
+                self.table.queue.borrow_mut().remove(place);
+                return reservation;
+            }
+            if self.env.now().since(start) >= Duration::from_millis(SPACE_ATTEMPT_MS_MAX) {
+                return Reservation::Wait;
+            }
+            // Only a new report can release a write that a full pool holds.
+            let pause = if place.held.get() { TELL_INTERVAL } else { ASK_AGAIN };
+            tokio::select! {
+                biased;
+                () = place.answered.notified() => {}
+                () = self.env.sleep(pause) => {}
+            }
+        }
+    }
+
+    /// Periodically sends this node's space report to its peers, and logs when the pool is full.
+    pub(crate) async fn run_reports(self: Rc<Self>) {
+        let (mut was_full, mut held) = (false, false);
+        loop {
+            let env = &self.env;
+            let is_held = self.table.held() > 0;
+            if is_held && !held {
+                tracing::warn!(
+                    "writes that add blocks are held: a pool is full, or their volume has filled it nearly"
+                );
+            }
+            held = is_held;
+            let report = SpaceReportV1::from(self.pool.space_report());
+            match (std::mem::replace(&mut was_full, report.full), report.full) {
+                (false, true) => tracing::warn!(
+                    "the pool is full: writes that add blocks are held; \
+                    delete volumes, or trim the file systems on them"
+                ),
+                (true, false) => tracing::info!("the pool has space again: writes go on"),
+                _ => {}
+            }
+            let own = self.config.node;
+            for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
+                let frame = Frame::plain(Kind::Call, 0, Tag::SpaceReport.message(&report));
+                if let Ok(connection) = self.links.connection(founder.node, Lane::Control) {
+                    // Ignore failure and reply: the next report supersedes this one.
+                    let _ = connection.send(frame);
+                }
+            }
+            let short = report.full || report.credit < CREDIT_SHORT;
+            env.sleep(if short { TELL_INTERVAL_SHORT } else { TELL_INTERVAL }).await;
+        }
+    }
+}
+
+/// Refreshes this node's own entry in the table from its pool.
+fn note_own_space<E: Env>(space: &Space<E>) {
+    space.table.note(space.config.node, space.pool.space_report().into(), space.env.now());
+}
+
+/// On drop, marks the waiter as absent. The queue keeps its position for a while.
+struct PlaceKept<E: Env> {
+    space: Rc<Space<E>>,
+    place: Rc<Waiter>,
+}
+
+impl<E: Env> Drop for PlaceKept<E> {
+    fn drop(&mut self) {
+        self.space.table.queue.borrow_mut().leave(&self.place, self.space.env.now());
+    }
+}

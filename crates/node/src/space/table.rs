@@ -1,0 +1,545 @@
+//! Reserves space in the pools of this node and its peers (hazard **full-follower**). A write comes
+//! here from `crates/node/src/space/mod.rs`, and continues in `crates/volume/src/write.rs`.
+//!
+//! Every node reports its credit to its peers a few times a second. Before a leader proposes a
+//! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
+//! write is never refused. As a pool's credit runs low, writers are slowed to the rate at which its
+//! keeper frees space. At zero they queue (`crates/node/src/space/queue.rs`).
+//!
+//! All volumes share the rest of a nearly full pool: none may take more than it leaves. So the
+//! volume that is filling the pool is held first, while its neighbours' small writes continue.
+//!
+//! A pool is full when live data fills it. Writes that add blocks are then held until a trim or a
+//! deletion frees space, or until they time out. Overwrites continue and can't stall: they add no
+//! live data, so the keeper always finds partly dead segments (docs/internals/disk-format.md, "Space"), and
+//! it moves their live data to segments that no write may use. Trims reserve no space here, and
+//! also have segments of their own.
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use ballast_block::limits::{
+    NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX,
+};
+use ballast_block::{GroupId, NodeId};
+use ballast_env::clock::Instant;
+use ballast_volume::volume_group::{Reservation, SpaceRequest};
+use prost::Message;
+
+use super::queue::{SpaceClaim, SpaceQueue, Waiter};
+
+/// Older reports are ignored: the node lags or is gone.
+const FRESH_MAX: Duration = Duration::from_secs(2);
+
+/// Minimum time between two scans of the queue.
+const SERVE_INTERVAL: Duration = Duration::from_millis(1);
+
+/// A node's last space report, and the reservations against it.
+struct NodeSpace {
+    report: SpaceReportV1,
+    at: Instant,
+    /// Bytes reserved since the report.
+    taken: u64,
+    /// When the next write is due under exact pacing.
+    next: Instant,
+    /// When a write last reserved space.
+    last: Instant,
+    /// Whether a refusal has been logged since the pool became full.
+    refuses: bool,
+}
+
+/// For each volume, a term and the bytes that it took from nearly full pools in that term. The
+/// count restarts with each term, because this node does not know what the volume took or freed
+/// under other leaders.
+#[derive(Default)]
+struct Shares(BTreeMap<GroupId, (u64, u64)>);
+
+impl Shares {
+    /// Whether a write that adds blocks keeps its volume within its share of the pool's remaining
+    /// space.
+    fn allow(&self, claim: SpaceClaim, report: &SpaceReportV1) -> bool {
+        report.rest.is_none_or(|rest| self.taken(claim) + claim.ask.adds <= rest)
+    }
+
+    fn taken(&self, claim: SpaceClaim) -> u64 {
+        let known = self.0.get(&claim.group_id).filter(|(term, _)| *term == claim.ask.term);
+        known.map_or(0, |(_, taken)| *taken)
+    }
+
+    fn take(&mut self, claim: SpaceClaim, is_scarce: bool) {
+        if !is_scarce {
+            self.0.remove(&claim.group_id);
+        } else if claim.ask.adds > 0 {
+            let taken = self.taken(claim) + claim.ask.adds;
+            self.0.insert(claim.group_id, (claim.ask.term, taken));
+        }
+    }
+
+    fn give_back(&mut self, group_id: GroupId, bytes: u64) {
+        if let Some((_, taken)) = self.0.get_mut(&group_id) {
+            *taken = taken.saturating_sub(bytes);
+        }
+    }
+}
+
+/// The space reports of all nodes, and the reservations against them.
+pub struct SpaceTable {
+    heard: RefCell<BTreeMap<NodeId, NodeSpace>>,
+    shares: RefCell<Shares>,
+    pub(super) queue: RefCell<SpaceQueue>,
+    /// When the queue was last scanned.
+    served: Cell<Instant>,
+    /// How long a write that adds blocks waits for a full pool.
+    patience: Duration,
+}
+
+impl NodeSpace {
+    /// Whether the report is recent enough to use.
+    fn counts(&self, now: Instant) -> bool {
+        now.since(self.at) <= FRESH_MAX
+    }
+
+    /// What is left of the credit.
+    fn left(&self) -> u64 {
+        self.report.credit.saturating_sub(self.taken)
+    }
+
+    /// Whether a write of `bytes` must wait, for credit or for pacing.
+    fn is_short(&self, bytes: u64, now: Instant) -> bool {
+        self.left() < bytes || self.next.since(now) > Duration::from_millis(SPACE_AHEAD_MS)
+    }
+
+    fn take(&mut self, bytes: u64, now: Instant) {
+        // Spread the remaining credit over `SPACE_SPREAD_MS`, so that writes slow down as it
+        // shrinks.
+        let spread = Duration::from_millis(SPACE_SPREAD_MS).as_nanos();
+        let nanos = u128::from(bytes) * spread / u128::from(self.left().max(1));
+        let pause = Duration::from_nanos(u64::try_from(nanos).unwrap_or(u64::MAX));
+        self.next = self.next.max(now).after(pause);
+        self.taken += bytes;
+        self.last = now;
+    }
+}
+
+impl SpaceTable {
+    /// Knows of no node yet. `patience`: how long a write that adds blocks waits for a full pool.
+    pub fn new(patience: Duration) -> Self {
+        let (heard, shares, queue, served) = Default::default();
+        Self { heard, shares, queue, served, patience }
+    }
+
+    /// Records a node's space report.
+    pub fn note(&self, node: NodeId, report: SpaceReportV1, now: Instant) {
+        let mut heard = self.heard.borrow_mut();
+        let old = heard.get(&node);
+        let (next, last) = old.map_or((now, now), |old| (old.next, old.last));
+        let refuses = report.full && old.is_some_and(|old| old.refuses);
+        heard.insert(node, NodeSpace { report, at: now, taken: 0, next, last, refuses });
+    }
+
+    /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
+    /// reports again as soon as it is back.
+    pub fn forget(&self, node: NodeId) {
+        self.heard.borrow_mut().remove(&node);
+    }
+
+    /// Writes that wait because a pool is full.
+    pub fn held(&self) -> usize {
+        self.queue.borrow().present().filter(|waiter| waiter.held.get()).count()
+    }
+
+    /// How long the oldest write of a volume has been waiting for space.
+    pub fn waits(&self, group_id: GroupId, now: Instant) -> Duration {
+        let queue = self.queue.borrow();
+        let own = queue.present().filter(|waiter| waiter.claim.group_id == group_id);
+        own.map(|waiter| now.since(waiter.since)).max().unwrap_or_default()
+    }
+
+    /// Whether any of these nodes has recently reported a full or nearly full pool.
+    pub fn is_scarce(&self, nodes: &[NodeId], now: Instant) -> bool {
+        let heard = self.heard.borrow();
+        let mut counted =
+            nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now));
+        counted.any(|one| one.report.full || one.report.rest.is_some())
+    }
+
+    /// Credits a volume's share with `bytes` of live data that it has freed.
+    pub fn give_back(&self, group_id: GroupId, bytes: u64) {
+        self.shares.borrow_mut().give_back(group_id, bytes);
+    }
+
+    /// Reserves space for a write on all of these nodes that have a recent report, or on none.
+    /// Never overtakes a write that is queued for one of them.
+    pub fn reserve(&self, nodes: &[NodeId], claim: SpaceClaim, now: Instant) -> Reservation {
+        let mut heard = self.heard.borrow_mut();
+        let mut shares = self.shares.borrow_mut();
+        let queue = self.queue.borrow();
+        let ask = claim.ask;
+        let mut reservation = Reservation::Taken;
+        for node in nodes {
+            let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
+            let held = ask.adds > 0 && (one.report.full || !shares.allow(claim, &one.report));
+            if held || one.is_short(ask.bytes, now) || queue.is_awaited(*node) {
+                reservation = Reservation::Wait;
+            }
+        }
+        if reservation == Reservation::Taken {
+            charge(&mut heard, &mut shares, nodes, claim, now);
+        }
+        reservation
+    }
+
+    /// Calls [`Self::serve`] unless it has just run, since every waiter calls this.
+    pub(super) fn serve_if_due(&self, now: Instant) {
+        if now.since(self.served.get()) >= SERVE_INTERVAL {
+            self.serve(now);
+        }
+    }
+
+    /// Grants space to the waiting writes in order of arrival. A write that waits for one node does
+    /// not block writes to other nodes.
+    fn serve(&self, now: Instant) {
+        self.served.set(now);
+        let mut heard = self.heard.borrow_mut();
+        let mut shares = self.shares.borrow_mut();
+        let mut queue = self.queue.borrow_mut();
+        let mut awaited = BTreeSet::new();
+        queue.forget_absent(now);
+        for waiter in queue.present() {
+            if waiter.answer.get().is_none() {
+                let tables = (&mut *heard, &mut *shares, &mut awaited);
+                let answer = answer(tables, waiter, self.patience, now);
+                waiter.tell(answer);
+            }
+        }
+        queue.set_awaited(awaited);
+    }
+}
+
+/// Decides on one waiter; `None` if it must keep waiting. `awaited` has the nodes that earlier
+/// waiters are waiting for.
+fn answer(
+    (heard, shares, awaited): (
+        &mut BTreeMap<NodeId, NodeSpace>,
+        &mut Shares,
+        &mut BTreeSet<NodeId>,
+    ),
+    waiter: &Waiter,
+    patience: Duration,
+    now: Instant,
+) -> Option<Reservation> {
+    let SpaceRequest { bytes, adds, .. } = waiter.claim.ask;
+    let (mut fits, mut in_vain) = (true, Duration::ZERO);
+    let (mut full, mut short) = (Vec::new(), Vec::new());
+    for node in &waiter.nodes {
+        let Some(one) = heard.get(node).filter(|one| one.counts(now)) else { continue };
+        if adds > 0 && (one.report.full || !shares.allow(waiter.claim, &one.report)) {
+            full.push(*node);
+        } else if one.is_short(bytes, now) || awaited.contains(node) {
+            short.push(*node);
+            fits &= one.left() >= bytes;
+            in_vain = in_vain.max(now.since(one.last.max(waiter.since)));
+        }
+    }
+    waiter.held.set(!full.is_empty());
+    if !full.is_empty() {
+        // This write is not waiting for credit, so overwrites may overtake it.
+        let waited = now.since(waiter.since);
+        if waited < patience {
+            return None;
+        }
+        full.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.group_id), waited));
+        return Some(Reservation::Full);
+    }
+    // A write that fits, and is blocked only by a larger one ahead, eventually overtakes it.
+    if short.is_empty() || fits && in_vain >= Duration::from_millis(SPACE_WAIT_MS_MAX) {
+        charge(heard, shares, &waiter.nodes, waiter.claim, now);
+        return Some(Reservation::Taken);
+    }
+    if in_vain >= Duration::from_secs(NO_SPACE_SECONDS_MAX) {
+        short.iter().for_each(|node| note_refusal(heard, (*node, waiter.claim.group_id), in_vain));
+        return Some(Reservation::Full);
+    }
+    awaited.extend(short);
+    None
+}
+
+/// Logs the first refusal since the pool there became full.
+fn note_refusal(
+    heard: &mut BTreeMap<NodeId, NodeSpace>,
+    (node, group_id): (NodeId, GroupId),
+    waited: Duration,
+) {
+    let Some(one) = heard.get_mut(&node) else { return };
+    if !std::mem::replace(&mut one.refuses, true) {
+        let seconds = waited.as_secs();
+        tracing::error!(%node, family = %group_id, seconds,
+            "its pool has had no space for this volume for so long: writes are refused");
+    }
+}
+
+fn charge(
+    heard: &mut BTreeMap<NodeId, NodeSpace>,
+    shares: &mut Shares,
+    nodes: &[NodeId],
+    claim: SpaceClaim,
+    now: Instant,
+) {
+    // Check before reserving anything: a node is listed twice while it has a replica and its
+    // successor.
+    for one in nodes.iter().filter_map(|node| heard.get(node)).filter(|one| one.counts(now)) {
+        assert!(claim.ask.bytes <= one.left(), "{claim:?} exceeds the credit of {}", one.left());
+    }
+    let mut is_scarce = false;
+    for node in nodes {
+        if let Some(one) = heard.get_mut(node).filter(|one| one.counts(now)) {
+            one.take(claim.ask.bytes, now);
+            is_scarce |= one.report.rest.is_some();
+        }
+    }
+    shares.take(claim, is_scarce);
+}
+
+/// A pool's space report.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct SpaceReportV1 {
+    /// The pool is writable: it is not full and has credit.
+    #[prost(bool, tag = "1")]
+    pub flag: bool,
+    /// Bytes that may be appended at once.
+    #[prost(uint64, tag = "2")]
+    pub credit: u64,
+    /// Live data fills the pool.
+    #[prost(bool, tag = "3")]
+    pub full: bool,
+    /// Bytes left for live data, if they are few and several volumes share them. Older versions
+    /// omit it.
+    #[prost(uint64, optional, tag = "4")]
+    pub rest: Option<u64>,
+}
+
+impl From<ballast_raft_store::pool::SpaceReport> for SpaceReportV1 {
+    fn from(report: ballast_raft_store::pool::SpaceReport) -> Self {
+        let flag = report.credit > 0 && !report.full;
+        Self { flag, credit: report.credit, full: report.full, rest: report.rest }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::rc::Rc;
+
+    use ballast_block::AttachmentId;
+
+    use super::*;
+    use crate::space::ASK_AGAIN;
+
+    const NOW: Instant = Instant(10_000_000_000);
+    const MIB: u64 = 1 << 20;
+
+    fn report(credit: u64, full: bool) -> SpaceReportV1 {
+        SpaceReportV1 { flag: credit > 0 && !full, credit, full, rest: None }
+    }
+
+    const PATIENCE: Duration = Duration::from_secs(60);
+
+    fn table() -> SpaceTable {
+        SpaceTable::new(PATIENCE)
+    }
+
+    fn ask(request: u64, bytes: u64) -> SpaceClaim {
+        let ask =
+            SpaceRequest { attachment: AttachmentId(1), request, bytes, adds: bytes, term: 1 };
+        SpaceClaim { group_id: GroupId(1), ask }
+    }
+
+    fn overwrite(request: u64, bytes: u64) -> SpaceClaim {
+        let claim = ask(request, bytes);
+        SpaceClaim { ask: SpaceRequest { adds: 0, ..claim.ask }, ..claim }
+    }
+
+    #[test]
+    fn a_volume_that_fills_the_pool_is_held_before_its_neighbours() {
+        let table = table();
+        let scarce = |rest| SpaceReportV1 { rest: Some(rest), ..report(1_000 * MIB, false) };
+        let neighbour = |request| SpaceClaim { group_id: GroupId(2), ..ask(request, MIB) };
+        table.note(NodeId(1), scarce(10 * MIB), NOW);
+        let mut taken = 0;
+        while table.reserve(&[NodeId(1)], ask(1, MIB), NOW) == Reservation::Taken {
+            taken += 1;
+            table.note(NodeId(1), scarce((10 - taken) * MIB), NOW);
+        }
+        assert_eq!(taken, 5, "as much as it leaves");
+        assert_eq!(table.reserve(&[NodeId(1)], overwrite(2, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], neighbour(1), NOW), Reservation::Taken);
+        let held = enter(&table, 3, MIB, &[1]);
+        table.serve(NOW);
+        assert_eq!((held.answer.get(), table.held()), (None, 1));
+        assert_eq!(table.reserve(&[NodeId(1)], ask(4, MIB), NOW), Reservation::Wait);
+        table.give_back(GroupId(1), 2 * MIB);
+        assert_eq!(
+            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
+            Reservation::Taken,
+            "it trimmed as much"
+        );
+        let mut later = ask(5, 2 * MIB);
+        assert_eq!(table.reserve(&[NodeId(1)], later, NOW), Reservation::Wait);
+        later.ask.term += 1;
+        assert_eq!(
+            table.reserve(&[NodeId(1)], later, NOW),
+            Reservation::Taken,
+            "it was led elsewhere"
+        );
+        // Something was freed.
+        table.note(NodeId(1), report(1_000 * MIB, false), NOW);
+        table.serve(NOW);
+        assert_eq!(held.answer.get(), Some(Reservation::Taken));
+        table.note(NodeId(1), scarce(2 * MIB), NOW);
+        assert_eq!(
+            table.reserve(&[NodeId(1)], ask(4, MIB), NOW),
+            Reservation::Taken,
+            "it begins anew"
+        );
+    }
+
+    #[test]
+    fn a_node_that_reports_a_full_pool_admits_only_overwrites() {
+        let table = table();
+        let both = [NodeId(1), NodeId(2)];
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(2), report(100 * MIB, true), NOW);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW), Reservation::Wait);
+        let overwrites = overwrite(1, MIB);
+        assert_eq!(table.reserve(&both, overwrites, NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+        assert_eq!(table.reserve(&both, ask(1, MIB), NOW.after(FRESH_MAX * 2)), Reservation::Taken);
+    }
+
+    #[test]
+    fn a_write_that_adds_blocks_is_held_until_space_is_freed_or_it_times_out() {
+        let table = table();
+        let at = |seconds| NOW.after(Duration::from_secs(seconds));
+        table.note(NodeId(1), report(100 * MIB, true), NOW);
+        let held = enter(&table, 1, MIB, &[1]);
+        table.serve(NOW);
+        assert_eq!((held.answer.get(), table.held()), (None, 1));
+        // An overwrite does not queue behind the held write.
+        let overwrites = overwrite(2, MIB);
+        assert_eq!(table.reserve(&[NodeId(1)], overwrites, NOW), Reservation::Taken);
+        table.note(NodeId(1), report(100 * MIB, true), at(59));
+        table.serve(at(59));
+        assert_eq!(held.answer.get(), None);
+        table.note(NodeId(1), report(100 * MIB, false), at(59));
+        table.serve(at(59));
+        assert_eq!((held.answer.get(), table.held()), (Some(Reservation::Taken), 0));
+        table.note(NodeId(1), report(100 * MIB, true), at(60));
+        let late = enter(&table, 3, MIB, &[1]);
+        table.serve(at(60));
+        assert_eq!(late.answer.get(), Some(Reservation::Full), "it came at the beginning");
+    }
+
+    #[test]
+    fn without_credit_writes_wait_for_the_next_space_report() {
+        let table = table();
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
+        table.forget(NodeId(1));
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
+        table.note(NodeId(1), report(10 * MIB, false), NOW);
+        assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);
+    }
+
+    /// If the credit is not renewed, writers keep slowing down and never use all of it.
+    #[test]
+    fn writes_slow_down_as_credit_runs_out() {
+        let table = table();
+        table.note(NodeId(1), report(64 * MIB, false), NOW);
+        let (mut now, mut taken, mut marks) = (NOW, 0, Vec::new());
+        for _ in 0..10_000 {
+            match table.reserve(&[NodeId(1)], ask(1, 16 << 10), now) {
+                Reservation::Taken => taken += 16 << 10,
+                Reservation::Wait => now = now.after(ASK_AGAIN),
+                Reservation::Full => unreachable!("nobody said so"),
+            }
+            if now.since(NOW) > Duration::from_secs(marks.len() as u64 + 1) {
+                marks.push(taken / MIB);
+            }
+            if marks.len() == 2 {
+                break;
+            }
+        }
+        // Writers use 1 - 1/e of the credit in the first second, and the same share of the rest in
+        // the next.
+        assert!((38..44).contains(&marks[0]) && (53..58).contains(&marks[1]), "{marks:?}");
+    }
+
+    /// Waits as `wait_for_space` does.
+    fn enter(table: &SpaceTable, request: u64, bytes: u64, nodes: &[u32]) -> Rc<Waiter> {
+        let claim = SpaceClaim { group_id: GroupId(nodes[0].into()), ..ask(request, bytes) };
+        let nodes = nodes.iter().map(|&node| NodeId(node)).collect();
+        table.queue.borrow_mut().enter(claim, nodes, NOW)
+    }
+
+    #[test]
+    fn a_large_write_gets_space_beside_small_ones() {
+        let table = table();
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        let large = enter(&table, 1, MIB, &[1]);
+        table.serve(NOW);
+        // Neither a new write nor one queued later overtakes the large write.
+        assert_eq!(table.reserve(&[NodeId(1)], ask(9, 4096), NOW), Reservation::Wait);
+        let small = enter(&table, 2, 4096, &[1]);
+        table.serve(NOW);
+        assert_eq!((large.answer.get(), small.answer.get()), (None, None));
+        // Writes to other nodes do not wait for it.
+        assert_eq!(table.reserve(&[NodeId(2)], ask(9, MIB), NOW), Reservation::Taken);
+        table.note(NodeId(1), report(2 * MIB, false), NOW);
+        table.serve(NOW);
+        let later = NOW.after(Duration::from_secs(2));
+        table.note(NodeId(1), report(2 * MIB, false), later);
+        table.serve(later);
+        assert_eq!(
+            (large.answer.get(), small.answer.get()),
+            (Some(Reservation::Taken), Some(Reservation::Taken))
+        );
+    }
+
+    #[test]
+    fn a_write_that_fits_eventually_overtakes_one_that_does_not() {
+        let table = table();
+        table.note(NodeId(1), report(MIB / 2, false), NOW);
+        let large = enter(&table, 1, MIB, &[1]);
+        let small = enter(&table, 2, 4096, &[1]);
+        table.serve(NOW);
+        let later = NOW.after(Duration::from_millis(SPACE_WAIT_MS_MAX));
+        table.note(NodeId(1), report(MIB / 2, false), later);
+        table.serve(later);
+        assert_eq!((large.answer.get(), small.answer.get()), (None, Some(Reservation::Taken)));
+        let in_the_end = later.after(Duration::from_secs(NO_SPACE_SECONDS_MAX));
+        table.note(NodeId(1), report(MIB / 2, false), in_the_end);
+        table.serve(in_the_end);
+        assert_eq!(large.answer.get(), Some(Reservation::Full));
+    }
+
+    #[test]
+    fn a_retried_write_keeps_its_queue_position_for_a_while() {
+        let table = table();
+        table.note(NodeId(1), report(0, false), NOW);
+        let first = enter(&table, 1, MIB, &[1]);
+        let second = enter(&table, 2, MIB, &[1]);
+        table.queue.borrow_mut().leave(&first, NOW);
+        let again = enter(&table, 1, MIB, &[1]);
+        let soon = NOW.after(Duration::from_millis(100));
+        table.note(NodeId(1), report(MIB, false), soon);
+        table.serve(soon);
+        assert_eq!((again.answer.get(), second.answer.get()), (Some(Reservation::Taken), None));
+        // A write that is not retried blocks no other.
+        let third = enter(&table, 3, MIB, &[1]);
+        table.queue.borrow_mut().leave(&third, soon);
+        let later = soon.after(Duration::from_secs(2));
+        table.note(NodeId(1), report(MIB, false), later);
+        table.serve(later);
+        assert_eq!(second.answer.get(), Some(Reservation::Taken));
+    }
+}

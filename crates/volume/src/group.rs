@@ -1,0 +1,576 @@
+//! One Raft group on this node: settings, start, propose, leadership.
+//!
+//! The cluster group and every volume group are each a `Group`; only the state machine differs.
+//! Enforces the rules that openraft leaves to its user:
+//! - a restarted leader does not resume leading (hazard **restarted-leader**);
+//! - a process does not vote during its first lease period (hazard **stale-lease-read**);
+//! - a suspect does not vote for a log that may lack entries it acknowledged
+//!   (hazard **lost-log-tail**).
+//!
+//! Step 4 of a write. Before: `crates/volume/src/batching.rs`. After, through openraft:
+//! `raft-store/src/log/mod.rs` (the local log) and `crates/node/src/peers/raft_net.rs` (the followers).
+
+use std::cell::{Cell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_env::Env;
+use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
+use ballast_env::raft_runtime::reserve::reserving;
+use ballast_env::spawn::OwnedTask;
+use ballast_raft_store::entry::Command;
+use ballast_raft_store::pool::PoolFailure;
+use ballast_raft_store::replica::{Health, Replica};
+use ballast_raft_store::types::{ApplyReply, LogId, Member, TypeConfig, Vote, log_id, term_of};
+use openraft::async_runtime::WatchReceiver;
+use openraft::errors::{ClientWriteError, ForwardReason, InitializeError, RaftError};
+use openraft::impls::ProgressResponder;
+use openraft::network::NetSnapshot;
+use openraft::raft::{ClientWriteResult, VoteRequest};
+use openraft::type_config::alias::OneshotReceiverOf;
+use openraft::{Config, Raft, RaftNetworkFactory, SnapshotPolicy};
+use thiserror::Error;
+use tokio::sync::{oneshot, watch};
+
+use crate::acks::{Acks, NotesAcks};
+use crate::elections::{ElectionHold, guard_elections};
+use crate::machine::{DecodeStateError, Machine, StateMachine};
+use crate::read_gate::{self, ReadGate, Reads};
+use crate::snapshot::{Checkpoint, GroupSnapshot};
+
+/// A Raft handle of a group.
+pub type GroupRaft<E> = Raft<TypeConfig, StateMachine<E>>;
+
+/// Raft's timing and read mode, the same for every member of a group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RaftSettings {
+    /// Time between heartbeats of an idle leader.
+    pub heartbeat: Duration,
+    /// Minimum election timeout: the time without a leader before a follower campaigns.
+    pub election_min: Duration,
+    /// Maximum election timeout; also the length of the leader's lease.
+    pub election_max: Duration,
+    /// How this member, as leader, confirms its leadership for hosts' reads.
+    pub reads: Reads,
+}
+
+impl Default for RaftSettings {
+    /// A follower campaigns when the lease and an election timeout have passed without contact from
+    /// the leader: after 1.2 to 1.4 s. Losing three heartbeats has no effect.
+    fn default() -> Self {
+        Self {
+            heartbeat: Duration::from_millis(150),
+            election_min: Duration::from_millis(500),
+            election_max: Duration::from_millis(700),
+            reads: Reads::default(),
+        }
+    }
+}
+
+/// How long a resync may take before openraft treats it as failed, in ms.
+const RESYNC_MS_MAX: u64 = 6 * 3600 * 1000;
+
+impl RaftSettings {
+    /// `restore` is a planted bug, never on outside the simulator.
+    fn config(&self, group_id: GroupId, restore: bool) -> Arc<Config> {
+        let ms = |duration: Duration| u64::try_from(duration.as_millis()).expect("short");
+        let config = Config {
+            cluster_name: group_id.to_string(),
+            heartbeat_interval: ms(self.heartbeat),
+            election_timeout_min: ms(self.election_min),
+            election_timeout_max: ms(self.election_max),
+            install_snapshot_timeout: RESYNC_MS_MAX,
+            // Ballast bounds the log itself, by bytes (hazard **unbounded-log**): openraft must
+            // neither build snapshots nor purge on its own.
+            snapshot_policy: SnapshotPolicy::Never,
+            max_in_snapshot_log_to_keep: u64::MAX,
+            replication_lag_threshold: u64::MAX,
+            enable_elect: false,
+            enable_pre_vote: Some(true),
+            // openraft would resume the old term (hazard **restarted-leader**).
+            enable_leader_restore: Some(restore),
+            allow_log_reversion: Some(false),
+            // Statistics that nothing reads. The default takes 96 KiB for each group.
+            log_stage_capacity: Some(1),
+            ..Config::default()
+        };
+        let config = config.validate().expect("settings are consistent");
+        Arc::new(config)
+    }
+}
+
+/// A group could not be started.
+#[derive(Debug, Error)]
+pub enum StartGroupError {
+    /// Its state can't be read.
+    #[error("can't start {group_id}: {problem}")]
+    StateUnreadable {
+        /// The group.
+        group_id: GroupId,
+        /// What is wrong with it.
+        problem: DecodeStateError,
+    },
+    /// openraft refused its storage.
+    #[error("can't start {group_id}: {problem}")]
+    RaftRefused {
+        /// The group.
+        group_id: GroupId,
+        /// openraft's error message.
+        problem: String,
+    },
+}
+
+/// Why a proposal has no result on this node.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ProposeError {
+    /// This replica does not lead. The proposal's outcome is unknown.
+    #[error("this replica does not lead")]
+    NotLeader {
+        /// The node to ask next, if it is known.
+        hint: Option<NodeId>,
+    },
+    /// The group has stopped on this node.
+    #[error("the group has stopped on this node")]
+    Stopped,
+}
+
+type Written = ClientWriteResult<TypeConfig>;
+
+/// A command that is ready to be proposed.
+pub(crate) struct Proposal {
+    command: Command,
+    /// If set, the entry is appended in this term or not at all.
+    term: Option<u64>,
+    responder: ProgressResponder<TypeConfig, Written>,
+}
+
+/// The pending result of a proposal.
+pub(crate) struct Answer(OneshotReceiverOf<TypeConfig, Written>);
+
+impl Proposal {
+    pub(crate) fn new(command: Command, term: Option<u64>) -> (Self, Answer) {
+        let (responder, answer) = ProgressResponder::complete_only();
+        (Self { command, term, responder }, Answer(answer))
+    }
+}
+
+impl Answer {
+    /// Waits until the proposal is applied here.
+    pub(crate) async fn wait(self) -> Result<(LogId, ApplyReply), ProposeError> {
+        match self.0.await {
+            Ok(Ok(done)) => Ok((done.log_id, done.data)),
+            Ok(Err(ClientWriteError::ForwardToLeader(forward))) => {
+                let hint = match forward.reason {
+                    ForwardReason::LeaseExpired => None,
+                    _ => forward.leader_node.map(|member| member.node),
+                };
+                Err(ProposeError::NotLeader { hint })
+            }
+            // The proposal was discarded, refused for its term, or dropped by a Raft core that
+            // stepped down or stopped. It may still commit under the next leader.
+            Ok(Err(_)) | Err(_) => Err(ProposeError::NotLeader { hint: None }),
+        }
+    }
+}
+
+/// One member of a Raft group. Clones share it.
+pub struct Group<E: Env> {
+    pub(crate) inner: Rc<Inner<E>>,
+}
+
+impl<E: Env> Clone for Group<E> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+pub(crate) struct Inner<E: Env> {
+    pub(crate) env: E,
+    pub(crate) raft: GroupRaft<E>,
+    pub(crate) replica: Replica<E>,
+    pub(crate) settings: RaftSettings,
+    pub(crate) gate: ReadGate<E>,
+    pub(crate) acks: Acks,
+    applied: Rc<watch::Sender<Option<LogId>>>,
+    controlled: Rc<watch::Sender<()>>,
+    started: Instant,
+    /// Until then this process neither votes nor campaigns (hazard **stale-lease-read**).
+    pub(crate) quiet_until: Instant,
+    /// How many [`ElectionHold`]s exist for this member.
+    pub(crate) election_holds: Cell<u32>,
+    /// The last contact from a leader. Updated only while this replica's map has lost blocks.
+    pub(crate) heard: Cell<Instant>,
+    /// When the group last received a request.
+    pub(crate) used: Cell<Instant>,
+    /// Whether ticks and heartbeats are off here (see `quiesce`).
+    pub(crate) asleep: Cell<bool>,
+    pub(crate) sleeps_as_leader: Cell<bool>,
+    /// Whether they have been off since the start.
+    pub(crate) dormant: Cell<bool>,
+    /// When this follower last agreed to sleep, and its last entry then.
+    pub(crate) agreed: Cell<Option<(Instant, Option<LogId>)>>,
+    _tasks: RefCell<Vec<OwnedTask>>,
+}
+
+impl<E: Env> Group<E> {
+    /// Starts the member `replica` of its group.
+    ///
+    /// # Errors
+    /// [`StartGroupError`].
+    pub async fn start<M, N>(
+        env: E,
+        replica: Replica<E>,
+        machine: Rc<RefCell<M>>,
+        network: N,
+        settings: RaftSettings,
+        checkpoint: Checkpoint,
+    ) -> Result<Self, StartGroupError>
+    where
+        M: Machine,
+        N: RaftNetworkFactory<TypeConfig> + NotesAcks,
+        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
+    {
+        let group_id = replica.group_id();
+        let applied = Rc::new(watch::Sender::new(None));
+        let machine = StateMachine::new(replica.clone(), machine, applied.clone(), checkpoint)
+            .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
+        let refused = |problem: String| StartGroupError::RaftRefused { group_id, problem };
+        let (acks, controlled) = (network.acks(), machine.controlled.clone());
+        let fresh = is_fresh(&replica).await.map_err(|error| refused(error.to_string()))?;
+        let planted = env.is_planted(PlantedBug::LeaderRestore);
+        let config = settings.config(group_id, planted);
+        assert!(planted || config.enable_leader_restore == Some(false), "leader restore is on");
+        let raft = reserving(Raft::new(replica.id().0, config, network, replica.log(), machine))
+            .await
+            .map_err(|error| refused(error.to_string()))?;
+        let start = env.now();
+        // A replica that has never voted has granted no lease, so it need not wait one out. The
+        // jitter keeps nodes that start together from campaigning together.
+        let spread = settings.election_max.saturating_sub(settings.election_min);
+        let spread = spread.mul_f64((env.random_u64() % 1000) as f64 / 1000.0);
+        let quiet = settings.election_max + spread;
+        let quiet_until = if fresh { start } else { start.after(quiet) };
+        let (for_gate, member) = (env.clone(), replica.clone());
+        let gate = ReadGate::new(for_gate, raft.clone(), member, acks.clone(), &settings);
+        let inner = Inner {
+            env,
+            raft,
+            replica,
+            settings,
+            gate,
+            acks,
+            applied,
+            controlled,
+            started: start,
+            quiet_until,
+            election_holds: Cell::new(0),
+            heard: Cell::new(start),
+            used: Cell::new(start),
+            asleep: Cell::new(false),
+            sleeps_as_leader: Cell::new(false),
+            dormant: Cell::new(false),
+            agreed: Cell::new(None),
+            _tasks: RefCell::default(),
+        };
+        let group = Self { inner: Rc::new(inner) };
+        let task = group.inner.env.spawn(guard_elections(Rc::downgrade(&group.inner)));
+        group.inner._tasks.borrow_mut().push(OwnedTask(task));
+        Ok(group)
+    }
+
+    /// Its environment.
+    pub fn env(&self) -> &E {
+        &self.inner.env
+    }
+
+    /// openraft's handle.
+    pub fn raft(&self) -> &GroupRaft<E> {
+        &self.inner.raft
+    }
+
+    /// The replica.
+    pub fn replica(&self) -> &Replica<E> {
+        &self.inner.replica
+    }
+
+    /// The read gate.
+    pub fn gate(&self) -> &ReadGate<E> {
+        &self.inner.gate
+    }
+
+    pub(crate) fn acks(&self) -> &Acks {
+        &self.inner.acks
+    }
+
+    /// The Raft settings.
+    pub fn settings(&self) -> &RaftSettings {
+        &self.inner.settings
+    }
+
+    /// Subscribes to the id of the last entry applied here.
+    pub fn applied(&self) -> watch::Receiver<Option<LogId>> {
+        self.inner.applied.subscribe()
+    }
+
+    /// Signals each applied entry that is no write or trim: attachments, leases, a new leader.
+    pub fn controlled(&self) -> watch::Receiver<()> {
+        self.inner.controlled.subscribe()
+    }
+
+    /// Whether this replica may answer a vote request now. A transfer that the leader itself
+    /// started need not wait out the first lease period.
+    pub fn may_vote(&self, request: &VoteRequest<TypeConfig>) -> bool {
+        let transfer = request.leadership_transfer;
+        let quiet = self.inner.env.now() < self.inner.quiet_until && !transfer;
+        let replica = &self.inner.replica;
+        if self.inner.env.is_planted(PlantedBug::IdleSuspects) && replica.health() != Health::Good {
+            return false;
+        }
+        !quiet && replica.may_vote_for(request.last_log_id)
+    }
+
+    /// Whether this replica may accept entries from the leader of `term`. A suspect waits for a
+    /// newer term than any in which it acknowledged entries (hazard **lost-log-tail**).
+    pub fn may_acknowledge(&self, term: u64) -> bool {
+        if !self.inner.replica.can_read_all() {
+            self.inner.heard.set(self.inner.env.now());
+        }
+        match self.inner.replica.health() {
+            Health::Good => true,
+            Health::Suspect { vote_lost, term: known, .. } => !vote_lost && term > known,
+        }
+    }
+
+    /// Notes how far a leader of `term` has committed: a suspect that has caught up is cleared.
+    pub fn note_commit(&self, term: u64, commit: LogId) {
+        let replica = &self.inner.replica;
+        if replica.health() != Health::Good
+            && replica.may_be_cleared()
+            && replica.clear_suspect(term, commit).is_ok()
+        {
+            tracing::warn!(replica = %replica.id(), term, "suspect replica caught up");
+        }
+    }
+
+    /// Checks that this replica still has `acknowledged`, which it acknowledged to the leader of
+    /// `term`. If not, durably marks the replica as suspect and returns true.
+    ///
+    /// # Errors
+    /// [`PoolFailure`].
+    pub async fn has_forgotten(&self, term: u64, acknowledged: LogId) -> Result<bool, PoolFailure> {
+        let replica = &self.inner.replica;
+        if !replica.lacks(acknowledged) {
+            return Ok(false);
+        }
+        // The replica accepts nothing more from this leader, so it would time out and campaign.
+        let _hold = ElectionHold::new(&self.inner);
+        replica.suspect_of_forgetting(term, acknowledged).await?;
+        Ok(true)
+    }
+
+    /// Forms the group from `members`; harmless if it is formed already. Returns only when the
+    /// first entry is durable here. openraft returns earlier, and mistakes a replica that has only
+    /// voted for a member of a formed group.
+    ///
+    /// # Errors
+    /// [`ProposeError::Stopped`].
+    pub async fn initialize(&self, members: BTreeMap<u64, Member>) -> Result<(), ProposeError> {
+        let group_id = self.inner.replica.group_id();
+        match self.inner.raft.initialize(members).await {
+            Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
+            Err(error) => {
+                tracing::error!(family = %group_id, %error, "can't form group");
+                return Err(ProposeError::Stopped);
+            }
+        }
+        match self.inner.replica.settle_log().await {
+            Ok(true) => Ok(()),
+            Ok(false) => {
+                tracing::error!(family = %group_id, "can't form group: this replica has a vote and no log");
+                Err(ProposeError::Stopped)
+            }
+            Err(error) => {
+                tracing::error!(family = %group_id, %error, "can't form group");
+                Err(ProposeError::Stopped)
+            }
+        }
+    }
+
+    /// Starts the group's first election without waiting for a timeout, unless one was held
+    /// already.
+    pub async fn campaign_first(&self) {
+        let replica = &self.inner.replica;
+        if replica.health() == Health::Good && is_fresh(replica).await.unwrap_or(false) {
+            // A group that has stopped needs no leader.
+            let _ = self.inner.raft.trigger().elect(false).await;
+        }
+    }
+
+    /// For how long this member has been running.
+    pub fn uptime(&self) -> Duration {
+        self.inner.env.now().since(self.inner.started)
+    }
+
+    /// The term in which this replica leads, as far as it knows.
+    pub fn leading_term(&self) -> Option<u64> {
+        let metrics = self.inner.raft.metrics();
+        read_gate::leading_term(&metrics.borrow_watched())
+    }
+
+    /// Whether this replica's last vote was for itself, as that of a leader is.
+    pub fn voted_for_itself(&self) -> bool {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.vote.leader_id.voted_for == metrics.id
+    }
+
+    /// The term of the leader that this replica knows, which may be itself.
+    pub fn followed_term(&self) -> Option<u64> {
+        let metrics = self.inner.raft.metrics();
+        let metrics = metrics.borrow_watched();
+        metrics.current_leader.map(|_| metrics.current_term)
+    }
+
+    /// The last entry of this replica's log.
+    ///
+    /// # Errors
+    /// An I/O error from the pool.
+    pub async fn last_log_id(&self) -> std::io::Result<Option<LogId>> {
+        use openraft::storage::RaftLogStorage;
+        Ok(self.inner.replica.log().get_log_state().await?.last_log_id)
+    }
+
+    /// Whether the group has other voters than this replica.
+    pub fn has_other_voters(&self) -> bool {
+        let metrics = self.inner.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let own = self.inner.replica.id().0;
+        metrics.membership_config.membership().voter_ids().any(|id| id != own)
+    }
+
+    /// The node of the leader, as far as this replica knows.
+    pub fn leader_node(&self) -> Option<NodeId> {
+        let metrics = self.inner.raft.server_metrics();
+        let metrics = metrics.borrow_watched();
+        let leader = metrics.current_leader?;
+        metrics.membership_config.membership().get_node(&leader).map(|member| member.node)
+    }
+
+    /// Proposes `command` and waits until it is applied here. With `term`, only if this replica
+    /// still leads in exactly that term when the entry is made.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn propose(
+        &self,
+        command: Command,
+        term: Option<u64>,
+    ) -> Result<(LogId, ApplyReply), ProposeError> {
+        self.wake_to_lead().await;
+        let (proposal, answer) = Proposal::new(command, term);
+        self.send(proposal).await;
+        answer.wait().await
+    }
+
+    /// Submits a proposal to Raft. The result arrives through its `Answer`.
+    pub(crate) async fn send(&self, proposal: Proposal) {
+        let Proposal { command, term, responder } = proposal;
+        let mut request = self.inner.raft.write(command).responder(responder);
+        if let Some(term) = term {
+            request = request.with_leader(log_id(term, 0).leader_id);
+        }
+        // A group that has stopped drops the responder.
+        let _ = request.await;
+    }
+
+    /// Hands leadership to another member. Shuts the read gate for the rest of the term first.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn transfer(&self, to: ReplicaId) -> Result<(), ProposeError> {
+        let term = self.leading_term().ok_or(ProposeError::NotLeader { hint: None })?;
+        self.inner.gate.shut(term);
+        self.inner.raft.trigger().transfer_leader(to.0).await.map_err(|_| ProposeError::Stopped)
+    }
+
+    /// Resigns because the log can't be sent from here from `index` on. The other members elect a
+    /// new leader once this one falls silent, including on the streams that wait for that entry.
+    /// None of them needs to have this leader's whole log.
+    ///
+    /// # Errors
+    /// [`ProposeError`].
+    pub async fn resign(&self, index: u64) -> Result<(), ProposeError> {
+        let heir = {
+            let metrics = self.inner.raft.metrics();
+            let metrics = metrics.borrow_watched();
+            let voters: BTreeSet<u64> =
+                metrics.membership_config.membership().voter_ids().collect();
+            let own = self.inner.replica.id().0;
+            let others = metrics.replication.iter().flatten();
+            let others = others.filter(|(id, _)| **id != own && voters.contains(id));
+            others.max_by_key(|(_, matched)| **matched).map(|(&id, _)| ReplicaId(id))
+        };
+        let heir = heir.ok_or(ProposeError::NotLeader { hint: None })?;
+        self.set_unsendable(Some(index));
+        self.transfer(heir).await
+    }
+
+    /// Steps down if no majority follows this leader, because `suspect` accepts entries only from a
+    /// newer term. This replica may win the next election, with the suspect's vote.
+    ///
+    /// openraft steps down only for a higher vote, so this passes it a vote request in the
+    /// suspect's name. The suspect is not a candidate, and never campaigns in that term.
+    pub async fn step_down_for(&self, suspect: ReplicaId) {
+        if self.wake_and_pass_gate().await.is_ok() {
+            return;
+        }
+        let Some(term) = self.leading_term() else { return };
+        let mut request =
+            VoteRequest::new(Vote::new(term + 1, suspect.0), Some(log_id(term + 1, 0)));
+        request.leadership_transfer = true;
+        tracing::warn!(replica = %self.inner.replica.id(), term, %suspect,
+            "no majority follows, and a suspect waits for a newer leader: steps down");
+        // A group that has stopped leads nothing.
+        let _ = self.inner.raft.vote(request).await;
+    }
+
+    /// Marks the entry at `index` as unsendable from here, so that no stream waits for it. `None`
+    /// clears the mark.
+    pub fn set_unsendable(&self, index: Option<u64>) {
+        self.inner.acks.set_unsendable(index);
+    }
+
+    /// Stops the member; its replica stays on disk. An entry that waits for map memory may still be
+    /// applied afterwards, unless the replica is dropped.
+    pub async fn stop(&self) {
+        self.inner._tasks.borrow_mut().clear();
+        // Shut down in a separate task, because the caller may be cancelled. After an interrupted
+        // shutdown, openraft panics on the next use of the group.
+        let (raft, group_id) = (self.inner.raft.clone(), self.inner.replica.group_id());
+        let (done, stopped) = oneshot::channel::<()>();
+        self.inner.env.spawn(async move {
+            if let Err(error) = raft.shutdown().await {
+                tracing::error!(family = %group_id, %error, "group ended badly");
+            }
+            drop(done);
+        });
+        let _ = stopped.await;
+    }
+
+    /// The last entry applied, as (term, index).
+    pub fn applied_id(&self) -> Option<(u64, u64)> {
+        self.inner.replica.applied().map(|id| (term_of(&id), id.index))
+    }
+}
+
+async fn is_fresh<E: Env>(replica: &Replica<E>) -> std::io::Result<bool> {
+    use openraft::storage::{RaftLogReader, RaftLogStorage};
+    let mut log = replica.log();
+    let state = log.get_log_state().await?;
+    // The first entry comes from no leader: each founding member writes its own copy.
+    Ok(log.read_vote().await?.is_none() && state.last_log_id <= Some(log_id(0, 0)))
+}

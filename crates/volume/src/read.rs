@@ -1,0 +1,288 @@
+//! A read on the leader: gate, map, disk, checksum; repair from a peer where a checksum fails.
+//!
+//! A snapshot never changes, so any replica reads it, without the gate.
+//!
+//! Before: `crates/volume/src/volume_group.rs`. After: `crates/volume/src/read_gate.rs`, then
+//! `raft-store/src/replica/read.rs`.
+
+use ballast_block::checksum::crcs_at;
+use ballast_block::command::ReadPart;
+use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
+use ballast_block::limits::{CLONE_DEPTH_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
+use ballast_env::Env;
+use ballast_raft_store::entry::Origin;
+use ballast_raft_store::replica::{
+    DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
+};
+
+use crate::read_gate::Reads;
+use crate::stages;
+use crate::state::ROOT_BRANCH;
+use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
+
+/// Repair attempts per read: damage may be found block by block, or strike again.
+const REPAIR_ROUNDS_MAX: u32 = 3;
+
+impl<E: Env> VolumeGroup<E> {
+    pub(crate) async fn read(
+        &self,
+        origin: &Origin,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_end(end_block(range)).await?;
+        let blocks = blocks_of(range)?;
+        let group = &self.inner.group;
+        let start = group.env().now();
+        self.read_barrier(origin).await?;
+        let parts = self.read_stored(None, blocks).await?;
+        self.check_head()?;
+        stages::note(&self.inner.stages.read, start, group.env().now());
+        let (parts, crcs) = cut(parts, range, blocks);
+        Ok(OperationReply::Data(parts, crcs))
+    }
+
+    pub(crate) async fn status(
+        &self,
+        origin: &Origin,
+        range: BlockRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_end(Some(range.end())).await?;
+        self.read_barrier(origin).await?;
+        let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
+        self.check_head()?;
+        Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+    }
+
+    /// Reads a snapshot on this replica, whether it leads or not.
+    ///
+    /// # Errors
+    /// [`ExecuteError::NotLeader`] without a hint if this replica can't answer: ask another.
+    pub async fn read_snapshot(
+        &self,
+        id: SnapshotId,
+        range: ByteRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_snapshot_end(id, end_block(range))?;
+        let blocks = blocks_of(range)?;
+        let (parts, crcs) = cut(self.read_stored(Some(id), blocks).await?, range, blocks);
+        Ok(OperationReply::Data(parts, crcs))
+    }
+
+    /// Which blocks of a snapshot are allocated.
+    ///
+    /// # Errors
+    /// As [`Self::read_snapshot`].
+    pub async fn snapshot_status(
+        &self,
+        id: SnapshotId,
+        range: BlockRange,
+    ) -> Result<OperationReply, ExecuteError> {
+        self.check_snapshot_end(id, Some(range.end()))?;
+        let runs = self.inner.group.replica().snapshot_allocation(id, range).await;
+        Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+    }
+
+    fn check_snapshot_end(&self, id: SnapshotId, end: Option<u64>) -> Result<(), ExecuteError> {
+        let size = self.state().views().get(id).map(|cut| cut.size.div_ceil(BLOCK_SIZE_U64));
+        let size = size.ok_or(ExecuteError::NotLeader { hint: None })?;
+        if end.is_some_and(|end| end <= size) { Ok(()) } else { Err(IoError::RangeOutside.into()) }
+    }
+
+    /// Checks that a range that ends at block `end` is inside the volume. The local state may
+    /// predate the last resize, so the range is refused only after leadership is confirmed.
+    pub(crate) async fn check_end(&self, end: Option<u64>) -> Result<(), ExecuteError> {
+        let is_inside = || {
+            let size = self.state().size().div_ceil(BLOCK_SIZE_U64);
+            end.is_some_and(|end| end <= size)
+        };
+        if is_inside() {
+            return Ok(());
+        }
+        self.inner.group.confirm_leadership().await?;
+        if is_inside() { Ok(()) } else { Err(IoError::RangeOutside.into()) }
+    }
+
+    /// Waits until the locally applied state may be served to the attachment of `origin`.
+    async fn read_barrier(&self, origin: &Origin) -> Result<(), ExecuteError> {
+        let group = &self.inner.group;
+        let term = group.wake_and_pass_gate().await?;
+        if group.settings().reads != Reads::Auto || !self.is_sole_local_writer(origin) {
+            group.gate().confirm(term).await?;
+        }
+        self.check_lease(origin)
+    }
+
+    /// Whether all writes come from this attachment, through the leader's own node.
+    fn is_sole_local_writer(&self, origin: &Origin) -> bool {
+        let state = self.state();
+        state.writer().is_some_and(|writer| writer.attachment == origin.attachment)
+            && !state.leases().is_shared(origin.epoch)
+            && self.inner.group.leader_node() == Some(origin.holder)
+    }
+
+    /// Checks the reader's lease here, because reads never go through the log. Call it after
+    /// passing the gate: until then, the local lease table may predate the reader's lease.
+    fn check_lease(&self, origin: &Origin) -> Result<(), ExecuteError> {
+        if self.state().leases().has_ended(origin.epoch) {
+            return Err(IoError::Fenced.into());
+        }
+        Ok(())
+    }
+
+    /// Checks that the volume has not ended, which unmaps its head. Call it after the look-up: the
+    /// end may be applied while that waits for a page.
+    fn check_head(&self) -> Result<(), ExecuteError> {
+        if self.state().views().has_ended() { Err(IoError::Fenced.into()) } else { Ok(()) }
+    }
+
+    /// Reads one block for a merge. The caller has passed the gate and holds the lock.
+    pub(crate) async fn read_block(&self, block: u64, out: &mut [u8]) -> Result<(), ExecuteError> {
+        let out = &mut out[..BLOCK_SIZE];
+        match &self.read_stored(None, BlockRange::new(block, 1)).await?[..] {
+            [StoredPart { content: ReadContent::Data(bytes), .. }] => out.copy_from_slice(bytes),
+            _ => out.fill(0),
+        }
+        Ok(())
+    }
+
+    /// Reads the head, or a snapshot.
+    async fn read_stored(
+        &self,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Result<Vec<StoredPart>, ExecuteError> {
+        let replica = self.inner.group.replica();
+        // A round repairs one replica, and a clone reads through several.
+        let bases = if self.inner.is_clone { CLONE_DEPTH_MAX } else { 0 };
+        for _ in 0..REPAIR_ROUNDS_MAX + bases {
+            let read = match snapshot {
+                None => replica.read(ROOT_BRANCH, range).await,
+                Some(id) => Box::pin(replica.read_snapshot(id, range)).await,
+            };
+            match read {
+                Ok(parts) => return Ok(parts),
+                Err(ReadError::Damaged { replica, blocks }) => {
+                    for damaged in blocks {
+                        self.repair(replica, damaged).await?;
+                    }
+                }
+                Err(error) => return Err(self.unreadable(error)),
+            }
+        }
+        Err(IoError::Damaged.into())
+    }
+
+    /// Repairs a block of this replica, or of a base from that one's peers. If the pool stops
+    /// meanwhile, as a dying disk makes it, the host is sent on to the next leader.
+    async fn repair(&self, of: ReplicaId, damaged: DamagedBlock) -> Result<(), ExecuteError> {
+        let replica = self.inner.group.replica().layer(of).ok_or(ExecuteError::Stopped)?;
+        let fetched = self.inner.services.fetch_block(replica.group_id(), damaged).await;
+        let Some(payload) = fetched else {
+            // A pool that stops takes the links to the peers with it.
+            if let Err(ReadError::Pool(_)) = replica.read_record(damaged).await {
+                return Err(ExecuteError::Stopped);
+            }
+            tracing::error!(family = %replica.group_id(), ?damaged, "no replica has this block");
+            return Err(IoError::Damaged.into());
+        };
+        replica.repair(damaged, payload).await.map_err(|error| {
+            tracing::error!(family = %replica.group_id(), ?damaged, %error, "can't repair block");
+            match error {
+                RepairError::Pool(_) => ExecuteError::Stopped,
+                RepairError::Read(error) => self.unreadable(error),
+                _ => ExecuteError::Failed(IoError::Damaged),
+            }
+        })
+    }
+
+    fn unreadable(&self, error: ReadError) -> ExecuteError {
+        match error {
+            ReadError::Pool(_) | ReadError::Dropped(_) => ExecuteError::Stopped,
+            // Another replica has it, or this one will.
+            ReadError::NoSnapshot { .. } | ReadError::BaseMissing(_) => {
+                ExecuteError::NotLeader { hint: None }
+            }
+            // This replica is about to hand over to one that can read, or no longer leads.
+            ReadError::MapLost(_) | ReadError::PartlyResynced(_)
+                if self.inner.group.has_other_voters() =>
+            {
+                ExecuteError::NotLeader { hint: None }
+            }
+            error => {
+                tracing::error!(%error, "read failed");
+                ExecuteError::Failed(IoError::Damaged)
+            }
+        }
+    }
+}
+
+/// The blocks that a read covers, if one answer can hold them.
+fn blocks_of(range: ByteRange) -> Result<BlockRange, IoError> {
+    let blocks = range.covering_blocks();
+    match blocks.count as usize > ENTRY_BLOCKS_MAX {
+        true => Err(IoError::TooLarge { limit: TRANSFER_BYTES_MAX as u64 }),
+        false => Ok(blocks),
+    }
+}
+
+/// The first block after a byte range; `None` if the range overflows.
+pub(crate) fn end_block(range: ByteRange) -> Option<u64> {
+    range.offset.checked_add(range.length).map(|end| end.div_ceil(BLOCK_SIZE_U64))
+}
+
+/// Cuts whole blocks down to the requested bytes. Returns the parts and their checksums.
+fn cut(parts: Vec<StoredPart>, range: ByteRange, blocks: BlockRange) -> (Vec<ReadPart>, Vec<u32>) {
+    let mut at = blocks.start * BLOCK_SIZE_U64;
+    let mut out = Vec::with_capacity(parts.len());
+    let mut crcs = Vec::new();
+    for part in parts {
+        let end = at + u64::from(part.count) * BLOCK_SIZE_U64;
+        let (from, to) = (at.max(range.offset), end.min(range.end()));
+        if from < to {
+            out.push(match part.content {
+                ReadContent::Hole => ReadPart::Hole(to - from),
+                ReadContent::Data(bytes) => {
+                    let index = |byte: u64| usize::try_from(byte - at).expect("in a transfer");
+                    let data = bytes.slice(index(from)..index(to));
+                    match (from, to) == (at, end) {
+                        true if crcs.is_empty() => crcs = part.crcs,
+                        true => crcs.extend(part.crcs),
+                        false => crcs.extend(crcs_at(from, &data)),
+                    }
+                    ReadPart::Data(data)
+                }
+            });
+        }
+        at = end;
+    }
+    (out, crcs)
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::AlignedBuf;
+    use ballast_block::checksum::crc32;
+
+    use super::*;
+
+    #[test]
+    fn cut_keeps_just_the_bytes_asked_for() {
+        let data = AlignedBuf::copy_of(&[7; BLOCK_SIZE]).freeze();
+        let hole = |count| StoredPart { count, content: ReadContent::Hole, crcs: Vec::new() };
+        let stored = StoredPart { count: 1, content: ReadContent::Data(data), crcs: vec![5] };
+        let parts = vec![hole(1), stored.clone(), hole(2)];
+        let range = ByteRange::new(4096 + 4095, 4098 + 4096);
+        let lengths = |parts: Vec<ReadPart>| {
+            parts
+                .iter()
+                .map(|part| (matches!(part, ReadPart::Data(_)), part.len()))
+                .collect::<Vec<_>>()
+        };
+        let (parts, crcs) = cut(parts, range, BlockRange::new(1, 4));
+        assert_eq!(lengths(parts), [(false, 1), (true, 4096), (false, 4097)]);
+        assert_eq!(crcs, [5], "a whole block keeps the checksum that it is stored with");
+        let (parts, crcs) = cut(vec![stored], ByteRange::new(4100, 10), BlockRange::new(1, 1));
+        assert_eq!((lengths(parts), crcs), (vec![(true, 10)], vec![crc32(&[7; 10])]));
+    }
+}

@@ -1,0 +1,140 @@
+//! Splits a host's command into operations that each fit one log entry or reply.
+//!
+//! A maximum-size transfer is one operation at any alignment, once the feature level allows entries
+//! the extra block that this takes. The whole blocks of a trim become one range; its partial blocks
+//! become writes of zeroes, which the leader merges.
+//!
+//! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`, which takes the
+//! operations to the leader.
+
+use std::rc::Rc;
+
+use ballast_block::checksum::crcs_at;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::TRANSFER_BYTES_MAX;
+use ballast_block::{BlockRange, ByteRange, Feature, Level};
+use bytes::Bytes;
+
+/// An operation on a volume, small enough for one entry or one answer.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Operation {
+    /// Read bytes.
+    Read(ByteRange),
+    /// Write bytes; partial blocks are merged with their current contents.
+    Write {
+        /// First byte.
+        offset: u64,
+        /// The bytes.
+        data: Bytes,
+        /// Their checksums, computed by [`crcs_at`] on the node that received them from the host.
+        crcs: Rc<[u32]>,
+    },
+    /// Write that many zero bytes, less than a block at each end.
+    Zero(ByteRange),
+    /// Unmap whole blocks.
+    Trim {
+        /// First block.
+        start: u64,
+        /// Number of blocks.
+        count: u64,
+    },
+    /// Which parts hold data.
+    Status(BlockRange),
+}
+
+impl Operation {
+    /// A write of a host's data. Computes the checksums.
+    pub fn write(offset: u64, data: Bytes) -> Self {
+        let crcs = crcs_at(offset, &data).collect();
+        Operation::Write { offset, data, crcs }
+    }
+}
+
+/// Splits `range` into pieces that each fit one operation at that feature level.
+pub fn pieces(range: ByteRange, level: Level) -> impl Iterator<Item = ByteRange> {
+    let step = TRANSFER_BYTES_MAX as u64;
+    let is_one = range.length <= step && level.has(Feature::WidestEntries);
+    let mut at = range.offset;
+    std::iter::from_fn(move || {
+        if at >= range.end() {
+            return None;
+        }
+        // Cut on block boundaries, so that only the first and last pieces have partial blocks.
+        let border = at - at % BLOCK_SIZE_U64 + step;
+        let end = if is_one { range.end() } else { border.min(range.end()) };
+        let piece = ByteRange::new(at, end - at);
+        at = end;
+        Some(piece)
+    })
+}
+
+/// Whether [`pieces`] leaves `range` whole, as it does for nearly all host requests.
+pub fn is_one_piece(range: ByteRange, level: Level) -> bool {
+    pieces(range, level).next() == Some(range)
+}
+
+/// A trim (or a write of zeroes) of `range`: whole blocks unmapped, the rest zeroed.
+pub fn trim(range: ByteRange) -> Vec<Operation> {
+    let first = range.offset.div_ceil(BLOCK_SIZE_U64);
+    let end = range.end() / BLOCK_SIZE_U64;
+    if first >= end {
+        return pieces(range, Level::FIRST).map(Operation::Zero).collect();
+    }
+    let mut operations = Vec::with_capacity(3);
+    let (head_end, tail_start) = (first * BLOCK_SIZE_U64, end * BLOCK_SIZE_U64);
+    if range.offset < head_end {
+        operations.push(Operation::Zero(ByteRange::new(range.offset, head_end - range.offset)));
+    }
+    operations.push(Operation::Trim { start: first, count: end - first });
+    if tail_start < range.end() {
+        operations.push(Operation::Zero(ByteRange::new(tail_start, range.end() - tail_start)));
+    }
+    operations
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BLOCKS_MAX};
+
+    use super::*;
+
+    #[test]
+    fn pieces_cover_and_fit() {
+        let ranges = [(0, 1), (4095, 2), (1, 3 << 20), (512, 1 << 20), (0, 32 << 20)];
+        let levels = [(Level::FIRST, TRANSFER_BLOCKS_MAX), (Level::NEWEST, ENTRY_BLOCKS_MAX)];
+        for ((offset, length), (level, most)) in
+            ranges.iter().flat_map(|range| levels.map(|level| (*range, level)))
+        {
+            let mut at = offset;
+            for piece in pieces(ByteRange::new(offset, length), level) {
+                assert_eq!(piece.offset, at);
+                assert!(piece.covering_blocks().count as usize <= most);
+                at = piece.end();
+            }
+            assert_eq!(at, offset + length);
+        }
+    }
+
+    #[test]
+    fn a_largest_transfer_on_any_border_is_one_piece() {
+        for offset in [0, 512, 4095] {
+            let range = ByteRange::new(offset, 1 << 20);
+            assert!(is_one_piece(range, Level::NEWEST));
+            assert_eq!(is_one_piece(range, Level::FIRST), offset == 0);
+        }
+    }
+
+    #[test]
+    fn trims_keep_the_edges() {
+        assert_eq!(trim(ByteRange::new(10, 20)), [Operation::Zero(ByteRange::new(10, 20))]);
+        let expected = [
+            Operation::Zero(ByteRange::new(4000, 96)),
+            Operation::Trim { start: 1, count: 2 },
+            Operation::Zero(ByteRange::new(12288, 5)),
+        ];
+        assert_eq!(trim(ByteRange::new(4000, 8293)), expected);
+        assert_eq!(trim(ByteRange::new(0, 8192)), [Operation::Trim { start: 0, count: 2 }]);
+        let two = trim(ByteRange::new(4095, 2));
+        assert_eq!(two, [Operation::Zero(ByteRange::new(4095, 2))]);
+    }
+}

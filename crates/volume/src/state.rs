@@ -1,0 +1,410 @@
+//! The replicated state of a volume, and apply's decision on each command.
+//!
+//! Pure. Upholds guarantees **fenced** and **linearizable**: generation, duplicates and size are
+//! checked at the entry's log position, identically on every replica.
+//!
+//! Step 7 of a write. Before: `crates/volume/src/machine.rs`. After: `raft-store/src/replica/apply.rs`.
+
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::{AttachmentId, BranchId, Epoch, Generation, NodeId, Sequence};
+use ballast_raft_store::entry::{Body, Command, Origin};
+use ballast_raft_store::pool::ReplicaDescriptor;
+use ballast_raft_store::replica::ViewChange;
+use ballast_raft_store::types::{ApplyReply, Rejection};
+use bytes::Bytes;
+use prost::Message;
+
+use crate::command::{
+    AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentCommandV1, SetContentV1,
+    SetLeasesV1, SetViewsV1, VolumeCommand, VolumeCommandV1, Writer,
+};
+use crate::content::{Author, Content, ContentRecord, ContentV1};
+use crate::leases::{LeaseTable, LeaseTableV1};
+use crate::machine::{Decision, DecodeStateError, Machine};
+use crate::views::{Cut, Views, ViewsV1};
+use crate::writers::{WriterV1, Writers};
+
+/// The branch of a volume that was never rolled back.
+pub const ROOT_BRANCH: BranchId = BranchId(1);
+
+/// A state with views is written as version 4, one that names a formatter as version 3, any other
+/// as version 2.
+const STATE_VERSION: u32 = 4;
+
+#[derive(Clone, PartialEq, Message)]
+struct StateV1 {
+    #[prost(uint32, tag = "1")]
+    version: u32,
+    #[prost(uint64, tag = "2")]
+    sequence: u64,
+    #[prost(uint64, tag = "3")]
+    size: u64,
+    #[prost(uint64, tag = "4")]
+    generation: u64,
+    /// Tag 5 is reserved.
+    #[prost(message, repeated, tag = "6")]
+    writers: Vec<WriterV1>,
+    #[prost(message, optional, tag = "7")]
+    leases: Option<LeaseTableV1>,
+    #[prost(message, optional, tag = "8")]
+    content: Option<ContentV1>,
+    #[prost(message, optional, tag = "9")]
+    views: Option<ViewsV1>,
+}
+
+/// The state that a volume is created with, kept in each replica's descriptor.
+#[derive(Clone, PartialEq, Message)]
+pub struct FoundingV1 {
+    /// The volume's name, so that a disk is self-describing.
+    #[prost(string, tag = "1")]
+    pub name: String,
+    /// The volume's size at creation, in bytes.
+    #[prost(uint64, tag = "2")]
+    pub size: u64,
+    /// For a clone, what its base holds.
+    #[prost(message, optional, tag = "3")]
+    pub content: Option<SetContentV1>,
+}
+
+/// What a volume is before its first entry.
+#[derive(Clone)]
+struct Birth {
+    size: u64,
+    sequence: Sequence,
+    content: ContentRecord,
+}
+
+/// A volume's replicated state.
+pub struct VolumeState {
+    birth: Birth,
+    sequence: Sequence,
+    size: u64,
+    generation: Generation,
+    writers: Writers,
+    leases: LeaseTable,
+    content: ContentRecord,
+    views: Views,
+    /// [`ballast_env::planted::PlantedBug::StaleCut`].
+    pub(crate) takes_stale_views: bool,
+}
+
+impl VolumeState {
+    /// The state at creation of a volume that has no base.
+    pub fn new(founding: &FoundingV1) -> Self {
+        let (sequence, content) = (Sequence(0), ContentRecord::default());
+        Self::born(Birth { size: founding.size, sequence, content })
+    }
+
+    /// The founding in a replica's descriptor, and the state at creation.
+    ///
+    /// # Errors
+    /// [`DecodeStateError`].
+    pub fn of(descriptor: &ReplicaDescriptor) -> Result<(FoundingV1, Self), DecodeStateError> {
+        let founding = FoundingV1::decode(descriptor.bytes.clone())
+            .map_err(|error| DecodeStateError(error.to_string()))?;
+        let mut birth = Self::new(&founding).birth;
+        birth.sequence = descriptor.first_sequence();
+        if let Some(told) = founding.content.as_ref().filter(|_| descriptor.base.is_some()) {
+            let content =
+                Content::from_kind(told.kind, &told.fs_type).ok_or_else(unknown_content)?;
+            birth.content = ContentRecord::inherited(content);
+        }
+        Ok((founding, Self::born(birth)))
+    }
+
+    fn born(birth: Birth) -> Self {
+        Self {
+            sequence: birth.sequence,
+            size: birth.size,
+            generation: Generation(0),
+            writers: Writers::default(),
+            leases: LeaseTable::default(),
+            content: birth.content.clone(),
+            views: Views::default(),
+            takes_stale_views: false,
+            birth,
+        }
+    }
+
+    /// The volume's snapshots.
+    pub fn views(&self) -> &Views {
+        &self.views
+    }
+
+    /// The volume's size in bytes.
+    pub fn size(&self) -> u64 {
+        self.size
+    }
+
+    /// The generation of the newest attachment there ever was.
+    pub fn generation(&self) -> Generation {
+        self.generation
+    }
+
+    /// The attachment that may write; the newest, if there are several.
+    pub fn writer(&self) -> Option<Writer> {
+        self.writers.newest()
+    }
+
+    /// All attachments that may write.
+    pub fn writers(&self) -> impl Iterator<Item = Writer> {
+        self.writers.all()
+    }
+
+    /// The attachment that a new one under `lease` would replace.
+    pub fn writer_before(&self, lease: Option<Epoch>) -> Option<Writer> {
+        match lease {
+            Some(_) => self.writers().find(|writer| writer.epoch == lease),
+            None => self.writer(),
+        }
+    }
+
+    /// Whether a request must let earlier ones go first.
+    pub(crate) fn must_wait(&self, origin: &Origin) -> bool {
+        self.writers.must_wait(origin)
+    }
+
+    /// The leases that the volume enforces.
+    pub fn leases(&self) -> &LeaseTable {
+        &self.leases
+    }
+
+    /// What the volume holds, and whether anything was ever written to it.
+    pub fn content(&self) -> (&Content, bool) {
+        (self.content.content(), self.is_written())
+    }
+
+    /// The rejection that a request is certain to get if it is proposed: it is a duplicate, or its
+    /// attachment has ended. A newer attachment than any known here is not rejected, because the
+    /// next entry may create it.
+    pub(crate) fn certain_rejection(&self, origin: &Origin) -> Option<Rejection> {
+        let rejection = self.writers.check(origin, &self.leases).err()?;
+        let was_here = origin.generation <= self.generation;
+        was_here.then_some(rejection)
+    }
+
+    fn is_written(&self) -> bool {
+        self.sequence != Sequence(0)
+    }
+
+    fn admit_write(&mut self, origin: &Origin, end_block: u64) -> Result<(), Rejection> {
+        self.writers.check(origin, &self.leases)?;
+        if end_block > self.size.div_ceil(BLOCK_SIZE_U64) {
+            return Err(Rejection::OutsideVolume);
+        }
+        self.writers.note(origin);
+        Ok(())
+    }
+
+    /// Applies a control command. `None` if this version does not understand it.
+    fn control(&mut self, bytes: &Bytes) -> Option<(ControlReply, Option<ViewChange>)> {
+        let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
+        let reply = match command {
+            VolumeCommand::SetViews(views) => {
+                let change = self.set_views(&views)?;
+                return Some((self.reply(Ok(())), Some(change)));
+            }
+            VolumeCommand::Attach(attach) => match self.attach(&attach) {
+                Ok(generation) => ControlReply { generation: generation.0, ..self.reply(Ok(())) },
+                Err(refusal) => self.reply(Err(refusal)),
+            },
+            VolumeCommand::Detach(DetachV1 { attachment, generation }) => {
+                self.writers.remove(AttachmentId(attachment), Generation(generation));
+                self.reply(Ok(()))
+            }
+            VolumeCommand::Resize(ResizeV1 { size }) => {
+                let outcome = self.resize(size);
+                self.reply(outcome)
+            }
+            VolumeCommand::SetLeases(leases) => {
+                self.set_leases(&leases);
+                self.reply(Ok(()))
+            }
+            VolumeCommand::SetContent(SetContentCommandV1 { content, epoch }) => {
+                let SetContentV1 { kind, fs_type } = content?;
+                let content = Content::from_kind(kind, &fs_type)?;
+                let outcome = self.set_content(content, Author::under(Epoch::new(epoch)));
+                self.reply(outcome)
+            }
+        };
+        Some((reply, None))
+    }
+
+    /// A command of an older revision has arrived late, and changes nothing.
+    fn set_views(&mut self, command: &SetViewsV1) -> Option<ViewChange> {
+        if command.revision <= self.views.revision() && !self.takes_stale_views {
+            return Some(ViewChange::default());
+        }
+        let content = self.content.content().clone();
+        let now = Cut { sequence: self.sequence, size: self.size, content };
+        let change = self.views.set(command, &now)?;
+        if let Some(sequence) = change.end {
+            // Nothing may be written any more: no one would ever free it.
+            self.sequence = sequence;
+            self.writers = Writers::default();
+        }
+        Some(change)
+    }
+
+    fn reply(&self, outcome: Result<(), Refusal>) -> ControlReply {
+        ControlReply {
+            refused: outcome.err().map(Into::into),
+            generation: self.generation.0,
+            size: self.size,
+            content: SetContentV1::of(self.content.content()),
+            ever_written: self.is_written(),
+        }
+    }
+
+    /// Returns the attachment's generation. A retry gets the one from the first time.
+    fn attach(&mut self, ask: &AttachV1) -> Result<Generation, Refusal> {
+        let attachment = AttachmentId(ask.attachment);
+        if let Some(writer) = self.writers.get(attachment) {
+            return Ok(writer.generation);
+        }
+        let epoch = Epoch::new(ask.epoch);
+        if self.views.has_ended() {
+            return Err(Refusal::NotLeased);
+        }
+        if !self.leases.lets_write(epoch) {
+            return Err(if epoch.is_none() { Refusal::Leased } else { Refusal::NotLeased });
+        }
+        if Generation(ask.seen_generation) != self.generation {
+            return Err(Refusal::Raced);
+        }
+        self.generation = Generation(self.generation.0 + 1);
+        let (generation, node) = (self.generation, NodeId(ask.node));
+        self.writers
+            .admit(Writer { attachment, generation, node, epoch }, self.leases.is_shared(epoch));
+        Ok(generation)
+    }
+
+    fn resize(&mut self, size: u64) -> Result<(), Refusal> {
+        if size < self.size {
+            return Err(Refusal::Shrinks);
+        }
+        self.size = size;
+        Ok(())
+    }
+
+    /// This is the fence: attachments whose lease has ended end with the same entry.
+    fn set_leases(&mut self, leases: &SetLeasesV1) {
+        if self.leases.set(leases) {
+            self.writers.keep_leased(&self.leases);
+        }
+    }
+
+    /// A former holder is refused: its successor may have overwritten what it reports.
+    fn set_content(&mut self, content: Content, by: Author) -> Result<(), Refusal> {
+        if by != Author::Administrator && !self.leases.lets_write(by.lease()) {
+            return Err(Refusal::NotLeased);
+        }
+        let written = self.is_written();
+        self.content.set(content, by, written).then_some(()).ok_or(Refusal::ContentConflict)
+    }
+
+    /// Asserts the invariants that hold after every control command.
+    fn assert_sound(&self) {
+        for writer in self.writers.all() {
+            assert!(writer.generation <= self.generation, "{writer:?} is from the future");
+            assert!(self.leases.lets_write(writer.epoch), "{writer:?} has outlived its lease");
+        }
+    }
+
+    fn next_sequence(&mut self) -> Sequence {
+        self.sequence = Sequence(self.sequence.0 + 1);
+        self.sequence
+    }
+}
+
+fn unknown_content() -> DecodeStateError {
+    DecodeStateError("unknown content: upgrade this node".into())
+}
+
+impl Machine for VolumeState {
+    fn decide(&mut self, command: &Command) -> Decision {
+        let end_block = match &command.body {
+            Body::Control(bytes) => {
+                let Some((reply, change)) = self.control(bytes) else {
+                    return Decision::Halt("unknown volume command: upgrade this node".into());
+                };
+                self.assert_sound();
+                let reply = ApplyReply::Control(reply.encode_to_vec().into());
+                return match change {
+                    Some(change) => Decision::Views { change, reply },
+                    None => Decision::Nothing(reply),
+                };
+            }
+            Body::Write { range, .. } => range.end(),
+            Body::Trim { start, count } => start + count,
+        };
+        if let Err(rejection) = self.admit_write(&command.origin, end_block) {
+            return Decision::Nothing(ApplyReply::Rejected(rejection));
+        }
+        self.content.note_write(Author::under(command.origin.epoch));
+        let sequence = self.next_sequence();
+        match command.body {
+            Body::Write { .. } => Decision::Write { branch: ROOT_BRANCH, sequence },
+            _ => Decision::Trim { branch: ROOT_BRANCH, sequence },
+        }
+    }
+
+    fn encode(&self) -> Bytes {
+        let views = self.views.to_state();
+        let state = StateV1 {
+            version: match (&views, self.content.is_bound()) {
+                (Some(_), _) => STATE_VERSION,
+                (None, true) => 3,
+                (None, false) => 2,
+            },
+            sequence: self.sequence.0,
+            size: self.size,
+            generation: self.generation.0,
+            writers: self.writers.to_state(),
+            leases: Some(self.leases.to_state()),
+            content: Some(self.content.to_state()),
+            views,
+        };
+        state.encode_to_vec().into()
+    }
+
+    fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError> {
+        if state.is_empty() {
+            *self = Self {
+                takes_stale_views: self.takes_stale_views,
+                ..Self::born(self.birth.clone())
+            };
+            return Ok(());
+        }
+        let state = StateV1::decode(state).map_err(|error| DecodeStateError(error.to_string()))?;
+        if !(2..=STATE_VERSION).contains(&state.version) {
+            let found = state.version;
+            return Err(DecodeStateError(format!(
+                "volume state has version {found}, this program reads 2 to {STATE_VERSION}: \
+                 upgrade it"
+            )));
+        }
+        let content = match &state.content {
+            None => ContentRecord::default(),
+            Some(content) => ContentRecord::from_state(content).ok_or_else(unknown_content)?,
+        };
+        self.views = match &state.views {
+            None => Views::default(),
+            Some(views) => Views::from_state(views).ok_or_else(unknown_content)?,
+        };
+        self.sequence = Sequence(state.sequence);
+        self.size = state.size;
+        self.generation = Generation(state.generation);
+        self.writers = Writers::from_state(state.writers);
+        self.leases = state.leases.as_ref().map(LeaseTable::from_state).unwrap_or_default();
+        self.content = content;
+        Ok(())
+    }
+
+    fn sequence(&self) -> Sequence {
+        self.sequence
+    }
+}
+
+#[cfg(test)]
+mod tests;

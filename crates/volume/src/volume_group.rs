@@ -1,0 +1,267 @@
+//! A volume's group on this node: the interface that the node calls to read, write and attach.
+//!
+//! Steps 3 and 4 of a write begin here (`execute`). A replica that does not lead returns an error
+//! with a hint; nothing is forwarded from here.
+//!
+//! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation from another
+//! node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
+
+use std::cell::{OnceCell, Ref, RefCell};
+use std::rc::Rc;
+
+use ballast_block::buffer::BufferPool;
+use ballast_block::command::ReadPart;
+use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload};
+use ballast_env::Env;
+use ballast_env::planted::PlantedBug;
+use ballast_env::spawn::OwnedTask;
+use ballast_raft_store::entry::{Command, Origin};
+use ballast_raft_store::replica::{DamagedBlock, Replica};
+use ballast_raft_store::types::{ApplyReply, TypeConfig};
+use futures_util::future::LocalBoxFuture;
+use openraft::RaftNetworkFactory;
+use openraft::network::NetSnapshot;
+use prost::Message;
+use thiserror::Error;
+
+use crate::acks::NotesAcks;
+use crate::batching::{self, WriteBatcher};
+use crate::command::{ControlReply, VolumeCommand};
+use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
+use crate::intake::Intake;
+use crate::locks::RangeLocks;
+use crate::read_gate::GateShut;
+use crate::snapshot::{Checkpoint, GroupSnapshot};
+use crate::split::Operation;
+use crate::stages::Stages;
+use crate::state::{FoundingV1, VolumeState};
+
+/// The services that a volume group needs from its node.
+pub trait NodeServices: 'static {
+    /// Tries to reserve space for a write in the pools of all `members`, without waiting
+    /// (hazard **full-follower**). A node that sends no space reports is ignored: it lags, and
+    /// either catches up or is not part of the majority.
+    fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation;
+
+    /// Queues for a reservation, so that small writes can't starve a large one. Returns
+    /// [`Reservation::Wait`] when this attempt times out; a prompt retry keeps its queue position.
+    fn wait_for_space(
+        &self,
+        members: Vec<NodeId>,
+        ask: SpaceRequest,
+    ) -> LocalBoxFuture<'static, Reservation>;
+
+    /// Whether a member's pool is so nearly full that writes must count the live data they add.
+    fn is_scarce(&self, members: &[NodeId]) -> bool;
+
+    /// Reports that `bytes` of the volume were freed: they no longer count against its share of the
+    /// remaining space.
+    fn give_back(&self, bytes: u64);
+
+    /// Asks the other replicas of `group_id` for a block that is damaged here.
+    fn fetch_block(
+        &self,
+        group_id: GroupId,
+        wanted: DamagedBlock,
+    ) -> LocalBoxFuture<'static, Option<Payload>>;
+}
+
+/// A write's request for space. Attachment and request number identify a retry, which keeps its
+/// queue position.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SpaceRequest {
+    /// The attachment that writes.
+    pub attachment: AttachmentId,
+    /// The write's request number.
+    pub request: u64,
+    /// The space that the write takes in a pool, in bytes.
+    pub bytes: u64,
+    /// The live data that the write adds, in bytes. A full pool accepts only writes that add none.
+    pub adds: u64,
+    /// The term in which this replica leads.
+    pub term: u64,
+}
+
+/// The result of a request for space.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reservation {
+    /// The space is reserved: propose the write.
+    Taken,
+    /// Not yet: space is being freed, writers are throttled to allow that, or a pool is full.
+    Wait,
+    /// The write has waited as long as it may, and got no space.
+    Full,
+}
+
+/// Why an operation has no result here.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum ExecuteError {
+    /// Ask another node; the outcome of a write is unknown, a retry must carry the same request.
+    #[error("this replica does not lead")]
+    NotLeader {
+        /// The node to ask next, if it is known.
+        hint: Option<NodeId>,
+    },
+    /// The volume's group has stopped on this node: ask another.
+    #[error("the volume's group has stopped on this node")]
+    Stopped,
+    /// The write was not proposed: it waits for space in a pool, or for earlier writes to be
+    /// answered. Retry with the same request number.
+    #[error("not admitted yet: the write was not proposed")]
+    NotAdmittedYet,
+    /// The operation failed for good.
+    #[error(transparent)]
+    Failed(#[from] IoError),
+}
+
+impl From<ProposeError> for ExecuteError {
+    fn from(error: ProposeError) -> Self {
+        match error {
+            ProposeError::NotLeader { hint } => ExecuteError::NotLeader { hint },
+            ProposeError::Stopped => ExecuteError::Stopped,
+        }
+    }
+}
+
+impl From<GateShut> for ExecuteError {
+    fn from(shut: GateShut) -> Self {
+        ExecuteError::NotLeader { hint: shut.hint }
+    }
+}
+
+/// The result of an operation.
+#[derive(Clone, Debug)]
+pub enum OperationReply {
+    /// The bytes read, in order, and for each block with data the checksum of the part that was
+    /// read (`crcs_at`).
+    Data(Vec<ReadPart>, Vec<u32>),
+    /// Written and durable on a majority.
+    Done,
+    /// Runs of blocks: allocated or not, and how many.
+    Status(Vec<(bool, u32)>),
+}
+
+pub(crate) struct Inner<E: Env> {
+    pub(crate) group: Group<E>,
+    pub(crate) state: Rc<RefCell<VolumeState>>,
+    pub(crate) locks: RangeLocks,
+    pub(crate) intake: Intake,
+    pub(crate) buffers: BufferPool,
+    pub(crate) services: Rc<dyn NodeServices>,
+    pub(crate) stages: Stages,
+    pub(crate) batcher: Rc<WriteBatcher>,
+    _batches: OnceCell<OwnedTask>,
+    founding: FoundingV1,
+    /// Whether the volume reads through to a base.
+    pub(crate) is_clone: bool,
+}
+
+/// This node's member of a volume's group. Clones share it.
+pub struct VolumeGroup<E: Env> {
+    pub(crate) inner: Rc<Inner<E>>,
+}
+
+impl<E: Env> Clone for VolumeGroup<E> {
+    fn clone(&self) -> Self {
+        Self { inner: self.inner.clone() }
+    }
+}
+
+impl<E: Env> VolumeGroup<E> {
+    /// Starts `replica` as a member of its group.
+    ///
+    /// # Errors
+    /// [`StartGroupError`].
+    pub async fn start<N>(
+        env: E,
+        replica: Replica<E>,
+        network: N,
+        settings: RaftSettings,
+        checkpoint: Checkpoint,
+        services: Rc<dyn NodeServices>,
+        buffers: BufferPool,
+    ) -> Result<Self, StartGroupError>
+    where
+        N: RaftNetworkFactory<TypeConfig> + NotesAcks,
+        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
+    {
+        let group_id = replica.group_id();
+        let (founding, mut state) = VolumeState::of(&replica.descriptor())
+            .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
+        state.takes_stale_views = env.is_planted(PlantedBug::StaleCut);
+        let (state, is_clone) = (Rc::new(RefCell::new(state)), replica.descriptor().base.is_some());
+        let group =
+            Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
+        let inner = Inner {
+            group,
+            state,
+            locks: RangeLocks::default(),
+            intake: Intake::default(),
+            buffers,
+            services,
+            stages: Stages::default(),
+            batcher: Rc::default(),
+            _batches: OnceCell::new(),
+            founding,
+            is_clone,
+        };
+        let inner = Rc::new(inner);
+        let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());
+        let task = OwnedTask(inner.group.env().spawn(batches));
+        inner._batches.set(task).expect("set once");
+        Ok(Self { inner })
+    }
+
+    /// The Raft group.
+    pub fn group(&self) -> &Group<E> {
+        &self.inner.group
+    }
+
+    /// The replicated state as it is applied here.
+    pub fn state(&self) -> Ref<'_, VolumeState> {
+        self.inner.state.borrow()
+    }
+
+    /// The name and size that the volume was created with.
+    pub fn founding(&self) -> &FoundingV1 {
+        &self.inner.founding
+    }
+
+    /// Does one operation, if this replica leads. Reads are linearizable; a write is durable on a
+    /// majority and applied here when it is answered.
+    ///
+    /// # Errors
+    /// [`ExecuteError`].
+    pub async fn execute(
+        &self,
+        origin: Origin,
+        operation: Operation,
+    ) -> Result<OperationReply, ExecuteError> {
+        match operation {
+            Operation::Read(range) => self.read(&origin, range).await,
+            Operation::Status(range) => self.status(&origin, range).await,
+            Operation::Write { offset, data, crcs } => self.write(origin, offset, data, crcs).await,
+            Operation::Zero(range) => self.zero(origin, range).await,
+            Operation::Trim { start, count } => self.trim(origin, start, count).await,
+        }
+    }
+
+    /// Proposes a control command, and returns the state after it.
+    ///
+    /// # Errors
+    /// [`ExecuteError`].
+    pub async fn control(&self, command: VolumeCommand) -> Result<ControlReply, ExecuteError> {
+        let command = Command::control(command.to_log());
+        match self.inner.group.propose(command, None).await? {
+            (_, ApplyReply::Control(bytes)) => {
+                Ok(ControlReply::decode(bytes).expect("our own machine's encoding"))
+            }
+            (id, reply) => unreachable!("control entry {id} was answered {reply}"),
+        }
+    }
+
+    /// Stops the member on this node.
+    pub async fn stop(&self) {
+        self.inner.group.stop().await;
+    }
+}

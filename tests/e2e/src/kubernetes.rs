@@ -1,0 +1,181 @@
+//! A local Kubernetes cluster with Ballast installed from its manifests.
+//!
+//! There is a control plane and three nodes, each with its own network, mounts and processes, a
+//! kubelet, containerd, and a loop device for its pool. `scripts/kubernetes.sh` builds the binaries
+//! and images. All nodes share this machine's kernel: `/dev`, loop devices and memory. Tests drive
+//! the cluster only through `kubectl`, and inject faults by killing processes.
+
+mod control;
+mod install;
+mod leftovers;
+mod node;
+
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Output, Stdio};
+use std::time::{Duration, Instant};
+
+use serde_json::{Value, json};
+
+use crate::repository;
+use crate::scratch::{self, Scratch};
+use control::Control;
+pub use install::{SYSTEM, build_check};
+pub use node::{Node, loop_devices_below};
+
+/// The node names in `deploy/kubernetes/config.yaml`.
+pub const NODES: [&str; 3] = ["node-a", "node-b", "node-c"];
+
+/// Polling interval. Each poll runs kubectl, which costs 0.1 s of CPU.
+const POLL: Duration = Duration::from_secs(1);
+
+/// As [`crate::wait::until_true`], at a pace that leaves the processors to the cluster.
+///
+/// # Panics
+/// When it is not true in this many seconds.
+#[track_caller]
+pub fn until_true(what: &str, seconds: u64, mut look: impl FnMut() -> bool) {
+    let start = Instant::now();
+    while !look() {
+        assert!(start.elapsed().as_secs() < seconds, "{what} did not come in {seconds} s");
+        std::thread::sleep(POLL);
+    }
+}
+
+/// The cluster. Dropping it kills its processes and removes its networks and devices.
+#[derive(Debug)]
+pub struct Cluster {
+    nodes: BTreeMap<&'static str, Node>,
+    control: Control,
+    _leftovers: Leftovers,
+}
+
+/// Removes the network namespaces and control groups; must be dropped last.
+#[derive(Debug)]
+struct Leftovers(String);
+
+impl Drop for Leftovers {
+    fn drop(&mut self) {
+        leftovers::clear(&self.0);
+    }
+}
+
+/// Paths and names that all components of a cluster share.
+#[derive(Debug, Clone)]
+struct Place {
+    /// Programs and images.
+    made: PathBuf,
+    /// State and logs of this cluster.
+    folder: PathBuf,
+    /// Name prefix of its networks and control groups.
+    prefix: String,
+}
+
+impl Cluster {
+    /// Starts it and waits until all nodes are ready.
+    ///
+    /// # Panics
+    /// When a part of it does not come up; its log is in the scratch folder.
+    pub fn start(scratch: &Scratch) -> Cluster {
+        let target = scratch::binaries().parent().expect("it lies in target").to_path_buf();
+        let place = Place {
+            made: target.join("kubernetes"),
+            folder: scratch.path().to_path_buf(),
+            prefix: leftovers::own_prefix(),
+        };
+        leftovers::clear_dead();
+        // Check for cgroup v1 now, so that the build is not wasted.
+        leftovers::group_trees();
+        make(&place.made);
+        let leftovers = Leftovers(place.prefix.clone());
+        let control = Control::start(&place);
+        let start = |(number, name)| (name, Node::start(&place, &control, name, number));
+        let nodes = (1..).zip(NODES).map(start).collect();
+        let cluster = Cluster { nodes, control, _leftovers: leftovers };
+        until_true("nodes that are ready", 180, || {
+            cluster.kubectl(&["get", "nodes", "--no-headers"]).matches(" Ready").count() == 3
+        });
+        cluster
+    }
+
+    /// One of [`NODES`].
+    pub fn node(&self, name: &str) -> &Node {
+        &self.nodes[name]
+    }
+
+    /// Runs kubectl and returns what it printed.
+    ///
+    /// # Panics
+    /// When it fails; the message holds its output.
+    #[track_caller]
+    pub fn kubectl(&self, arguments: &[&str]) -> String {
+        let output = self.try_kubectl(arguments);
+        let said = String::from_utf8_lossy(&output.stdout).into_owned();
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "kubectl {}: {said}{errors}", arguments.join(" "));
+        said
+    }
+
+    /// The shell command that runs kubectl on this cluster, for manual inspection.
+    pub fn kubectl_line(&self) -> String {
+        let command = self.control.kubectl(&[]);
+        let words = [command.get_program()].into_iter().chain(command.get_args());
+        words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+    }
+
+    /// Runs kubectl and returns its output, even if it fails.
+    pub fn try_kubectl(&self, arguments: &[&str]) -> Output {
+        self.control.kubectl(arguments).stdin(Stdio::null()).output().expect("kubectl is there")
+    }
+
+    /// Applies objects of a namespace.
+    ///
+    /// # Panics
+    /// When the API refuses one.
+    #[track_caller]
+    pub fn apply(&self, namespace: &str, objects: &[Value]) {
+        let list = json!({"apiVersion": "v1", "kind": "List", "items": objects});
+        let mut kubectl = self.control.kubectl(&["-n", namespace, "apply", "-f", "-"]);
+        let child = kubectl.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped());
+        let mut child = child.spawn().expect("kubectl is there");
+        let mut input = child.stdin.take().expect("it is piped");
+        input.write_all(list.to_string().as_bytes()).expect("kubectl reads");
+        drop(input);
+        let output = child.wait_with_output().expect("kubectl ends");
+        let errors = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{errors}\nof {list:#}");
+    }
+
+    /// Kills every process of all nodes and of the control plane, and starts only the control plane
+    /// again.
+    pub fn black_out(&self) {
+        node::power_off(&self.nodes.values().collect::<Vec<_>>());
+        self.control.power_off();
+        self.control.power_on();
+    }
+
+    /// Runs `kubectl ballast` and returns its JSON output.
+    ///
+    /// # Panics
+    /// When it fails.
+    #[track_caller]
+    pub fn ballast(&self, command: &[&str]) -> Value {
+        let said = self.kubectl(&[&["ballast", "--output", "json"], command].concat());
+        serde_json::from_str(&said).expect("it is JSON")
+    }
+
+    /// Waits until Ballast reports a healthy cluster.
+    #[track_caller]
+    pub fn await_health(&self) {
+        until_true("a status without complaints", 240, || {
+            self.try_kubectl(&["ballast", "status", "--exit-code"]).status.success()
+        });
+    }
+}
+
+fn make(folder: &Path) {
+    let script = repository().join("scripts/kubernetes.sh");
+    let status = Command::new(script).arg(folder).arg(scratch::binaries()).status();
+    assert!(status.is_ok_and(|it| it.success()), "scripts/kubernetes.sh failed");
+}

@@ -1,0 +1,172 @@
+//! The Helm chart, rendered by Helm's own engine: it matches the manifests and rejects bad values.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::process::Output;
+use std::sync::OnceLock;
+
+use ballast_e2e::kubernetes::build_check;
+use ballast_e2e::process::output;
+use ballast_e2e::repository;
+use ballast_e2e::scratch::{self, Scratch};
+use serde_json::Value;
+
+use crate::deploy::{objects_of, text, whole_objects};
+
+/// The cluster of `deploy/kubernetes/config.yaml`.
+const EXAMPLE: &str = include_str!("../kubernetes/values.yaml");
+
+/// A single node, with every value set.
+const ANOTHER: &str = "
+cluster: 0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21
+nodes:
+  - {id: 1, name: node-a, address: 'fd00::1', pools: [/dev/nowhere/0, /dev/nowhere/1]}
+settings: {keys: level_max = 2, tables: \"[volumes]\\nscrub_days = 7\"}
+metrics: 0.0.0.0
+logLevel: debug
+image: {name: 'another.example:5000/ballast', tag: next, pullSecrets: [registry]}
+sidecars: another.example/sidecars
+filePools: true
+snapshots: true
+resources: {limits: {memory: 4Gi}}
+defaultStorageClass: ballast
+";
+
+fn helm(scratch: &Scratch, values: &str) -> Output {
+    static BUILT: OnceLock<String> = OnceLock::new();
+    let program = BUILT.get_or_init(|| build_check("./chart", "chart"));
+    let file = scratch.file("values.yaml");
+    fs::write(&file, values).expect("a file can be written");
+    let chart = repository().join("deploy/helm").display().to_string();
+    output(program, &[&chart, &file])
+}
+
+type Objects = BTreeMap<(String, String), Value>;
+
+fn by_name(objects: impl Iterator<Item = Value>) -> Objects {
+    let name = |object: &Value| (text(&object["kind"]), text(&object["metadata"]["name"]));
+    objects.map(|object| (name(&object), object)).collect()
+}
+
+fn made(scratch: &Scratch, values: &str) -> Objects {
+    let rendered = helm(scratch, values);
+    assert!(rendered.status.success(), "{}", String::from_utf8_lossy(&rendered.stderr));
+    let file = scratch.file("objects.yaml");
+    fs::write(&file, &rendered.stdout).expect("a file can be written");
+    by_name(objects_of(&[file]).into_iter().map(|(_, object)| object))
+}
+
+/// The lines of each configuration file, without comments.
+fn said(data: &Value) -> BTreeMap<&String, Vec<&str>> {
+    let files = data.as_object().expect("files by their names").iter();
+    files
+        .map(|(name, contents)| {
+            let lines = contents.as_str().expect("a text").lines().map(str::trim);
+            (name, lines.filter(|line| !line.is_empty() && !line.starts_with('#')).collect())
+        })
+        .collect()
+}
+
+#[test]
+fn the_chart_renders_the_same_objects_as_the_manifests() {
+    let scratch = Scratch::new("chart");
+    assert_same(made(&scratch, &format!("{EXAMPLE}\nnvme: true")), &["deploy/kubernetes/"]);
+    let with_snapshots = made(&scratch, &format!("{EXAMPLE}\nnvme: true\nsnapshots: true"));
+    assert_same(with_snapshots, &["deploy/kubernetes/", "deploy/snapshots/"]);
+}
+
+#[track_caller]
+fn assert_same(mut made: Objects, folders: &[&str]) {
+    let manifests = whole_objects().into_iter().filter_map(|(file, object)| {
+        // The chart leaves the namespace to the user who installs it.
+        let is_ours =
+            folders.iter().any(|it| file.starts_with(it)) && object["kind"] != "Namespace";
+        // Substitute the image as kustomization.yaml does.
+        let whole = object
+            .to_string()
+            .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.1.0\"");
+        is_ours.then(|| serde_json::from_str(&whole).expect("JSON"))
+    });
+    let mut manifests = by_name(manifests);
+    let config = ("ConfigMap".to_owned(), "ballast".to_owned());
+    let (ours, theirs) = (made.remove(&config), manifests.remove(&config));
+    let (ours, theirs) = (ours.expect("it is made"), theirs.expect("it is there"));
+    assert_eq!(said(&ours["data"]), said(&theirs["data"]));
+    assert!(manifests.len() > 15);
+    assert_eq!(made.keys().collect::<Vec<_>>(), manifests.keys().collect::<Vec<_>>());
+    for (name, object) in &manifests {
+        assert_eq!(&made[name], object, "{name:?}");
+    }
+}
+
+#[test]
+fn the_chart_applies_its_values() {
+    let scratch = Scratch::new("chart-values");
+    let objects = made(&scratch, ANOTHER);
+    let find = |kind: &str, name: &str| &objects[&(kind.to_owned(), name.to_owned())];
+    let data = &find("ConfigMap", "ballast")["data"];
+    assert_eq!(data["endpoints"], "http://[fd00::1]:7431");
+    let (config, file) = (text(&data["node-a.toml"]), scratch.file("node-a.toml"));
+    fs::write(&file, &config).expect("a file can be written");
+    let ballastd = scratch::program("ballastd").display().to_string();
+    let refused = output(&ballastd, &["format", "--config", &file]);
+    let message = String::from_utf8_lossy(&refused.stderr);
+    // The only error is that this machine lacks the disks.
+    assert_eq!(refused.status.code(), Some(1), "{message}\n{config}");
+    assert!(message.contains("/dev/nowhere/0"), "{message}");
+    assert!(config.contains("metrics = \"0.0.0.0:7432\"") && config.contains("level = \"debug\""));
+    assert!(!config.contains("nvme ="), "an update must not add a key that older nodes refuse");
+    assert!(config.contains("\nlevel_max = 2\n") && config.contains("[volumes]\nscrub_days = 7"));
+
+    let pod = &find("DaemonSet", "ballastd")["spec"]["template"]["spec"];
+    let container = &pod["containers"][0];
+    assert_eq!(container["image"], "another.example:5000/ballast:next");
+    assert_eq!(container["securityContext"]["privileged"], false);
+    assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
+    assert_eq!(container["resources"], serde_json::json!({"limits": {"memory": "4Gi"}}));
+    assert_eq!(pod["imagePullSecrets"][0]["name"], "registry");
+    let all = pod.to_string();
+    assert!(all.contains("/var/lib/ballast") && !all.contains("\"/dev\""), "{all}");
+    let controller = find("Deployment", "ballast-csi-controller").to_string();
+    assert!(controller.contains("another.example/sidecars/csi-provisioner:"), "{controller}");
+    let all = objects.values().map(Value::to_string).collect::<String>();
+    assert!(all.contains("another.example/sidecars/csi-snapshotter:"), "{all}");
+    assert!(!all.contains("registry.k8s.io"), "{all}");
+    let is_default = |class: &str| {
+        let of_class = &find("StorageClass", class)["metadata"]["annotations"];
+        of_class["storageclass.kubernetes.io/is-default-class"] == "true"
+    };
+    assert!(is_default("ballast") && !is_default("ballast-retain"));
+}
+
+#[test]
+fn a_node_is_reached_by_its_host_name_and_listens_on_an_address() {
+    let scratch = Scratch::new("chart-names");
+    let objects = made(&scratch, &EXAMPLE.replace("10.0.0.1", "a.example, listen: 0.0.0.0"));
+    let data = &objects[&("ConfigMap".to_owned(), "ballast".to_owned())]["data"];
+    assert!(text(&data["endpoints"]).starts_with("http://a.example:7431,"));
+    assert!(text(&data["node-b.toml"]).contains("peer = \"a.example:7430\""));
+    let own = text(&data["node-a.toml"]);
+    assert!(own.contains("[listen]\npeer = \"0.0.0.0:7430\"\nnbd = [\"0.0.0.0:10809\"]"), "{own}");
+    assert_eq!(own.matches("a.example").count(), 1, "{own}");
+}
+
+#[test]
+fn wrong_values_are_refused_with_their_reason() {
+    let scratch = Scratch::new("chart-refused");
+    let two: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("node-c")).collect();
+    for (values, reason) in [
+        (two.join("\n"), "1, 3 or 5 storage nodes, not 2"),
+        (format!("{EXAMPLE}\nfilePool: true"), "'filePool' not allowed"),
+        (EXAMPLE.replace("cluster: 0f", "cluster: f"), "'/cluster'"),
+        (EXAMPLE.replace("pool: ", "disk: "), "'disk' not allowed"),
+        (EXAMPLE.replace("10.0.0.1", "10.0.0.1:7430"), "'/nodes/0/address'"),
+        (EXAMPLE.replace("10.0.0.1", "a.example, listen: a.example"), "'/nodes/0/listen'"),
+        (format!("{EXAMPLE}\nimage: {{name: 'ballast:next'}}"), "'/image/name'"),
+        (format!("{EXAMPLE}\nsettings:"), "missing property 'settings'"),
+    ] {
+        let refused = helm(&scratch, &values);
+        let message = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && message.contains(reason), "{reason}: {message}");
+    }
+}

@@ -1,0 +1,117 @@
+//! The workspace's dependency table: arrows point down only.
+//!
+//! Compares `cargo metadata` with the table in ARCHITECTURE.md, dev-dependencies included. A crate
+//! that is missing from the table fails: say first what it may use.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::Path;
+use std::process::Command;
+
+use ballast_tidy::{mask, root, rust_files, table, words};
+use serde_json::Value;
+
+/// Each crate's folder and the folders that it may use directly, from the bottom up.
+fn may_use() -> Vec<(String, Vec<String>)> {
+    let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("it is there");
+    let row = |cells: Vec<&str>| {
+        let uses = cells[2].split_terminator(", ").map(str::to_owned).collect();
+        (cells[0].trim_matches('`').to_owned(), uses)
+    };
+    table(&page, "## Crates").into_iter().map(row).collect()
+}
+
+/// Used by the code that `tonic-prost-build` generates, which is not in the repository.
+const USED_BY_GENERATED_CODE: [&str; 3] = ["prost", "prost-types", "tonic-prost"];
+
+fn packages() -> Vec<Value> {
+    let output = Command::new(env!("CARGO"))
+        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
+        .current_dir(root())
+        .output()
+        .expect("cargo runs");
+    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo writes JSON");
+    metadata["packages"].as_array().expect("packages").clone()
+}
+
+/// Crate name to its folder and the folders of the workspace crates that it uses.
+fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
+    let folder = |path: &str| {
+        let path = path.trim_end_matches("/Cargo.toml");
+        path.rsplit('/').next().expect("a path has a last part").to_string()
+    };
+    let uses = |package: &Value| {
+        let all = package["dependencies"].as_array().expect("dependencies");
+        all.iter().filter_map(|d| d["path"].as_str()).map(folder).collect()
+    };
+    packages()
+        .iter()
+        .map(|package| {
+            let name = package["name"].as_str().expect("name").to_string();
+            let place = folder(package["manifest_path"].as_str().expect("manifest_path"));
+            (name, (place, uses(package)))
+        })
+        .collect()
+}
+
+#[test]
+fn crates_use_only_what_the_table_allows() {
+    let table = BTreeMap::from_iter(may_use());
+    let mut findings = Vec::new();
+    for (name, (folder, uses)) in workspace() {
+        let Some(allowed) = table.get(folder.as_str()) else {
+            findings.push(format!("{name} is not in the table"));
+            continue;
+        };
+        let free = *allowed == ["any"];
+        let not_allowed = uses.iter().filter(|u| !free && !allowed.contains(u));
+        findings.extend(not_allowed.map(|used| format!("{name} must not use {used}")));
+    }
+    assert!(findings.is_empty(), "the dependency table is broken:\n  {}", findings.join("\n  "));
+}
+
+#[test]
+fn the_table_points_down_only() {
+    let mut below = BTreeSet::from(["any".to_owned()]);
+    for (folder, uses) in may_use() {
+        assert!(uses.iter().all(|used| below.contains(used)), "{folder} may use {uses:?}");
+        below.insert(folder);
+    }
+}
+
+#[test]
+fn every_dependency_is_used() {
+    let files = rust_files();
+    let (mut unused, mut declared) = (Vec::new(), BTreeSet::new());
+    for package in packages() {
+        let manifest = Path::new(package["manifest_path"].as_str().expect("manifest_path"));
+        let folder = manifest.parent().and_then(|folder| folder.strip_prefix(root()).ok());
+        let folder = format!("{}/", folder.expect("a crate of the repository").display());
+        let own = files.iter().filter(|file| file.path.starts_with(&folder));
+        let code: String = own.map(|file| mask(&file.text)).collect();
+        for dependency in package["dependencies"].as_array().expect("dependencies") {
+            let name = dependency["name"].as_str().expect("name");
+            let begins_path = |at: usize| {
+                let behind = &code[at + name.len()..];
+                !code[..at].ends_with("::")
+                    && (behind.starts_with("::") || behind.starts_with(" as "))
+            };
+            let is_generated =
+                code.contains("tonic_prost_build") && USED_BY_GENERATED_CODE.contains(&name);
+            if !is_generated && !words(&code, &name.replace('-', "_")).any(begins_path) {
+                unused.push(format!("{folder}Cargo.toml: {name}"));
+            }
+            declared.insert(name.to_owned());
+        }
+    }
+    let manifest = std::fs::read_to_string(root().join("Cargo.toml")).expect("it is there");
+    let shared = manifest.lines().skip_while(|line| *line != "[workspace.dependencies]").skip(1);
+    let shared =
+        shared.take_while(|line| !line.starts_with('[')).filter_map(|line| line.split_once(" = "));
+    unused.extend(
+        shared
+            .filter(|(name, _)| !declared.contains(*name))
+            .map(|(name, _)| format!("Cargo.toml: {name}")),
+    );
+    assert!(unused.is_empty(), "unused dependencies:\n  {}", unused.join("\n  "));
+}
