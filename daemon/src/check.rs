@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
+use ballast_env::Env;
 use ballast_env::clock::timeout;
-use ballast_env::linux::{LinuxEnv, LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
+use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
 use ballast_env::network::{Address, Network};
 use ballast_node::cluster::Marks;
 use ballast_node::config::{Founder, NodeConfig};
@@ -184,7 +185,7 @@ fn listener(address: &Address) -> Found {
 
 /// Identifies the node at an address. The hello names no cluster, so the node refuses it and
 /// changes nothing.
-async fn identify(env: &LinuxEnv, address: &Address) -> io::Result<Option<Identity>> {
+async fn identify(env: &Env, address: &Address) -> io::Result<Option<Identity>> {
     let mut stream = env.connect(address).await?;
     let nobody = Identity {
         cluster: ClusterId::default(),

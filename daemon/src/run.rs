@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
-use ballast_env::linux::LinuxEnv;
 use ballast_env::network::Address;
 use ballast_node::shards::{ShardWiring, wirings};
 use tokio::net::TcpListener;
@@ -149,8 +148,8 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
 /// Starts one thread per pool, concurrently. The other shards wait for shard 0 on their own.
 fn start_shards(settings: Settings, metrics: &Metrics) -> Result<Vec<Shard>, DaemonError> {
     let cluster = settings.first().cluster;
-    let wirings = wirings::<LinuxEnv>(cluster, settings.shards.len());
-    let start = |(config, wiring): (_, ShardWiring<LinuxEnv>)| {
+    let wirings = wirings(cluster, settings.shards.len());
+    let start = |(config, wiring): (_, ShardWiring)| {
         let recorder = metrics.of_shard(wiring.shard());
         shard::start(config, wiring, recorder)
     };

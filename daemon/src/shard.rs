@@ -7,7 +7,8 @@ use std::future::Future;
 use std::sync::Arc;
 
 use ballast_block::ShardId;
-use ballast_env::linux::{LinuxEnv, LinuxShard};
+use ballast_env::Env;
+use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
 use ballast_node::node::Node;
 use ballast_node::shards::ShardWiring;
@@ -21,10 +22,7 @@ use crate::prometheus::ShardRecorder;
 /// The capacity of a shard's job queue. Further callers wait for a slot.
 const JOBS_MAX: usize = 64;
 
-/// A shard's node.
-pub type LinuxNode = Node<LinuxEnv>;
-
-type Job = Box<dyn FnOnce(LinuxNode) -> LocalBoxFuture<'static, ()> + Send>;
+type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()> + Send>;
 
 /// A shard's state.
 #[derive(Clone, Debug)]
@@ -112,7 +110,7 @@ impl Shard {
     pub async fn ask<T, F, Fut>(&self, question: F) -> Result<T, ShardEnded>
     where
         T: Send + 'static,
-        F: FnOnce(LinuxNode) -> Fut + Send + 'static,
+        F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = T> + 'static,
     {
         match self.condition() {
@@ -154,7 +152,7 @@ impl Shard {
 /// When the thread can't be spawned.
 pub fn start(
     config: NodeConfig,
-    wiring: ShardWiring<LinuxEnv>,
+    wiring: ShardWiring,
     recorder: ShardRecorder,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
@@ -197,9 +195,9 @@ struct Life {
 impl Life {
     async fn run(
         mut self,
-        env: LinuxEnv,
+        env: Env,
         config: NodeConfig,
-        wiring: ShardWiring<LinuxEnv>,
+        wiring: ShardWiring,
     ) -> Result<(), DaemonError> {
         let node = tokio::select! {
             biased;

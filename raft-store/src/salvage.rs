@@ -21,19 +21,19 @@ use crate::replica::saved::ReplicaV1;
 use crate::stream::{Finding, PoolInfo, identify};
 
 /// A pool opened for salvage. Locked until it is dropped.
-pub struct SalvagedPool<E: Env> {
-    shared: Rc<Shared<Overlay<E>>>,
+pub struct SalvagedPool {
+    shared: Rc<Shared>,
     findings: Vec<Finding>,
 }
 
-impl<E: Env> SalvagedPool<E> {
+impl SalvagedPool {
     /// Opens a pool of any cluster and node.
     ///
     /// # Errors
     /// [`OpenPoolError`]; of the kind `WouldBlock` inside when a node has it open.
-    pub async fn open(env: &E, path: &Path) -> Result<Self, OpenPoolError> {
+    pub async fn open(env: &Env, path: &Path) -> Result<Self, OpenPoolError> {
         let expect = identify(env, path).await?;
-        let env = Overlay::new(env.clone());
+        let env = env.with_disk(Overlay::new(env.clone()));
         let (shared, findings) = open::salvage(env, path, expect).await?;
         Ok(Self { shared, findings })
     }
@@ -49,22 +49,22 @@ impl<E: Env> SalvagedPool<E> {
     }
 
     /// All replicas on it, by id.
-    pub fn replicas(&self) -> Vec<Replica<Overlay<E>>> {
+    pub fn replicas(&self) -> Vec<Replica> {
         self.shared.all().into_iter().map(|inner| Replica { inner }).collect()
     }
 }
 
-impl<E: Env> Drop for SalvagedPool<E> {
+impl Drop for SalvagedPool {
     fn drop(&mut self) {
         self.shared.stop();
     }
 }
 
 /// Loads the readable part of a replica's map, with the blocks that are lost if none is.
-pub(crate) async fn load_map<E: Env>(
-    shared: &Shared<E>,
+pub(crate) async fn load_map(
+    shared: &Shared,
     saved: &ReplicaV1,
-) -> (Map<E>, Option<LostBlocks>, Gaps) {
+) -> (Map, Option<LostBlocks>, Gaps) {
     let io = shared.map_io.clone();
     match ExtentMap::load_what_is_left(&saved.map, io.clone(), &shared.pages).await {
         Ok((map, gaps)) => (map, None, gaps),
@@ -76,7 +76,7 @@ pub(crate) async fn load_map<E: Env>(
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// When salvaging, records `problem` and continues. Otherwise returns it as an error.
     pub(crate) fn tolerate<P: Display>(&self, problem: P) -> Result<(), P> {
         if !self.shared.salvages {

@@ -8,8 +8,8 @@ use std::rc::Rc;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, GroupId, ReplicaId};
-use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
+use ballast_env::{AnyFile, Env};
 use bytes::Bytes;
 use prost::Message;
 
@@ -97,9 +97,9 @@ pub struct Survey {
 ///
 /// # Errors
 /// [`OpenPoolError`]: the pool can't be opened either.
-pub async fn survey<E: Env>(env: &E, path: &Path, payload: bool) -> Result<Survey, OpenPoolError>
+pub async fn survey(env: &Env, path: &Path, payload: bool) -> Result<Survey, OpenPoolError>
 where
-    E::File: 'static,
+    AnyFile: 'static,
 {
     let pool = inspect(env, path).await?;
     let file =

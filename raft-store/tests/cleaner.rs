@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::pool::{options, path};
-use crate::support::{MemoryEnv, run};
+use crate::support::{AsEnv, MemoryEnv, run};
 use ballast_block::Sequence;
 use ballast_block::checksum::block_crcs;
 use ballast_env::clock::Clock;
@@ -27,7 +27,7 @@ const BROUGHT: u64 = 90;
 /// How often the resync sends its writes. Each repeat leaves dead blocks among the live ones.
 const ROUNDS: u64 = 6;
 
-async fn put(machine: &Machine<MemoryEnv>, index: u64, slot: u64) {
+async fn put(machine: &Machine, index: u64, slot: u64) {
     let entry = write(index, slot * u64::from(BLOCKS), blocks(BLOCKS, index));
     append(&machine.replica, vec![entry]).await.unwrap();
     let from = machine.replica.applied().map_or(0, |id| id.index + 1);
@@ -39,7 +39,7 @@ async fn put(machine: &Machine<MemoryEnv>, index: u64, slot: u64) {
     }
 }
 
-async fn bring(resync: &Resync<MemoryEnv>, slot: u64, sequence: u64) {
+async fn bring(resync: &Resync, slot: u64, sequence: u64) {
     let payload = blocks(BLOCKS, sequence);
     let crcs = block_crcs(&payload).collect();
     let record = DiffRecord {
@@ -52,7 +52,7 @@ async fn bring(resync: &Resync<MemoryEnv>, slot: u64, sequence: u64) {
     resync.put(vec![record]).await.unwrap();
 }
 
-async fn check(machine: &Machine<MemoryEnv>, newest: &[u64]) {
+async fn check(machine: &Machine, newest: &[u64]) {
     for (slot, &seed) in newest.iter().enumerate() {
         let start = slot as u64 * u64::from(BLOCKS);
         let found = read(&machine.replica, start, BLOCKS).await;
@@ -64,7 +64,7 @@ async fn check(machine: &Machine<MemoryEnv>, newest: &[u64]) {
 /// blocks become the replica's own.
 async fn install_while_it_cleans(delay: u64) {
     let env = MemoryEnv::default();
-    Pool::format(&env, &path(), options(Some(PoolGeometry::BYTES_MIN))).await.unwrap();
+    Pool::format(&env.as_env(), &path(), options(Some(PoolGeometry::BYTES_MIN))).await.unwrap();
     let (pool, _) = store::open(&env, &path()).await.unwrap();
     let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
     let machine = Machine::new(pool.clone(), replica);

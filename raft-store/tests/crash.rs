@@ -74,7 +74,7 @@ impl Model {
 }
 
 /// Rebuilds the model from an opened pool.
-async fn restored(opened: &Opened<MemoryEnv>) -> Model {
+async fn restored(opened: &Opened) -> Model {
     let mut model =
         opened.checkpoint_body.as_ref().map_or_else(Model::default, |body| Model::decode(body));
     model.records.extend(ids(&opened.replay));
@@ -137,7 +137,7 @@ impl Life {
         self.env.disk.borrow().events.len()
     }
 
-    fn append(&mut self, streams: &StreamSet<MemoryEnv>, random: &mut Random) -> bool {
+    fn append(&mut self, streams: &StreamSet, random: &mut Random) -> bool {
         let replica = 1 + random.below(5);
         let op = self.model.next_op(replica);
         let blocks = random.pick(&[0, 0, 1, 1, 2, 8, 64, 256]);
@@ -161,7 +161,7 @@ impl Life {
     }
 
     /// Frees most payload, then takes a checkpoint while appends continue.
-    async fn checkpoint(&mut self, streams: &StreamSet<MemoryEnv>, random: &mut Random) {
+    async fn checkpoint(&mut self, streams: &StreamSet, random: &mut Random) {
         let kept = std::mem::take(&mut self.model.kept);
         for kept in kept {
             if random.below(8) == 0 && self.model.kept.len() < 4 {
@@ -190,7 +190,7 @@ impl Life {
         streams.commit_checkpoint(frozen, body).await.unwrap();
     }
 
-    async fn live(&mut self, streams: &StreamSet<MemoryEnv>, random: &mut Random) {
+    async fn live(&mut self, streams: &StreamSet, random: &mut Random) {
         for _ in 0..3 + random.below(20) {
             match random.below(12) {
                 0 => streams.flush().await.unwrap(),

@@ -88,11 +88,18 @@ fn batches_of(image: &Image) -> Vec<Placed> {
     batches
 }
 
-async fn open_image(image: &Image) -> Result<Opened<MemoryEnv>, OpenStoreError> {
+async fn open_image(image: &Image) -> Result<Opened, OpenStoreError> {
     reopen(&MemoryEnv::with_image(&path(), image.clone()), &path()).await
 }
 
-fn suspicious(opened: &Opened<MemoryEnv>) -> BTreeMap<ReplicaId, Suspicion> {
+/// An image that must open, and the disk that it then writes to.
+async fn open_on_disk(image: &Image) -> (MemoryEnv, Opened) {
+    let disk = MemoryEnv::with_image(&path(), image.clone());
+    let opened = reopen(&disk, &path()).await.unwrap();
+    (disk, opened)
+}
+
+fn suspicious(opened: &Opened) -> BTreeMap<ReplicaId, Suspicion> {
     suspects(&opened.findings, &opened.replay, &BTreeMap::new())
 }
 
@@ -106,13 +113,13 @@ fn spoil(image: &mut Image, block: u64, how: usize) {
 }
 
 /// Checks that a pool opened after damage accepts new records, and reopens with old and new ones.
-async fn goes_on(opened: Opened<MemoryEnv>) {
+async fn goes_on(disk: &MemoryEnv, opened: Opened) {
     let before = ids(&opened.replay);
     let streams = opened.streams;
     append(&streams, 77, 1, 5);
     append(&streams, 77, 2, 0);
     streams.flush().await.unwrap();
-    let image = streams.env().image(&path());
+    let image = disk.image(&path());
     drop(streams);
     let again = open_image(&image).await.unwrap();
     let mut expected = before;
@@ -129,7 +136,7 @@ fn one_damaged_header_anywhere() {
                 for how in 0..3 {
                     let mut image = sample.image.clone();
                     spoil(&mut image, hit.header, how);
-                    let opened = open_image(&image).await.unwrap();
+                    let (disk, opened) = open_on_disk(&image).await;
                     let suspicious = suspicious(&opened);
                     if sample.is_proven(hit.sequence) {
                         // R3: the batch is lost, and the next header names the replicas that had
@@ -151,7 +158,7 @@ fn one_damaged_header_anywhere() {
                         );
                         assert!(suspicious.is_empty());
                     }
-                    goes_on(opened).await;
+                    goes_on(&disk, opened).await;
                 }
             }
         }
@@ -199,7 +206,7 @@ fn survives_proof(sample: &Sample, lost: &[Placed], sequence: u64) -> bool {
 }
 
 /// Checks that every replica that lost a record in a provably durable batch is suspect.
-fn check_lost(sample: &Sample, opened: &Opened<MemoryEnv>, first: usize, last: usize) {
+fn check_lost(sample: &Sample, opened: &Opened, first: usize, last: usize) {
     let known = (1..=5).map(|replica| (ReplicaId(replica), 0)).collect();
     let suspicious = suspects(&opened.findings, &opened.replay, &known);
     let replayed = ids(&opened.replay);
@@ -227,13 +234,13 @@ fn damaged_payload_is_known_or_torn() {
                 for how in 0..3 {
                     let mut image = sample.image.clone();
                     spoil(&mut image, hit.header + hit.payload_blocks, how);
-                    let opened = open_image(&image).await.unwrap();
+                    let (disk, opened) = open_on_disk(&image).await;
                     assert!(suspicious(&opened).is_empty());
                     if !sample.is_proven(hit.sequence) {
                         // R4.
                         let expected = sample.records(|batch| batch.sequence < hit.sequence);
                         assert_eq!(ids(&opened.replay), expected);
-                        goes_on(opened).await;
+                        goes_on(&disk, opened).await;
                         continue;
                     }
                     // R2: all records are there, one payload is known to be damaged.
@@ -249,7 +256,7 @@ fn damaged_payload_is_known_or_torn() {
                         matches!(finding, Finding::PayloadDamaged { op, .. } if *op == damaged[0].1)
                     });
                     assert!(found);
-                    goes_on(opened).await;
+                    goes_on(&disk, opened).await;
                 }
             }
         }
@@ -290,16 +297,16 @@ fn damaged_segment_headers_lose_nothing() {
         for &header in &headers {
             let mut image = sample.image.clone();
             image.rot(header, 30);
-            let opened = open_image(&image).await.unwrap();
+            let (disk, opened) = open_on_disk(&image).await;
             assert_eq!(ids(&opened.replay), sample.records(|_| true));
             let is_found =
                 |finding: &Finding| matches!(finding, Finding::SegmentHeaderDamaged { .. });
             assert!(opened.findings.iter().any(is_found));
-            goes_on(opened).await;
+            goes_on(&disk, opened).await;
             // Damage the segment's first batch as well.
             image.rot(header + 1, 30);
             let hit = sample.batches.iter().find(|batch| batch.header == header + 1).unwrap();
-            let opened = open_image(&image).await.unwrap();
+            let (disk, opened) = open_on_disk(&image).await;
             if sample.is_proven(hit.sequence) {
                 let expected = sample.records(|batch| batch.sequence != hit.sequence);
                 assert_eq!(ids(&opened.replay), expected);
@@ -308,7 +315,7 @@ fn damaged_segment_headers_lose_nothing() {
                 let expected = sample.records(|batch| batch.sequence < hit.sequence);
                 assert_eq!(ids(&opened.replay), expected);
             }
-            goes_on(opened).await;
+            goes_on(&disk, opened).await;
         }
     });
 }
@@ -320,14 +327,14 @@ fn superblocks() {
         for copy in [0, 16] {
             let mut image = sample.image.clone();
             image.rot(copy, 120);
-            let opened = open_image(&image).await.unwrap();
+            let (disk, opened) = open_on_disk(&image).await;
             let copy = (copy / 16) as usize;
             assert_eq!(opened.findings[0], Finding::SuperblockDamaged { copy });
             assert_eq!(ids(&opened.replay), sample.records(|_| true));
             // Opening has rewritten the damaged copy.
-            let image = opened.streams.env().image(&path());
+            let image = disk.image(&path());
             assert_eq!(Superblock::decode(&image.block(copy as u64 * 16)).unwrap().boot_counter, 2);
-            goes_on(opened).await;
+            goes_on(&disk, opened).await;
         }
         let mut image = sample.image.clone();
         image.rot(0, 120);

@@ -19,8 +19,8 @@ const LAST: u64 = 3;
 
 struct Opened {
     env: MemoryEnv,
-    pool: Pool<MemoryEnv>,
-    machine: Machine<MemoryEnv>,
+    pool: Pool,
+    machine: Machine,
 }
 
 impl Opened {
@@ -130,7 +130,7 @@ fn power_lost_while_the_pool_is_opened_leaves_every_doubt() {
         let hit: Vec<u64> =
             base.written_blocks().filter(|&at| payload.contains(&base.block(at)[..])).collect();
         hit.into_iter().for_each(|at| base.rot(at, 77));
-        let doubts = |pool: &Pool<MemoryEnv>| {
+        let doubts = |pool: &Pool| {
             pool.replicas().iter().filter(|one| one.doubtful_entry().is_some()).count()
         };
         let opening = MemoryEnv::with_image(&path(), base.clone());

@@ -2,7 +2,7 @@
 
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::{append, expectation, format, options, path, reopen};
-use crate::support::{Image, MemoryEnv, run};
+use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ClusterId, Level, NodeId};
 use ballast_env::disk::{Disk, OpenMode};
 use ballast_raft_store::format::create::create;
@@ -16,7 +16,7 @@ async fn create_on(image: &Image, force: bool) -> Result<MemoryEnv, FormatPoolEr
     let env = env_of(image);
     let mut options = options(None);
     options.overwrite_foreign = force;
-    create(&env, &path(), options).await?;
+    create(&env.as_env(), &path(), options).await?;
     Ok(env)
 }
 
@@ -25,7 +25,7 @@ fn a_pool_is_never_formatted_again() {
     run(async {
         let env = MemoryEnv::default();
         format(&env, &path()).await;
-        let again = create(&env, &path(), options(Some(PoolGeometry::BYTES_MIN))).await;
+        let again = create(&env.as_env(), &path(), options(Some(PoolGeometry::BYTES_MIN))).await;
         assert!(matches!(again, Err(FormatPoolError::Io(_))), "the file exists");
         let whole = env.image(&path());
         // Refused with both superblocks intact, with either one zeroed, and with both damaged.
@@ -106,8 +106,9 @@ fn only_the_expected_pool_is_opened() {
     run(async {
         let env = MemoryEnv::default();
         format(&env, &path()).await;
-        let open_as =
-            async |expect: PoolExpectation| open(env.clone(), &path(), expect).await.err().unwrap();
+        let open_as = async |expect: PoolExpectation| {
+            open(env.as_env(), &path(), expect).await.err().unwrap()
+        };
         let cluster = ClusterId(uuid::Uuid::from_u128(9));
         let refused = open_as(PoolExpectation { cluster, ..expectation() }).await;
         assert!(matches!(refused, OpenStoreError::WrongCluster { .. }), "{refused}");
@@ -140,7 +141,7 @@ fn an_inspection_changes_nothing() {
         streams.flush().await.unwrap();
         let writes = env.disk.borrow().writes.len();
         // Inspection works even while the pool is open.
-        let inspected = inspect(&env, &path()).await.unwrap();
+        let inspected = inspect(&env.as_env(), &path()).await.unwrap();
         assert_eq!((inspected.info.boot_counter, inspected.checkpoint), (1, 0));
         assert_eq!(inspected.replay.len(), 1);
         assert!(inspected.segments.is_live(place));

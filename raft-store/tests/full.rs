@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::store::{self, Machine, append, blocks, entry, read, write};
 use crate::support::pool::{options, path};
-use crate::support::{self, MemoryEnv, run};
+use crate::support::{self, AsEnv, MemoryEnv, run};
 use ballast_block::limits::CLEANER_STUCK_SECONDS;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
@@ -25,39 +25,39 @@ use openraft::storage::{RaftLogReader, RaftLogStorage, RaftStateMachine};
 /// Blocks of one write here.
 const BLOCKS: u32 = 64;
 
-async fn fresh() -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn fresh() -> (MemoryEnv, Pool, Machine) {
     fresh_of(PoolGeometry::BYTES_MIN).await
 }
 
-async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn fresh_of(bytes: u64) -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
-    Pool::format(&env, &path(), options(Some(bytes))).await.unwrap();
+    Pool::format(&env.as_env(), &path(), options(Some(bytes))).await.unwrap();
     let (pool, _) = store::open(&env, &path()).await.unwrap();
     let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
     (env, pool.clone(), Machine::new(pool, replica))
 }
 
 /// Whether the pool's space report lets leaders send writes.
-fn admits(pool: &Pool<MemoryEnv>) -> bool {
+fn admits(pool: &Pool) -> bool {
     let available = pool.space_report();
     available.credit > 0 && !available.full
 }
 
 /// Appends, applies and purges as the layers above do.
-async fn put(machine: &Machine<MemoryEnv>, index: u64, slot: u64) {
+async fn put(machine: &Machine, index: u64, slot: u64) {
     let entry = write(index, slot * u64::from(BLOCKS), blocks(BLOCKS, index));
     append(&machine.replica, vec![entry]).await.unwrap();
     step(machine).await;
 }
 
-async fn apply_all(machine: &Machine<MemoryEnv>) {
+async fn apply_all(machine: &Machine) {
     let from = machine.replica.applied().map_or(0, |id| id.index + 1);
     for entry in machine.replica.log().try_get_log_entries(from..).await.unwrap() {
         machine.apply_one(entry);
     }
 }
 
-async fn step(machine: &Machine<MemoryEnv>) {
+async fn step(machine: &Machine) {
     apply_all(machine).await;
     if let Some(target) = machine.replica.purge_target(2 << 20) {
         machine.replica.log().purge(target).await.unwrap();
@@ -208,7 +208,7 @@ fn overwriting_for_ever_never_fills_a_pool() {
 
 /// Writes like a leader that follows the pool's space report: waits for credit, with a time limit.
 async fn put_in_time(
-    (env, pool, machine): (&MemoryEnv, &Pool<MemoryEnv>, &Machine<MemoryEnv>),
+    (env, pool, machine): (&MemoryEnv, &Pool, &Machine),
     index: u64,
     start: u64,
     count: u32,

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use crate::store::node::{Node, carry, history};
 use crate::store::{self, append, blocks, write};
-use crate::support::{MemoryEnv, run};
+use crate::support::run;
 use ballast_block::checksum::block_crcs;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_raft_store::map::ROOT_BRANCH;
@@ -17,7 +17,7 @@ use openraft::storage::RaftLogStorage;
 /// A leader with 70 entries and what it offers; a follower gets the first 40.
 struct Offer {
     leader: Node,
-    pin: Pin<MemoryEnv>,
+    pin: Pin,
     state: InstallState,
     content: Vec<u8>,
 }
@@ -63,7 +63,7 @@ impl Offer {
 
     async fn put_holes(
         &self,
-        resync: &ballast_raft_store::replica::Resync<MemoryEnv>,
+        resync: &ballast_raft_store::replica::Resync,
     ) -> Result<(), ResyncError> {
         let from = self.leader.replica();
         let page = from.diff_holes(&self.pin, resync.since(), 0, 1 << 30).await.unwrap();

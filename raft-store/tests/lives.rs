@@ -14,7 +14,7 @@ use crate::store::model::{Model, Op, VOLUME};
 use crate::store::{self, Machine, read};
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::path;
-use crate::support::{Image, MemoryEnv, run};
+use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
 use ballast_env::spawn::Spawn;
@@ -31,8 +31,8 @@ const REPLICAS: u64 = 3;
 struct Life {
     env: MemoryEnv,
     base: Image,
-    pool: Pool<MemoryEnv>,
-    machines: Vec<Machine<MemoryEnv>>,
+    pool: Pool,
+    machines: Vec<Machine>,
     models: Vec<Rc<RefCell<Model>>>,
     term: u64,
     /// Bytes of log and segments cleaned in earlier lives.
@@ -114,7 +114,7 @@ impl Life {
         log.append(entries, IOFlushed::signal(send)).await.unwrap();
         let model = self.models[nth].clone();
         let life = model.borrow().life;
-        self.env.spawn(async move {
+        self.env.as_env().spawn(async move {
             if let Ok(Ok(())) = receive.await {
                 let mut model = model.borrow_mut();
                 if model.life == life {
@@ -162,7 +162,7 @@ impl Life {
         model.borrow_mut().votes.push(vote);
         let (number, life) = (model.borrow().votes.len(), model.borrow().life);
         let mut log = self.machines[nth].replica.log();
-        self.env.spawn(async move {
+        self.env.as_env().spawn(async move {
             if log.save_vote(&vote).await.is_ok() {
                 let mut model = model.borrow_mut();
                 if model.life == life {
@@ -192,7 +192,7 @@ impl Life {
 
     fn checkpoint(&self) {
         let pool = self.pool.clone();
-        self.env.spawn(async move {
+        self.env.as_env().spawn(async move {
             // The test's next crash may make the checkpoint fail.
             let _crashed = pool.checkpoint().await;
         });

@@ -29,8 +29,8 @@ const SEEDS: u64 = 60;
 
 struct Node {
     env: MemoryEnv,
-    pool: Pool<MemoryEnv>,
-    machine: Machine<MemoryEnv>,
+    pool: Pool,
+    machine: Machine,
 }
 
 impl Node {

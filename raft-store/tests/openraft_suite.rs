@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use crate::store::{self, Machine};
-use crate::support::{self, MemoryEnv};
+use crate::support::{self, AsEnv, MemoryEnv};
 use ballast_env::Env;
 use ballast_env::linux::{LinuxEnv, LinuxShard};
 use ballast_raft_store::log::Log;
@@ -12,7 +12,7 @@ use ballast_raft_store::types::TypeConfig;
 use openraft::StorageError;
 use openraft::testing::log::{StoreBuilder, Suite};
 
-async fn build<E: Env>(env: E, path: &Path) -> (Log<E>, Machine<E>) {
+async fn build(env: Env, path: &Path) -> (Log, Machine) {
     store::format(&env, path).await;
     let (pool, _) = store::open(&env, path).await.unwrap();
     let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
@@ -21,11 +21,9 @@ async fn build<E: Env>(env: E, path: &Path) -> (Log<E>, Machine<E>) {
 
 struct InMemory;
 
-impl StoreBuilder<TypeConfig, Log<MemoryEnv>, Machine<MemoryEnv>> for InMemory {
-    async fn build(
-        &self,
-    ) -> Result<((), Log<MemoryEnv>, Machine<MemoryEnv>), StorageError<TypeConfig>> {
-        let (log, machine) = build(MemoryEnv::default(), Path::new("/pool")).await;
+impl StoreBuilder<TypeConfig, Log, Machine> for InMemory {
+    async fn build(&self) -> Result<((), Log, Machine), StorageError<TypeConfig>> {
+        let (log, machine) = build(MemoryEnv::default().as_env(), Path::new("/pool")).await;
         Ok(((), log, machine))
     }
 }
@@ -50,14 +48,12 @@ struct OnDisk {
     made: AtomicUsize,
 }
 
-impl StoreBuilder<TypeConfig, Log<LinuxEnv>, Machine<LinuxEnv>, PoolFile> for OnDisk {
-    async fn build(
-        &self,
-    ) -> Result<(PoolFile, Log<LinuxEnv>, Machine<LinuxEnv>), StorageError<TypeConfig>> {
+impl StoreBuilder<TypeConfig, Log, Machine, PoolFile> for OnDisk {
+    async fn build(&self) -> Result<(PoolFile, Log, Machine), StorageError<TypeConfig>> {
         let number = self.made.fetch_add(1, Ordering::Relaxed);
         let name = format!("suite-{}-{number}.pool", std::process::id());
         let path = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(name);
-        let (log, machine) = build(LinuxEnv::new().unwrap(), &path).await;
+        let (log, machine) = build(Env::linux(LinuxEnv::new().unwrap()), &path).await;
         Ok((PoolFile(path), log, machine))
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::store::{self, CLUSTER, Machine, NODE, append, blocks, read, write};
 use crate::support::pool::path;
-use crate::support::{Event, MemoryEnv, run, splitmix};
+use crate::support::{AsEnv, Event, MemoryEnv, run, splitmix};
 use ballast_block::limits::{PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
@@ -17,16 +17,16 @@ const MIB: u64 = 1 << 20;
 /// Blocks of one write here.
 const BLOCKS: u32 = 16;
 
-async fn pool_in_a_file(env: &MemoryEnv) -> Pool<MemoryEnv> {
+async fn pool_in_a_file(env: &MemoryEnv) -> Pool {
     env.disk.borrow_mut().tells_unwritten = true;
     let create = Some(256 * MIB);
     let options = FormatOptions { cluster: CLUSTER, node: NODE, create, overwrite_foreign: false };
-    Pool::format(env, &path(), options).await.unwrap();
+    Pool::format(&env.as_env(), &path(), options).await.unwrap();
     store::open(env, &path()).await.unwrap().0
 }
 
 /// Overwrites 40 places at random, with a pause after each write. Returns each one's last stamp.
-async fn churn(env: &MemoryEnv, pool: &Pool<MemoryEnv>, writes: u64, pause_ms: u64) -> [u64; 40] {
+async fn churn(env: &MemoryEnv, pool: &Pool, writes: u64, pause_ms: u64) -> [u64; 40] {
     let replica = pool.create_replica(store::descriptor(1)).await.unwrap();
     let (machine, mut newest) = (Machine::new(pool.clone(), replica.clone()), [0; 40]);
     for index in 0..writes {

@@ -16,8 +16,8 @@ const PIECES: u64 = 96;
 
 struct Store {
     env: MemoryEnv,
-    pool: Pool<MemoryEnv>,
-    replica: Replica<MemoryEnv>,
+    pool: Pool,
+    replica: Replica,
 }
 
 impl Store {

@@ -81,8 +81,8 @@ fn recorded(folder: &Folder) -> (Log, Vec<(usize, usize)>) {
     let file = folder.0.join("pool");
     LinuxShard::run(async |env| {
         let env = Recorder::new(env);
-        format(&env, &file).await;
-        let streams = reopen(&env, &file).await.unwrap().streams;
+        format(&env.env(), &file).await;
+        let streams = reopen(&env.env(), &file).await.unwrap().streams;
         let sure = Rc::new(RefCell::new(Vec::new()));
         for op in 1..=60u64 {
             let at = append(&streams, 1 + op % 2, op.div_ceil(2), (op % 7) as u32 * 8).at;

@@ -18,7 +18,6 @@ use crate::support::crash::{IN_FLIGHT, InFlight, Random, env_of, leave_in_flight
 use crate::support::pool::path;
 use crate::support::{Image, WriteRecord, run};
 use ballast_block::ReplicaId;
-use ballast_env::Env;
 use ballast_env::clock::Clock;
 use ballast_env::linux::LinuxShard;
 use ballast_env::record::{Event as Recorded, Log, Recorder};
@@ -52,19 +51,19 @@ enum Note {
 /// (disk events so far, replica index, note).
 type Notes = Rc<RefCell<Vec<(usize, usize, Note)>>>;
 
-struct Run<E: Env> {
-    env: Recorder<E>,
-    pool: Pool<Recorder<E>>,
-    machines: Vec<Machine<Recorder<E>>>,
+struct Run {
+    env: Recorder,
+    pool: Pool,
+    machines: Vec<Machine>,
     models: Vec<Model>,
     notes: Notes,
     term: u64,
 }
 
-impl<E: Env> Run<E> {
-    async fn new(env: Recorder<E>, file: &std::path::Path) -> Self {
-        store::format(&env, file).await;
-        let (pool, _) = store::open(&env, file).await.unwrap();
+impl Run {
+    async fn new(env: Recorder, file: &std::path::Path) -> Self {
+        store::format(&env.env(), file).await;
+        let (pool, _) = store::open(&env.env(), file).await.unwrap();
         let mut machines = Vec::new();
         for id in 1..=REPLICAS {
             let replica = pool.create_replica(store::descriptor(id)).await.unwrap();
@@ -92,7 +91,7 @@ impl<E: Env> Run<E> {
             78..=80 => self.vote(nth),
             81..=86 => self.purge(nth).await,
             87..=88 => self.checkpoint(),
-            _ => self.env.sleep(Duration::from_micros(random.below(2_500))).await,
+            _ => self.env.env().sleep(Duration::from_micros(random.below(2_500))).await,
         }
     }
 
@@ -108,7 +107,7 @@ impl<E: Env> Run<E> {
         let mut log = self.machines[nth].replica.log();
         log.append(entries, IOFlushed::signal(send)).await.unwrap();
         let (env, notes) = (self.env.clone(), self.notes.clone());
-        self.env.spawn(async move {
+        self.env.env().spawn(async move {
             receive.await.unwrap().unwrap();
             notes.borrow_mut().push((env.events(), nth, Note::Acked(issued)));
         });
@@ -148,7 +147,7 @@ impl<E: Env> Run<E> {
         let number = self.models[nth].votes.len();
         let mut log = self.machines[nth].replica.log();
         let (env, notes) = (self.env.clone(), self.notes.clone());
-        self.env.spawn(async move {
+        self.env.env().spawn(async move {
             log.save_vote(&vote).await.unwrap();
             notes.borrow_mut().push((env.events(), nth, Note::VoteAcked(number)));
         });
@@ -170,7 +169,7 @@ impl<E: Env> Run<E> {
 
     fn checkpoint(&self) {
         let pool = self.pool.clone();
-        self.env.spawn(async move {
+        self.env.env().spawn(async move {
             pool.checkpoint().await.unwrap();
         });
     }

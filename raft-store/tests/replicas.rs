@@ -13,7 +13,7 @@ use openraft::storage::{RaftLogReader, RaftLogStorage};
 
 const POOL: &str = "/pool";
 
-async fn fresh() -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn fresh() -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
     store::format(&env, Path::new(POOL)).await;
     let (pool, report) = store::open(&env, Path::new(POOL)).await.unwrap();
@@ -24,7 +24,7 @@ async fn fresh() -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
 }
 
 /// The pool as it would be found after a crash right now.
-async fn crash(env: &MemoryEnv) -> (Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn crash(env: &MemoryEnv) -> (Pool, Machine) {
     let image = env.image(Path::new(POOL));
     let env = MemoryEnv::with_image(Path::new(POOL), image);
     let (pool, report) = store::open(&env, Path::new(POOL)).await.unwrap();
@@ -33,14 +33,14 @@ async fn crash(env: &MemoryEnv) -> (Pool<MemoryEnv>, Machine<MemoryEnv>) {
     (pool, machine)
 }
 
-async fn apply_all(machine: &Machine<MemoryEnv>) {
+async fn apply_all(machine: &Machine) {
     let from = machine.replica.applied().map_or(0, |id| id.index + 1);
     for entry in machine.replica.log().try_get_log_entries(from..).await.unwrap() {
         machine.apply_one(entry);
     }
 }
 
-fn sequence(machine: &Machine<MemoryEnv>) -> u64 {
+fn sequence(machine: &Machine) -> u64 {
     machine.state.borrow().sequence
 }
 

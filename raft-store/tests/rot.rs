@@ -17,9 +17,9 @@ use ballast_raft_store::types::{Entry, EntryPayload, Vote, log_id};
 use bytes::Bytes;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
 
-type Opened = (MemoryEnv, Pool<MemoryEnv>, RecoveryReport, Machine<MemoryEnv>);
+type Opened = (MemoryEnv, Pool, RecoveryReport, Machine);
 
-async fn fresh() -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn fresh() -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
     let (pool, _) = store::open(&env, &path()).await.unwrap();
@@ -34,7 +34,7 @@ async fn open(image: Image) -> Opened {
     (env, pool, report, machine)
 }
 
-async fn apply(machine: &Machine<MemoryEnv>) {
+async fn apply(machine: &Machine) {
     let from = machine.replica.applied().map_or(0, |id| id.index + 1);
     for entry in machine.replica.log().try_get_log_entries(from..).await.unwrap() {
         machine.apply_one(entry);

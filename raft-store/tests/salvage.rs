@@ -4,9 +4,8 @@ use std::rc::Rc;
 
 use crate::store::{self, Machine, append, blocks, write};
 use crate::support::pool::path;
-use crate::support::{Image, MemoryEnv, run};
+use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, BlockRange, Sequence};
-use ballast_env::overlay::Overlay;
 use ballast_raft_store::map::ROOT_BRANCH;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
@@ -37,7 +36,8 @@ async fn written(merged: bool) -> Image {
 
 /// Damages the middle of the pages that the map's root names.
 async fn without_root_pages(mut image: Image) -> Image {
-    let found = survey(&MemoryEnv::with_image(&path(), image.clone()), &path(), false).await;
+    let found =
+        survey(&MemoryEnv::with_image(&path(), image.clone()).as_env(), &path(), false).await;
     let places = found.unwrap().places.into_iter();
     let pages: Vec<_> = places.filter(|place| place.kind == Kind::MapPage).collect();
     assert!(!pages.is_empty());
@@ -50,8 +50,8 @@ async fn without_root_pages(mut image: Image) -> Image {
 /// Opens the pool, applies what is in the log, and reads two ranges of the map.
 async fn salvaged(image: Image) -> Vec<Vec<Salvaged>> {
     let env = MemoryEnv::with_image(&path(), image.clone());
-    let pool = SalvagedPool::open(&env, &path()).await.unwrap();
-    let replica: Replica<Overlay<MemoryEnv>> = pool.replicas().pop().unwrap();
+    let pool = SalvagedPool::open(&env.as_env(), &path()).await.unwrap();
+    let replica: Replica = pool.replicas().pop().unwrap();
     replica.set_state_source(Rc::new(Bytes::new));
     let (next, mut sequence) = (replica.applied().unwrap().index + 1, replica.restored().sequence);
     for entry in replica.log().try_get_log_entries(next..).await.unwrap() {

@@ -16,7 +16,7 @@ use openraft::storage::RaftLogReader;
 const PATIENCE: Duration = Duration::from_secs(1);
 
 /// A freshly reopened pool whose replica has applied one write of six blocks, not read since.
-async fn unread(latency_ms: u64) -> (MemoryEnv, Pool<MemoryEnv>, Machine<MemoryEnv>) {
+async fn unread(latency_ms: u64) -> (MemoryEnv, Pool, Machine) {
     let env = MemoryEnv::default();
     store::format(&env, &path()).await;
     let (pool, _) = store::open(&env, &path()).await.unwrap();
@@ -42,7 +42,7 @@ fn place_of(env: &MemoryEnv, nth: usize) -> u64 {
     places.next().expect("it was written")
 }
 
-async fn scrub(machine: &Machine<MemoryEnv>, patience: Duration) -> Scrubbed {
+async fn scrub(machine: &Machine, patience: Duration) -> Scrubbed {
     machine.replica.scrub(0, u64::MAX, patience).await.unwrap()
 }
 

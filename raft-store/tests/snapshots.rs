@@ -22,7 +22,7 @@ use crate::store::views::{Views, cut, forget, snapshot, words};
 use crate::store::{blocks, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
-use crate::support::{MemoryEnv, run};
+use crate::support::run;
 
 /// Three ranges of the map. Changes cluster around their borders, so that they overwrite each
 /// other.
@@ -143,7 +143,7 @@ impl Pair {
     /// Pulls the changes since `since` of `blocks`. With `holes`, only the trims among them.
     async fn pull(
         &mut self,
-        (pin, resync): (&Pin<MemoryEnv>, &Resync<MemoryEnv>),
+        (pin, resync): (&Pin, &Resync),
         since: Sequence,
         blocks: std::ops::Range<u64>,
         holes: bool,

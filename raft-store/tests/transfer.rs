@@ -219,7 +219,7 @@ fn range(nth: u64) -> u64 {
 }
 
 /// Gives the resync [`RANGES`] ranges of data, and returns the state to install with them.
-async fn put_ranges(node: &Node, resync: &Resync<MemoryEnv>) -> InstallState {
+async fn put_ranges(node: &Node, resync: &Resync) -> InstallState {
     for nth in 0..RANGES {
         let payload = blocks(RANGE, 7_000 + nth);
         let crcs = ballast_block::checksum::block_crcs(&payload).collect();

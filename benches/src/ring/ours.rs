@@ -29,7 +29,7 @@ pub async fn write_all(file: &LinuxFile) {
 
 /// Runs `main` on a shard of this thread.
 pub fn on_a_shard<Fut: Future>(main: impl FnOnce(LinuxEnv) -> Fut) -> Fut::Output {
-    LinuxShard::run(main).expect("a ring")
+    LinuxShard::run_on_backend(main).expect("a ring")
 }
 
 /// One sample on an existing file, synced by RWF_DSYNC.

@@ -1,8 +1,7 @@
 //! Sizes and times that the simulator varies, so that a run of a few megabytes reaches states that
 //! take terabytes in production.
 //!
-//! In every other environment [`crate::planted::Planted::knob`] returns the production value, which
-//! the compiler sees as a constant. No guarantee may depend on a knob.
+//! On Linux [`crate::Env::knob`] returns the usual value. No guarantee may depend on a knob.
 
 /// A size or time that the simulator may override.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -1,7 +1,8 @@
 //! The outside world as small traits, and the Linux implementation of them.
 //!
 //! Owns every system call and nearly all `unsafe` of Ballast. Never decides anything: no policy, no
-//! retries, no formats. Production code is generic over [`Env`]; the simulator brings its own.
+//! retries, no formats. Production code calls [`Env`]; the simulator gives it a
+//! [`Backend`] of its own.
 //!
 //! Everything here runs on one shard: a thread with a current-thread tokio runtime and a
 //! `LocalSet`. Futures need not be `Send`. `tokio::sync` and `tokio::select!` (biased) may be used
@@ -10,6 +11,7 @@
 pub mod clock;
 pub mod conformance;
 pub mod disk;
+mod dispatch;
 pub mod entropy;
 pub mod knobs;
 pub mod linux;
@@ -20,6 +22,8 @@ pub mod raft_runtime;
 pub mod record;
 pub mod spawn;
 
+pub use dispatch::{AnyFile, AnyListener, AnyStream, Detached, Env};
+
 use crate::clock::Clock;
 use crate::disk::Disk;
 use crate::entropy::Entropy;
@@ -27,7 +31,7 @@ use crate::network::Network;
 use crate::planted::Planted;
 use crate::spawn::Spawn;
 
-/// The outside world of one node. Cheap to clone; clones share everything.
-pub trait Env: Clock + Entropy + Disk + Network + Spawn + Planted + Clone + 'static {}
+/// An implementation of the whole outside world.
+pub trait Backend: Clock + Entropy + Disk + Network + Spawn + Planted + 'static {}
 
-impl<T: Clock + Entropy + Disk + Network + Spawn + Planted + Clone + 'static> Env for T {}
+impl<T: Clock + Entropy + Disk + Network + Spawn + Planted + 'static> Backend for T {}

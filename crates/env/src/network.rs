@@ -59,10 +59,6 @@ pub trait Network {
     ///
     /// [`TCP_SILENCE_SECONDS_MAX`]: ballast_block::limits::TCP_SILENCE_SECONDS_MAX
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
-    /// A connection that belongs to no thread, between [`Network::detach`] and [`Network::adopt`].
-    /// Where each thread has its own environment, this type can be sent to another thread. Dropping
-    /// it closes both directions.
-    type Detached: 'static;
     /// A listening socket.
     type Listener: Listener<Stream = Self::Stream>;
 
@@ -83,25 +79,12 @@ pub trait Network {
         &self,
         address: &Address,
     ) -> impl Future<Output = io::Result<Self::Stream>> + 'static;
-
-    /// Detaches a connection from this environment's thread, which must be the caller's. The peer
-    /// notices nothing: bytes and EOFs in flight in either direction are still delivered.
-    ///
-    /// # Errors
-    /// When the operating system refuses; the connection is then closed.
-    fn detach(&self, stream: Self::Stream) -> io::Result<Self::Detached>;
-
-    /// Resumes a detached connection on this environment's thread, which must be the caller's.
-    ///
-    /// # Errors
-    /// When the operating system refuses; the connection is then closed.
-    fn adopt(&self, detached: Self::Detached) -> io::Result<Self::Stream>;
 }
 
 /// A listening socket.
 pub trait Listener: 'static {
     /// The connections it accepts.
-    type Stream;
+    type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
 
     /// Returns the next connection and a description of its peer.
     fn accept(&self) -> impl Future<Output = io::Result<(Self::Stream, String)>>;

@@ -9,37 +9,31 @@ use std::future::Future;
 use std::io;
 use std::path::Path;
 use std::rc::Rc;
-use std::time::Duration;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, Payload};
 use bytes::Bytes;
 
-use crate::Env;
-use crate::clock::{Clock, Instant};
 use crate::disk::{Disk, File, OpenMode};
-use crate::entropy::Entropy;
-use crate::network::{Address, Network};
-use crate::planted::Planted;
-use crate::spawn::{Spawn, Task};
+use crate::{AnyFile, Env};
 
-/// An environment that never writes to the disks of the environment it wraps.
+/// A disk that never writes to the files of the environment it wraps. See [`Env::with_disk`].
 ///
 /// All writes stay in memory. Meant for the few MiB that opening a pool writes.
 #[derive(Clone)]
-pub struct Overlay<E> {
-    inner: E,
+pub struct Overlay {
+    inner: Env,
 }
 
-impl<E: Env> Overlay<E> {
+impl Overlay {
     /// Wraps `inner`.
-    pub fn new(inner: E) -> Self {
+    pub fn new(inner: Env) -> Self {
         Self { inner }
     }
 }
 
-impl<E: Env> Disk for Overlay<E> {
-    type File = OverlaidFile<E::File>;
+impl Disk for Overlay {
+    type File = OverlaidFile<AnyFile>;
 
     /// No file is ever created.
     fn open(
@@ -118,61 +112,5 @@ impl<F: File> File for OverlaidFile<F> {
     /// Does nothing: the range reads as before.
     fn discard(&self, _: u64, _: u64) -> impl Future<Output = io::Result<()>> + 'static {
         std::future::ready(Ok(()))
-    }
-}
-
-impl<E: Env> Clock for Overlay<E> {
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.inner.wall_ms()
-    }
-
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        self.inner.sleep(duration)
-    }
-}
-
-impl<E: Env> Planted for Overlay<E> {}
-
-impl<E: Env> Entropy for Overlay<E> {
-    fn random_u64(&self) -> u64 {
-        self.inner.random_u64()
-    }
-}
-
-impl<E: Env> Network for Overlay<E> {
-    type Stream = E::Stream;
-    type Detached = E::Detached;
-    type Listener = E::Listener;
-
-    fn listen(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<Self::Listener>> + 'static {
-        self.inner.listen(address)
-    }
-
-    fn connect(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<Self::Stream>> + 'static {
-        self.inner.connect(address)
-    }
-
-    fn detach(&self, stream: Self::Stream) -> io::Result<Self::Detached> {
-        self.inner.detach(stream)
-    }
-
-    fn adopt(&self, detached: Self::Detached) -> io::Result<Self::Stream> {
-        self.inner.adopt(detached)
-    }
-}
-
-impl<E: Env> Spawn for Overlay<E> {
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        self.inner.spawn(future)
     }
 }

@@ -1,8 +1,7 @@
 //! Bugs planted on purpose, to prove that the simulator finds them.
 //!
-//! Only the simulated environment ever enables one. Every other environment keeps the default, a
-//! constant `false` that the compiler removes together with the bug; `tidy` checks that nothing
-//! else overrides it.
+//! Only the simulator ever enables one, and `tidy` checks that. Without debug assertions
+//! [`crate::Env::is_planted`] is a constant `false`, so a release build has none of their code.
 
 use crate::knobs::Knob;
 
@@ -62,19 +61,16 @@ pub enum PlantedBug {
     OpensOptimized,
 }
 
-/// Whether a bug is planted in this environment.
+/// What the simulator changes in the product. Only it overrides these.
 pub trait Planted {
-    /// Whether the code must behave as if it had `bug`.
-    #[inline]
-    fn is_planted(&self, bug: PlantedBug) -> bool {
-        let _ = bug;
-        false
+    /// The bug that the code must behave as if it had.
+    fn planted(&self) -> Option<PlantedBug> {
+        None
     }
 
-    /// The value of `knob`: always `usual` in production.
-    #[inline]
-    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
+    /// The value that replaces the usual one of `knob`.
+    fn turned(&self, knob: Knob) -> Option<u64> {
         let _ = knob;
-        usual
+        None
     }
 }

@@ -6,7 +6,7 @@ use std::pin::Pin;
 /// Starts tasks on the shard's thread.
 pub trait Spawn {
     /// Runs `future` concurrently. Dropping the handle detaches it.
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task;
+    fn spawn(&self, future: AnyFuture) -> Task;
 }
 
 /// A task's future, type-erased. Tokio instantiates hundreds of functions per future type, which

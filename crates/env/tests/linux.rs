@@ -11,10 +11,10 @@ use std::path::PathBuf;
 use std::task::Poll;
 
 use ballast_block::AlignedBuf;
-use ballast_env::conformance;
 use ballast_env::disk::{Disk, File, OpenMode};
 use ballast_env::linux::{LinuxEnv, LinuxShard, LinuxStream, SyncBy};
 use ballast_env::network::{Address, Listener, Network};
+use ballast_env::{Env, conformance};
 use nix::sys::socket::{getsockopt, sockopt};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -37,14 +37,14 @@ impl Drop for Folder {
 }
 
 fn on_a_shard<Fut: Future<Output = ()>>(main: impl FnOnce(LinuxEnv) -> Fut) {
-    LinuxShard::run(main).unwrap();
+    LinuxShard::run_on_backend(main).unwrap();
 }
 
 #[test]
 fn conformance_over_tcp() {
     let folder = Folder::new("conformance-tcp");
     let address = Address::Tcp("127.0.0.1:0".parse().unwrap());
-    on_a_shard(async |env| conformance::all(&env, &folder.0, &address).await);
+    on_a_shard(async |env| conformance::all(&Env::linux(env), &folder.0, &address).await);
 }
 
 #[test]
@@ -76,7 +76,9 @@ fn a_new_file_tells_which_blocks_were_never_written() {
 fn conformance_of_each_way_to_sync() {
     for sync_by in [SyncBy::Flag, SyncBy::Flush] {
         let folder = Folder::new("conformance-sync");
-        on_a_shard(async |env| conformance::disk::all(&env.sync_by(sync_by), &folder.0).await);
+        on_a_shard(async |env| {
+            conformance::disk::all(&Env::linux(env.sync_by(sync_by)), &folder.0).await
+        });
     }
 }
 
@@ -84,7 +86,7 @@ fn conformance_of_each_way_to_sync() {
 fn conformance_over_unix_sockets() {
     // Socket paths are limited to 108 bytes, so use a short one.
     let address = Address::Unix(PathBuf::from(format!("/tmp/ballast-{}.sock", std::process::id())));
-    on_a_shard(async |env| conformance::network::all(&env, &address).await);
+    on_a_shard(async |env| conformance::network::all(&Env::linux(env), &address).await);
     let Address::Unix(path) = address else { unreachable!() };
     std::fs::remove_file(path).unwrap();
 }
@@ -137,10 +139,10 @@ fn goes_on_at_another_shard(address: &Address) {
         server.read_exact(&mut first).await.unwrap();
         assert_eq!(&first, b"one");
 
-        let detached = env.detach(server).unwrap();
+        let detached = server.detach().unwrap();
         client.write_all(b" three").await.unwrap();
         let other = std::thread::spawn(move || {
-            on_a_shard(async move |env| echo(env.adopt(detached).unwrap()).await);
+            on_a_shard(async move |_| echo(detached.adopt().unwrap()).await);
         });
         let mut seen = [0; 16];
         client.read_exact(&mut seen).await.unwrap();

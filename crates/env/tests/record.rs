@@ -46,7 +46,7 @@ fn a_recorder_keeps_the_contracts() {
     let folder = Folder::new("conformance");
     let address = ballast_env::network::Address::Tcp("127.0.0.1:0".parse().unwrap());
     LinuxShard::run(async |env| {
-        conformance::all(&Recorder::new(env), &folder.0, &address).await;
+        conformance::all(&Recorder::new(env).env(), &folder.0, &address).await;
     })
     .unwrap();
 }
@@ -54,7 +54,8 @@ fn a_recorder_keeps_the_contracts() {
 /// A run with three writers, two of them on the same blocks.
 fn recorded(folder: &Folder) -> Log {
     LinuxShard::run(async |env| {
-        let env = Recorder::new(env);
+        let recorder = Recorder::new(env);
+        let env = recorder.env();
         let mode = OpenMode::CreateNew { size: 8 * BLOCK };
         let file = Rc::new(env.open(&folder.0.join("pool"), mode).await.unwrap());
         file.write_at(0, vec![filled(1, 2), filled(2, 1)]).await.unwrap();
@@ -73,7 +74,7 @@ fn recorded(folder: &Folder) -> Log {
         }
         file.discard(0, BLOCK).await.unwrap();
         assert!(file.write_at(8 * BLOCK, vec![filled(9, 1)]).await.is_err());
-        env.log()
+        recorder.log()
     })
     .unwrap()
 }

@@ -19,11 +19,11 @@ use crate::config::{Founder, NodeConfig};
 use crate::error::StartNodeError;
 
 /// Each room copies the handles that it needs from here.
-pub(crate) struct ShardContext<E: Env> {
-    pub(crate) env: E,
+pub(crate) struct ShardContext {
+    pub(crate) env: Env,
     pub(crate) config: Rc<NodeConfig>,
     pub(crate) shard: ShardId,
-    pub(crate) pool: Pool<E>,
+    pub(crate) pool: Pool,
     pub(crate) buffers: BufferPool,
     /// When the shard was started.
     pub(crate) begun: Instant,
@@ -36,10 +36,10 @@ pub(crate) struct ShardContext<E: Env> {
     pub(crate) stopping: watch::Sender<bool>,
 }
 
-impl<E: Env> ShardContext<E> {
+impl ShardContext {
     /// Opens the shard's pool, and logs what recovery found.
     pub(crate) async fn open(
-        env: E,
+        env: Env,
         config: NodeConfig,
         shard: ShardId,
     ) -> Result<Self, StartNodeError> {
@@ -67,24 +67,24 @@ pub(crate) fn check(config: &NodeConfig) -> Result<&Founder, StartNodeError> {
     config.own().ok_or(StartNodeError::NodeNotListed(config.node))
 }
 
-pub(crate) async fn open<E: Env>(
-    env: &E,
+pub(crate) async fn open(
+    env: &Env,
     config: &NodeConfig,
     pool: Option<PoolId>,
-) -> Result<(Pool<E>, RecoveryReport), StartNodeError> {
+) -> Result<(Pool, RecoveryReport), StartNodeError> {
     let expect = PoolExpectation { cluster: config.cluster, node: config.node, pool };
     Pool::open(env.clone(), &config.pool, expect).await.map_err(|problem| {
         StartNodeError::OpenPool { path: config.pool.display().to_string(), problem }
     })
 }
 
-pub(crate) fn marks_of<E: Env>(pool: &Pool<E>) -> Marks {
+pub(crate) fn marks_of(pool: &Pool) -> Marks {
     let Lineage { settled, settled_boot, offered, .. } = pool.lineage();
     Marks { settled, settled_boot, offered }
 }
 
 /// The callback by which a group requests a checkpoint of the pool.
-pub(crate) fn checkpoint_of<E: Env>(pool: &Pool<E>) -> Checkpoint {
+pub(crate) fn checkpoint_of(pool: &Pool) -> Checkpoint {
     let pool = pool.clone();
     Rc::new(move || {
         let pool = pool.clone();

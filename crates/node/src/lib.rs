@@ -1,4 +1,4 @@
-//! A storage node as a library, generic over its environment: the daemon runs it on Linux, the
+//! A storage node as a library, on any backend of `Env`: the daemon runs it on Linux, the
 //! simulator in a simulated world.
 //!
 //! Wires links, pool, cluster group, volume groups and targets together. Everything here runs on

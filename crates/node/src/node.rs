@@ -26,24 +26,24 @@ use crate::server::Server;
 use crate::shards::{self, HandOver, ShardRole, ShardWiring};
 
 /// A running node, or one shard of it. Clones share it.
-pub struct Node<E: Env> {
-    rooms: Rc<Rooms<E>>,
+pub struct Node {
+    rooms: Rc<Rooms>,
     /// The background tasks. No room holds them, so they end with the last clone.
     tasks: Rc<RefCell<Vec<OwnedTask>>>,
 }
 
-impl<E: Env> Clone for Node<E> {
+impl Clone for Node {
     fn clone(&self) -> Self {
         Self { rooms: self.rooms.clone(), tasks: self.tasks.clone() }
     }
 }
 
-impl<E: Env> Node<E> {
+impl Node {
     /// Starts a node with a single pool: see [`Node::start_at`].
     ///
     /// # Errors
     /// [`StartNodeError`].
-    pub async fn start(env: E, config: NodeConfig) -> Result<Self, StartNodeError> {
+    pub async fn start(env: Env, config: NodeConfig) -> Result<Self, StartNodeError> {
         let only = shards::wirings(config.cluster, 1).pop().expect("one was asked for");
         Self::start_at(env, config, only).await
     }
@@ -55,9 +55,9 @@ impl<E: Env> Node<E> {
     /// # Errors
     /// [`StartNodeError`].
     pub async fn start_at(
-        env: E,
+        env: Env,
         config: NodeConfig,
-        wiring: ShardWiring<E>,
+        wiring: ShardWiring,
     ) -> Result<Self, StartNodeError> {
         let own = check(&config)?.clone();
         let ShardWiring { shard, channels, hand_overs, role, levels } = wiring;
@@ -80,7 +80,7 @@ impl<E: Env> Node<E> {
     async fn connect(
         &self,
         own: &Founder,
-        hand_overs: mpsc::Receiver<HandOver<E>>,
+        hand_overs: mpsc::Receiver<HandOver>,
     ) -> Result<(), StartNodeError> {
         let Rooms { cluster, links, context, .. } = &*self.rooms;
         let handler = Server::of(&self.rooms);
@@ -151,7 +151,7 @@ impl<E: Env> Node<E> {
     }
 
     /// What an administrator can ask of this shard.
-    pub fn admin(&self) -> &Admin<E> {
+    pub fn admin(&self) -> &Admin {
         &self.rooms.admin
     }
 
@@ -176,12 +176,12 @@ impl<E: Env> Node<E> {
     }
 
     /// The pool.
-    pub fn pool(&self) -> &Pool<E> {
+    pub fn pool(&self) -> &Pool {
         &self.rooms.context.pool
     }
 
     /// The volume group's member on this node, if it runs.
-    pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
+    pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.rooms.groups.volume_group(group_id)
     }
 
@@ -192,9 +192,9 @@ impl<E: Env> Node<E> {
 }
 
 /// Adopts the connections that other shards of the node hand over to this one.
-async fn adopt_connections<E: Env>(
-    rooms: Rc<Rooms<E>>,
-    mut hand_overs: mpsc::Receiver<HandOver<E>>,
+async fn adopt_connections(
+    rooms: Rc<Rooms>,
+    mut hand_overs: mpsc::Receiver<HandOver>,
     handler: Rc<dyn Handler>,
 ) {
     while let Some(hand_over) = hand_overs.recv().await {
@@ -203,20 +203,17 @@ async fn adopt_connections<E: Env>(
         | HandOver::Nvme { from: source, .. }) = &hand_over;
         let source = source.clone();
         let taken = match hand_over {
-            HandOver::Peer { stream, hello, from } => {
-                rooms.context.env.adopt(stream).map(|stream| {
-                    let links = rooms.links.clone();
-                    let served =
-                        inbound::adopt_connection(links, stream, hello, from, handler.clone());
-                    rooms.context.env.spawn(served);
-                })
-            }
+            HandOver::Peer { stream, hello, from } => stream.adopt().map(|stream| {
+                let links = rooms.links.clone();
+                let served = inbound::adopt_connection(links, stream, hello, from, handler.clone());
+                rooms.context.env.spawn(served);
+            }),
             HandOver::Nbd { stream, handshake, open, from } => {
-                let adopted = rooms.context.env.adopt(stream);
+                let adopted = stream.adopt();
                 adopted.map(|stream| rooms.hosts.resume_nbd(stream, *handshake, open, from))
             }
             HandOver::Nvme { stream, session, connect, from } => {
-                let adopted = rooms.context.env.adopt(stream);
+                let adopted = stream.adopt();
                 adopted.map(|stream| rooms.hosts.resume_nvme(stream, *session, connect, from))
             }
         };

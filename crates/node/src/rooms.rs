@@ -27,24 +27,24 @@ use crate::space::Space;
 const FIRST_SHARD: ShardId = ShardId(0);
 
 /// The rooms of one shard, from the top down.
-pub(crate) struct Rooms<E: Env> {
-    pub(crate) admin: Rc<Admin<E>>,
-    pub(crate) hosts: Rc<Hosts<E>>,
-    pub(crate) repair: Rc<Repair<E>>,
-    pub(crate) groups: Rc<Groups<E>>,
-    pub(crate) space: Rc<Space<E>>,
-    pub(crate) cluster: Rc<ClusterGroup<E>>,
-    pub(crate) admission: Rc<Admission<E>>,
-    pub(crate) links: Rc<Links<E>>,
-    pub(crate) context: ShardContext<E>,
+pub(crate) struct Rooms {
+    pub(crate) admin: Rc<Admin>,
+    pub(crate) hosts: Rc<Hosts>,
+    pub(crate) repair: Rc<Repair>,
+    pub(crate) groups: Rc<Groups>,
+    pub(crate) space: Rc<Space>,
+    pub(crate) cluster: Rc<ClusterGroup>,
+    pub(crate) admission: Rc<Admission>,
+    pub(crate) links: Rc<Links>,
+    pub(crate) context: ShardContext,
 }
 
-impl<E: Env> Rooms<E> {
+impl Rooms {
     /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no
     /// other task.
     pub(crate) async fn build(
-        context: ShardContext<E>,
-        channels: &Rc<ShardChannels<E>>,
+        context: ShardContext,
+        channels: &Rc<ShardChannels>,
         role: &ShardRole,
         levels: &PoolLevels,
     ) -> Result<Self, StartNodeError> {
@@ -52,7 +52,7 @@ impl<E: Env> Rooms<E> {
         let identity = identity_of(env, config, pool, *shard)?;
         let links = Links::new(env.clone(), identity, buffers.clone(), channels.clone());
         let admission = Admission::new(links.clone());
-        let transfers = Rc::<Transfers<E>>::default();
+        let transfers = Rc::<Transfers>::default();
         let cluster = Rc::new(match role {
             ShardRole::First { .. } => {
                 let replica = cluster_member(pool).expect("found when the identity was made");
@@ -75,10 +75,10 @@ impl<E: Env> Rooms<E> {
     }
 }
 
-fn identity_of<E: Env>(
-    env: &E,
+fn identity_of(
+    env: &Env,
     config: &NodeConfig,
-    pool: &Pool<E>,
+    pool: &Pool,
     shard: ShardId,
 ) -> Result<Identity, StartNodeError> {
     Ok(Identity {
@@ -95,16 +95,16 @@ fn identity_of<E: Env>(
     })
 }
 
-fn cluster_member<E: Env>(pool: &Pool<E>) -> Option<Replica<E>> {
+fn cluster_member(pool: &Pool) -> Option<Replica> {
     pool.replicas().into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
 }
 
 /// The pool's replica of the cluster group: shard 0's has one, the others' have none.
-fn member_on<E: Env>(
+fn member_on(
     config: &NodeConfig,
-    pool: &Pool<E>,
+    pool: &Pool,
     shard: ShardId,
-) -> Result<Option<Replica<E>>, StartNodeError> {
+) -> Result<Option<Replica>, StartNodeError> {
     let path = || config.pool.display().to_string();
     match (cluster_member(pool), shard == FIRST_SHARD) {
         (None, true) => Err(StartNodeError::ClusterReplicaMissing(path())),

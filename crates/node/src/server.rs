@@ -7,7 +7,6 @@ use std::rc::{Rc, Weak};
 
 use ballast_block::{Level, NodeId};
 use ballast_cluster::Pool;
-use ballast_env::Env;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use openraft::raft::VoteResponse;
@@ -29,16 +28,16 @@ use crate::repair::encode_page;
 use crate::rooms::Rooms;
 
 /// The node as its peers see it.
-pub(crate) struct Server<E: Env> {
-    rooms: Weak<Rooms<E>>,
+pub(crate) struct Server {
+    rooms: Weak<Rooms>,
 }
 
-impl<E: Env> Server<E> {
-    pub(crate) fn of(rooms: &Rc<Rooms<E>>) -> Rc<dyn Handler> {
+impl Server {
+    pub(crate) fn of(rooms: &Rc<Rooms>) -> Rc<dyn Handler> {
         Rc::new(Self { rooms: Rc::downgrade(rooms) })
     }
 
-    fn rooms(&self) -> Result<Rc<Rooms<E>>, PeerError> {
+    fn rooms(&self) -> Result<Rc<Rooms>, PeerError> {
         self.rooms.upgrade().ok_or_else(|| PeerError::Refused("node is stopping".into()))
     }
 }
@@ -47,7 +46,7 @@ fn message(message: &impl Message) -> CallReply {
     Ok((message.encode_to_vec().into(), Vec::new()))
 }
 
-impl<E: Env> Handler for Server<E> {
+impl Handler for Server {
     fn known(&self, node: NodeId) -> Vec<Pool> {
         let Some(rooms) = self.rooms.upgrade() else { return Vec::new() };
         rooms.cluster.state().pools_of(node, rooms.context.shard).copied().collect()
@@ -106,7 +105,7 @@ impl<E: Env> Handler for Server<E> {
     }
 }
 
-async fn dispatch<E: Env>(rooms: Rc<Rooms<E>>, peer: Identity, frame: Frame) -> CallReply {
+async fn dispatch(rooms: Rc<Rooms>, peer: Identity, frame: Frame) -> CallReply {
     let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*rooms;
     let tag = frame.body.first().copied().and_then(Tag::from_byte);
     let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;

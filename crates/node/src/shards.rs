@@ -13,19 +13,18 @@ use std::sync::atomic::Ordering::{Acquire, Release};
 use ballast_block::limits::{SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
 use ballast_block::{ClusterId, Level, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
-use ballast_env::Env;
-use ballast_env::network::Network;
+use ballast_env::Detached;
 use ballast_nbd::{OpenExport, SuspendedHandshake};
 use ballast_nvme_tcp::{Connect, SuspendedSession};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
 
 /// A connection being handed over to its shard.
-pub(crate) enum HandOver<E: Env> {
+pub(crate) enum HandOver {
     /// A peer's connection, after its hello.
     Peer {
         /// The connection.
-        stream: <E as Network>::Detached,
+        stream: Detached,
         /// The body of the hello.
         hello: Bytes,
         /// The remote address, for log messages.
@@ -34,7 +33,7 @@ pub(crate) enum HandOver<E: Env> {
     /// An NBD client's connection, waiting for an export to be opened.
     Nbd {
         /// The connection.
-        stream: <E as Network>::Detached,
+        stream: Detached,
         /// The handshake so far.
         handshake: Box<SuspendedHandshake>,
         /// The export.
@@ -45,7 +44,7 @@ pub(crate) enum HandOver<E: Env> {
     /// An NVMe host's connection, waiting for the answer to its Connect.
     Nvme {
         /// The connection.
-        stream: <E as Network>::Detached,
+        stream: Detached,
         /// The session so far.
         session: Box<SuspendedSession>,
         /// What the host asks for.
@@ -71,17 +70,17 @@ pub(crate) enum ShardRole {
 }
 
 /// The hand-over channels to a node's shards.
-pub(crate) struct ShardChannels<E: Env>(Vec<ShardChannel<E>>);
+pub(crate) struct ShardChannels(Vec<ShardChannel>);
 
-struct ShardChannel<E: Env> {
-    sender: mpsc::Sender<HandOver<E>>,
+struct ShardChannel {
+    sender: mpsc::Sender<HandOver>,
     /// False until the shard accepts connections. A connection queued while the pool was opening
     /// could come from a peer process that has since exited, and would be refused because its pool
     /// looks rolled back (`crates/node/src/peers/admission.rs`).
     is_open: Arc<AtomicBool>,
 }
 
-impl<E: Env> Clone for ShardChannel<E> {
+impl Clone for ShardChannel {
     fn clone(&self) -> Self {
         Self { sender: self.sender.clone(), is_open: self.is_open.clone() }
     }
@@ -98,12 +97,12 @@ pub(crate) enum HandOverError {
     ShardBusy(ShardId),
 }
 
-impl<E: Env> ShardChannels<E> {
+impl ShardChannels {
     /// Reserves a slot in a shard's channel, so that sending a connection can't fail.
     pub(crate) fn reserve(
         &self,
         shard: ShardId,
-    ) -> Result<mpsc::Permit<'_, HandOver<E>>, HandOverError> {
+    ) -> Result<mpsc::Permit<'_, HandOver>, HandOverError> {
         let channel = self.0.get(shard.0 as usize).filter(|channel| channel.is_open.load(Acquire));
         let channel = channel.ok_or(HandOverError::ShardNotHere(shard))?;
         channel.sender.try_reserve().map_err(|error| match error {
@@ -119,15 +118,15 @@ impl<E: Env> ShardChannels<E> {
 }
 
 /// A shard's ties to the other shards of its node. A shard starts from this and its configuration.
-pub struct ShardWiring<E: Env> {
+pub struct ShardWiring {
     pub(crate) shard: ShardId,
-    pub(crate) channels: ShardChannels<E>,
-    pub(crate) hand_overs: mpsc::Receiver<HandOver<E>>,
+    pub(crate) channels: ShardChannels,
+    pub(crate) hand_overs: mpsc::Receiver<HandOver>,
     pub(crate) role: ShardRole,
     pub(crate) levels: PoolLevels,
 }
 
-impl<E: Env> ShardWiring<E> {
+impl ShardWiring {
     /// Which shard it is for.
     pub fn shard(&self) -> ShardId {
         self.shard
@@ -136,13 +135,13 @@ impl<E: Env> ShardWiring<E> {
 
 /// The wirings for a node with `count` pools, shard 0 first. They are `Send` if the environment's
 /// detached connections are.
-pub fn wirings<E: Env>(cluster: ClusterId, count: usize) -> Vec<ShardWiring<E>> {
+pub fn wirings(cluster: ClusterId, count: usize) -> Vec<ShardWiring> {
     let (publish, copy) = watch::channel(Arc::new(ClusterState::new(cluster)));
     let (proposer, proposed) = mpsc::channel(SHARD_PROPOSALS_MAX);
     let (channels, hand_overs): (Vec<_>, Vec<_>) =
         (0..count).map(|_| mpsc::channel(SHARD_HAND_OVERS_MAX)).unzip();
     let shut = |sender| ShardChannel { sender, is_open: Arc::default() };
-    let channels: Vec<ShardChannel<E>> = channels.into_iter().map(shut).collect();
+    let channels: Vec<ShardChannel> = channels.into_iter().map(shut).collect();
     let levels = PoolLevels::new();
     let mut first = Some(ShardRole::First { publish, proposals: proposed });
     let further = || ShardRole::Further { copy: copy.clone(), proposals: proposer.clone() };

@@ -148,13 +148,13 @@ impl Batches {
 }
 
 /// Counts a write as held or in flight until it is dropped.
-struct Turn<'a, E: Env> {
+struct Turn<'a> {
     batcher: &'a WriteBatcher,
-    env: &'a E,
+    env: &'a Env,
     number: u64,
 }
 
-impl<E: Env> Drop for Turn<'_, E> {
+impl Drop for Turn<'_> {
     fn drop(&mut self) {
         let mut state = self.batcher.state.borrow_mut();
         let State { batches, held, .. } = &mut *state;
@@ -174,9 +174,9 @@ impl<E: Env> Drop for Turn<'_, E> {
 
 impl WriteBatcher {
     /// Proposes `command` as part of a batch, and waits until it is applied here.
-    pub(crate) async fn propose<E: Env>(
+    pub(crate) async fn propose(
         &self,
-        group: &Group<E>,
+        group: &Group,
         command: Command,
         bytes: usize,
         term: Option<u64>,
@@ -196,7 +196,7 @@ impl WriteBatcher {
         outcome
     }
 
-    fn arrive<'a, E: Env>(&'a self, env: &'a E, proposal: Proposal) -> (Turn<'a, E>, Arrival) {
+    fn arrive<'a>(&'a self, env: &'a Env, proposal: Proposal) -> (Turn<'a>, Arrival) {
         let mut state = self.state.borrow_mut();
         let number = state.next;
         state.next += 1;
@@ -209,7 +209,7 @@ impl WriteBatcher {
     }
 
     /// Proposes all held writes.
-    async fn begin<E: Env>(&self, group: &Group<E>, arrival: Arrival) {
+    async fn begin(&self, group: &Group, arrival: Arrival) {
         let held = {
             let mut state = self.state.borrow_mut();
             if arrival != Arrival::Goes {
@@ -225,7 +225,7 @@ impl WriteBatcher {
 }
 
 /// Proposes a held batch when no more writes arrive for it.
-pub(crate) async fn run_timer<E: Env>(member: Weak<Inner<E>>, batcher: Rc<WriteBatcher>) {
+pub(crate) async fn run_timer(member: Weak<Inner>, batcher: Rc<WriteBatcher>) {
     loop {
         batcher.changed.notified().await;
         loop {

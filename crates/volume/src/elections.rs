@@ -9,7 +9,6 @@
 
 use std::rc::Rc;
 
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Health;
 
@@ -20,24 +19,24 @@ use crate::group::Inner;
 const LEADERLESS_ELECTIONS: u32 = 6;
 
 /// Keeps a member from campaigning until it is dropped.
-pub(crate) struct ElectionHold<E: Env>(Rc<Inner<E>>);
+pub(crate) struct ElectionHold(Rc<Inner>);
 
-impl<E: Env> ElectionHold<E> {
-    pub(crate) fn new(group: &Rc<Inner<E>>) -> Self {
+impl ElectionHold {
+    pub(crate) fn new(group: &Rc<Inner>) -> Self {
         group.election_holds.set(group.election_holds.get() + 1);
         group.update_elections();
         Self(group.clone())
     }
 }
 
-impl<E: Env> Drop for ElectionHold<E> {
+impl Drop for ElectionHold {
     fn drop(&mut self) {
         self.0.election_holds.set(self.0.election_holds.get() - 1);
         self.0.update_elections();
     }
 }
 
-impl<E: Env> Inner<E> {
+impl Inner {
     /// Switches elections on or off according to all the rules above. Returns whether they are on.
     pub(crate) fn update_elections(&self) -> bool {
         let now = self.env.now();
@@ -59,7 +58,7 @@ impl<E: Env> Inner<E> {
 
 /// Periodically re-evaluates whether the replica may campaign: not in the first lease period after
 /// it starts, and only while it is healthy.
-pub(crate) async fn guard_elections<E: Env>(group: std::rc::Weak<Inner<E>>) {
+pub(crate) async fn guard_elections(group: std::rc::Weak<Inner>) {
     loop {
         let (env, pause) = {
             let Some(group) = group.upgrade() else { return };

@@ -43,7 +43,7 @@ use crate::read_gate::{self, ReadGate, Reads};
 use crate::snapshot::{Checkpoint, GroupSnapshot};
 
 /// A Raft handle of a group.
-pub type GroupRaft<E> = Raft<TypeConfig, StateMachine<E>>;
+pub type GroupRaft = Raft<TypeConfig, StateMachine>;
 
 /// Raft's timing and read mode, the same for every member of a group.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,22 +178,22 @@ impl Answer {
 }
 
 /// One member of a Raft group. Clones share it.
-pub struct Group<E: Env> {
-    pub(crate) inner: Rc<Inner<E>>,
+pub struct Group {
+    pub(crate) inner: Rc<Inner>,
 }
 
-impl<E: Env> Clone for Group<E> {
+impl Clone for Group {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-pub(crate) struct Inner<E: Env> {
-    pub(crate) env: E,
-    pub(crate) raft: GroupRaft<E>,
-    pub(crate) replica: Replica<E>,
+pub(crate) struct Inner {
+    pub(crate) env: Env,
+    pub(crate) raft: GroupRaft,
+    pub(crate) replica: Replica,
     pub(crate) settings: RaftSettings,
-    pub(crate) gate: ReadGate<E>,
+    pub(crate) gate: ReadGate,
     pub(crate) acks: Acks,
     applied: Rc<watch::Sender<Option<LogId>>>,
     controlled: Rc<watch::Sender<()>>,
@@ -216,14 +216,14 @@ pub(crate) struct Inner<E: Env> {
     _tasks: RefCell<Vec<OwnedTask>>,
 }
 
-impl<E: Env> Group<E> {
+impl Group {
     /// Starts the member `replica` of its group.
     ///
     /// # Errors
     /// [`StartGroupError`].
     pub async fn start<M, N>(
-        env: E,
-        replica: Replica<E>,
+        env: Env,
+        replica: Replica,
         machine: Rc<RefCell<M>>,
         network: N,
         settings: RaftSettings,
@@ -232,7 +232,7 @@ impl<E: Env> Group<E> {
     where
         M: Machine,
         N: RaftNetworkFactory<TypeConfig> + NotesAcks,
-        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
+        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot>,
     {
         let group_id = replica.group_id();
         let applied = Rc::new(watch::Sender::new(None));
@@ -283,22 +283,22 @@ impl<E: Env> Group<E> {
     }
 
     /// Its environment.
-    pub fn env(&self) -> &E {
+    pub fn env(&self) -> &Env {
         &self.inner.env
     }
 
     /// openraft's handle.
-    pub fn raft(&self) -> &GroupRaft<E> {
+    pub fn raft(&self) -> &GroupRaft {
         &self.inner.raft
     }
 
     /// The replica.
-    pub fn replica(&self) -> &Replica<E> {
+    pub fn replica(&self) -> &Replica {
         &self.inner.replica
     }
 
     /// The read gate.
-    pub fn gate(&self) -> &ReadGate<E> {
+    pub fn gate(&self) -> &ReadGate {
         &self.inner.gate
     }
 
@@ -567,7 +567,7 @@ impl<E: Env> Group<E> {
     }
 }
 
-async fn is_fresh<E: Env>(replica: &Replica<E>) -> std::io::Result<bool> {
+async fn is_fresh(replica: &Replica) -> std::io::Result<bool> {
     use openraft::storage::{RaftLogReader, RaftLogStorage};
     let mut log = replica.log();
     let state = log.get_log_state().await?;

@@ -10,7 +10,6 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Condition;
 use openraft::async_runtime::WatchReceiver;
@@ -32,7 +31,7 @@ const FOLLOWED_WITHIN: Duration = Duration::from_secs(2);
 /// How often the members' answers are checked.
 const RECHECK: Duration = Duration::from_millis(10);
 
-impl<E: Env> Group<E> {
+impl Group {
     /// Whether this replica holds all that it ever acknowledged and can read it.
     pub fn is_whole(&self) -> bool {
         self.replica().condition() == Condition::Whole

@@ -12,7 +12,6 @@ use std::io;
 use std::rc::Rc;
 
 use ballast_block::{BranchId, Sequence};
-use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command};
 use ballast_raft_store::replica::{InstallState, Replica, ViewChange};
 use ballast_raft_store::types::{
@@ -82,8 +81,8 @@ pub trait Machine: 'static {
 }
 
 /// openraft's state machine of one replica.
-pub struct StateMachine<E: Env> {
-    replica: Replica<E>,
+pub struct StateMachine {
+    replica: Replica,
     machine: Rc<RefCell<dyn Machine>>,
     applied: Rc<watch::Sender<Option<LogId>>>,
     /// See [`crate::group::Group::controlled`].
@@ -91,13 +90,13 @@ pub struct StateMachine<E: Env> {
     checkpoint: crate::snapshot::Checkpoint,
 }
 
-impl<E: Env> StateMachine<E> {
+impl StateMachine {
     /// Creates the state machine of `replica`, restoring `machine` to what the replica has applied.
     ///
     /// # Errors
     /// [`DecodeStateError`].
     pub fn new<M: Machine>(
-        replica: Replica<E>,
+        replica: Replica,
         machine: Rc<RefCell<M>>,
         applied: Rc<watch::Sender<Option<LogId>>>,
         checkpoint: crate::snapshot::Checkpoint,
@@ -163,9 +162,9 @@ impl<E: Env> StateMachine<E> {
     }
 }
 
-impl<E: Env> RaftStateMachine<TypeConfig> for StateMachine<E> {
-    type SnapshotData = GroupSnapshot<E>;
-    type SnapshotBuilder = SnapshotBuilder<E>;
+impl RaftStateMachine<TypeConfig> for StateMachine {
+    type SnapshotData = GroupSnapshot;
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(&mut self) -> io::Result<(Option<LogId>, StoredMembership)> {
         Ok((self.replica.applied(), self.replica.membership()))
@@ -197,14 +196,14 @@ impl<E: Env> RaftStateMachine<TypeConfig> for StateMachine<E> {
         Ok(())
     }
 
-    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder<E> {
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
         SnapshotBuilder::new(self.replica.clone(), self.checkpoint.clone())
     }
 
     async fn install_snapshot(
         &mut self,
         meta: &SnapshotMetaOf<TypeConfig>,
-        snapshot: GroupSnapshot<E>,
+        snapshot: GroupSnapshot,
     ) -> io::Result<()> {
         let GroupSnapshot::Incoming { resync, state, sequence } = snapshot else {
             return Err(io::Error::other("a group's own view can't be installed into it"));
@@ -227,7 +226,7 @@ impl<E: Env> RaftStateMachine<TypeConfig> for StateMachine<E> {
 
     async fn get_current_snapshot(
         &mut self,
-    ) -> io::Result<Option<SnapshotOf<TypeConfig, GroupSnapshot<E>>>> {
+    ) -> io::Result<Option<SnapshotOf<TypeConfig, GroupSnapshot>>> {
         Ok(crate::snapshot::current(&self.replica, &*self.machine.borrow()))
     }
 }

@@ -7,7 +7,6 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use ballast_env::Env;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::LogId;
 use openraft::storage::RaftLogReader;
@@ -46,7 +45,7 @@ pub struct OfflineVolume {
 ///
 /// # Errors
 /// [`DecodeStateError`]: this version can't read the state.
-pub async fn replay_log<E: Env>(replica: &Replica<E>) -> Result<OfflineVolume, DecodeStateError> {
+pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateError> {
     let (founding, state) = VolumeState::of(&replica.descriptor())?;
     let state = Rc::new(RefCell::new(state));
     let stopped = replay(replica, state.clone()).await?;
@@ -73,8 +72,8 @@ fn unreadable(error: io::Error) -> DecodeStateError {
 ///
 /// # Errors
 /// [`DecodeStateError`]: this version can't read the state.
-pub async fn replay<E: Env, M: Machine>(
-    replica: &Replica<E>,
+pub async fn replay<M: Machine>(
+    replica: &Replica,
     machine: Rc<RefCell<M>>,
 ) -> Result<Option<String>, DecodeStateError> {
     let (applied, _) = watch::channel(None);

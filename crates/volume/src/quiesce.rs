@@ -9,7 +9,6 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Health;
 use openraft::async_runtime::WatchReceiver;
@@ -18,7 +17,7 @@ use crate::elections::ElectionHold;
 use crate::group::Group;
 use crate::read_gate::GateShut;
 
-impl<E: Env> Group<E> {
+impl Group {
     /// Wakes the group if it sleeps, then passes the read gate. Returns the leader's term.
     ///
     /// # Errors

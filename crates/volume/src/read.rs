@@ -10,7 +10,6 @@ use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{CLONE_DEPTH_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
-use ballast_env::Env;
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{
     DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
@@ -24,7 +23,7 @@ use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 /// Repair attempts per read: damage may be found block by block, or strike again.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-impl<E: Env> VolumeGroup<E> {
+impl VolumeGroup {
     pub(crate) async fn read(
         &self,
         origin: &Origin,

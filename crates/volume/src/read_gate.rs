@@ -56,10 +56,10 @@ pub struct GateShut {
 }
 
 /// One gate per group.
-pub struct ReadGate<E: Env> {
-    env: E,
-    raft: GroupRaft<E>,
-    replica: Replica<E>,
+pub struct ReadGate {
+    env: Env,
+    raft: GroupRaft,
+    replica: Replica,
     acks: Acks,
 
     lease: Duration,
@@ -114,12 +114,12 @@ fn other_leader(metrics: &RaftMetrics<TypeConfig>) -> Option<NodeId> {
     metrics.membership_config.membership().get_node(&leader).map(|member| member.node)
 }
 
-impl<E: Env> ReadGate<E> {
+impl ReadGate {
     /// Creates a closed gate.
     pub fn new(
-        env: E,
-        raft: GroupRaft<E>,
-        replica: Replica<E>,
+        env: Env,
+        raft: GroupRaft,
+        replica: Replica,
         acks: Acks,
         settings: &RaftSettings,
     ) -> Self {

@@ -6,7 +6,6 @@
 
 use std::time::Duration;
 
-use ballast_env::Env;
 use ballast_raft_store::types::{LogId, TypeConfig};
 use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
@@ -16,7 +15,7 @@ use crate::group::Group;
 /// How long a purge waits for openraft before it is tried again.
 const SNAPSHOT_WAIT_MAX: Duration = Duration::from_secs(5);
 
-impl<E: Env> Group<E> {
+impl Group {
     /// Purges the log down to about `keep` bytes, if it holds more. Returns whether it did. `all`
     /// is what the replicas of the pool retain together.
     pub async fn trim_log(&self, keep: u64, all: u64) -> bool {

@@ -10,7 +10,6 @@ use std::io;
 use std::rc::Rc;
 
 use ballast_block::Sequence;
-use ballast_env::Env;
 use ballast_raft_store::replica::{Pin, Replica, Resync};
 use ballast_raft_store::types::TypeConfig;
 use bytes::Bytes;
@@ -25,11 +24,11 @@ use crate::machine::Machine;
 pub type Checkpoint = Rc<dyn Fn() -> LocalBoxFuture<'static, io::Result<()>>>;
 
 /// The state of a group at one log position.
-pub enum GroupSnapshot<E: Env> {
+pub enum GroupSnapshot {
     /// This replica's own state, to be offered to a peer.
     Own {
         /// The frozen map.
-        pin: Rc<Pin<E>>,
+        pin: Rc<Pin>,
         /// The state of the machine.
         state: Bytes,
         /// The group's write counter.
@@ -41,7 +40,7 @@ pub enum GroupSnapshot<E: Env> {
     /// A peer's state, pulled and staged for installation.
     Incoming {
         /// The staged data.
-        resync: Resync<E>,
+        resync: Resync,
         /// The state of the machine.
         state: Bytes,
         /// The group's write counter.
@@ -50,10 +49,10 @@ pub enum GroupSnapshot<E: Env> {
 }
 
 /// The view of `replica` as it is now; `None` before anything was applied.
-pub fn current<E: Env>(
-    replica: &Replica<E>,
+pub fn current(
+    replica: &Replica,
     machine: &dyn Machine,
-) -> Option<SnapshotOf<TypeConfig, GroupSnapshot<E>>> {
+) -> Option<SnapshotOf<TypeConfig, GroupSnapshot>> {
     let applied = replica.applied()?;
     let meta = SnapshotMeta { last_log_id: Some(applied), last_membership: replica.membership() };
     let snapshot = GroupSnapshot::Own {
@@ -66,22 +65,22 @@ pub fn current<E: Env>(
 
 /// Gives openraft the last durable checkpoint as its snapshot. One checkpoint covers all groups of
 /// the pool, so they need not make one each.
-pub struct SnapshotBuilder<E: Env> {
-    replica: Replica<E>,
+pub struct SnapshotBuilder {
+    replica: Replica,
     checkpoint: Checkpoint,
 }
 
-impl<E: Env> SnapshotBuilder<E> {
+impl SnapshotBuilder {
     /// A builder for `replica`; `checkpoint` makes its pool take a checkpoint.
-    pub fn new(replica: Replica<E>, checkpoint: Checkpoint) -> Self {
+    pub fn new(replica: Replica, checkpoint: Checkpoint) -> Self {
         Self { replica, checkpoint }
     }
 }
 
-impl<E: Env> RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder<E> {
-    type SnapshotData = GroupSnapshot<E>;
+impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
+    type SnapshotData = GroupSnapshot;
 
-    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, GroupSnapshot<E>>> {
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, GroupSnapshot>> {
         if self.replica.checkpointed().is_none() {
             (self.checkpoint)().await?;
         }

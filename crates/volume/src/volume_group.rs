@@ -141,8 +141,8 @@ pub enum OperationReply {
     Status(Vec<(bool, u32)>),
 }
 
-pub(crate) struct Inner<E: Env> {
-    pub(crate) group: Group<E>,
+pub(crate) struct Inner {
+    pub(crate) group: Group,
     pub(crate) state: Rc<RefCell<VolumeState>>,
     pub(crate) locks: RangeLocks,
     pub(crate) intake: Intake,
@@ -157,24 +157,24 @@ pub(crate) struct Inner<E: Env> {
 }
 
 /// This node's member of a volume's group. Clones share it.
-pub struct VolumeGroup<E: Env> {
-    pub(crate) inner: Rc<Inner<E>>,
+pub struct VolumeGroup {
+    pub(crate) inner: Rc<Inner>,
 }
 
-impl<E: Env> Clone for VolumeGroup<E> {
+impl Clone for VolumeGroup {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-impl<E: Env> VolumeGroup<E> {
+impl VolumeGroup {
     /// Starts `replica` as a member of its group.
     ///
     /// # Errors
     /// [`StartGroupError`].
     pub async fn start<N>(
-        env: E,
-        replica: Replica<E>,
+        env: Env,
+        replica: Replica,
         network: N,
         settings: RaftSettings,
         checkpoint: Checkpoint,
@@ -183,7 +183,7 @@ impl<E: Env> VolumeGroup<E> {
     ) -> Result<Self, StartGroupError>
     where
         N: RaftNetworkFactory<TypeConfig> + NotesAcks,
-        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot<E>>,
+        N::Network: NetSnapshot<TypeConfig, SnapshotData = GroupSnapshot>,
     {
         let group_id = replica.group_id();
         let (founding, mut state) = VolumeState::of(&replica.descriptor())
@@ -213,7 +213,7 @@ impl<E: Env> VolumeGroup<E> {
     }
 
     /// The Raft group.
-    pub fn group(&self) -> &Group<E> {
+    pub fn group(&self) -> &Group {
         &self.inner.group
     }
 

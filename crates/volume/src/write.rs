@@ -11,7 +11,6 @@ use ballast_block::checksum::crcs_at;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError, NodeId};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::types::{ApplyReply, Rejection};
@@ -35,7 +34,7 @@ enum Patch {
     Zeroes,
 }
 
-impl<E: Env> VolumeGroup<E> {
+impl VolumeGroup {
     pub(crate) async fn write(
         &self,
         origin: Origin,

@@ -4,9 +4,10 @@ use std::sync::Arc;
 
 use ballast_block::NodeId;
 use ballast_node::config::Founder;
+use ballast_node::node::Node;
 use tokio::sync::watch;
 
-use crate::shard::{LinuxNode, Shard};
+use crate::shard::Shard;
 
 /// How the listeners reach the node.
 #[derive(Clone)]
@@ -43,7 +44,7 @@ impl Access {
         if !self.is_serving() {
             return Err("the node is starting or stopping".into());
         }
-        let look = async move |node: LinuxNode| {
+        let look = async move |node: Node| {
             let problem = match node.admin().refused() {
                 Some(reason) => return Err(format!("this node is refused: {reason}")),
                 None if !node.admin().is_ready() => {

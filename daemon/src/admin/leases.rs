@@ -7,18 +7,18 @@ use ballast_node::admin::LeaseAsk;
 use ballast_node::cluster::{Lease, LeaseMode, Volume};
 use ballast_node::content::Content;
 use ballast_node::groups::ContentReply;
+use ballast_node::node::Node;
 use tonic::Status;
 
 use super::errors::status;
 use super::picture::api_lease;
-use crate::shard::LinuxNode;
 
 /// Lets a host use a volume, on the volume's shard.
 ///
 /// # Errors
 /// As `admin.proto` says.
 pub async fn acquire(
-    node: LinuxNode,
+    node: Node,
     volume: Volume,
     request: api::AcquireLeaseRequest,
 ) -> Result<(Volume, api::Lease), Status> {
@@ -36,7 +36,7 @@ pub async fn acquire(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn release(
-    node: LinuxNode,
+    node: Node,
     volume: Volume,
     request: api::ReleaseLeaseRequest,
 ) -> Result<api::ReleaseLeaseResponse, Status> {
@@ -51,7 +51,7 @@ pub async fn release(
 /// # Errors
 /// `NOT_FOUND`: no such volume.
 pub async fn list(
-    node: LinuxNode,
+    node: Node,
     request: api::ListLeasesRequest,
 ) -> Result<api::ListLeasesResponse, Status> {
     let mut volumes: Vec<Volume> = match request.volume.as_str() {
@@ -71,7 +71,7 @@ pub async fn list(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn set_content(
-    node: LinuxNode,
+    node: Node,
     volume: Volume,
     request: api::SetVolumeContentRequest,
 ) -> Result<api::SetVolumeContentResponse, Status> {

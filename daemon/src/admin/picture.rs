@@ -12,12 +12,13 @@ use ballast_node::cluster::{
 };
 use ballast_node::config::Founder;
 use ballast_node::groups::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1};
+use ballast_node::node;
 use tonic::Status;
 
 use super::access::Access;
 use super::errors::node_unknown;
 use super::lineage::{api_origin, listed, shared_bytes};
-use crate::shard::{Condition, LinuxNode, ShardEnded};
+use crate::shard::{Condition, ShardEnded};
 
 /// Timeout for the reports of each shard other than 0, so that a hung shard can't hide the rest.
 const FURTHER_MAX: Duration = Duration::from_secs(3);
@@ -51,10 +52,10 @@ impl Picture {
     /// [`ShardEnded`]: shard 0 does not serve.
     pub async fn take(access: &Access, cover: Cover) -> Result<Self, ShardEnded> {
         let (first, further) = access.shards.split_first().expect("a node has a shard");
-        let heard = async move |node: LinuxNode| {
+        let heard = async move |node: node::Node| {
             (node.admin().refused(), node.admin().reports_on(cover).await)
         };
-        let looked = first.ask(async move |node: LinuxNode| {
+        let looked = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;
             let state = node.admin().cluster_state().clone();
             (state, refused, reports)

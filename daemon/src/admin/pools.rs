@@ -11,13 +11,13 @@ use ballast_api::v1 as api;
 use ballast_block::{NodeId, PoolId, ShardId};
 use ballast_node::admin::Replacement;
 use ballast_node::cluster::{ClusterState, Pool, PoolState, VolumePhase};
+use ballast_node::node::Node;
 use tonic::Status;
 
 use super::errors;
 use super::lineage::handle;
 use super::picture::{Picture, find_node};
 use super::status::answering_and_needed;
-use crate::shard::LinuxNode;
 
 /// The pools of all nodes, or of one.
 pub fn list(
@@ -71,7 +71,7 @@ pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Resul
 }
 
 /// Replaces the pool, unless the cluster's records forbid it.
-pub async fn replace(node: LinuxNode, asked: Asked) -> Result<api::ReplacePoolResponse, Status> {
+pub async fn replace(node: Node, asked: Asked) -> Result<api::ReplacePoolResponse, Status> {
     let Asked { node: of, pool, shard, force } = asked;
     let (replacement, without_number) = match node.admin().replace_pool(of, pool, force).await {
         Ok(Replacement::Member(member)) => (member.0, false),

@@ -8,6 +8,7 @@ use ballast_api::{timeout_of, v1 as api};
 use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
+use ballast_node::node::Node;
 use tonic::{Request, Response, Status};
 
 use super::access::Access;
@@ -16,7 +17,7 @@ use super::errors::{self, node_unknown, volume_unknown};
 use super::picture::{Picture, find_node};
 use super::status::{Onsets, status};
 use super::{leases, pools, snapshots, verify, volumes};
-use crate::shard::{LinuxNode, Shard, ShardEnded};
+use crate::shard::{Shard, ShardEnded};
 
 /// The administration service of one node.
 pub struct Service {
@@ -30,7 +31,7 @@ impl Service {
     async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>
     where
         T: Send + 'static,
-        F: FnOnce(LinuxNode) -> Fut + Send + 'static,
+        F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = T> + 'static,
     {
         if !self.access.is_serving() {
@@ -66,10 +67,10 @@ impl Service {
     ) -> Result<T, Status>
     where
         T: Send + 'static,
-        F: FnOnce(LinuxNode) -> Fut + Send + 'static,
+        F: FnOnce(Node) -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, Status>> + 'static,
     {
-        let shard = async move |node: LinuxNode| Some(find(&node.admin().cluster_state())?.shard);
+        let shard = async move |node: Node| Some(find(&node.admin().cluster_state())?.shard);
         let shard = self.ask(shard).await?.and_then(|it| self.access.shards.get(it.0 as usize));
         let shard = shard.filter(|shard| shard.is_serving()).unwrap_or(self.access.first());
         shard.ask(question).await.map_err(unavailable)?
@@ -151,7 +152,7 @@ impl Admin for Service {
         };
         let request = request.into_inner();
         let limits = (timeout, self.access.overcommit_percent);
-        let create = async move |node: LinuxNode| {
+        let create = async move |node: Node| {
             let before = node.admin().find_volume(&request.name).map(|volume| volume.id);
             let volume = volumes::create(node, request, limits).await?;
             Ok((before == Ok(volume.id), volume))
@@ -178,7 +179,7 @@ impl Admin for Service {
     ) -> Result<Response<api::GetVolumeResponse>, Status> {
         let api::GetVolumeRequest { volume: name, fresh } = request.into_inner();
         let asked = name.clone();
-        let find = async move |node: LinuxNode| {
+        let find = async move |node: Node| {
             if fresh {
                 node.admin().hear_all().await?;
             }
@@ -454,7 +455,7 @@ impl Admin for Service {
     ) -> Result<Response<api::ClusterLevelResponse>, Status> {
         let raise = request.get_ref().raise;
         let change = raise.then(|| Change::asked(&request, "raise feature level", ""));
-        let asked = async move |node: LinuxNode| {
+        let asked = async move |node: Node| {
             if raise {
                 node.admin().raise_level().await?;
             }

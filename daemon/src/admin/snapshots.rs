@@ -7,6 +7,7 @@ use ballast_api::v1 as api;
 use ballast_block::{Epoch, ShardId, VolumeId};
 use ballast_node::admin::AdminError;
 use ballast_node::cluster::{ClusterState, Snapshot, Volume};
+use ballast_node::node::Node;
 use futures_util::future::join_all;
 use tonic::Status;
 use uuid::Uuid;
@@ -15,7 +16,6 @@ use super::access::Access;
 use super::errors::{snapshot_unknown, status, volume_unknown};
 use super::lineage::{Clones, api_reader};
 use super::volumes::{ready_max, surely};
-use crate::shard::LinuxNode;
 
 /// The most snapshots in one page, and the most clones and leases before its last snapshot. Keeps a
 /// reply well under 4 MiB, the message limit of most clients.
@@ -40,7 +40,7 @@ fn shown(state: &ClusterState, snapshot: &Snapshot) -> Result<api::Snapshot, Sta
 /// # Errors
 /// As `admin.proto` says.
 pub async fn create(
-    node: LinuxNode,
+    node: Node,
     request: api::CreateSnapshotRequest,
     timeout: Option<Duration>,
 ) -> Result<api::CreateSnapshotResponse, Status> {
@@ -58,7 +58,7 @@ pub async fn create(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn get(
-    node: LinuxNode,
+    node: Node,
     request: api::GetSnapshotRequest,
 ) -> Result<(api::Snapshot, Owners), Status> {
     if request.fresh {
@@ -77,7 +77,7 @@ pub async fn get(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn list(
-    node: LinuxNode,
+    node: Node,
     request: api::ListSnapshotsRequest,
 ) -> Result<(api::ListSnapshotsResponse, Owners), Status> {
     if request.fresh {
@@ -143,7 +143,7 @@ fn page(
 /// Fills in `held_bytes`, as far as this node has the volumes' shards and a replica answers.
 pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Snapshot]) {
     let of_volume = async |(volume, shard): (VolumeId, ShardId)| {
-        let ask = async move |node: LinuxNode| node.admin().snapshot_bytes(volume).await.ok();
+        let ask = async move |node: Node| node.admin().snapshot_bytes(volume).await.ok();
         let asked = access.shards.get(shard.0 as usize)?.ask(ask);
         tokio::time::timeout(SPACE_MAX, asked).await.ok()?.ok()?
     };
@@ -160,7 +160,7 @@ pub async fn add_space(access: &Access, owners: Owners, snapshots: &mut [api::Sn
 /// # Errors
 /// As `admin.proto` says.
 pub async fn delete(
-    node: LinuxNode,
+    node: Node,
     request: api::DeleteSnapshotRequest,
 ) -> Result<api::DeleteSnapshotResponse, Status> {
     let admin = node.admin();
@@ -180,7 +180,7 @@ pub async fn delete(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn acquire(
-    node: LinuxNode,
+    node: Node,
     request: api::AcquireSnapshotLeaseRequest,
 ) -> Result<api::AcquireSnapshotLeaseResponse, Status> {
     let granted = node.admin().acquire_snapshot_lease(&request.snapshot, &request.host).await;
@@ -194,7 +194,7 @@ pub async fn acquire(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn release(
-    node: LinuxNode,
+    node: Node,
     request: api::ReleaseSnapshotLeaseRequest,
 ) -> Result<api::ReleaseSnapshotLeaseResponse, Status> {
     let api::ReleaseSnapshotLeaseRequest { snapshot, host, epoch } = request;

@@ -3,18 +3,18 @@
 use ballast_api::v1 as api;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_node::cluster::Volume;
+use ballast_node::node::Node;
 use ballast_node::repair::{Difference, Side};
 use tonic::Status;
 
 use super::errors;
-use crate::shard::LinuxNode;
 
 /// Reads and compares a piece, on the volume's shard.
 ///
 /// # Errors
 /// As `admin.proto` says.
 pub async fn piece(
-    node: LinuxNode,
+    node: Node,
     volume: Volume,
     request: api::VerifyVolumeRequest,
 ) -> Result<api::VerifyVolumeResponse, Status> {

@@ -7,13 +7,13 @@ use ballast_api::v1::volume_source::Source;
 use ballast_block::NodeId;
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX};
 use ballast_node::cluster::{ClusterState, Volume};
+use ballast_node::node::Node;
 use tonic::Status;
 
 use super::errors::{node_unknown, snapshot_unknown, status, volume_unknown};
 use super::lineage::{Clones, listed};
 use super::picture::{Picture, count};
 use super::promise;
-use crate::shard::LinuxNode;
 
 /// Replicas of a volume when the request names no number.
 const REPLICAS_DEFAULT: u32 = 3;
@@ -35,7 +35,7 @@ pub fn ready_max(timeout: Option<Duration>) -> Duration {
 /// # Errors
 /// As `admin.proto` says.
 pub async fn create(
-    node: LinuxNode,
+    node: Node,
     request: api::CreateVolumeRequest,
     (timeout, overcommit_percent): (Option<Duration>, Option<u64>),
 ) -> Result<Volume, Status> {
@@ -110,7 +110,7 @@ fn measure(state: &ClusterState, source: &CloneSource) -> Result<(u64, u32), Sta
 /// # Errors
 /// Those of `look`, or `UNAVAILABLE`.
 pub async fn surely<T>(
-    node: &LinuxNode,
+    node: &Node,
     look: impl Fn(&ClusterState) -> Result<T, Status>,
 ) -> Result<T, Status> {
     let known = look(&node.admin().cluster_state());
@@ -139,7 +139,7 @@ fn preferred(state: &ClusterState, names: &[String]) -> Result<Vec<NodeId>, Stat
 /// # Errors
 /// As `admin.proto` says.
 pub async fn delete(
-    node: LinuxNode,
+    node: Node,
     request: api::DeleteVolumeRequest,
 ) -> Result<api::DeleteVolumeResponse, Status> {
     let admin = node.admin();
@@ -161,7 +161,7 @@ pub async fn delete(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn resize(
-    node: LinuxNode,
+    node: Node,
     request: api::ResizeVolumeRequest,
     overcommit_percent: Option<u64>,
 ) -> Result<Volume, Status> {
@@ -177,7 +177,7 @@ pub async fn resize(
 /// # Errors
 /// As `admin.proto` says.
 pub async fn move_leader(
-    node: LinuxNode,
+    node: Node,
     request: api::MoveLeaderRequest,
 ) -> Result<api::MoveLeaderResponse, Status> {
     let target = {

@@ -65,8 +65,8 @@ pub enum FormatPoolError {
 ///
 /// # Errors
 /// [`FormatPoolError`].
-pub async fn create<E: Env>(
-    env: &E,
+pub async fn create(
+    env: &Env,
     path: &Path,
     options: FormatOptions,
 ) -> Result<PoolId, FormatPoolError> {
@@ -110,11 +110,7 @@ async fn clear_vote_slots<F: File>(file: &F) -> std::io::Result<()> {
 ///
 /// # Errors
 /// [`FormatPoolError`].
-pub async fn check<E: Env>(
-    env: &E,
-    path: &Path,
-    options: &FormatOptions,
-) -> Result<(), FormatPoolError> {
+pub async fn check(env: &Env, path: &Path, options: &FormatOptions) -> Result<(), FormatPoolError> {
     match options.create {
         Some(size) => geometry_for(size).map(drop),
         None => {
@@ -153,7 +149,7 @@ fn was_superblock(block: &[u8]) -> bool {
     Superblock::decode(&block[..BLOCK_SIZE]) != Err(DecodeSuperblockError::NotASuperblock)
 }
 
-fn new_superblock<E: Env>(env: &E, options: &FormatOptions, geometry: PoolGeometry) -> Superblock {
+fn new_superblock(env: &Env, options: &FormatOptions, geometry: PoolGeometry) -> Superblock {
     let start = |segment| StreamStart {
         segment: SegmentNumber(segment),
         block: 1,

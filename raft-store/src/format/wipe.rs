@@ -34,7 +34,7 @@ pub enum Holds {
 ///
 /// # Errors
 /// Any I/O error.
-pub async fn look<E: Env>(env: &E, path: &Path) -> io::Result<Holds> {
+pub async fn look(env: &Env, path: &Path) -> io::Result<Holds> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     Ok(what_it_holds(&start_of(&file).await?))
 }
@@ -45,7 +45,7 @@ pub async fn look<E: Env>(env: &E, path: &Path) -> io::Result<Holds> {
 ///
 /// # Errors
 /// Any I/O error; `WouldBlock` while the file is in use.
-pub async fn wipe<E: Env>(env: &E, path: &Path, expected: Holds) -> io::Result<Result<(), Holds>> {
+pub async fn wipe(env: &Env, path: &Path, expected: Holds) -> io::Result<Result<(), Holds>> {
     let file = env.open(path, OpenMode::Exclusive).await?;
     let start = start_of(&file).await?;
     let holds = what_it_holds(&start);

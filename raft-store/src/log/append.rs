@@ -10,7 +10,6 @@ use std::rc::Rc;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use openraft::storage::IOFlushed;
 use prost::Message;
@@ -25,7 +24,7 @@ use crate::replica::saved::without_payload;
 use crate::stream::{AppendError, RecordKind, SpaceClass, StreamId, StreamPosition};
 use crate::types::{Entry, EntryPayload, LogId, TypeConfig, Vote};
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Queues `entries`; they are readable when this returns, and durable when `flushed` is called.
     pub async fn append_entries(
         self: Rc<Self>,

@@ -16,7 +16,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds, RangeInclusive};
 
-use ballast_env::Env;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 
 use crate::replica::Replica;
@@ -29,17 +28,17 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 /// [`ballast_block::limits::APPEND_BYTES_MAX`] of payload (at least one entry) from memory or disk.
 /// If the next entry is damaged it returns no entries, never an error (hazard
 /// **damaged-log-entry**).
-pub struct Log<E: Env> {
-    replica: Replica<E>,
+pub struct Log {
+    replica: Replica,
 }
 
-impl<E: Env> Log<E> {
-    pub(crate) fn new(replica: Replica<E>) -> Self {
+impl Log {
+    pub(crate) fn new(replica: Replica) -> Self {
         Self { replica }
     }
 }
 
-impl<E: Env> Clone for Log<E> {
+impl Clone for Log {
     fn clone(&self) -> Self {
         Self { replica: self.replica.clone() }
     }
@@ -60,7 +59,7 @@ fn bounds(range: &impl RangeBounds<u64>) -> (u64, u64) {
     (start, end)
 }
 
-impl<E: Env> RaftLogReader<TypeConfig> for Log<E> {
+impl RaftLogReader<TypeConfig> for Log {
     async fn try_get_log_entries<RB: RangeBounds<u64> + Clone + Debug>(
         &mut self,
         range: RB,
@@ -82,7 +81,7 @@ impl<E: Env> RaftLogReader<TypeConfig> for Log<E> {
     }
 }
 
-impl<E: Env> RaftLogStorage<TypeConfig> for Log<E> {
+impl RaftLogStorage<TypeConfig> for Log {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig>> {

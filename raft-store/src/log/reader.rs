@@ -8,7 +8,6 @@ use std::io;
 use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::APPEND_BYTES_MAX;
-use ballast_env::Env;
 use ballast_env::knobs::Knob;
 use futures_util::future::join_all;
 
@@ -18,7 +17,7 @@ use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload};
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The retained entries in `start..end`, without payload.
     pub fn entries(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.alive().map_err(io::Error::other)?;

@@ -8,7 +8,6 @@
 use std::rc::Rc;
 
 use ballast_block::ReplicaId;
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
 use prost::Message;
@@ -25,18 +24,18 @@ use crate::stream::PoolFailed;
 use crate::types::{LogId, StoredMembership};
 
 /// A replica as it was at the freeze.
-struct Frozen<E: Env> {
-    replica: Rc<ReplicaInner<E>>,
+struct Frozen {
+    replica: Rc<ReplicaInner>,
     applied: Option<LogId>,
     membership: StoredMembership,
     snapshots: Rc<Snapshots>,
     saved: ReplicaV1,
-    map: Rc<Map<E>>,
+    map: Rc<Map>,
     frozen: FrozenMap,
-    resync: Option<(Rc<Map<E>>, FrozenMap)>,
+    resync: Option<(Rc<Map>, FrozenMap)>,
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Makes a durable checkpoint. Runs to completion even if the future is dropped: stopping
     /// halfway would leave changes taken out of the maps but never written.
     pub async fn checkpoint(self: &Rc<Self>) -> Result<(), CheckpointError> {
@@ -61,7 +60,7 @@ impl<E: Env> Shared<E> {
         let streams = self.streams.freeze();
         let dropped = self.dropped.borrow().iter().map(|id| id.0).collect();
         let orphans = self.freeze_orphans();
-        let frozen: Vec<Frozen<E>> = self.all().into_iter().map(ReplicaInner::freeze).collect();
+        let frozen: Vec<Frozen> = self.all().into_iter().map(ReplicaInner::freeze).collect();
         // Wait for everything that the frozen maps point at: entries and moved blocks.
         self.streams.frozen_durable(&streams).await.map_err(PoolFailure::from)?;
         let mut replicas = Vec::with_capacity(frozen.len());
@@ -97,7 +96,7 @@ impl<E: Env> Shared<E> {
     async fn write_map(
         &self,
         replica: ReplicaId,
-        map: &Map<E>,
+        map: &Map,
         frozen: FrozenMap,
     ) -> Result<Bytes, CheckpointError> {
         match map.write_frozen(frozen).await {
@@ -112,9 +111,9 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Captures everything a checkpoint keeps of the replica. No await, no I/O.
-    fn freeze(self: Rc<Self>) -> Frozen<E> {
+    fn freeze(self: Rc<Self>) -> Frozen {
         let log = self.log.borrow();
         let applied = self.applied.borrow();
         let state = self.applied_state();

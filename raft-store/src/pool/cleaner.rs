@@ -13,7 +13,6 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::{CLEANER_READ_BYTES, TRANSFER_BLOCKS_MAX};
 use ballast_block::{BranchId, Payload, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
 use prost::Message;
@@ -67,7 +66,7 @@ impl Window {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Moves a segment's live data to the cold stream.
     pub(crate) async fn clean(&self, victim: Victim) -> Result<Cleaned, CheckpointError> {
         let segments = self.streams.segments().clone();
@@ -79,7 +78,7 @@ impl<E: Env> Shared<E> {
                 let place = header.plus(1 + u64::from(record.payload_first));
                 self.read_live(record, place, &mut read).await?;
             }
-            let blocks: usize = read.iter().map(|run: &ReadRun<E>| run.crcs.len()).sum();
+            let blocks: usize = read.iter().map(|run: &ReadRun| run.crcs.len()).sum();
             if blocks >= TRANSFER_BLOCKS_MAX && !self.append_all(&mut read).await? {
                 return Ok(Cleaned::NoSpace);
             }
@@ -216,7 +215,7 @@ impl<E: Env> Shared<E> {
         &self,
         record: &BatchRecord,
         place: Place,
-        read: &mut Vec<ReadRun<E>>,
+        read: &mut Vec<ReadRun>,
     ) -> Result<(), CheckpointError> {
         let segments = self.streams.segments();
         let blocks = record.payload_blocks;
@@ -238,7 +237,7 @@ impl<E: Env> Shared<E> {
 
     /// Appends the runs to the cold stream together: separately, each would cost a header block.
     /// Returns `false` if there is no space.
-    async fn append_all(&self, read: &mut Vec<ReadRun<E>>) -> Result<bool, CheckpointError> {
+    async fn append_all(&self, read: &mut Vec<ReadRun>) -> Result<bool, CheckpointError> {
         for run in read.drain(..) {
             if !run.replica.clone().append_moved(run)? {
                 return Ok(false);
@@ -284,16 +283,16 @@ pub(crate) fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
 const UNMOVED_MAX: usize = 64;
 
 /// The version that a payload belongs to, and the map in which it was found.
-struct Owner<E: Env> {
+struct Owner {
     branch: BranchId,
     sequence: Sequence,
     /// The replica's map at that time.
-    map: Rc<Map<E>>,
+    map: Rc<Map>,
     /// The resync whose map held the version, if `map` did not.
-    resync: Option<Rc<ResyncState<E>>>,
+    resync: Option<Rc<ResyncState>>,
 }
 
-impl<E: Env> PartialEq for Owner<E> {
+impl PartialEq for Owner {
     fn eq(&self, other: &Self) -> bool {
         let id = |one: &Self| one.resync.as_ref().map(|resync| resync.id);
         let version = |one: &Self| (one.branch, one.sequence);
@@ -304,9 +303,9 @@ impl<E: Env> PartialEq for Owner<E> {
 }
 
 /// Blocks of one version whose payload lies back to back.
-struct ReadRun<E: Env> {
-    replica: Rc<ReplicaInner<E>>,
-    owner: Owner<E>,
+struct ReadRun {
+    replica: Rc<ReplicaInner>,
+    owner: Owner,
     from: Place,
     /// The first block of the volume.
     block: u64,
@@ -314,9 +313,9 @@ struct ReadRun<E: Env> {
     payload: Payload,
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Remembers the `bad` blocks for repair. `bad` and `crcs` are indexed from block `first`.
-    fn note_unmoved(&self, owner: &Owner<E>, first: u64, crcs: &[u32], bad: &[usize]) {
+    fn note_unmoved(&self, owner: &Owner, first: u64, crcs: &[u32], bad: &[usize]) {
         // A resync's blocks are not in the replica's map yet.
         if owner.resync.is_some() {
             return;
@@ -341,7 +340,7 @@ impl<E: Env> ReplicaInner<E> {
         crcs: &[u32],
         place: Place,
         nth: u32,
-    ) -> Result<(u32, Option<ReadRun<E>>), CheckpointError> {
+    ) -> Result<(u32, Option<ReadRun>), CheckpointError> {
         let found = self.run_to_move(start, crcs.len() as u32, place, nth).await?;
         let Some((owner, blocks)) = found else { return Ok((1, None)) };
         let crcs = &crcs[nth as usize..(nth + blocks) as usize];
@@ -362,7 +361,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Moves a run that was read. Returns `false` when there is nowhere to move it.
-    fn append_moved(&self, read: ReadRun<E>) -> Result<bool, CheckpointError> {
+    fn append_moved(&self, read: ReadRun) -> Result<bool, CheckpointError> {
         let ReadRun { owner, from, block, crcs, payload, .. } = read;
         let body = MovedV1::new(owner.branch, block, owner.sequence, &crcs).encode_to_vec();
         let to = match self.try_append_cold(SpaceClass::Cleaner, &body, payload, &crcs) {
@@ -394,7 +393,7 @@ impl<E: Env> ReplicaInner<E> {
 
     /// The map that holds `block` now: since `owner` was found, a resync's changes may have moved
     /// into the replica's map. `None` if the map was replaced.
-    fn holder(&self, owner: &Owner<E>, block: u64) -> Option<Rc<Map<E>>> {
+    fn holder(&self, owner: &Owner, block: u64) -> Option<Rc<Map>> {
         let own = self.map();
         let resync = owner.resync.as_ref();
         if resync.is_some_and(|resync| Rc::ptr_eq(&resync.map, &own)) {
@@ -413,8 +412,8 @@ impl<E: Env> ReplicaInner<E> {
         blocks: u32,
         place: Place,
         nth: u32,
-    ) -> Result<Option<(Owner<E>, u32)>, CheckpointError> {
-        let mut run: Option<(Owner<E>, u32)> = None;
+    ) -> Result<Option<(Owner, u32)>, CheckpointError> {
+        let mut run: Option<(Owner, u32)> = None;
         let most = self.shared.streams.segments().geometry().segment_blocks / RUN_ONE_IN;
         for at in nth..blocks.min(nth + most.min(TRANSFER_BLOCKS_MAX as u32)) {
             let owner = self.owner(start + u64::from(at), place.plus(at.into())).await?;
@@ -428,7 +427,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Which version owns the payload at `place`.
-    async fn owner(&self, block: u64, place: Place) -> Result<Option<Owner<E>>, CheckpointError> {
+    async fn owner(&self, block: u64, place: Place) -> Result<Option<Owner>, CheckpointError> {
         if !self.shared.streams.segments().is_live(place) {
             return Ok(None);
         }

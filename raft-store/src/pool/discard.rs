@@ -8,13 +8,12 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD_MS};
-use ballast_env::Env;
 
 use crate::pool::budget::Pressure;
 use crate::pool::shared::Shared;
 
 /// Runs until the pool stops.
-pub(crate) async fn discard<E: Env>(shared: Rc<Shared<E>>) {
+pub(crate) async fn discard(shared: Rc<Shared>) {
     if !shared.streams.wants_discards() {
         return;
     }

@@ -15,7 +15,6 @@ use ballast_block::limits::{
     CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
     CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, TIDY_PAUSE_MS,
 };
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
@@ -36,7 +35,7 @@ type Stuck = BTreeMap<SegmentNumber, (u32, Instant)>;
 const STUCK_FOR: Duration = Duration::from_secs(CLEANER_STUCK_SECONDS);
 
 /// Runs until the pool stops.
-pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
+pub(crate) async fn keep(shared: Rc<Shared>) {
     let mut stuck = Stuck::new();
     let env = shared.streams.env().clone();
     while shared.check().is_ok() {
@@ -55,7 +54,7 @@ pub(crate) async fn keep<E: Env>(shared: Rc<Shared<E>>) {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
         if self.wants_merge() && !self.must_flush_first() && self.merge_some().await {
@@ -92,7 +91,7 @@ impl<E: Env> Shared<E> {
     /// Whether a checkpoint must come before further merges. A trim under a snapshot or over a base
     /// dirties pages at almost no cost to its host, so such trims could keep a merge due for ever.
     fn must_flush_first(&self) -> bool {
-        let shares = |one: &Rc<ReplicaInner<E>>| one.base_blocks() > 0 || one.map().has_snapshots();
+        let shares = |one: &Rc<ReplicaInner>| one.base_blocks() > 0 || one.map().has_snapshots();
         self.is_dirty_full() && self.replicas.borrow().values().any(shares)
     }
 
@@ -288,7 +287,7 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Merges the replica's map and its resync's map, each down to `target` of its own unmerged
     /// bytes. Each map alone might already meet a joint target, and the keeper would then spin
     /// without yielding.

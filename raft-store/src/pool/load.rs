@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
-use ballast_env::Env;
 use bytes::Bytes;
 use prost::Message;
 
@@ -35,10 +34,7 @@ pub(super) enum Unread {
 }
 
 /// Loads the replicas from a checkpoint body.
-pub(super) async fn load<E: Env>(
-    shared: &Rc<Shared<E>>,
-    body: Bytes,
-) -> Result<Recoveries<E>, OpenPoolError> {
+pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries, OpenPoolError> {
     let unreadable = |problem: String| OpenPoolError::Refused(format!("checkpoint: {problem}"));
     let body = PoolV1::decode(body).map_err(|error| unreadable(error.to_string()))?;
     shared.dropped.borrow_mut().extend(body.dropped.iter().map(|&id| ReplicaId(id)));
@@ -55,10 +51,7 @@ pub(super) async fn load<E: Env>(
     Ok(all)
 }
 
-async fn load_replica<E: Env>(
-    shared: &Rc<Shared<E>>,
-    saved: ReplicaV1,
-) -> Result<Recovering<E>, String> {
+async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recovering, String> {
     let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
     let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
     let (map, lost, gaps) = load_map(shared, descriptor.replica, &saved).await;
@@ -122,9 +115,9 @@ async fn load_replica<E: Env>(
 }
 
 /// Loads a checkpoint's retained entries. Returns the id of the last one, even if it is unreadable.
-async fn load_log<E: Env>(
-    shared: &Rc<Shared<E>>,
-    one: &mut Recovering<E>,
+async fn load_log(
+    shared: &Rc<Shared>,
+    one: &mut Recovering,
     entries: Bytes,
 ) -> Result<Option<LogId>, String> {
     let replica = one.replica.clone();
@@ -168,7 +161,7 @@ async fn load_log<E: Env>(
     Ok(last)
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Decodes a packed entry, reading its payload if decoding needs it.
     pub(super) async fn unpacked(&self, packed: Packed) -> Result<Slot, Unread> {
         let payload = match packed.needs_payload() {

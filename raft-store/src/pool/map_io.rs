@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, Feature, ReplicaId};
-use ballast_env::Env;
 use bytes::Bytes;
 
 use crate::map::{FreedSink, PageAddress, PageIo, PageIoError};
@@ -16,8 +15,8 @@ use crate::place::Place;
 use crate::stream::{RecordHead, RecordKind, SpaceClass, StreamId, StreamSet};
 
 /// The disk as maps see it.
-pub(crate) struct MapIo<E: Env> {
-    streams: StreamSet<E>,
+pub(crate) struct MapIo {
+    streams: StreamSet,
     /// The pages in use in each shared block: see [`bit_of`]. In memory only, because opening a
     /// pool lists all pages anyway.
     shared: RefCell<BTreeMap<Place, u128>>,
@@ -35,8 +34,8 @@ fn bit_of(at: PageAddress) -> u128 {
     1 << (at.offset % BLOCK_SIZE_U64 / 32)
 }
 
-impl<E: Env> MapIo<E> {
-    pub fn new(streams: StreamSet<E>) -> Self {
+impl MapIo {
+    pub fn new(streams: StreamSet) -> Self {
         Self { streams, shared: RefCell::default() }
     }
 
@@ -85,7 +84,7 @@ impl<E: Env> MapIo<E> {
     }
 }
 
-impl<E: Env> PageIo for MapIo<E> {
+impl PageIo for MapIo {
     fn append_page(&self, page: Bytes) -> Result<PageAddress, PageIoError> {
         Ok(self.append_together(&[page])?[0])
     }
@@ -117,7 +116,7 @@ impl<E: Env> PageIo for MapIo<E> {
     }
 }
 
-impl<E: Env> FreedSink for MapIo<E> {
+impl FreedSink for MapIo {
     fn freed(&self, place: Place, count: u32) {
         self.streams.segments().mark_dead(place, count);
     }

@@ -53,36 +53,36 @@ use shared::Shared;
 
 /// An open pool. A cheap handle: clones share everything and stay on one thread. Dropping the last
 /// handle stops the pool as if by a crash, so call [`Pool::close`] first.
-pub struct Pool<E: Env> {
-    inner: Rc<PoolInner<E>>,
+pub struct Pool {
+    inner: Rc<PoolInner>,
 }
 
-impl<E: Env> Clone for Pool<E> {
+impl Clone for Pool {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-struct PoolInner<E: Env> {
-    shared: Rc<Shared<E>>,
+struct PoolInner {
+    shared: Rc<Shared>,
     /// The keeper task (checkpoints, merges, cleaning), and those that discard and prewrite.
     _keepers: [OwnedTask; 3],
 }
 
-impl<E: Env> Drop for PoolInner<E> {
+impl Drop for PoolInner {
     fn drop(&mut self) {
         self.shared.stop();
     }
 }
 
-impl<E: Env> Pool<E> {
+impl Pool {
     /// Formats a new file, or an existing file or device, as a pool. Returns the pool's id.
     ///
     /// # Errors
     /// [`FormatPoolError`]; a Ballast pool, even a damaged one, is never formatted
     /// (guarantee **never-format-data**).
     pub async fn format(
-        env: &E,
+        env: &Env,
         path: &Path,
         options: FormatOptions,
     ) -> Result<PoolId, FormatPoolError> {
@@ -95,7 +95,7 @@ impl<E: Env> Pool<E> {
     /// # Errors
     /// [`FormatPoolError`].
     pub async fn check_format(
-        env: &E,
+        env: &Env,
         path: &Path,
         options: &FormatOptions,
     ) -> Result<(), FormatPoolError> {
@@ -107,7 +107,7 @@ impl<E: Env> Pool<E> {
     /// # Errors
     /// [`OpenPoolError`]; a pool that can't be fully understood is refused, never re-made.
     pub async fn open(
-        env: E,
+        env: Env,
         path: &Path,
         expect: PoolExpectation,
     ) -> Result<(Self, RecoveryReport), OpenPoolError> {
@@ -119,7 +119,7 @@ impl<E: Env> Pool<E> {
         Ok((Self { inner: Rc::new(PoolInner { shared, _keepers }) }, report))
     }
 
-    fn shared(&self) -> &Rc<Shared<E>> {
+    fn shared(&self) -> &Rc<Shared> {
         &self.inner.shared
     }
 
@@ -174,17 +174,17 @@ impl<E: Env> Pool<E> {
     }
 
     /// Every replica, by id.
-    pub fn replicas(&self) -> Vec<Replica<E>> {
+    pub fn replicas(&self) -> Vec<Replica> {
         self.shared().all().into_iter().map(|inner| Replica { inner }).collect()
     }
 
     /// The replica with that id. Never creates one.
-    pub fn replica(&self, id: ReplicaId) -> Option<Replica<E>> {
+    pub fn replica(&self, id: ReplicaId) -> Option<Replica> {
         self.shared().replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
     }
 
     /// The replica here that has a clone's base.
-    pub fn holder_of(&self, base: &Base) -> Option<Replica<E>> {
+    pub fn holder_of(&self, base: &Base) -> Option<Replica> {
         self.shared().holder_of(base).map(|inner| Replica { inner })
     }
 
@@ -200,7 +200,7 @@ impl<E: Env> Pool<E> {
     pub async fn create_replica(
         &self,
         descriptor: ReplicaDescriptor,
-    ) -> Result<Replica<E>, CreateReplicaError> {
+    ) -> Result<Replica, CreateReplicaError> {
         let shared = self.shared();
         let id = descriptor.replica;
         if descriptor.bytes.len() > DESCRIPTOR_BYTES_MAX {
@@ -271,7 +271,7 @@ impl<E: Env> Pool<E> {
     }
 
     /// Returns when the log should be purged, or more of it has become purgeable.
-    pub fn purge_wanted(&self) -> impl Future<Output = ()> + use<E> {
+    pub fn purge_wanted(&self) -> impl Future<Output = ()> + use<> {
         let shared = self.shared().clone();
         async move { shared.purge.notified().await }
     }
@@ -338,7 +338,7 @@ impl<E: Env> Pool<E> {
             };
             mapped += blocks;
         }
-        let is_quiet = |one: &Rc<ReplicaInner<E>>| {
+        let is_quiet = |one: &Rc<ReplicaInner>| {
             let last = one.log.borrow().last();
             let doings = [
                 ("has another map", !one.has_one_map()),
@@ -358,7 +358,7 @@ impl<E: Env> Pool<E> {
     /// Whether the pool knows of live payload that no map may refer to, and has yet to sweep it.
     /// A replica's own counts once nothing is lost any more.
     pub fn awaits_sweep(&self) -> bool {
-        let awaits = |one: &Replica<E>| one.has_leaked() && one.lost().is_none();
+        let awaits = |one: &Replica| one.has_leaked() && one.lost().is_none();
         self.shared().orphans.may_exist() || self.replicas().iter().any(awaits)
     }
 
@@ -386,7 +386,7 @@ impl<E: Env> Pool<E> {
         let written = shared.streams.stats(StreamId::Hot);
         let replicas = shared.all();
         let is_whole =
-            |one: &ReplicaInner<E>| *one.health.borrow() == Health::Good && one.lost().is_none();
+            |one: &ReplicaInner| *one.health.borrow() == Health::Good && one.lost().is_none();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
         let counters = &shared.counters;
         PoolStats {
@@ -424,7 +424,7 @@ impl<E: Env> Pool<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// A slot of the vote table that no replica has. The caller registers its replica at once.
     fn free_vote_slot(&self) -> Option<SlotNumber> {
         let replicas = self.replicas.borrow();
@@ -442,7 +442,7 @@ impl<E: Env> Shared<E> {
 
     /// A clone that rests on `replica`, unless that has a successor here, which gets the base
     /// again.
-    fn last_under(&self, replica: &ReplicaInner<E>) -> Option<ReplicaId> {
+    fn last_under(&self, replica: &ReplicaInner) -> Option<ReplicaId> {
         let (own, replicas) = (&replica.descriptor, self.replicas.borrow());
         let mut all = replicas.values().map(|one| &one.descriptor);
         if all.clone().any(|other| other.volume == own.volume && other.replica > own.replica) {
@@ -454,7 +454,7 @@ impl<E: Env> Shared<E> {
     }
 
     /// The in-memory part of dropping a replica.
-    pub(crate) fn forget(&self, replica: &Rc<ReplicaInner<E>>) {
+    pub(crate) fn forget(&self, replica: &Rc<ReplicaInner>) {
         let id = replica.descriptor.replica;
         self.replicas.borrow_mut().remove(&id);
         self.dropped.borrow_mut().insert(id);

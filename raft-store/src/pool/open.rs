@@ -26,11 +26,11 @@ use crate::stream::{Finding, Opened, Replayed, Suspicion, suspects};
 use crate::types::Vote;
 
 /// Opens a pool and recovers each replica up to the end of its log.
-pub(super) async fn open<E: Env>(
-    env: E,
+pub(super) async fn open(
+    env: Env,
     path: &Path,
     expect: PoolExpectation,
-) -> Result<(Rc<Shared<E>>, RecoveryReport), OpenPoolError> {
+) -> Result<(Rc<Shared>, RecoveryReport), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, Recovered { replicas, replay, findings, bytes_read }) =
         load_and_replay(opened, false).await?;
@@ -68,28 +68,28 @@ pub(super) async fn open<E: Env>(
 }
 
 /// Opens a pool for salvage: continues with what is left where a node would give up.
-pub(crate) async fn salvage<E: Env>(
-    env: E,
+pub(crate) async fn salvage(
+    env: Env,
     path: &Path,
     expect: PoolExpectation,
-) -> Result<(Rc<Shared<E>>, Vec<Finding>), OpenPoolError> {
+) -> Result<(Rc<Shared>, Vec<Finding>), OpenPoolError> {
     let opened = crate::stream::open(env, path, expect).await?;
     let (shared, recovered) = load_and_replay(opened, true).await?;
     Ok((shared, recovered.findings))
 }
 
 /// The recovered replicas, and the records and findings that they came from.
-struct Recovered<E: Env> {
-    replicas: Recoveries<E>,
+struct Recovered {
+    replicas: Recoveries,
     replay: Vec<Replayed>,
     findings: Vec<Finding>,
     bytes_read: u64,
 }
 
-async fn load_and_replay<E: Env>(
-    opened: Opened<E>,
+async fn load_and_replay(
+    opened: Opened,
     salvages: bool,
-) -> Result<(Rc<Shared<E>>, Recovered<E>), OpenPoolError> {
+) -> Result<(Rc<Shared>, Recovered), OpenPoolError> {
     let Opened { streams, checkpoint_body, replay, findings, bytes_read } = opened;
     let shared = Rc::new(Shared::new(streams, salvages));
     let outcome = recover(&shared, checkpoint_body, &replay, &findings).await;
@@ -99,12 +99,12 @@ async fn load_and_replay<E: Env>(
 
 /// Rebuilds all replicas from the checkpoint `body` and the records after it. `findings` is the
 /// damage that the scan of the hot stream met.
-async fn recover<E: Env>(
-    shared: &Rc<Shared<E>>,
+async fn recover(
+    shared: &Rc<Shared>,
     body: Option<Bytes>,
     replay: &[Replayed],
     findings: &[Finding],
-) -> Result<Recoveries<E>, OpenPoolError> {
+) -> Result<Recoveries, OpenPoolError> {
     let mut all = match body {
         Some(body) => load(shared, body).await?,
         None => Recoveries::new(),
@@ -134,7 +134,7 @@ async fn recover<E: Env>(
 }
 
 /// Completes the resyncs that were installed before the stop, and abandons the others.
-async fn finish_resyncs<E: Env>(shared: &Shared<E>) -> Result<(), OpenPoolError> {
+async fn finish_resyncs(shared: &Shared) -> Result<(), OpenPoolError> {
     for replica in shared.all() {
         let installed = replica.resync.borrow().as_ref().map(|resync| resync.installed.get());
         match installed {
@@ -157,7 +157,7 @@ async fn finish_resyncs<E: Env>(shared: &Shared<E>) -> Result<(), OpenPoolError>
 
 /// Recomputes the meta stream's live blocks from the pages of all maps. The checkpoint's table may
 /// list more: pages that the previous process released after the checkpoint.
-fn count_pages<E: Env>(shared: &Shared<E>) {
+fn count_pages(shared: &Shared) {
     let replicas = shared.all();
     let resyncs = replicas.iter().filter_map(|one| Some(one.resync.borrow().as_ref()?.map.clone()));
     let (abandoned, drained) = (shared.abandoned.borrow(), shared.drained.borrow());
@@ -168,7 +168,7 @@ fn count_pages<E: Env>(shared: &Shared<E>) {
 }
 
 /// Compares the votes with their second copies, and marks the suspects.
-async fn read_votes<E: Env>(shared: &Rc<Shared<E>>, suspects: &BTreeMap<ReplicaId, Suspicion>) {
+async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicion>) {
     let replicas = shared.all();
     let last = replicas.iter().map(|one| one.vote_slot).max();
     let slots = match last {

@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::{ORPHAN_RETRY_SECONDS, ORPHAN_SEGMENTS_SAVED_MAX};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
@@ -45,7 +44,7 @@ impl Orphans {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Notes that any segment may hold orphans.
     pub(crate) fn note_orphans(&self) {
         self.orphans.unswept.replace(self.streams.segments().with_payload().into_iter().collect());

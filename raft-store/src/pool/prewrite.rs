@@ -13,7 +13,6 @@ use ballast_block::limits::{
     KEEPER_PERIOD_MS, PREWRITE_BUSY_BYTES_PER_SECOND, PREWRITE_FAR_BYTES_MAX,
     PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
 };
-use ballast_env::Env;
 use ballast_env::knobs::Knob;
 use bytes::Bytes;
 
@@ -25,7 +24,7 @@ const ROUNDS_PER_SECOND: u64 = 10;
 const ROUND: Duration = Duration::from_millis(1000 / ROUNDS_PER_SECOND);
 
 /// Runs until the pool stops.
-pub(crate) async fn prewrite<E: Env>(shared: Rc<Shared<E>>) {
+pub(crate) async fn prewrite(shared: Rc<Shared>) {
     if let Err(error) = run(&shared).await
         && shared.check().is_ok()
     {
@@ -33,7 +32,7 @@ pub(crate) async fn prewrite<E: Env>(shared: Rc<Shared<E>>) {
     }
 }
 
-async fn run<E: Env>(shared: &Shared<E>) -> std::io::Result<()> {
+async fn run(shared: &Shared) -> std::io::Result<()> {
     let (streams, segments) = (&shared.streams, shared.streams.segments());
     if streams.wants_discards() {
         return Ok(());
@@ -71,7 +70,7 @@ enum Load {
     Heavy,
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Bytes of log written, and hosts' reads begun.
     fn activity(&self) -> (u64, u64) {
         (self.streams.stats(StreamId::Hot).bytes, self.counters.host_reads.get())

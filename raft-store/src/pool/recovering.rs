@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_block::ReplicaId;
-use ballast_env::Env;
 use prost::Message;
 
 use crate::pool::OpenPoolError;
@@ -20,11 +19,11 @@ use crate::stream::{Finding, RecordKind, SpaceClass, StreamPosition};
 use crate::types::{Entry, EntryPayload, LogId, StoredMembership, term_of};
 
 /// The replicas of a pool that is being opened.
-pub(super) type Recoveries<E> = BTreeMap<ReplicaId, Recovering<E>>;
+pub(super) type Recoveries = BTreeMap<ReplicaId, Recovering>;
 
 /// A replica whose records are being replayed.
-pub(super) struct Recovering<E: Env> {
-    pub replica: Rc<ReplicaInner<E>>,
+pub(super) struct Recovering {
+    pub replica: Rc<ReplicaInner>,
     /// Records were lost, and no later record has yet proved that it continues the log as it is
     /// here. The lost ones may have truncated the log and appended other entries.
     pub log_gap: bool,
@@ -38,8 +37,8 @@ pub(super) struct Recovering<E: Env> {
     has_others: bool,
 }
 
-impl<E: Env> Recovering<E> {
-    pub fn new(replica: Rc<ReplicaInner<E>>) -> Self {
+impl Recovering {
+    pub fn new(replica: Rc<ReplicaInner>) -> Self {
         Self {
             replica,
             log_gap: false,
@@ -182,6 +181,6 @@ impl<E: Env> Recovering<E> {
     }
 }
 
-pub(super) fn refused<E: Env>(replica: &ReplicaInner<E>, problem: &str) -> OpenPoolError {
+pub(super) fn refused(replica: &ReplicaInner, problem: &str) -> OpenPoolError {
     OpenPoolError::Refused(format!("{}: {problem}", replica.descriptor.replica))
 }

@@ -18,7 +18,6 @@
 use std::rc::Rc;
 
 use ballast_block::Sequence;
-use ballast_env::Env;
 use prost::Message;
 
 use crate::log::index::LogIndex;
@@ -59,9 +58,9 @@ fn judge(log: &LogIndex, log_gap: bool, id: LogId) -> Verdict {
 }
 
 /// Replays one record.
-pub(super) async fn replay_one<E: Env>(
-    shared: &Rc<Shared<E>>,
-    all: &mut Recoveries<E>,
+pub(super) async fn replay_one(
+    shared: &Rc<Shared>,
+    all: &mut Recoveries,
     record: &Replayed,
 ) -> Result<(), OpenPoolError> {
     if record.kind == RecordKind::CreateReplica {
@@ -128,7 +127,7 @@ pub(super) async fn replay_one<E: Env>(
 }
 
 /// All replayed payload counts as live, so that of a record which is passed over must be freed.
-fn free_payload<E: Env>(shared: &Shared<E>, record: &Replayed) {
+fn free_payload(shared: &Shared, record: &Replayed) {
     if let Some(payload) = record.payload {
         shared.streams.segments().mark_dead(payload.place, payload.blocks);
     }
@@ -139,7 +138,7 @@ fn decode<M: Message + Default>(record: &Replayed) -> Result<M, String> {
         .map_err(|error| format!("{:?} record {}: {error}", record.kind, record.op))
 }
 
-impl<E: Env> Recovering<E> {
+impl Recovering {
     /// Replays a truncation, purge or commit hint at `id`.
     fn replay_point(&mut self, kind: RecordKind, id: Option<LogId>) {
         match kind {

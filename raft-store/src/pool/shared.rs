@@ -11,7 +11,6 @@ use ballast_block::limits::{
     SHARED_REST_ONE_IN,
 };
 use ballast_block::{GroupId, Payload, ReplicaId};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use tokio::sync::{Mutex, Notify, watch};
@@ -30,11 +29,11 @@ use crate::segment::SegmentCounts;
 use crate::stream::{PoolFailed, StreamSet};
 
 /// Shared by the pool's handles and its replicas. No borrow is ever held across an await.
-pub(crate) struct Shared<E: Env> {
+pub(crate) struct Shared {
     /// The pool is open for salvage: damaged parts are skipped and the rest is loaded.
     pub salvages: bool,
-    pub streams: StreamSet<E>,
-    pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner<E>>>>,
+    pub streams: StreamSet,
+    pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner>>>,
     /// Ids of dropped replicas.
     pub dropped: RefCell<BTreeSet<ReplicaId>>,
     /// Recent payload.
@@ -46,7 +45,7 @@ pub(crate) struct Shared<E: Env> {
     /// Clean map pages.
     pub pages: PageCache,
     /// Page I/O and space accounting for the maps.
-    pub map_io: Rc<MapIo<E>>,
+    pub map_io: Rc<MapIo>,
     /// The pool's space budget.
     pub budget: Budget,
     /// Unmerged changes of all maps.
@@ -60,9 +59,9 @@ pub(crate) struct Shared<E: Env> {
     /// The replica that the keeper has tidied last.
     pub tidied_last: Cell<ReplicaId>,
     /// Maps that nothing uses any more and whose blocks are to be freed.
-    pub abandoned: RefCell<Vec<Abandoned<E>>>,
+    pub abandoned: RefCell<Vec<Abandoned>>,
     /// Unused maps whose blocks another map took over.
-    pub drained: RefCell<Vec<Drained<E>>>,
+    pub drained: RefCell<Vec<Drained>>,
     /// Payload of dropped replicas that no map will free.
     pub orphans: Orphans,
     /// One checkpoint at a time.
@@ -140,8 +139,8 @@ pub(crate) fn count(counter: &Cell<u64>, more: u64) {
     counter.set(counter.get() + more);
 }
 
-impl<E: Env> Shared<E> {
-    pub fn new(streams: StreamSet<E>, salvages: bool) -> Self {
+impl Shared {
+    pub fn new(streams: StreamSet, salvages: bool) -> Self {
         let env = streams.env();
         let mut budget = Budget::new(streams.segments().geometry());
         budget.unmerged_blocks = env.knob(Knob::UnmergedBlocks, budget.unmerged_blocks);
@@ -222,7 +221,7 @@ impl<E: Env> Shared<E> {
     }
 
     /// Every replica, by id.
-    pub fn all(&self) -> Vec<Rc<ReplicaInner<E>>> {
+    pub fn all(&self) -> Vec<Rc<ReplicaInner>> {
         self.replicas.borrow().values().cloned().collect()
     }
 

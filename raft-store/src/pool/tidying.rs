@@ -7,7 +7,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::{KEEPER_PERIOD_MS, TIDY_RANGES};
-use ballast_env::Env;
 
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::map_failed;
@@ -17,7 +16,7 @@ use crate::replica::core::ReplicaInner;
 /// A step stops once it has dirtied this part of what a checkpoint may have to write.
 const STEP_DIRTY_ONE_IN: usize = 4;
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Whether so many map pages are dirty that a checkpoint must come before more work.
     pub(crate) fn is_dirty_full(&self) -> bool {
         let dirty: usize = self.replicas.borrow().values().map(|one| one.dirty_bytes()).sum();
@@ -29,7 +28,7 @@ impl<E: Env> Shared<E> {
         let (mut replicas, last) = (self.all(), self.tidied_last.get());
         let first = replicas.partition_point(|one| one.descriptor.replica <= last);
         replicas.rotate_left(first);
-        let needs_step = |one: &Rc<ReplicaInner<E>>| one.is_untidy() || one.rests_unmerged();
+        let needs_step = |one: &Rc<ReplicaInner>| one.is_untidy() || one.rests_unmerged();
         let Some(replica) = replicas.into_iter().find(needs_step) else { return false };
         self.tidied_last.set(replica.descriptor.replica);
         let done = match replica.is_untidy() {
@@ -40,7 +39,7 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     pub(crate) fn is_untidy(&self) -> bool {
         let resync = self.resync.borrow();
         self.map.borrow().is_untidy()

@@ -6,7 +6,6 @@
 use std::rc::Rc;
 
 use ballast_block::ReplicaId;
-use ballast_env::Env;
 
 use crate::map::MapError;
 use crate::pool::PoolFailure;
@@ -15,13 +14,13 @@ use crate::replica::LostBlocks;
 use crate::replica::core::Map;
 
 /// A map whose blocks are all to be freed, once no view pins it.
-pub(crate) struct Abandoned<E: Env> {
+pub(crate) struct Abandoned {
     owner: ReplicaId,
-    pub map: Rc<Map<E>>,
+    pub map: Rc<Map>,
 }
 
-impl<E: Env> Shared<E> {
-    pub(crate) fn abandon(&self, owner: ReplicaId, map: Rc<Map<E>>) {
+impl Shared {
+    pub(crate) fn abandon(&self, owner: ReplicaId, map: Rc<Map>) {
         self.abandoned.borrow_mut().push(Abandoned { owner, map });
     }
 

@@ -4,7 +4,6 @@
 //! `raft-store/src/map/mod.rs`.
 
 use ballast_block::{BranchId, Sequence};
-use ballast_env::Env;
 use bytes::Bytes;
 
 use crate::entry::Body;
@@ -13,7 +12,7 @@ use crate::pool::PoolFailure;
 use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The state of the layer above as of the last entry applied.
     pub fn applied_state(&self) -> Bytes {
         match (self.state_is_restored.get(), &*self.state_source.borrow()) {

@@ -8,7 +8,6 @@
 use std::rc::Rc;
 
 use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence, SnapshotId};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 
 use crate::map::RANGE_BLOCKS;
@@ -18,7 +17,7 @@ use crate::replica::core::ReplicaInner;
 use crate::replica::read::View;
 use crate::replica::{ReadContent, ReadError, ReadPart, Replica};
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Whether everything that this replica reads through to is here and whole. True without a
     /// base.
     pub fn has_base(&self) -> bool {
@@ -26,7 +25,7 @@ impl<E: Env> Replica<E> {
     }
 
     /// The replica of this pool that a [`ReadError::Damaged`] of this one names: itself, or a base.
-    pub fn layer(&self, id: ReplicaId) -> Option<Replica<E>> {
+    pub fn layer(&self, id: ReplicaId) -> Option<Replica> {
         self.inner.shared.replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
     }
 
@@ -36,9 +35,9 @@ impl<E: Env> Replica<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// The replica here that has `base`. A replaced replica and its successor may both have it.
-    pub(crate) fn holder_of(&self, base: &Base) -> Option<Rc<ReplicaInner<E>>> {
+    pub(crate) fn holder_of(&self, base: &Base) -> Option<Rc<ReplicaInner>> {
         let replicas = self.replicas.borrow();
         let own = replicas.values().filter(|it| it.descriptor.volume == base.volume);
         let holders = own.filter(|it| it.snapshot_at(base.snapshot).is_some());
@@ -46,14 +45,14 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The blocks that a base may supply.
     pub(crate) fn base_blocks(&self) -> u64 {
         self.descriptor.base.map_or(0, |base| base.blocks)
     }
 
     /// The base, and the replica that has it.
-    pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner<E>>)> {
+    pub(crate) fn base(&self) -> Option<(Base, Rc<ReplicaInner>)> {
         let base = self.descriptor.base?;
         let last = self.last_holder.borrow().upgrade().filter(|it| it.has_whole(base.snapshot));
         let holder = last.or_else(|| self.shared.holder_of(&base))?;

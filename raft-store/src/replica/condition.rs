@@ -13,7 +13,6 @@
 //! | `Dropped` | no | no | no | never |
 
 use ballast_block::Sequence;
-use ballast_env::Env;
 
 use super::core::ReplicaInner;
 use super::{Health, LostBlocks};
@@ -65,7 +64,7 @@ impl MapState {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     pub fn condition(&self) -> Condition {
         if self.dropped.get() {
             Condition::Dropped

@@ -7,7 +7,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::{Rc, Weak};
 
 use ballast_block::Sequence;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use bytes::Bytes;
 
@@ -26,7 +25,7 @@ use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, S
 use crate::types::{LogId, StoredMembership};
 
 /// The extent map of a replica.
-pub(crate) type Map<E> = ExtentMap<MapIo<E>>;
+pub(crate) type Map = ExtentMap<MapIo>;
 
 /// The point in the log that the map and the state of the layer above reflect.
 #[derive(Clone, Debug, Default)]
@@ -74,10 +73,10 @@ pub(crate) struct Unmerged {
 
 /// State shared by all handles of a replica. No borrow is ever held across an await, and
 /// [`Self::check`] asserts that the parts agree.
-pub(crate) struct ReplicaInner<E: Env> {
+pub(crate) struct ReplicaInner {
     // Fixed at creation.
     /// The state of the pool that holds this replica.
-    pub shared: Rc<Shared<E>>,
+    pub shared: Rc<Shared>,
     /// The replica's identity, fixed at creation.
     pub descriptor: ReplicaDescriptor,
     /// The slot that holds the second copy of the vote.
@@ -95,7 +94,7 @@ pub(crate) struct ReplicaInner<E: Env> {
 
     // What is applied. Changed in `apply.rs` and `install.rs`.
     /// The extent map. A resync from empty or a total loss replaces it.
-    pub map: RefCell<Rc<Map<E>>>,
+    pub map: RefCell<Rc<Map>>,
     pub unmerged: Unmerged,
     /// How far the log has been applied.
     pub applied: RefCell<Applied>,
@@ -139,7 +138,7 @@ pub(crate) struct ReplicaInner<E: Env> {
 
     // An incoming resync. Changed in `resync.rs` and `install.rs`.
     /// The incoming resync, until it is abandoned or its changes have moved into `map`.
-    pub resync: RefCell<Option<Rc<ResyncState<E>>>>,
+    pub resync: RefCell<Option<Rc<ResyncState>>>,
     /// Resyncs begun so far.
     pub resyncs: Cell<u64>,
     /// The value of [`Self::progress`] when a resync ran out of space.
@@ -149,23 +148,19 @@ pub(crate) struct ReplicaInner<E: Env> {
 /// Returns the state of the layer above.
 pub(crate) type StateSource = Rc<dyn Fn() -> Bytes>;
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// An empty replica.
-    pub fn empty(
-        shared: Rc<Shared<E>>,
-        descriptor: ReplicaDescriptor,
-        vote_slot: SlotNumber,
-    ) -> Self {
+    pub fn empty(shared: Rc<Shared>, descriptor: ReplicaDescriptor, vote_slot: SlotNumber) -> Self {
         let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
         Self::with_map(shared, descriptor, vote_slot, map)
     }
 
     /// A replica that is empty except for `map`.
     pub fn with_map(
-        shared: Rc<Shared<E>>,
+        shared: Rc<Shared>,
         descriptor: ReplicaDescriptor,
         vote_slot: SlotNumber,
-        map: Map<E>,
+        map: Map,
     ) -> Self {
         let sequence = descriptor.first_sequence();
         let replica = Self {
@@ -203,7 +198,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// A handle to the map that may be held across an await.
-    pub fn map(&self) -> Rc<Map<E>> {
+    pub fn map(&self) -> Rc<Map> {
         self.map.borrow().clone()
     }
 

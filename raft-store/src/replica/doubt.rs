@@ -8,7 +8,6 @@
 use std::collections::BTreeMap;
 
 use ballast_block::{NodeId, ReplicaId};
-use ballast_env::Env;
 use prost::Message;
 
 use crate::pool::PoolFailure;
@@ -18,7 +17,7 @@ use crate::replica::record::LogPointV1;
 use crate::stream::{AppendError, RecordKind, SpaceClass};
 use crate::types::{EntryPayload, LogId, Membership};
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Notes during recovery that damaged payload from entry `id` on is in doubt.
     pub fn note_doubt(&self, id: LogId) {
         let since = self.damage.doubtful_since.get();
@@ -57,7 +56,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// The first entry whose payload is damaged here and may never have been fully written. While
     /// there is one, the replica must stay out of its group: it would either lack an entry that it
     /// acknowledged, or vouch for a payload that no replica has.

@@ -4,7 +4,6 @@
 //! different nodes, and none knows the others' logs. Each gets the same entries, and a normal
 //! election then picks the longest log. For that, the new terms preserve the order of the old ones.
 
-use ballast_env::Env;
 use openraft::storage::IOFlushed;
 
 use super::{Health, Replica};
@@ -33,7 +32,7 @@ fn forced_term(last: u64, decision: u32, nth: usize) -> u64 {
     last + (steps << STEP_BITS) + ((nth as u64) << ENTRY_BITS)
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Appends the entries that a recovery decided on, under a vote for this replica, and returns
     /// the last one once it is durable. Clears any suspicion, because promises to the lost members
     /// no longer count, and truncates entries in doubt. Call it only while the replica takes no

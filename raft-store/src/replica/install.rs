@@ -8,7 +8,6 @@ use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{AlignedBuf, BlockRange, ReplicaId};
-use ballast_env::Env;
 use ballast_env::knobs::Knob;
 
 use crate::entry::INLINE_BYTES_MAX;
@@ -28,16 +27,16 @@ const DRAIN_BLOCKS: usize = 4096;
 const ALL: u64 = u64::MAX;
 
 /// The map of an installed resync that nothing uses any more.
-pub(crate) struct Drained<E: Env> {
+pub(crate) struct Drained {
     pub owner: ReplicaId,
-    pub map: Rc<Map<E>>,
+    pub map: Rc<Map>,
     /// Below this block, the payload belongs to the replica's map.
     upto: u64,
 }
 
-impl<E: Env> Drained<E> {
+impl Drained {
     /// A map none of whose payload may be freed.
-    pub fn wholly(owner: ReplicaId, map: Rc<Map<E>>) -> Self {
+    pub fn wholly(owner: ReplicaId, map: Rc<Map>) -> Self {
         Self { owner, map, upto: ALL }
     }
 
@@ -49,7 +48,7 @@ impl<E: Env> Drained<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Whether the encoded install fits in one record.
     pub fn fits_record(&self, encoded: &[u8]) -> bool {
         encoded.len()
@@ -77,7 +76,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// The switch itself: memory only, no await.
-    pub fn switch(&self, state: &InstallState, snapshots: &Snapshots, resync: &ResyncState<E>) {
+    pub fn switch(&self, state: &InstallState, snapshots: &Snapshots, resync: &ResyncState) {
         resync.installed.set(true);
         self.switch_snapshots(snapshots, resync.from_empty.then_some(&*resync.map));
         {
@@ -166,7 +165,7 @@ impl<E: Env> ReplicaInner<E> {
 
     async fn move_changes(
         &self,
-        resync: &Rc<ResyncState<E>>,
+        resync: &Rc<ResyncState>,
         in_turn: bool,
     ) -> Result<(), ResyncError> {
         let mut blocks = 0;

@@ -14,7 +14,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_block::{BranchId, ReplicaId, Sequence};
-use ballast_env::Env;
 
 use crate::map::{ExtentMap, Gaps, Loss, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
 use crate::pool::shared::{Shared, count};
@@ -66,7 +65,7 @@ impl LostBlocks {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Handles an error of the replica's own map: marks the blocks of a damaged page as lost.
     pub(crate) fn note_map_damage(&self, error: &MapError) {
         let (MapError::DamagedPage { what, at, .. } | MapError::ReadPage { what, at, .. }) = *error
@@ -105,7 +104,7 @@ impl<E: Env> ReplicaInner<E> {
 
     /// Handles an error of a resync's map. A damaged resync accepts no more changes. If it is
     /// already installed, the replica's own map is incomplete and counts as lost.
-    pub(crate) fn note_resync_damage(&self, resync: &Rc<ResyncState<E>>, error: &MapError) {
+    pub(crate) fn note_resync_damage(&self, resync: &Rc<ResyncState>, error: &MapError) {
         let is_damage = matches!(error, MapError::DamagedPage { .. } | MapError::ReadPage { .. });
         let is_known = resync.damaged.get() && !resync.installed.get();
         if !is_damage || is_known || !self.is_current(resync) || self.shared.check().is_err() {
@@ -120,7 +119,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// Whether `resync` is the replica's current resync.
-    pub(crate) fn is_current(&self, resync: &Rc<ResyncState<E>>) -> bool {
+    pub(crate) fn is_current(&self, resync: &Rc<ResyncState>) -> bool {
         self.resync.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
     }
 
@@ -176,11 +175,11 @@ impl<E: Env> ReplicaInner<E> {
 
 /// Loads a checkpoint's extent map, and returns it with the blocks of its damaged pages. Log and
 /// vote are intact regardless, so the replica stays and fetches those blocks from its peers.
-pub(crate) async fn load_map<E: Env>(
-    shared: &Rc<Shared<E>>,
+pub(crate) async fn load_map(
+    shared: &Rc<Shared>,
     replica: ReplicaId,
     saved: &ReplicaV1,
-) -> (Map<E>, Option<LostBlocks>, Gaps) {
+) -> (Map, Option<LostBlocks>, Gaps) {
     if shared.salvages {
         return crate::salvage::load_map(shared, saved).await;
     }

@@ -35,7 +35,6 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, BranchId, GroupId, Payload, ReplicaId, Sequence};
-use ballast_env::Env;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
@@ -62,17 +61,17 @@ use core::ReplicaInner;
 use read::View;
 
 /// One group's copy on this pool. A cheap handle: clones share everything.
-pub struct Replica<E: Env> {
-    pub(crate) inner: Rc<ReplicaInner<E>>,
+pub struct Replica {
+    pub(crate) inner: Rc<ReplicaInner>,
 }
 
-impl<E: Env> Clone for Replica<E> {
+impl Clone for Replica {
     fn clone(&self) -> Self {
         Self { inner: self.inner.clone() }
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Its id.
     pub fn id(&self) -> ReplicaId {
         self.inner.descriptor.replica
@@ -135,7 +134,7 @@ impl<E: Env> Replica<E> {
     }
 
     /// openraft's log storage of this replica.
-    pub fn log(&self) -> Log<E> {
+    pub fn log(&self) -> Log {
         Log::new(self.clone())
     }
 

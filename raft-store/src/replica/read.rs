@@ -13,7 +13,6 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, BranchId, Payload, Sequence, SnapshotId};
-use ballast_env::Env;
 use futures_util::future::{join, join_all};
 
 use crate::map::{BlockVersion, MapError, ROOT_BRANCH, Run, RunContent};
@@ -33,7 +32,7 @@ pub(crate) enum View {
     Snapshot(SnapshotId),
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Reads `range` of a view.
     pub async fn read(&self, view: View, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
         let runs = self.runs(view, range).await?;

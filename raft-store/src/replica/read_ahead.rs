@@ -10,7 +10,6 @@ use ballast_block::BlockRange;
 use ballast_block::buffer::BufferPool;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX, VOLUME_BYTES_MAX};
-use ballast_env::Env;
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
@@ -64,7 +63,7 @@ impl Streak {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Notes a host's read, which is in flight until the result is dropped. Waits if its blocks are
     /// on their way already.
     pub(super) async fn read_ahead(self: &Rc<Self>, view: View, range: BlockRange) -> Reading<'_> {

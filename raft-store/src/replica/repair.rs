@@ -3,7 +3,6 @@
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload};
-use ballast_env::Env;
 use prost::Message;
 
 use crate::log::index::Slot;
@@ -19,7 +18,7 @@ use crate::stream::{
 };
 use crate::types::LogId;
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The place of exactly the block version `wanted`.
     pub(super) async fn place_of(&self, wanted: &DamagedBlock) -> Result<Option<Place>, ReadError> {
         let range = BlockRange::new(wanted.block, 1);

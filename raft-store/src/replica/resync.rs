@@ -20,7 +20,6 @@ use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::KEEPER_PERIOD_MS;
 use ballast_block::{AlignedBuf, BlockRange, BranchId, Payload, Sequence};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use prost::Message;
 
@@ -35,7 +34,7 @@ use crate::replica::{
 use crate::stream::{AppendError, Appended, SpaceClass, StreamId, StreamPosition};
 
 /// A resync's changes.
-pub(crate) struct ResyncState<E: Env> {
+pub(crate) struct ResyncState {
     pub id: u64,
     pub since: Sequence,
     pub from_empty: bool,
@@ -46,7 +45,7 @@ pub(crate) struct ResyncState<E: Env> {
     pub trims: RefCell<Trims>,
     /// The replica's `losses` when the resync began.
     pub losses: u64,
-    pub map: Rc<Map<E>>,
+    pub map: Rc<Map>,
     /// A page of `map` can't be read: the changes are not complete.
     pub damaged: Cell<bool>,
     /// The install record is appended.
@@ -61,14 +60,14 @@ pub(crate) struct ResyncState<E: Env> {
 /// An incoming resync: staged in a separate map, switched in by one record (hazard
 /// **incomplete-resync**). Dropping it without [`Resync::install`] leaves the replica unchanged or,
 /// if in place, partly resynced.
-pub struct Resync<E: Env> {
-    replica: Replica<E>,
-    state: Rc<ResyncState<E>>,
+pub struct Resync {
+    replica: Replica,
+    state: Rc<ResyncState>,
     /// The snapshots and the sequence of the state that the changes come from.
     expected: RefCell<(Snapshots, Sequence)>,
 }
 
-impl<E: Env> Resync<E> {
+impl Resync {
     /// The sequence after which changes are wanted: zero for [`ResyncBase::Empty`].
     pub fn since(&self) -> Sequence {
         self.state.since
@@ -207,7 +206,7 @@ impl<E: Env> Resync<E> {
     }
 
     /// The map that changes go into.
-    fn map(&self) -> Rc<Map<E>> {
+    fn map(&self) -> Rc<Map> {
         match self.is_in_place() {
             true => self.replica.inner.map(),
             false => self.state.map.clone(),
@@ -321,7 +320,7 @@ fn checked(start: u64, count: u64, change: DiffChange) -> Result<Option<Blocks>,
     }
 }
 
-impl<E: Env> Drop for Resync<E> {
+impl Drop for Resync {
     fn drop(&mut self) {
         let inner = &self.replica.inner;
         if !self.state.installed.get() && inner.is_current(&self.state) {
@@ -330,12 +329,12 @@ impl<E: Env> Drop for Resync<E> {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Starts to bring the replica to a peer's state. Until [`Resync::install`] it stays as it is.
     ///
     /// # Errors
     /// [`ResyncError`].
-    pub async fn resync(&self, base: ResyncBase) -> Result<Resync<E>, ResyncError> {
+    pub async fn resync(&self, base: ResyncBase) -> Result<Resync, ResyncError> {
         let inner = &self.inner;
         inner.alive()?;
         if inner.resync.borrow().is_some() {

@@ -5,7 +5,6 @@
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
-use ballast_env::Env;
 
 use crate::map::{Certainty, ROOT_BRANCH, Run, RunContent};
 use crate::replica::{ReadContent, Replica};
@@ -27,7 +26,7 @@ impl Salvaged {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// What is wrong with the extent map as a whole.
     pub fn map_problems(&self) -> Vec<String> {
         self.inner.damage.gaps.borrow().problems.clone()

@@ -11,7 +11,6 @@ use std::time::Duration;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::SCRUB_READ_BYTES;
 use ballast_block::{BranchId, Sequence};
-use ballast_env::Env;
 
 use crate::map::{DiffRun, ROOT_BRANCH};
 use crate::place::Place;
@@ -83,7 +82,7 @@ struct Chunk {
     crcs: Vec<u32>,
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// A block number from which on nothing is mapped.
     pub fn mapped_end(&self) -> u64 {
         self.inner.map().end()
@@ -123,7 +122,7 @@ impl<E: Env> Replica<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The next stretch and the places of its blocks. Does not await between look-up and return.
     async fn stretch(&self, from: u64, end: u64) -> Result<(Stretch, Vec<DiffRun>), ReadError> {
         self.knows(0, 0)?;
@@ -308,7 +307,7 @@ fn chunks_of(runs: &[DiffRun]) -> (Vec<Chunk>, Vec<Vec<DamagedBlock>>) {
     (chunks, blocks)
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Waits while hosts read or anything is being written, up to `patience`.
     async fn give_way(&self, patience: Duration) {
         let env = self.streams.env();

@@ -14,7 +14,6 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Sequence, SnapshotId};
-use ballast_env::Env;
 
 use crate::map::{ExtentMap, ROOT_BRANCH};
 use crate::pool::CheckpointError;
@@ -38,7 +37,7 @@ pub struct ViewChange {
     pub end: Option<Sequence>,
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Applies the entry at `id`, which cuts or forgets snapshots. Memory only.
     pub fn apply_views(&self, id: LogId, change: &ViewChange) {
         self.inner.apply_views(id, change);
@@ -111,7 +110,7 @@ impl<E: Env> Replica<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// The point of a snapshot that can be read here.
     pub(crate) fn snapshot_at(&self, id: SnapshotId) -> Option<Sequence> {
         let at = self.snapshots.borrow().get(&id).copied()?;
@@ -163,7 +162,7 @@ impl<E: Env> ReplicaInner<E> {
         self.drop_points(&map, dropped);
     }
 
-    fn drop_points(&self, map: &Map<E>, points: Vec<Sequence>) {
+    fn drop_points(&self, map: &Map, points: Vec<Sequence>) {
         for point in points {
             map.remove_snapshot(ROOT_BRANCH, point);
             self.shared.untidy.set(true);
@@ -191,7 +190,7 @@ impl<E: Env> ReplicaInner<E> {
 
     /// The part of an install's switch that concerns snapshots. Call it before the applied sequence
     /// changes, and [`Self::drop_unnamed`] after.
-    pub(crate) fn switch_snapshots(&self, installed: &Snapshots, replacement: Option<&Map<E>>) {
+    pub(crate) fn switch_snapshots(&self, installed: &Snapshots, replacement: Option<&Map>) {
         let (own, newest) = (self.map(), self.newest_in_map());
         let map = replacement.unwrap_or(&own);
         let is_complete =
@@ -203,7 +202,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// An empty map with the points of the present one, for a replica that has lost all its blocks.
-    pub(crate) fn empty_map(&self) -> Map<E> {
+    pub(crate) fn empty_map(&self) -> Map {
         let map = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
         let points = self.map().snapshots().into_iter();
         for point in points.chain(self.snapshots.borrow().values().copied()) {

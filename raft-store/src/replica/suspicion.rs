@@ -4,7 +4,6 @@
 //! Tracks where a suspect's log ended before the loss. Recovery finds most suspects (`pool::open`);
 //! this file marks those whose leader reports the loss.
 
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use prost::Message;
 
@@ -45,7 +44,7 @@ impl SuspectV1 {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Whether the replica's health lets it vote for a candidate whose log ends at `last`. A
     /// suspect holding an entry of a later term than any it may have lost compares with its own
     /// log, because every entry that matters precedes that one.
@@ -165,7 +164,7 @@ impl Health {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Durably records the suspicion and the log's former end, if known.
     async fn keep_suspicion(&self) -> Result<(), PoolFailure> {
         let appended = loop {

@@ -5,8 +5,6 @@
 //! no longer refers to it. A second free could hit reused space, so the sweep runs only while the
 //! replica has a single map and no checkpoint is disposing of others.
 
-use ballast_env::Env;
-
 use crate::format::SegmentNumber;
 use crate::format::batch::BatchRecord;
 use crate::place::Place;
@@ -37,15 +35,15 @@ pub(crate) struct Swept {
 }
 
 /// A repair that has written a block which no map has yet.
-pub(crate) struct UnderWay<'a, E: Env>(&'a ReplicaInner<E>);
+pub(crate) struct UnderWay<'a>(&'a ReplicaInner);
 
-impl<E: Env> Drop for UnderWay<'_, E> {
+impl Drop for UnderWay<'_> {
     fn drop(&mut self) {
         self.0.damage.repairs.set(self.0.damage.repairs.get() - 1);
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Whether there may be payload that only a lost part of the map knew of.
     pub fn has_leaked(&self) -> bool {
         self.inner.damage.leaked.get().is_some()
@@ -81,7 +79,7 @@ impl<E: Env> Replica<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Notes that the payload of these blocks may have leaked.
     pub(crate) fn note_leak(&self, more: LostBlocks) {
         let blocks = more.and(self.damage.leaked.get().map(|leaked| leaked.blocks));
@@ -90,7 +88,7 @@ impl<E: Env> ReplicaInner<E> {
         self.damage.leaked.set(Some(Leaked { blocks, before, additions }));
     }
 
-    pub(crate) fn begin_repair(&self) -> UnderWay<'_, E> {
+    pub(crate) fn begin_repair(&self) -> UnderWay<'_> {
         self.damage.repairs.set(self.damage.repairs.get() + 1);
         UnderWay(self)
     }

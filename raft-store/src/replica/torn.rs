@@ -6,14 +6,13 @@
 
 use ballast_block::limits::TORN_BLOCKS_MAX;
 use ballast_block::{BlockRange, BranchId, Sequence};
-use ballast_env::Env;
 
 use crate::map::RunContent;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadError, Replica};
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     /// Remembers the blocks of a write at `start`, some of which are damaged.
     #[cold]
     pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
@@ -42,7 +41,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Blocks that were applied with damaged payload and still have it, to be repaired.
     pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
         // Rotate the list, because a repair stops at the first block that no peer can supply.

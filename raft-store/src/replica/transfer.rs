@@ -5,7 +5,6 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::VIEW_GROWTH_ONE_IN;
 use ballast_block::{Payload, Sequence};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use futures_util::future::join_all;
 
@@ -19,10 +18,10 @@ use crate::replica::{
 use crate::types::LogId;
 
 /// A frozen view of the map: what it shows is not freed until it is dropped.
-pub struct Pin<E: Env> {
-    replica: Replica<E>,
+pub struct Pin {
+    replica: Replica,
     /// The pinned map. An install may give the replica a different one.
-    map: Rc<Map<E>>,
+    map: Rc<Map>,
     id: PinId,
     applied: Option<LogId>,
     sequence: Sequence,
@@ -37,9 +36,9 @@ pub struct Pin<E: Env> {
     live_blocks: u64,
 }
 
-impl<E: Env> Pin<E> {
+impl Pin {
     /// The replica.
-    pub fn replica(&self) -> &Replica<E> {
+    pub fn replica(&self) -> &Replica {
         &self.replica
     }
 
@@ -82,7 +81,7 @@ impl<E: Env> Pin<E> {
     }
 }
 
-impl<E: Env> Drop for Pin<E> {
+impl Drop for Pin {
     fn drop(&mut self) {
         self.map.unpin(self.id);
         let inner = &self.replica.inner;
@@ -95,9 +94,9 @@ impl<E: Env> Drop for Pin<E> {
     }
 }
 
-impl<E: Env> Replica<E> {
+impl Replica {
     /// Freezes a view at what is applied, for a resync of a peer.
-    pub fn pin(&self) -> Pin<E> {
+    pub fn pin(&self) -> Pin {
         let (applied, sequence) = {
             let applied = self.inner.applied.borrow();
             (applied.id, applied.sequence)
@@ -131,7 +130,7 @@ impl<E: Env> Replica<E> {
     /// As [`Self::read`].
     pub async fn diff(
         &self,
-        pin: &Pin<E>,
+        pin: &Pin,
         since: Sequence,
         from: impl Into<DiffCursor>,
         max_bytes: usize,
@@ -146,7 +145,7 @@ impl<E: Env> Replica<E> {
     /// As [`Self::read`].
     pub async fn diff_despite(
         &self,
-        pin: &Pin<E>,
+        pin: &Pin,
         since: Sequence,
         from: DiffCursor,
         max_bytes: usize,
@@ -178,7 +177,7 @@ impl<E: Env> Replica<E> {
     /// As [`Self::read`].
     pub async fn diff_holes(
         &self,
-        pin: &Pin<E>,
+        pin: &Pin,
         since: Sequence,
         from: impl Into<DiffCursor>,
         max_bytes: usize,
@@ -193,10 +192,10 @@ impl<E: Env> Replica<E> {
     }
 }
 
-impl<E: Env> ReplicaInner<E> {
+impl ReplicaInner {
     async fn diff_runs(
         &self,
-        pin: &Pin<E>,
+        pin: &Pin,
         since: Sequence,
         from: DiffCursor,
         max_bytes: usize,
@@ -234,7 +233,7 @@ impl<E: Env> ReplicaInner<E> {
     }
 
     /// The wrong view that a planted bug reads a page from.
-    fn planted_view(&self, pin: &Pin<E>) -> Option<PinId> {
+    fn planted_view(&self, pin: &Pin) -> Option<PinId> {
         let env = self.shared.streams.env();
         if env.is_planted(PlantedBug::VersionsBeyondView) {
             let now = self.applied.borrow().sequence;

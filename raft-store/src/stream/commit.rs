@@ -6,7 +6,6 @@
 
 use ballast_block::limits::RECOVERY_READ_BYTES;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
-use ballast_env::Env;
 use ballast_env::disk::File;
 use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
@@ -67,7 +66,7 @@ pub struct Committed {
     pub freed: usize,
 }
 
-impl<E: Env> StreamSet<E> {
+impl StreamSet {
     /// Captures the streams and segments at this moment. The caller must capture its own state with
     /// no await in between.
     pub fn freeze(&self) -> FrozenSegments {
@@ -292,8 +291,8 @@ impl<E: Env> StreamSet<E> {
     }
 }
 
-fn allocate<E: Env>(
-    shared: &Shared<E>,
+fn allocate(
+    shared: &Shared,
     pieces: &[Bytes],
 ) -> Result<Vec<SegmentNumber>, CommitCheckpointError> {
     let bytes: u64 = pieces.iter().map(|piece| piece.len() as u64).sum();
@@ -317,8 +316,8 @@ fn allocate<E: Env>(
 }
 
 /// Writes the pieces back to back; returns their length and checksum.
-async fn write_body<E: Env>(
-    shared: &Shared<E>,
+async fn write_body(
+    shared: &Shared,
     checkpoint: u64,
     segments: &[SegmentNumber],
     pieces: &[Bytes],
@@ -378,8 +377,8 @@ impl Pieces<'_> {
 }
 
 /// The header of a checkpoint segment, which identifies it to readers of the raw disk.
-fn body_header<E: Env>(
-    shared: &Shared<E>,
+fn body_header(
+    shared: &Shared,
     checkpoint: u64,
     segment: SegmentNumber,
     number: u64,
@@ -402,10 +401,7 @@ fn body_header<E: Env>(
 }
 
 /// Writes both copies, one after the other. Only then may the older checkpoint be dropped.
-async fn write_superblocks<E: Env>(
-    shared: &Shared<E>,
-    superblock: &Superblock,
-) -> Result<(), PoolFailed> {
+async fn write_superblocks(shared: &Shared, superblock: &Superblock) -> Result<(), PoolFailed> {
     let block = encoded(superblock);
     // Alternate which copy goes first: both are equally valid beforehand.
     let first = (superblock.generation % 2) as usize;

@@ -47,9 +47,9 @@ pub struct PoolInfo {
 }
 
 /// An open pool, and all that recovery found.
-pub struct Opened<E: Env> {
+pub struct Opened {
     /// Its streams.
-    pub streams: StreamSet<E>,
+    pub streams: StreamSet,
     /// The body of the last checkpoint, as it was committed; `None` when there was none yet.
     pub checkpoint_body: Option<Bytes>,
     /// The records since, in order.
@@ -148,11 +148,11 @@ pub enum OpenStoreError {
 ///
 /// # Errors
 /// [`OpenStoreError`]; a pool that can't be fully understood is refused, never re-made.
-pub async fn open<E: Env>(
-    env: E,
+pub async fn open(
+    env: Env,
     path: &Path,
     expect: PoolExpectation,
-) -> Result<Opened<E>, OpenStoreError> {
+) -> Result<Opened, OpenStoreError> {
     let file = env.open(path, OpenMode::Exclusive).await?;
     let (copies, findings) = read_superblocks(&file).await?;
     let superblock = newest(&copies);
@@ -177,7 +177,7 @@ pub async fn open<E: Env>(
 ///
 /// # Errors
 /// [`OpenStoreError`].
-pub async fn identify<E: Env>(env: &E, path: &Path) -> Result<PoolExpectation, OpenStoreError> {
+pub async fn identify(env: &Env, path: &Path) -> Result<PoolExpectation, OpenStoreError> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     let (copies, _) = read_superblocks(&file).await?;
     let Superblock { cluster, node, pool, .. } = newest(&copies);
@@ -208,7 +208,7 @@ pub struct Inspected {
 ///
 /// # Errors
 /// [`OpenStoreError`].
-pub async fn inspect<E: Env>(env: &E, path: &Path) -> Result<Inspected, OpenStoreError> {
+pub async fn inspect(env: &Env, path: &Path) -> Result<Inspected, OpenStoreError> {
     let file = env.open(path, OpenMode::ReadOnly).await?;
     let (copies, findings) = read_superblocks(&file).await?;
     let superblock = newest(&copies);

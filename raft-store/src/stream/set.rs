@@ -18,10 +18,10 @@ use ballast_block::limits::{
     DISK_WRITE_OVERDUE_MS, DISK_WRITE_OVERDUE_STEP_MS, STREAM_SEAL_IDLE_MS,
 };
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
-use ballast_env::Env;
-use ballast_env::disk::{Disk, File};
+use ballast_env::disk::File;
 use ballast_env::knobs::Knob;
 use ballast_env::spawn::OwnedTask;
+use ballast_env::{AnyFile, Env};
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot, watch};
@@ -56,21 +56,21 @@ pub enum ReadError {
 
 /// The streams of an open pool. A cheap handle: clones share everything. The writers stop when the
 /// last handle is dropped.
-pub struct StreamSet<E: Env> {
-    shared: Rc<Shared<E>>,
+pub struct StreamSet {
+    shared: Rc<Shared>,
     _writers: Rc<Vec<OwnedTask>>,
 }
 
-impl<E: Env> Clone for StreamSet<E> {
+impl Clone for StreamSet {
     fn clone(&self) -> Self {
         Self { shared: self.shared.clone(), _writers: self._writers.clone() }
     }
 }
 
 /// What the handles and the writers share.
-pub(super) struct Shared<E: Env> {
-    pub(super) env: E,
-    pub(super) file: <E as Disk>::File,
+pub(super) struct Shared {
+    pub(super) env: Env,
+    pub(super) file: AnyFile,
     pub(super) info: PoolInfo,
     pub(super) buffers: BufferPool,
     pub(super) table: Rc<SegmentTable>,
@@ -91,10 +91,10 @@ struct Stream {
     wake: Notify,
 }
 
-impl<E: Env> StreamSet<E> {
+impl StreamSet {
     pub(super) fn start(
-        env: E,
-        file: <E as Disk>::File,
+        env: Env,
+        file: AnyFile,
         info: PoolInfo,
         table: SegmentTable,
         superblock: Superblock,
@@ -124,7 +124,7 @@ impl<E: Env> StreamSet<E> {
         Self { shared, _writers: Rc::new(writers.into()) }
     }
 
-    pub(super) fn shared(&self) -> &Rc<Shared<E>> {
+    pub(super) fn shared(&self) -> &Rc<Shared> {
         &self.shared
     }
 
@@ -134,7 +134,7 @@ impl<E: Env> StreamSet<E> {
     }
 
     /// The environment.
-    pub fn env(&self) -> &E {
+    pub fn env(&self) -> &Env {
         &self.shared.env
     }
 
@@ -341,7 +341,7 @@ pub(super) fn closed() -> PoolFailed {
     PoolFailed { operation: "close".into(), problem: "the pool was closed".into() }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     fn stream(&self, id: StreamId) -> &Stream {
         self.streams.iter().find(|stream| stream.id == id).expect("all three exist")
     }
@@ -419,7 +419,7 @@ impl<E: Env> Shared<E> {
     }
 }
 
-impl<E: Env> Shared<E> {
+impl Shared {
     /// Returns when a write begun now is overdue. Counts only time in which this process ran: it
     /// may have been stopped (SIGSTOP, a paused machine) while the disk completed the write. Each
     /// stop costs at most one step.
@@ -431,7 +431,7 @@ impl<E: Env> Shared<E> {
 }
 
 /// The writer of one stream.
-async fn write_all<E: Env>(shared: Rc<Shared<E>>, id: StreamId) {
+async fn write_all(shared: Rc<Shared>, id: StreamId) {
     let stream = shared.stream(id);
     let took = (id == StreamId::Hot)
         .then(|| metrics::histogram!("ballast_stage_seconds", "stage" => "disk"));
@@ -462,7 +462,7 @@ async fn write_all<E: Env>(shared: Rc<Shared<E>>, id: StreamId) {
 }
 
 /// Waits for something to write; makes a seal if nothing comes and the last write is unproven.
-async fn idle<E: Env>(shared: &Shared<E>, stream: &Stream, unproven: bool) {
+async fn idle(shared: &Shared, stream: &Stream, unproven: bool) {
     if !unproven {
         return stream.wake.notified().await;
     }

@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use ballast_block::limits::{POOL_REPLICAS_MAX, RECOVERY_READ_BYTES};
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
-use ballast_env::Env;
 use ballast_env::disk::File;
 use bytes::Bytes;
 use tokio::sync::oneshot;
@@ -42,7 +41,7 @@ impl VoteWriter {
     }
 }
 
-impl<E: Env> StreamSet<E> {
+impl StreamSet {
     /// Writes a vote to its slot; durable when it returns. Completes even if the future is dropped.
     ///
     /// # Errors
@@ -93,7 +92,7 @@ impl<E: Env> StreamSet<E> {
     }
 }
 
-async fn read_alone<E: Env>(shared: &Shared<E>, slot: SlotNumber) -> SlotState {
+async fn read_alone(shared: &Shared, slot: SlotNumber) -> SlotState {
     let (result, buffer) = shared.file.read_at(slot.offset(), AlignedBuf::zeroed(BLOCK_SIZE)).await;
     match result {
         Ok(()) => state_of(&buffer, shared.info.pool, slot),
@@ -116,7 +115,7 @@ fn state_of(block: &[u8], pool: ballast_block::PoolId, slot: SlotNumber) -> Slot
 }
 
 /// Performs a slot's pending writes in order.
-async fn write_slot<E: Env>(shared: Rc<Shared<E>>, slot: SlotNumber) {
+async fn write_slot(shared: Rc<Shared>, slot: SlotNumber) {
     loop {
         let next = {
             let mut all = shared.votes.waiting.borrow_mut();

@@ -18,14 +18,14 @@ use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
 
 /// Live payload blocks, once the pool has had time to search for those of dropped replicas.
-async fn live_after_sweep(env: &MemoryEnv, pool: &Pool<MemoryEnv>) -> u64 {
+async fn live_after_sweep(env: &MemoryEnv, pool: &Pool) -> u64 {
     pool.checkpoint().await.unwrap();
     env.sleep(Duration::from_secs(3)).await;
     pool.segments().live_payload()
 }
 
 /// Has another replica write enough to close the open segment, and drops it.
-async fn close_segment(pool: &Pool<MemoryEnv>) {
+async fn close_segment(pool: &Pool) {
     let other = pool.create_replica(store::descriptor(2)).await.unwrap();
     append(&other, (0..20).map(|index| write(index, 0, blocks(35, index))).collect())
         .await
@@ -105,7 +105,7 @@ fn a_search_for_blocks_of_a_dropped_replica_goes_on_after_a_restart_where_it_was
 }
 
 /// A pool whose search has left orphans behind a header that it can't read, and that header.
-async fn behind_an_unreadable_header() -> (MemoryEnv, Pool<MemoryEnv>, u64) {
+async fn behind_an_unreadable_header() -> (MemoryEnv, Pool, u64) {
     let mut image = without_map().await;
     let header = first_header_with_payload(&image);
     image.make_unreadable(header);

@@ -1,6 +1,5 @@
 //! Shared by the crash tests of replicas: random entries, and the checks after recovery.
 
-use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::types::{Entry, EntryPayload, log_id};
 use openraft::storage::{RaftLogReader, RaftLogStorage};
@@ -37,7 +36,7 @@ pub fn some_entry(term: u64, index: u64, random: &mut Random) -> Entry {
 }
 
 /// Compares a recovered replica with its model, and applies what its log has.
-pub async fn recovered<E: Env>(machine: &Machine<E>, model: &mut Model) {
+pub async fn recovered(machine: &Machine, model: &mut Model) {
     while let Some(id) = machine.replica.doubtful_entry() {
         // Treat the entry as torn: no other replica has it.
         machine.replica.void_from(id).await.unwrap();

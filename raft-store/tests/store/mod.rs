@@ -14,7 +14,6 @@ use ballast_block::{
     AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, GroupId, NodeId, Payload, ReplicaId, Sequence,
     VolumeId,
 };
-use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::map::ROOT_BRANCH;
@@ -33,22 +32,21 @@ use openraft::storage::{
 use openraft::type_config::TypeConfigExt;
 use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
 
+use crate::support::AsEnv;
+
 pub const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(0xc1));
 pub const NODE: NodeId = NodeId(3);
 
 /// Makes the smallest pool.
-pub async fn format<E: Env>(env: &E, path: &Path) {
+pub async fn format(env: &impl AsEnv, path: &Path) {
     let create = Some(PoolGeometry::BYTES_MIN);
     let options = FormatOptions { cluster: CLUSTER, node: NODE, create, overwrite_foreign: false };
-    Pool::format(env, path, options).await.expect("format");
+    Pool::format(&env.as_env(), path, options).await.expect("format");
 }
 
-pub async fn open<E: Env>(
-    env: &E,
-    path: &Path,
-) -> Result<(Pool<E>, RecoveryReport), OpenPoolError> {
+pub async fn open(env: &impl AsEnv, path: &Path) -> Result<(Pool, RecoveryReport), OpenPoolError> {
     let expect = PoolExpectation { cluster: CLUSTER, node: NODE, pool: None };
-    Pool::open(env.clone(), path, expect).await
+    Pool::open(env.as_env(), path, expect).await
 }
 
 pub fn descriptor(id: u64) -> ReplicaDescriptor {
@@ -72,15 +70,15 @@ pub fn blocks(count: u32, stamp: u64) -> Payload {
 }
 
 /// A minimal state machine in place of the layer above: its state is a write count and a digest.
-pub struct Machine<E: Env> {
-    pub replica: Replica<E>,
+pub struct Machine {
+    pub replica: Replica,
     pub state: Rc<RefCell<State>>,
     snapshot: Rc<RefCell<Option<SnapshotMetaOf<TypeConfig>>>>,
     /// Keeps the pool open.
-    _pool: Pool<E>,
+    _pool: Pool,
 }
 
-impl<E: Env> Clone for Machine<E> {
+impl Clone for Machine {
     fn clone(&self) -> Self {
         Self {
             replica: self.replica.clone(),
@@ -116,8 +114,8 @@ impl State {
     }
 }
 
-impl<E: Env> Machine<E> {
-    pub fn new(pool: Pool<E>, replica: Replica<E>) -> Self {
+impl Machine {
+    pub fn new(pool: Pool, replica: Replica) -> Self {
         let restored = replica.restored();
         let born = State { sequence: replica.descriptor().first_sequence().0, digest: 0 };
         let state = if restored.state.is_empty() { born } else { State::decode(&restored.state) };
@@ -161,7 +159,7 @@ impl<E: Env> Machine<E> {
     }
 }
 
-impl<E: Env> RaftSnapshotBuilder<TypeConfig> for Machine<E> {
+impl RaftSnapshotBuilder<TypeConfig> for Machine {
     type SnapshotData = ();
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig, ()>> {
@@ -173,7 +171,7 @@ impl<E: Env> RaftSnapshotBuilder<TypeConfig> for Machine<E> {
     }
 }
 
-impl<E: Env> RaftStateMachine<TypeConfig> for Machine<E> {
+impl RaftStateMachine<TypeConfig> for Machine {
     type SnapshotData = ();
     type SnapshotBuilder = Self;
 
@@ -233,18 +231,14 @@ pub fn write(index: u64, start: u64, payload: Payload) -> Entry {
 }
 
 /// Appends and returns when it is durable.
-pub async fn append<E: Env>(replica: &Replica<E>, entries: Vec<Entry>) -> io::Result<()> {
+pub async fn append(replica: &Replica, entries: Vec<Entry>) -> io::Result<()> {
     let (send, receive) = TypeConfig::oneshot();
     replica.log().append(entries, IOFlushed::signal(send)).await?;
     receive.await.map_err(io::Error::other)?
 }
 
 /// Reads a range and puts it together; holes are zeroes.
-pub async fn read<E: Env>(
-    replica: &Replica<E>,
-    start: u64,
-    count: u32,
-) -> Result<Vec<u8>, ReadError> {
+pub async fn read(replica: &Replica, start: u64, count: u32) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
     for part in replica.read(ROOT_BRANCH, BlockRange::new(start, count)).await? {
         match part.content {

@@ -16,8 +16,8 @@ pub const VOLUME: u32 = 400;
 
 pub struct Node {
     pub env: MemoryEnv,
-    pub pool: Pool<MemoryEnv>,
-    pub machine: Machine<MemoryEnv>,
+    pub pool: Pool,
+    pub machine: Machine,
 }
 
 impl Node {
@@ -45,7 +45,7 @@ impl Node {
         Self { env, pool, machine }
     }
 
-    pub fn replica(&self) -> &Replica<MemoryEnv> {
+    pub fn replica(&self) -> &Replica {
         &self.machine.replica
     }
 
@@ -106,7 +106,7 @@ pub fn history(index: u64, count: u64) -> Vec<Entry> {
 }
 
 /// Transfers everything newer than the resync's `since`. Returns the bytes of payload.
-pub async fn carry(from: &Pin<MemoryEnv>, to: &Resync<MemoryEnv>) -> usize {
+pub async fn carry(from: &Pin, to: &Resync) -> usize {
     let mut next = Some(0);
     let mut payload = 0;
     while let Some(block) = next {

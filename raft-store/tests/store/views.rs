@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{BLOCK_SIZE, BlockRange, SnapshotId};
-use ballast_env::Env;
 use ballast_raft_store::entry::{Body, Command};
 use ballast_raft_store::map::ROOT_BRANCH;
 use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ViewChange};
@@ -42,8 +41,8 @@ pub fn change_of(control: &[u8]) -> Option<ViewChange> {
 pub type Words = Vec<u64>;
 
 /// Reads the head or a snapshot.
-pub async fn words<E: Env>(
-    replica: &Replica<E>,
+pub async fn words(
+    replica: &Replica,
     snapshot: Option<SnapshotId>,
     range: BlockRange,
 ) -> Result<Words, ReadError> {

@@ -11,13 +11,14 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
+use ballast_env::Env;
 use ballast_env::clock::{Clock, Instant};
 use ballast_env::disk::{Disk, File, OpenMode};
 use ballast_env::entropy::Entropy;
 use ballast_env::knobs::Knob;
 use ballast_env::network::{Address, Listener, Network};
 use ballast_env::planted::Planted;
-use ballast_env::spawn::{Spawn, Task};
+use ballast_env::spawn::{AnyFuture, Spawn, Task};
 use bytes::Bytes;
 use tokio::io::DuplexStream;
 
@@ -200,6 +201,23 @@ impl Drop for MemoryFile {
     }
 }
 
+/// What a test can hand to the store as its outside world.
+pub trait AsEnv {
+    fn as_env(&self) -> Env;
+}
+
+impl AsEnv for MemoryEnv {
+    fn as_env(&self) -> Env {
+        Env::boxed(self.clone())
+    }
+}
+
+impl AsEnv for Env {
+    fn as_env(&self) -> Env {
+        self.clone()
+    }
+}
+
 impl Disk for MemoryEnv {
     type File = MemoryFile;
 
@@ -344,11 +362,8 @@ impl Clock for MemoryEnv {
 }
 
 impl Planted for MemoryEnv {
-    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
-        match knob {
-            Knob::InstallPauseMs => T::try_from(self.install_pause_ms.get()).unwrap_or(usual),
-            _ => usual,
-        }
+    fn turned(&self, knob: Knob) -> Option<u64> {
+        (knob == Knob::InstallPauseMs).then(|| self.install_pause_ms.get())
     }
 }
 
@@ -370,8 +385,8 @@ pub fn splitmix(state: u64) -> (u64, u64) {
 }
 
 impl Spawn for MemoryEnv {
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        Task::start(Box::pin(future))
+    fn spawn(&self, future: AnyFuture) -> Task {
+        Task::start(future)
     }
 }
 
@@ -391,7 +406,6 @@ impl Listener for NoListener {
 
 impl Network for MemoryEnv {
     type Stream = DuplexStream;
-    type Detached = DuplexStream;
     type Listener = NoListener;
 
     fn listen(&self, _: &Address) -> impl Future<Output = io::Result<NoListener>> + 'static {
@@ -400,14 +414,6 @@ impl Network for MemoryEnv {
 
     fn connect(&self, _: &Address) -> impl Future<Output = io::Result<DuplexStream>> + 'static {
         std::future::ready(Err(io::ErrorKind::Unsupported.into()))
-    }
-
-    fn detach(&self, stream: DuplexStream) -> io::Result<DuplexStream> {
-        Ok(stream)
-    }
-
-    fn adopt(&self, detached: DuplexStream) -> io::Result<DuplexStream> {
-        Ok(detached)
     }
 }
 

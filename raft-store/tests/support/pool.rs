@@ -3,7 +3,6 @@
 use std::path::{Path, PathBuf};
 
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_raft_store::format::create::create;
 use ballast_raft_store::format::geometry::PoolGeometry;
 use ballast_raft_store::pool::{FormatOptions, PoolExpectation};
@@ -12,6 +11,8 @@ use ballast_raft_store::stream::{
     StreamSet, open,
 };
 use bytes::Bytes;
+
+use super::AsEnv;
 
 pub const CLUSTER: ClusterId = ClusterId(uuid::Uuid::from_u128(0xc1));
 pub const NODE: NodeId = NodeId(3);
@@ -29,12 +30,12 @@ pub fn expectation() -> PoolExpectation {
 }
 
 /// Makes the smallest pool.
-pub async fn format<E: Env>(env: &E, path: &Path) {
-    create(env, path, options(Some(PoolGeometry::BYTES_MIN))).await.expect("format");
+pub async fn format(env: &impl AsEnv, path: &Path) {
+    create(&env.as_env(), path, options(Some(PoolGeometry::BYTES_MIN))).await.expect("format");
 }
 
-pub async fn reopen<E: Env>(env: &E, path: &Path) -> Result<Opened<E>, OpenStoreError> {
-    open(env.clone(), path, expectation()).await
+pub async fn reopen(env: &impl AsEnv, path: &Path) -> Result<Opened, OpenStoreError> {
+    open(env.as_env(), path, expectation()).await
 }
 
 /// `blocks` blocks stamped with their replica and operation.
@@ -49,12 +50,12 @@ pub fn payload(replica: u64, op: u64, blocks: u32) -> Bytes {
 }
 
 /// Appends an entry with `blocks` blocks of payload.
-pub fn append<E: Env>(streams: &StreamSet<E>, replica: u64, op: u64, blocks: u32) -> Appended {
+pub fn append(streams: &StreamSet, replica: u64, op: u64, blocks: u32) -> Appended {
     append_as(streams, SpaceClass::Normal, replica, op, blocks).expect("room")
 }
 
-pub fn append_as<E: Env>(
-    streams: &StreamSet<E>,
+pub fn append_as(
+    streams: &StreamSet,
     class: SpaceClass,
     replica: u64,
     op: u64,

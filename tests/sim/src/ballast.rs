@@ -73,7 +73,7 @@ pub struct Ballast(Rc<Inner>);
 struct Inner {
     sizes: Sizes,
     cluster: ClusterId,
-    running: RefCell<BTreeMap<(NodeId, ShardId), Node<SimEnv>>>,
+    running: RefCell<BTreeMap<(NodeId, ShardId), Node>>,
     /// Shards other than 0 that have exited while their process keeps running.
     ended: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that have applied a write which a crash tore: a read may meet it before it is
@@ -138,17 +138,17 @@ impl Ballast {
     }
 
     /// Shard 0 of the node on machine `id`, if it has finished starting.
-    pub fn running(&self, id: NodeId) -> Option<Node<SimEnv>> {
+    pub fn running(&self, id: NodeId) -> Option<Node> {
         self.shard(id, ShardId(0))
     }
 
     /// One shard of the node on machine `id`, if it has finished starting and has not exited.
-    pub fn shard(&self, id: NodeId, shard: ShardId) -> Option<Node<SimEnv>> {
+    pub fn shard(&self, id: NodeId, shard: ShardId) -> Option<Node> {
         self.0.running.borrow().get(&(id, shard)).cloned()
     }
 
     /// All shards that run on machine `id` now.
-    fn running_shards(&self, id: NodeId) -> Vec<Node<SimEnv>> {
+    fn running_shards(&self, id: NodeId) -> Vec<Node> {
         self.shards().filter_map(|shard| self.shard(id, shard)).collect()
     }
 
@@ -166,7 +166,7 @@ impl Ballast {
     }
 
     /// The volume's group member on machine `id`, if its shard has started it.
-    pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup<SimEnv>> {
+    pub fn member(&self, id: NodeId, volume: usize) -> Option<VolumeGroup> {
         let node = self.shard(id, self.shard_of(id, volume)?)?;
         let group_id = node.admin().cluster_state().volume_by_name(&volume_name(volume))?.group_id;
         node.volume_group(group_id)
@@ -193,8 +193,10 @@ impl Ballast {
                 // Remove the remains of an attempt that a crash or disk error interrupted.
                 env.world().disk(id).restore_file(&pool_of(shard), None);
                 let made = match shard {
-                    ShardId(0) => format::format(env, &config, bytes, false, replacement).await,
-                    _ => format::format_further(env, &config, bytes, false).await,
+                    ShardId(0) => {
+                        format::format(&env.as_env(), &config, bytes, false, replacement).await
+                    }
+                    _ => format::format_further(&env.as_env(), &config, bytes, false).await,
                 };
                 match made {
                     Ok(_) => break,
@@ -220,14 +222,14 @@ impl Ballast {
         let id = env.node();
         let shards: Vec<_> = self.shards().map(|shard| self.config(id, shard)).collect();
         let lost: Vec<String> = lost.iter().map(|node| format!("n{}", node.0)).collect();
-        let plan = recover::plan(env, &shards, &lost).await?;
-        recover::execute(env, &shards, &plan).await?;
+        let plan = recover::plan(&env.as_env(), &shards, &lost).await?;
+        recover::execute(&env.as_env(), &shards, &plan).await?;
         Ok(plan)
     }
 
     /// Starts a shard other than 0. Like a thread in production, it drops all its tasks when it
     /// exits and stays down until the process restarts.
-    fn start_further(&self, env: SimEnv, wiring: ShardWiring<SimEnv>) {
+    fn start_further(&self, env: SimEnv, wiring: ShardWiring) {
         let (this, key) = (self.clone(), (env.node(), wiring.shard()));
         let ended = env.clone();
         ended.spawn(async move {
@@ -239,9 +241,9 @@ impl Ballast {
         });
     }
 
-    async fn further(&self, env: &SimEnv, wiring: ShardWiring<SimEnv>) {
+    async fn further(&self, env: &SimEnv, wiring: ShardWiring) {
         let (id, shard) = (env.node(), wiring.shard());
-        let started = Node::start_at(env.clone(), self.config(id, shard), wiring).await;
+        let started = Node::start_at(env.as_env(), self.config(id, shard), wiring).await;
         let node = match started {
             Ok(node) => node,
             Err(error) => return env.world().note(format!("{id} {shard} can't start: {error}")),
@@ -277,7 +279,7 @@ impl System for Ballast {
             self.start_further(env.clone(), wiring);
         }
         let first = wirings.pop().expect("a node has a shard");
-        let node = match Node::start_at(env.clone(), self.config(id, ShardId(0)), first).await {
+        let node = match Node::start_at(env.as_env(), self.config(id, ShardId(0)), first).await {
             Ok(node) => node,
             Err(error) => {
                 env.world().note(format!("{id} can't start: {error}"));
@@ -304,7 +306,7 @@ impl System for Ballast {
         let first = NodeId(1);
         let ready = |id| {
             let level = if self.takes_widest_writes() { Level::NEWEST } else { Level::FIRST };
-            let is_up = |node: Node<_>| {
+            let is_up = |node: Node| {
                 node.admin().is_ready() && node.admin().cluster_state().level() >= level
             };
             let is_ready = |shard| self.shard(id, shard).is_some_and(is_up);
@@ -482,7 +484,7 @@ impl System for Ballast {
 
     fn damage(&self, id: NodeId) -> Option<String> {
         self.note_torn(id);
-        let is_torn = |node: &Node<_>| self.0.torn.borrow().contains(&(id, node.shard()));
+        let is_torn = |node: &Node| self.0.torn.borrow().contains(&(id, node.shard()));
         self.running_shards(id).iter().find_map(|node| bounds::damage_on(node, is_torn(node)))
     }
 
@@ -517,7 +519,7 @@ impl Ballast {
         world: &World,
         through: NodeId,
         shard: ShardId,
-        call: impl FnOnce(Node<SimEnv>) -> F,
+        call: impl FnOnce(Node) -> F,
     ) -> Option<T> {
         let machine = world.machine(through).filter(|machine| machine.is_running())?;
         let called = call(self.shard(through, shard)?);

@@ -22,7 +22,6 @@ use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::ballast::{Ballast, Sizes, pool_of, volume_name};
-use crate::env::SimEnv;
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::history::History;
@@ -160,12 +159,12 @@ impl Scene {
     }
 
     /// The node on machine `id`, which must be up.
-    pub fn node(&self, id: NodeId) -> Node<SimEnv> {
+    pub fn node(&self, id: NodeId) -> Node {
         self.ballast.running(id).expect("the node is up")
     }
 
     /// A shard on machine `id`, which must be up.
-    pub fn shard(&self, id: NodeId, shard: ShardId) -> Node<SimEnv> {
+    pub fn shard(&self, id: NodeId, shard: ShardId) -> Node {
         self.ballast.shard(id, shard).expect("the shard is up")
     }
 
@@ -176,13 +175,13 @@ impl Scene {
 
     /// Whether a shard of the node reports ready.
     pub fn serves(&self, id: NodeId, shard: ShardId) -> bool {
-        let ready = |node: Node<SimEnv>| node.admin().is_ready();
+        let ready = |node: Node| node.admin().is_ready();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(ready)
     }
 
     /// Whether a shard of the node reports that the cluster refuses its pool.
     pub fn is_refused(&self, id: NodeId, shard: ShardId) -> bool {
-        let refused = |node: Node<SimEnv>| node.admin().refused().is_some();
+        let refused = |node: Node| node.admin().refused().is_some();
         self.machine(id).is_running() && self.ballast.shard(id, shard).is_some_and(refused)
     }
 
@@ -192,7 +191,7 @@ impl Scene {
     }
 
     /// The volume's member on that node, which must run.
-    pub fn member(&self, id: NodeId) -> VolumeGroup<SimEnv> {
+    pub fn member(&self, id: NodeId) -> VolumeGroup {
         self.ballast.member(id, self.volume()).expect("the volume's member runs there")
     }
 
@@ -262,7 +261,7 @@ impl Scene {
     pub async fn ask<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         id: NodeId,
-        call: impl FnOnce(Node<SimEnv>) -> F,
+        call: impl FnOnce(Node) -> F,
     ) -> T {
         self.run_there(id, call(self.node(id))).await
     }
@@ -292,7 +291,7 @@ impl Scene {
         let other = self.nodes().into_iter().find(|other| self.is_ready(*other));
         let other = other.expect("a node that serves");
         let asked =
-            move |node: Node<_>| async move { node.admin().replace_pool(id, pool, force).await };
+            move |node: Node| async move { node.admin().replace_pool(id, pool, force).await };
         let member = match self.ask(other, asked).await.expect("a lost pool is replaced") {
             Replacement::Member(member) => Some(member),
             Replacement::NoMember => None,

@@ -7,7 +7,6 @@ use ballast_block::{BlockRange, NodeId};
 use ballast_env::knobs::Knob;
 use ballast_node::node::Node;
 use ballast_sim::ballast::{Sizes, volume_name};
-use ballast_sim::env::SimEnv;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -86,8 +85,7 @@ async fn a_leader_of_many_dies(scene: Scene) {
     let sleeps = |node, volume| member(node, volume).group().is_asleep();
     let volumes: Vec<usize> = (0..MANY).collect();
     for volume in [1, 5, 7].map(volume_name) {
-        let move_it =
-            move |node: Node<SimEnv>| async move { node.admin().move_leader(&volume, N2).await };
+        let move_it = move |node: Node| async move { node.admin().move_leader(&volume, N2).await };
         scene.ask(N2, move_it).await.expect("all is well");
     }
     let all_sleep = || volumes.iter().all(|&it| scene.nodes().into_iter().all(|id| sleeps(id, it)));

@@ -20,7 +20,7 @@ fn conforms(seed: u64, drift_ppm: i32, address: fn(u64) -> Address) {
         let passed = Rc::new(Cell::new(false));
         let flag = passed.clone();
         machine.start(move |env| async move {
-            conformance::all(&env, Path::new("/folder"), &address(seed)).await;
+            conformance::all(&env.as_env(), Path::new("/folder"), &address(seed)).await;
             flag.set(true);
         });
         while machine.is_running() {

@@ -34,7 +34,7 @@ fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
     }
 }
 
-type Running = Rc<RefCell<Option<Node<SimEnv>>>>;
+type Running = Rc<RefCell<Option<Node>>>;
 
 /// Node 1 is cloned while it runs, and the clone is started.
 async fn clone_node_1(scene: &Scene) -> (Machine, Running) {

@@ -10,7 +10,6 @@ use ballast_node::node::Node;
 use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
 use ballast_raft_store::replica::Health;
 use ballast_sim::ballast::{POOL, Sizes};
-use ballast_sim::env::SimEnv;
 use ballast_sim::env::disk::{DiskFaults, Forgets};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -128,7 +127,7 @@ fn a_follower_that_forgot_a_resync_catches_up() {
 async fn a_pool_does_not_know_a_replica(scene: Scene) {
     let writer = writer_at_2(&scene).await;
     let lost = scene.replica(N1);
-    let drop_it = move |node: Node<SimEnv>| async move { node.pool().drop_replica(lost).await };
+    let drop_it = move |node: Node| async move { node.pool().drop_replica(lost).await };
     scene.ask(N1, drop_it).await.expect("its pool is open");
     scene.machine(N1).crash(Crash::Kill);
     scene.start_node(N1);

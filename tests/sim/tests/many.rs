@@ -4,7 +4,6 @@ use ballast_block::{BlockRange, GroupId, NodeId};
 use ballast_env::knobs::Knob;
 use ballast_node::admin::READY_MAX;
 use ballast_sim::ballast::Sizes;
-use ballast_sim::env::SimEnv;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
@@ -19,18 +18,18 @@ const AWAKE_MAX: usize = 2;
 
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
-fn groups(scene: &Scene, id: NodeId) -> Vec<Group<SimEnv>> {
+fn groups(scene: &Scene, id: NodeId) -> Vec<Group> {
     let node = scene.node(id);
     let members = (1..=VOLUMES as u64).filter_map(|id| node.volume_group(GroupId(id)));
     members.map(|member| member.group().clone()).collect()
 }
 
-fn count(scene: &Scene, id: NodeId, such: impl Fn(&Group<SimEnv>) -> bool) -> usize {
+fn count(scene: &Scene, id: NodeId, such: impl Fn(&Group) -> bool) -> usize {
     groups(scene, id).into_iter().filter(such).count()
 }
 
 fn all_are_led(scene: &Scene, nodes: &[NodeId]) -> bool {
-    let leads = |group: &Group<SimEnv>| group.leading_term().is_some();
+    let leads = |group: &Group| group.leading_term().is_some();
     nodes.iter().map(|&id| count(scene, id, leads)).sum::<usize>() == VOLUMES
 }
 

@@ -121,7 +121,7 @@ fn a_host_that_connects_without_a_majority_waits_and_learns_each_size() {
         scene.heal();
         device.must_write(1, 10_000, "with the majority back").await;
         let size = 2 * device.paths.size();
-        let grow = move |node: ballast_node::node::Node<_>| async move {
+        let grow = move |node: ballast_node::node::Node| async move {
             node.admin().resize_volume(&volume_name(0), size).await.is_ok()
         };
         assert!(scene.ask(NodeId(1), grow).await);

@@ -9,7 +9,6 @@ use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::format::vote_slot::SlotNumber;
 use ballast_raft_store::stream::StreamId;
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
-use ballast_sim::env::SimEnv;
 use ballast_sim::env::disk::{DiskFaults, DiskImage};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
@@ -180,8 +179,7 @@ async fn an_entry_rots_on_two(scene: Scene) {
     let write = second.write(BLOCKS).within(30_000).await;
     assert_eq!(write, Some(Outcome::Done), "one has a whole copy");
     scene.read_back(N2).await;
-    let verify =
-        |node: Node<SimEnv>| async move { node.admin().verify_volume(&volume_name(0), 0).await };
+    let verify = |node: Node| async move { node.admin().verify_volume(&volume_name(0), 0).await };
     let told = scene.ask(N2, verify).await.expect("all is well");
     assert_eq!((told.unrepaired.len(), told.differing.len()), (0, 0), "{told:?}");
     scene.end().await;

@@ -129,7 +129,7 @@ async fn one_has_no_majority(scene: Scene) {
         || scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().views().clone();
     scene.until("node 1 has applied it", || views().has_ended()).await;
     assert!(views().iter().map(|(id, _)| id).eq([kept.id]));
-    let ask = |node: ballast_node::node::Node<_>| async move {
+    let ask = |node: ballast_node::node::Node| async move {
         node.admin().hear_all().await?;
         node.admin().snapshot_bytes(stuck.id).await
     };

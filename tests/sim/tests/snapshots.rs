@@ -100,7 +100,7 @@ fn every_node_exports_a_snapshot_read_only_at_its_own_size() {
         write_blocks(&writer, 2..5).await;
         let taken = scene.snapshot().await;
         write_blocks(&writer, 0..8).await;
-        let grow = |node: Node<_>| async move {
+        let grow = |node: Node| async move {
             node.admin().resize_volume(&source.id.to_string(), 8 << 20).await
         };
         let grown = scene.ballast.call(&scene.world, N1, ShardId(1), grow).await;

@@ -70,9 +70,10 @@ fn every_label_has_a_guard_and_a_test() {
 #[test]
 fn only_the_simulator_plants_bugs() {
     let (default, simulator) = ("crates/env/src/planted.rs", "tests/sim/src/env/mod.rs");
+    let world = "tests/sim/src/world.rs";
     // The store's tests slow an install down. No program has their environment.
-    let knobs = [default, "raft-store/tests/support/mod.rs", simulator];
-    for (name, answers) in [("is_planted", &[default, simulator][..]), ("knob", &knobs)] {
+    let knobs = [default, "raft-store/tests/support/mod.rs", simulator, world];
+    for (name, answers) in [("planted", &[default, simulator, world][..]), ("turned", &knobs)] {
         let found: Vec<String> = rust_files()
             .iter()
             .filter(|file| functions(&mask(&file.text)).iter().any(|one| one.name == name))

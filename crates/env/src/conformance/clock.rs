@@ -8,14 +8,14 @@ use super::together;
 use crate::Env;
 
 /// Every check of the clock and of randomness.
-pub async fn all<E: Env>(env: &E) {
+pub async fn all(env: &Env) {
     monotonic(env).await;
     sleep_order(env).await;
     random(env);
 }
 
 /// The clock never goes back, and a sleep lasts at least its duration by that clock.
-pub async fn monotonic<E: Env>(env: &E) {
+pub async fn monotonic(env: &Env) {
     let mut last = env.now();
     for millis in [0, 1, 5, 20] {
         let asked = Duration::from_millis(millis);
@@ -29,7 +29,7 @@ pub async fn monotonic<E: Env>(env: &E) {
 }
 
 /// Sleeps wake in the order of their deadlines, not in the order they started.
-pub async fn sleep_order<E: Env>(env: &E) {
+pub async fn sleep_order(env: &Env) {
     let woken = Rc::new(RefCell::new(Vec::new()));
     let sleeps = [60_u64, 20, 40, 0].map(|millis| {
         let (env, woken) = (env.clone(), woken.clone());
@@ -43,7 +43,7 @@ pub async fn sleep_order<E: Env>(env: &E) {
 }
 
 /// Random numbers and ids do not repeat.
-pub fn random<E: Env>(env: &E) {
+pub fn random(env: &Env) {
     let numbers: std::collections::BTreeSet<u64> = (0..100).map(|_| env.random_u64()).collect();
     assert_eq!(numbers.len(), 100, "100 random numbers of 64 bits repeat");
     assert_ne!(env.random_16(), env.random_16(), "two ids are equal");

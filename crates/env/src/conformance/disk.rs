@@ -8,13 +8,13 @@ use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use bytes::Bytes;
 
 use super::together;
-use crate::Env;
 use crate::disk::{File, OpenMode};
+use crate::{AnyFile, Env};
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 
 /// Every check of files; each uses a file of its own in `folder`.
-pub async fn all<E: Env>(env: &E, folder: &Path) {
+pub async fn all(env: &Env, folder: &Path) {
     round_trip(env, &folder.join("round-trip")).await;
     parts_back_to_back(env, &folder.join("parts")).await;
     many_parts(env, &folder.join("many-parts")).await;
@@ -28,7 +28,7 @@ pub async fn all<E: Env>(env: &E, folder: &Path) {
     discard(env, &folder.join("discard")).await;
 }
 
-async fn create<E: Env>(env: &E, path: &Path, blocks: u64) -> E::File {
+async fn create(env: &Env, path: &Path, blocks: u64) -> AnyFile {
     let mode = OpenMode::CreateNew { size: blocks * BLOCK };
     env.open(path, mode).await.expect("a new file can be created")
 }
@@ -51,7 +51,7 @@ async fn read(file: &impl File, offset: u64, blocks: usize) -> AlignedBuf {
 }
 
 /// Written data reads back after the file is reopened; a new file reads as zeroes.
-pub async fn round_trip<E: Env>(env: &E, path: &Path) {
+pub async fn round_trip(env: &Env, path: &Path) {
     let file = create(env, path, 8).await;
     assert_eq!(file.size(), 8 * BLOCK);
     assert!(read(&file, 0, 8).await.iter().all(|&byte| byte == 0), "a new file reads as zeroes");
@@ -70,7 +70,7 @@ pub async fn round_trip<E: Env>(env: &E, path: &Path) {
 }
 
 /// The parts of one write follow each other without a gap, whatever their sizes.
-pub async fn parts_back_to_back<E: Env>(env: &E, path: &Path) {
+pub async fn parts_back_to_back(env: &Env, path: &Path) {
     let file = create(env, path, 16).await;
     let whole = pattern(3, 6).freeze();
     let parts =
@@ -82,7 +82,7 @@ pub async fn parts_back_to_back<E: Env>(env: &E, path: &Path) {
 }
 
 /// More parts than one system call takes.
-pub async fn many_parts<E: Env>(env: &E, path: &Path) {
+pub async fn many_parts(env: &Env, path: &Path) {
     const PARTS: usize = 2500;
     let file = create(env, path, PARTS as u64).await;
     let source = pattern(5, PARTS).freeze();
@@ -95,7 +95,7 @@ pub async fn many_parts<E: Env>(env: &E, path: &Path) {
 }
 
 /// An exclusive open keeps others out until its file is dropped.
-pub async fn exclusive<E: Env>(env: &E, path: &Path) {
+pub async fn exclusive(env: &Env, path: &Path) {
     let first = create(env, path, 1).await;
     let second = env.open(path, OpenMode::Exclusive).await.err().expect("locked by its creator");
     assert_eq!(second.kind(), ErrorKind::WouldBlock);
@@ -112,7 +112,7 @@ pub async fn exclusive<E: Env>(env: &E, path: &Path) {
 }
 
 /// `CreateNew` never touches a file that exists.
-pub async fn create_new<E: Env>(env: &E, path: &Path) {
+pub async fn create_new(env: &Env, path: &Path) {
     let file = create(env, path, 2).await;
     file.write_at(0, vec![pattern(6, 2).freeze()]).await.expect("write");
     drop(file);
@@ -123,7 +123,7 @@ pub async fn create_new<E: Env>(env: &E, path: &Path) {
 }
 
 /// A read-only open succeeds while the owner holds the file, sees its writes, and can't write.
-pub async fn read_only<E: Env>(env: &E, path: &Path) {
+pub async fn read_only(env: &Env, path: &Path) {
     let owner = create(env, path, 2).await;
     let reader = env.open(path, OpenMode::ReadOnly).await.expect("open beside the owner");
     owner.write_at(0, vec![pattern(7, 1).freeze()]).await.expect("write");
@@ -137,7 +137,7 @@ pub async fn read_only<E: Env>(env: &E, path: &Path) {
 
 /// A locking reader can open the file only while no owner holds it, locks owners out, and can't
 /// write.
-pub async fn read_locked<E: Env>(env: &E, path: &Path) {
+pub async fn read_locked(env: &Env, path: &Path) {
     let owner = create(env, path, 2).await;
     owner.write_at(0, vec![pattern(7, 1).freeze()]).await.expect("write");
     let refused = env.open(path, OpenMode::ReadLocked).await.err().expect("locked by its owner");
@@ -154,7 +154,7 @@ pub async fn read_locked<E: Env>(env: &E, path: &Path) {
 }
 
 /// I/O past the end fails and changes nothing. A failed read returns its buffer.
-pub async fn bounds<E: Env>(env: &E, path: &Path) {
+pub async fn bounds(env: &Env, path: &Path) {
     let file = create(env, path, 4).await;
     for offset in [3 * BLOCK, 4 * BLOCK, 1 << 50] {
         let buffer = pattern(9, 2);
@@ -172,7 +172,7 @@ pub async fn bounds<E: Env>(env: &E, path: &Path) {
 }
 
 /// More concurrent writes and reads than any device queue or ring holds.
-pub async fn concurrent<E: Env>(env: &E, path: &Path) {
+pub async fn concurrent(env: &Env, path: &Path) {
     const WRITES: u64 = 1000;
     let file = Rc::new(create(env, path, 2 * WRITES).await);
     let write = |index: u64| {
@@ -193,7 +193,7 @@ pub async fn concurrent<E: Env>(env: &E, path: &Path) {
 }
 
 /// Dropping futures and the file hurts neither the operations nor the next opener.
-pub async fn dropped<E: Env>(env: &E, path: &Path) {
+pub async fn dropped(env: &Env, path: &Path) {
     const WRITES: u64 = 64;
     let file = create(env, path, WRITES).await;
     for index in 0..WRITES {
@@ -226,7 +226,7 @@ pub async fn dropped<E: Env>(env: &E, path: &Path) {
 }
 
 /// A discarded range reads as zeroes or as before and can be rewritten. Its neighbours are intact.
-pub async fn discard<E: Env>(env: &E, path: &Path) {
+pub async fn discard(env: &Env, path: &Path) {
     let file = create(env, path, 16).await;
     let before = pattern(10, 16);
     file.write_at(0, vec![pattern(10, 16).freeze()]).await.expect("write");

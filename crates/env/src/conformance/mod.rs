@@ -15,7 +15,7 @@ use crate::network::Address;
 
 /// Runs every check. `folder` must exist and be empty. `env` must be able to listen on `address`
 /// (TCP, port 0) and connect to it.
-pub async fn all<E: Env>(env: &E, folder: &Path, address: &Address) {
+pub async fn all(env: &Env, folder: &Path, address: &Address) {
     clock::all(env).await;
     spawn::all(env).await;
     disk::all(env, folder).await;
@@ -24,7 +24,7 @@ pub async fn all<E: Env>(env: &E, folder: &Path, address: &Address) {
 
 /// Runs all futures at once, and waits for all.
 async fn together<T: 'static>(
-    env: &impl Env,
+    env: &Env,
     futures: Vec<impl Future<Output = T> + 'static>,
 ) -> Vec<T> {
     let mut results = Vec::new();

@@ -4,11 +4,11 @@ use std::io::{ErrorKind, IoSlice};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::Env;
 use crate::network::{Address, Listener};
+use crate::{AnyStream, Env};
 
 /// Runs every connection check, listening on `address` (port 0 for TCP).
-pub async fn all<E: Env>(env: &E, address: &Address) {
+pub async fn all(env: &Env, address: &Address) {
     order(env, address).await;
     both_directions(env, address).await;
     closed(env, address).await;
@@ -19,7 +19,7 @@ pub async fn all<E: Env>(env: &E, address: &Address) {
     ports(env, address).await;
 }
 
-async fn pair<E: Env>(env: &E, address: &Address) -> (E::Stream, E::Stream) {
+async fn pair(env: &Env, address: &Address) -> (AnyStream, AnyStream) {
     let listener = env.listen(address).await.expect("listen");
     let place = listener.address();
     let (connected, accepted) = tokio::join!(env.connect(&place), listener.accept());
@@ -29,7 +29,7 @@ async fn pair<E: Env>(env: &E, address: &Address) -> (E::Stream, E::Stream) {
 }
 
 /// All bytes arrive once and in order, for plain and vectored writes of any size.
-pub async fn order<E: Env>(env: &E, address: &Address) {
+pub async fn order(env: &Env, address: &Address) {
     let (mut sender, mut receiver) = pair(env, address).await;
     let bytes: Vec<u8> = (0..3_000_000_u32).map(|index| (index % 251) as u8).collect();
     let expected = bytes.clone();
@@ -55,7 +55,7 @@ pub async fn order<E: Env>(env: &E, address: &Address) {
 }
 
 /// Both ends send on one connection: each request is echoed back.
-pub async fn both_directions<E: Env>(env: &E, address: &Address) {
+pub async fn both_directions(env: &Env, address: &Address) {
     let (mut client, mut server) = pair(env, address).await;
     let _detached = env.spawn(async move {
         let mut word = [0; 8];
@@ -72,7 +72,7 @@ pub async fn both_directions<E: Env>(env: &E, address: &Address) {
 }
 
 /// When a stream is dropped, the peer reads the bytes sent so far, then EOF.
-pub async fn closed<E: Env>(env: &E, address: &Address) {
+pub async fn closed(env: &Env, address: &Address) {
     let (mut sender, mut receiver) = pair(env, address).await;
     sender.write_all(b"last words").await.expect("write");
     drop(sender);
@@ -90,7 +90,7 @@ pub async fn closed<E: Env>(env: &E, address: &Address) {
 }
 
 /// After `shutdown`, the other direction still works.
-pub async fn half_closed<E: Env>(env: &E, address: &Address) {
+pub async fn half_closed(env: &Env, address: &Address) {
     let (mut asker, mut answerer) = pair(env, address).await;
     asker.write_all(b"ask").await.expect("write");
     asker.shutdown().await.expect("shutdown");
@@ -106,7 +106,7 @@ pub async fn half_closed<E: Env>(env: &E, address: &Address) {
 
 /// Detaching and adopting a connection repeatedly, with bytes in flight both ways, neither loses
 /// nor adds any.
-pub async fn handed_on<E: Env>(env: &E, address: &Address) {
+pub async fn handed_on(env: &Env, address: &Address) {
     let (client, mut server) = pair(env, address).await;
     let bytes: Vec<u8> = (0..2_000_000_u32).map(|index| (index % 251) as u8).collect();
     let (mut reader, mut writer) = tokio::io::split(client);
@@ -125,8 +125,8 @@ pub async fn handed_on<E: Env>(env: &E, address: &Address) {
     });
     let mut received = Vec::new();
     for answer in bytes.chunks(50_000) {
-        let detached = env.detach(server).expect("detach");
-        server = env.adopt(detached).expect("adopt");
+        let detached = server.detach().expect("detach");
+        server = detached.adopt().expect("adopt");
         server.write_all(answer).await.expect("write");
         let mut piece = [0; 30_000];
         let count = server.read(&mut piece).await.expect("read");
@@ -140,24 +140,24 @@ pub async fn handed_on<E: Env>(env: &E, address: &Address) {
 
 /// An EOF sent before a connection is detached is still read after it is adopted, and the other
 /// direction still works. Dropping a detached connection sends EOF to the peer.
-pub async fn handed_on_when_closed<E: Env>(env: &E, address: &Address) {
+pub async fn handed_on_when_closed(env: &Env, address: &Address) {
     let (mut asker, mut answerer) = pair(env, address).await;
     asker.write_all(b"ask").await.expect("write");
     asker.shutdown().await.expect("shutdown");
     let mut question = [0; 3];
     answerer.read_exact(&mut question).await.expect("read");
-    let detached = env.detach(answerer).expect("detach");
-    let mut answerer = env.adopt(detached).expect("adopt");
+    let detached = answerer.detach().expect("detach");
+    let mut answerer = detached.adopt().expect("adopt");
     assert_eq!(answerer.read(&mut question).await.expect("read"), 0);
     answerer.write_all(b"answer").await.expect("write");
-    drop(env.detach(answerer).expect("detach"));
+    drop(answerer.detach().expect("detach"));
     let mut answer = Vec::new();
     asker.read_to_end(&mut answer).await.expect("read");
     assert_eq!(answer, b"answer");
 }
 
 /// Connecting to a closed listener's address is refused.
-pub async fn refused<E: Env>(env: &E, address: &Address) {
+pub async fn refused(env: &Env, address: &Address) {
     let listener = env.listen(address).await.expect("listen");
     let place = listener.address();
     drop(listener);
@@ -167,7 +167,7 @@ pub async fn refused<E: Env>(env: &E, address: &Address) {
 
 /// Two listeners on port 0 get different ports. A port in use is refused, and a released port can
 /// be bound again.
-pub async fn ports<E: Env>(env: &E, address: &Address) {
+pub async fn ports(env: &Env, address: &Address) {
     let Address::Tcp(_) = address else { return };
     let first = env.listen(address).await.expect("listen");
     let second = env.listen(address).await.expect("listen again");

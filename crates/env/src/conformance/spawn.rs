@@ -10,13 +10,13 @@ use crate::Env;
 use crate::spawn::OwnedTask;
 
 /// Every check of tasks.
-pub async fn all<E: Env>(env: &E) {
+pub async fn all(env: &Env) {
     detached(env).await;
     aborted(env).await;
 }
 
 /// A task keeps running after its handle is dropped.
-pub async fn detached<E: Env>(env: &E) {
+pub async fn detached(env: &Env) {
     let (sender, receiver) = oneshot::channel();
     let pause = env.sleep(Duration::from_millis(2));
     drop(env.spawn(async move {
@@ -27,7 +27,7 @@ pub async fn detached<E: Env>(env: &E) {
 }
 
 /// Dropping an [`OwnedTask`] aborts the task: its state is dropped and it never resumes.
-pub async fn aborted<E: Env>(env: &E) {
+pub async fn aborted(env: &Env) {
     let went_on = Rc::new(Cell::new(false));
     let (held, ended) = oneshot::channel::<()>();
     let (pause, flag) = (env.sleep(Duration::from_secs(3600)), went_on.clone());

@@ -23,6 +23,12 @@ impl Clock for LinuxEnv {
     }
 
     fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        tokio::time::sleep(duration)
+        sleep(duration)
     }
+}
+
+/// [`Clock::sleep`] with a type that can be named.
+#[inline]
+pub(crate) fn sleep(duration: Duration) -> tokio::time::Sleep {
+    tokio::time::sleep(duration)
 }

@@ -33,8 +33,10 @@ pub use network::{LinuxDetached, LinuxListener, LinuxStream, check_socket_path};
 pub use open::OpenError;
 pub use reclaim::{lock_memory, mark_io_flusher};
 
+pub(crate) use clock::sleep;
 use ring::Ring;
 
+use crate::Env;
 use crate::planted::Planted;
 
 /// The real clock, disks and network, seen from one shard.
@@ -78,9 +80,19 @@ impl LinuxShard {
     /// When the runtime or the ring can't be created.
     pub fn run<F, Fut>(main: F) -> io::Result<Fut::Output>
     where
-        F: FnOnce(LinuxEnv) -> Fut,
+        F: FnOnce(Env) -> Fut,
         Fut: Future,
     {
+        Self::run_on_backend(|linux| main(Env::linux(linux)))
+    }
+
+    /// As [`LinuxShard::run`], for tests and benchmarks of the backend itself.
+    ///
+    /// # Errors
+    /// When the runtime or the ring can't be created.
+    pub fn run_on_backend<Fut: Future>(
+        main: impl FnOnce(LinuxEnv) -> Fut,
+    ) -> io::Result<Fut::Output> {
         // A `LocalSet` would be a second scheduler, woken through the first for every event.
         let mut builder = tokio::runtime::Builder::new_current_thread();
         let runtime = builder.enable_all().build_local(tokio::runtime::LocalOptions::default())?;

@@ -17,7 +17,6 @@ use crate::network::{Address, Listener, Network};
 
 impl Network for LinuxEnv {
     type Stream = LinuxStream;
-    type Detached = LinuxDetached;
     type Listener = LinuxListener;
 
     fn listen(
@@ -57,20 +56,6 @@ impl Network for LinuxEnv {
                 Address::Unix(path) => Ok(LinuxStream::Unix(UnixStream::connect(path).await?)),
             }
         }
-    }
-
-    fn detach(&self, stream: LinuxStream) -> io::Result<LinuxDetached> {
-        Ok(match stream {
-            LinuxStream::Tcp(stream) => LinuxDetached::Tcp(stream.into_std()?),
-            LinuxStream::Unix(stream) => LinuxDetached::Unix(stream.into_std()?),
-        })
-    }
-
-    fn adopt(&self, detached: LinuxDetached) -> io::Result<LinuxStream> {
-        Ok(match detached {
-            LinuxDetached::Tcp(socket) => LinuxStream::Tcp(TcpStream::from_std(socket)?),
-            LinuxDetached::Unix(socket) => LinuxStream::Unix(UnixStream::from_std(socket)?),
-        })
     }
 }
 
@@ -127,6 +112,14 @@ impl LinuxStream {
         fail_when_silent(&stream)?;
         Ok(Self::Tcp(stream))
     }
+
+    /// See [`crate::AnyStream::detach`].
+    pub fn detach(self) -> io::Result<LinuxDetached> {
+        Ok(match self {
+            Self::Tcp(stream) => LinuxDetached::Tcp(stream.into_std()?),
+            Self::Unix(stream) => LinuxDetached::Unix(stream.into_std()?),
+        })
+    }
 }
 
 /// A connection outside of any runtime: the socket with its options, still non-blocking.
@@ -138,10 +131,15 @@ pub enum LinuxDetached {
     Unix(std::os::unix::net::UnixStream),
 }
 
-const _: () = {
-    const fn is_send<T: Send>() {}
-    is_send::<LinuxDetached>();
-};
+impl LinuxDetached {
+    /// See [`crate::Detached::adopt`].
+    pub fn adopt(self) -> io::Result<LinuxStream> {
+        Ok(match self {
+            Self::Tcp(socket) => LinuxStream::Tcp(TcpStream::from_std(socket)?),
+            Self::Unix(socket) => LinuxStream::Unix(UnixStream::from_std(socket)?),
+        })
+    }
+}
 
 /// Makes the kernel probe an idle connection and drop it when the peer acknowledges nothing. The
 /// kernel's defaults are two hours for an idle connection and 15 minutes for a busy one.

@@ -1,12 +1,10 @@
 //! Tasks of the shard's thread.
 
-use std::future::Future;
-
 use super::LinuxEnv;
-use crate::spawn::{Spawn, Task};
+use crate::spawn::{AnyFuture, Spawn, Task};
 
 impl Spawn for LinuxEnv {
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        Task::start(Box::pin(future))
+    fn spawn(&self, future: AnyFuture) -> Task {
+        Task::start(future)
     }
 }

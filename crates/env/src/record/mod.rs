@@ -18,20 +18,14 @@ use std::future::Future;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
-use std::time::Duration;
 
 use ballast_block::AlignedBuf;
 use bytes::Bytes;
 
 pub use format::RecordError;
 
-use crate::Env;
-use crate::clock::{Clock, Instant};
 use crate::disk::{Disk, File, OpenMode};
-use crate::entropy::Entropy;
-use crate::network::{Address, Network};
-use crate::planted::Planted;
-use crate::spawn::{Spawn, Task};
+use crate::{AnyFile, Env};
 
 /// The recorded events, in order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -115,15 +109,20 @@ impl Log {
 ///
 /// The log keeps all written data in memory, so it suits runs of seconds to minutes.
 #[derive(Clone)]
-pub struct Recorder<E> {
-    inner: E,
+pub struct Recorder {
+    inner: Env,
     log: Rc<RefCell<Log>>,
 }
 
-impl<E: Env> Recorder<E> {
+impl Recorder {
     /// Wraps `inner`. Clones of the recorder share one log.
-    pub fn new(inner: E) -> Self {
+    pub fn new(inner: Env) -> Self {
         Self { inner, log: Rc::default() }
+    }
+
+    /// The wrapped environment, with its files recorded here.
+    pub fn env(&self) -> Env {
+        self.inner.with_disk(self.clone())
     }
 
     /// The number of events so far.
@@ -137,8 +136,8 @@ impl<E: Env> Recorder<E> {
     }
 }
 
-impl<E: Env> Disk for Recorder<E> {
-    type File = RecordedFile<E::File>;
+impl Disk for Recorder {
+    type File = RecordedFile<AnyFile>;
 
     fn open(
         &self,
@@ -211,61 +210,5 @@ impl<F: File> File for RecordedFile<F> {
             }
             discarding.await
         }
-    }
-}
-
-impl<E: Env> Clock for Recorder<E> {
-    fn now(&self) -> Instant {
-        self.inner.now()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.inner.wall_ms()
-    }
-
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
-        self.inner.sleep(duration)
-    }
-}
-
-impl<E: Env> Planted for Recorder<E> {}
-
-impl<E: Env> Entropy for Recorder<E> {
-    fn random_u64(&self) -> u64 {
-        self.inner.random_u64()
-    }
-}
-
-impl<E: Env> Network for Recorder<E> {
-    type Stream = E::Stream;
-    type Detached = E::Detached;
-    type Listener = E::Listener;
-
-    fn listen(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<Self::Listener>> + 'static {
-        self.inner.listen(address)
-    }
-
-    fn connect(
-        &self,
-        address: &Address,
-    ) -> impl Future<Output = io::Result<Self::Stream>> + 'static {
-        self.inner.connect(address)
-    }
-
-    fn detach(&self, stream: Self::Stream) -> io::Result<Self::Detached> {
-        self.inner.detach(stream)
-    }
-
-    fn adopt(&self, detached: Self::Detached) -> io::Result<Self::Stream> {
-        self.inner.adopt(detached)
-    }
-}
-
-impl<E: Env> Spawn for Recorder<E> {
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        self.inner.spawn(future)
     }
 }

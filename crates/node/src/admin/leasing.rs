@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, VolumeId};
 use ballast_cluster::{AcquireLease, Command, Lease, LeaseMode, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use ballast_volume::content::{Author, Content};
 
@@ -40,7 +39,7 @@ pub struct LeaseAsk {
     pub seen_revision: Option<u64>,
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     /// Like [`Admin::acquire_lease_of`], but finds the volume by name or id.
     ///
     /// # Errors

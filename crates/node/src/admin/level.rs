@@ -15,7 +15,6 @@ use std::time::Duration;
 
 use ballast_block::{Feature, Level, NodeId, PoolId};
 use ballast_cluster::{ClusterState, Command, Founding, InTheWay, NodeLevel, PoolStart, Reply};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use prost::Message;
 
@@ -88,7 +87,7 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
 
 /// Asks all nodes to raise their pools to `pools`, and returns their reports. Nodes whose version
 /// predates feature levels are not asked.
-async fn ask_all<E: Env>(admin: &Admin<E>, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
+async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let ask = LevelAskV1 { pools: pools.number() };
     let asks = admin.config.founders.iter().map(|founder| async {
         let node = founder.node;
@@ -118,7 +117,7 @@ pub struct LevelNow {
     pub in_the_way: Vec<InTheWay>,
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     /// The cluster's level, and what keeps it from rising.
     pub async fn level(&self) -> LevelNow {
         let level = self.cluster_state().level();
@@ -282,8 +281,8 @@ impl<E: Env> Admin<E> {
 
 /// Has all nodes raise their pools to `pools`. Returns the next level and the nodes' reports,
 /// unless a node blocks the rise.
-async fn all_ready<E: Env>(
-    admin: &Admin<E>,
+async fn all_ready(
+    admin: &Admin,
     pools: Level,
 ) -> Result<(Level, BTreeMap<NodeId, Option<NodeLevel>>), AdminError> {
     let said = ask_all(admin, pools).await;
@@ -295,7 +294,7 @@ async fn all_ready<E: Env>(
 }
 
 /// Raises the level if every node has been up for at least `running`, or the cluster is new.
-async fn raise<E: Env>(admin: &Admin<E>, running: Duration) -> Result<(), AdminError> {
+async fn raise(admin: &Admin, running: Duration) -> Result<(), AdminError> {
     if admin.cluster.state().level() >= Level::NEWEST {
         return Ok(());
     }

@@ -6,7 +6,6 @@
 use std::cmp::Reverse;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_raft_store::replica::Health;
 use ballast_volume::group::Group;
 use ballast_volume::volume_group::VolumeGroup;
@@ -157,7 +156,7 @@ fn flag(value: bool) -> f64 {
     if value { 1.0 } else { 0.0 }
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     /// Sets all gauges and counters to what they are now.
     pub fn collect_metrics(&self) {
         gauge!("ballast_node_ready").set(flag(self.is_ready()));
@@ -167,7 +166,7 @@ impl<E: Env> Admin<E> {
         clients(self);
         peers(self);
         volumes(self);
-        let damaged = |group: &Group<E>| group.replica().damaged_entries().len();
+        let damaged = |group: &Group| group.replica().damaged_entries().len();
         let damaged: usize = self.groups.all().iter().map(damaged).sum();
         gauge!("ballast_damaged_entries").set(damaged as f64);
         gauge!("ballast_attachments").set(self.groups.attachment_count() as f64);
@@ -187,7 +186,7 @@ impl<E: Env> Admin<E> {
     }
 }
 
-fn volume_name<E: Env>(admin: &Admin<E>, group_id: GroupId) -> String {
+fn volume_name(admin: &Admin, group_id: GroupId) -> String {
     let state = admin.cluster.state();
     match state.volume_of_group(group_id) {
         None => group_id.to_string(),
@@ -198,7 +197,7 @@ fn volume_name<E: Env>(admin: &Admin<E>, group_id: GroupId) -> String {
 }
 
 /// Sets what snapshots hold and clones share. Volumes that have neither get no series.
-fn snapshots<E: Env>(admin: &Admin<E>, members: &[VolumeGroup<E>]) {
+fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
     let state = admin.cluster.state();
     let (mut held, mut total) = (Vec::new(), 0);
     for replica in members.iter().map(|member| member.group().replica()) {
@@ -227,13 +226,13 @@ fn snapshots<E: Env>(admin: &Admin<E>, members: &[VolumeGroup<E>]) {
     }
 }
 
-fn peer_name<E: Env>(admin: &Admin<E>, node: NodeId) -> String {
+fn peer_name(admin: &Admin, node: NodeId) -> String {
     let founder = admin.config.founders.iter().find(|founder| founder.node == node);
     founder.map_or_else(|| node.to_string(), |founder| founder.name.clone())
 }
 
 /// Sets a volume's size and usage, and the progress of resyncs to its other replicas.
-fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
+fn space(admin: &Admin, volume: &str, member: &VolumeGroup) {
     let replica = member.group().replica();
     let labels = [("volume", volume.to_owned())];
     if !member.state().views().has_ended() {
@@ -249,7 +248,7 @@ fn space<E: Env>(admin: &Admin<E>, volume: &str, member: &VolumeGroup<E>) {
     }
 }
 
-fn pool<E: Env>(admin: &Admin<E>) {
+fn pool(admin: &Admin) {
     let stats = admin.pool.stats();
     let space = stats.space;
     let report = admin.pool.space_report();
@@ -304,7 +303,7 @@ fn pool<E: Env>(admin: &Admin<E>) {
 
 /// Sets the per-volume counters of host I/O through this node, and the resync totals of all
 /// volumes.
-fn volumes<E: Env>(admin: &Admin<E>) {
+fn volumes(admin: &Admin) {
     let exists = |group_id| admin.cluster.state().volume_of_group(group_id).is_some();
     for (group_id, meter) in admin.hosts.meters().volumes(exists) {
         let volume = volume_name(admin, group_id);
@@ -329,7 +328,7 @@ fn volumes<E: Env>(admin: &Admin<E>) {
     }
 }
 
-fn recovery<E: Env>(admin: &Admin<E>) {
+fn recovery(admin: &Admin) {
     gauge!("ballast_recovery_seconds").set(admin.opened_in.as_secs_f64());
     let found = &admin.recovery;
     for (name, value) in [
@@ -342,7 +341,7 @@ fn recovery<E: Env>(admin: &Admin<E>) {
     }
 }
 
-fn scrubs<E: Env>(admin: &Admin<E>) {
+fn scrubs(admin: &Admin) {
     let scrubs = admin.repair.scrubs();
     let last = scrubs.last.get();
     let since = last.map_or(admin.begun, |(at, ..)| at);
@@ -362,7 +361,7 @@ fn scrubs<E: Env>(admin: &Admin<E>) {
     counter!("ballast_scrub_damaged_total").absolute(scrubs.damaged.get());
 }
 
-fn clients<E: Env>(admin: &Admin<E>) {
+fn clients(admin: &Admin) {
     let memory = admin.hosts.request_memory();
     gauge!("ballast_nbd_request_memory_bytes").set(memory.used() as f64);
     gauge!("ballast_nbd_request_memory_waiting").set(memory.waiting() as f64);
@@ -373,7 +372,7 @@ fn clients<E: Env>(admin: &Admin<E>) {
     counter!("ballast_nvme_paths_timed_out_total").absolute(nvme.timed_out);
 }
 
-fn peers<E: Env>(admin: &Admin<E>) {
+fn peers(admin: &Admin) {
     for founder in &admin.config.founders {
         if founder.node != admin.config.node {
             let up = admin.links.peer(founder.node).is_some();
@@ -388,7 +387,7 @@ fn peers<E: Env>(admin: &Admin<E>) {
     }
 }
 
-fn group<E: Env>(admin: &Admin<E>, volume: &str, group: &Group<E>) {
+fn group(admin: &Admin, volume: &str, group: &Group) {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let store = group.replica();

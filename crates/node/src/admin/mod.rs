@@ -51,35 +51,35 @@ pub enum Replacement {
 }
 
 /// The administrative operations of one shard. Keeps no state: it delegates to the rooms below.
-pub struct Admin<E: Env> {
-    env: E,
+pub struct Admin {
+    env: Env,
     config: Rc<NodeConfig>,
-    pool: Pool<E>,
+    pool: Pool,
     begun: Instant,
     opened_in: Duration,
     is_new: bool,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
-    links: Rc<Links<E>>,
-    cluster: Rc<ClusterGroup<E>>,
-    space: Rc<Space<E>>,
-    groups: Rc<Groups<E>>,
-    repair: Rc<Repair<E>>,
-    hosts: Rc<Hosts<E>>,
+    links: Rc<Links>,
+    cluster: Rc<ClusterGroup>,
+    space: Rc<Space>,
+    groups: Rc<Groups>,
+    repair: Rc<Repair>,
+    hosts: Rc<Hosts>,
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     #[allow(clippy::too_many_arguments, reason = "the top room asks all the others")]
     pub(crate) fn new(
-        context: &ShardContext<E>,
+        context: &ShardContext,
         levels: &PoolLevels,
-        links: &Rc<Links<E>>,
-        cluster: &Rc<ClusterGroup<E>>,
-        space: &Rc<Space<E>>,
-        groups: &Rc<Groups<E>>,
-        repair: &Rc<Repair<E>>,
-        hosts: &Rc<Hosts<E>>,
+        links: &Rc<Links>,
+        cluster: &Rc<ClusterGroup>,
+        space: &Rc<Space>,
+        groups: &Rc<Groups>,
+        repair: &Rc<Repair>,
+        hosts: &Rc<Hosts>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),

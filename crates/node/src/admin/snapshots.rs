@@ -13,7 +13,6 @@ use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, Reply, Snapshot, SnapshotLease,
     SnapshotPhase, SnapshotRefusal, Source, Volume,
 };
-use ballast_env::Env;
 
 use super::Admin;
 use super::error::AdminError;
@@ -47,7 +46,7 @@ pub struct CloneAsk {
     pub preferred: Vec<NodeId>,
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     /// Takes a snapshot of a volume, given by name or id, and waits until it is ready. It has every
     /// write that was acknowledged before this call. The same name and volume give the same
     /// snapshot, also once the volume is deleted. For any shard.

@@ -6,7 +6,6 @@ use std::time::Duration;
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{NodeId, VolumeId};
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 
 use super::Admin;
@@ -34,7 +33,7 @@ pub(super) fn check_state_size(state: &ClusterState) -> Result<(), AdminError> {
     Err(AdminError::StateFull { volumes, snapshots, bytes, limit })
 }
 
-impl<E: Env> Admin<E> {
+impl Admin {
     /// Creates a volume and waits until it can be used.
     ///
     /// # Errors

@@ -15,8 +15,8 @@ use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::shards::Proposal;
 
 /// The handle on the cluster group of a shard other than 0.
-pub(crate) struct ClusterCopy<E: Env> {
-    env: E,
+pub(crate) struct ClusterCopy {
+    env: Env,
     held: RefCell<Held>,
     proposals: mpsc::Sender<Proposal>,
 }
@@ -26,10 +26,10 @@ struct Held {
     state: Arc<ClusterState>,
 }
 
-impl<E: Env> ClusterCopy<E> {
+impl ClusterCopy {
     /// Waits until shard 0 has published the state from its pool; `None` if shard 0 stops first.
     pub(crate) async fn open(
-        env: E,
+        env: Env,
         mut published: watch::Receiver<Arc<ClusterState>>,
         proposals: mpsc::Sender<Proposal>,
     ) -> Option<Self> {

@@ -73,21 +73,21 @@ pub enum ProposeClusterError {
 }
 
 /// The cluster group's member on this node.
-pub struct ClusterMember<E: Env> {
-    env: E,
-    links: Rc<Links<E>>,
-    group: Group<E>,
+pub struct ClusterMember {
+    env: Env,
+    links: Rc<Links>,
+    group: Group,
     machine: Rc<RefCell<ClusterMachine>>,
     nodes: Vec<NodeId>,
 }
 
-impl<E: Env> ClusterMember<E> {
+impl ClusterMember {
     /// Starts the member stored in `replica`.
     pub(crate) async fn start(
-        context: &ShardContext<E>,
-        links: &Rc<Links<E>>,
-        transfers: &Rc<Transfers<E>>,
-        replica: Replica<E>,
+        context: &ShardContext,
+        links: &Rc<Links>,
+        transfers: &Rc<Transfers>,
+        replica: Replica,
     ) -> Result<Self, StartGroupError> {
         let ShardContext { env, config, pool, .. } = context;
         let net = RaftNet::new(links, transfers, replica.clone());
@@ -101,7 +101,7 @@ impl<E: Env> ClusterMember<E> {
     }
 
     /// The Raft group.
-    pub fn group(&self) -> &Group<E> {
+    pub fn group(&self) -> &Group {
         &self.group
     }
 

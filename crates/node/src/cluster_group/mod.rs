@@ -22,11 +22,11 @@ pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
 
 /// One shard's handle on the cluster group.
-pub(crate) enum ClusterGroup<E: Env> {
+pub(crate) enum ClusterGroup {
     /// On shard 0.
-    Member(ClusterMember<E>),
+    Member(ClusterMember),
     /// On the others.
-    Copy(ClusterCopy<E>),
+    Copy(ClusterCopy),
 }
 
 /// Signals that the state may have changed.
@@ -53,9 +53,9 @@ impl Changes {
     }
 }
 
-impl<E: Env> ClusterGroup<E> {
+impl ClusterGroup {
     /// The member, on shard 0.
-    pub(crate) fn member(&self) -> Option<&ClusterMember<E>> {
+    pub(crate) fn member(&self) -> Option<&ClusterMember> {
         match self {
             Self::Member(member) => Some(member),
             Self::Copy(_) => None,
@@ -63,7 +63,7 @@ impl<E: Env> ClusterGroup<E> {
     }
 
     /// The member's Raft group, on shard 0.
-    pub(crate) fn group(&self) -> Option<&Group<E>> {
+    pub(crate) fn group(&self) -> Option<&Group> {
         self.member().map(ClusterMember::group)
     }
 
@@ -86,7 +86,7 @@ impl<E: Env> ClusterGroup<E> {
     /// Waits until the state as known here is `such`, for at most `limit`. Returns whether it is.
     pub(crate) async fn until(
         &self,
-        env: &E,
+        env: &Env,
         limit: Duration,
         such: impl Fn(&ClusterState) -> bool,
     ) -> bool {

@@ -10,12 +10,12 @@ use tokio::sync::{mpsc, watch};
 use super::ClusterGroup;
 use crate::shards::Proposal;
 
-impl<E: Env> ClusterGroup<E> {
+impl ClusterGroup {
     /// Publishes each new state to the other shards, and proposes their commands. Returns when
     /// shard 0 stops serving, which takes the other shards out of the cluster too.
     pub(crate) async fn serve_other_shards(
         self: Rc<Self>,
-        env: E,
+        env: Env,
         mut stopping: watch::Receiver<bool>,
         publish: watch::Sender<Arc<ClusterState>>,
         mut proposals: mpsc::Receiver<Proposal>,
@@ -53,7 +53,7 @@ impl<E: Env> ClusterGroup<E> {
     }
 }
 
-fn publish_state<E: Env>(cluster: &ClusterGroup<E>, publish: &watch::Sender<Arc<ClusterState>>) {
+fn publish_state(cluster: &ClusterGroup, publish: &watch::Sender<Arc<ClusterState>>) {
     let state = cluster.state();
     publish.send_if_modified(|published| {
         // Every change raises the revision.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::Volume;
-use ballast_env::Env;
 use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
@@ -47,8 +46,8 @@ pub enum LeaseError {
 }
 
 /// Tries `ask` on one node after another until the volume's leader has answered.
-pub(super) async fn at_leader<E: Env, T>(
-    groups: &Groups<E>,
+pub(super) async fn at_leader<T>(
+    groups: &Groups,
     volume: &Volume,
     ask: impl AsyncFn(NodeId) -> Result<T, Redirect>,
 ) -> Result<T, LeaseError> {
@@ -70,8 +69,8 @@ pub(super) async fn at_leader<E: Env, T>(
 }
 
 /// One attempt on another node.
-pub(super) async fn call<E: Env, M: Message + Default>(
-    groups: &Groups<E>,
+pub(super) async fn call<M: Message + Default>(
+    groups: &Groups,
     target: NodeId,
     group_id: GroupId,
     body: Bytes,
@@ -80,7 +79,7 @@ pub(super) async fn call<E: Env, M: Message + Default>(
     decode(groups.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Where a volume's leader may be.
     pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
         let believed = self.group(group_id).and_then(|group| group.leader_node());

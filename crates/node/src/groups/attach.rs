@@ -8,7 +8,6 @@
 use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
-use ballast_env::Env;
 use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -24,7 +23,7 @@ use crate::peers::wire::{Frame, Kind};
 /// safe, because the new attachment fences the old one.
 const ALIVE_MAX: Duration = Duration::from_millis(1500);
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// From now on a client of this node holds that attachment.
     pub(crate) fn hold_attachment(&self, attachment: AttachmentId, group_id: GroupId) {
         let before = self.attachments.borrow_mut().insert(attachment, group_id);
@@ -88,9 +87,9 @@ impl<E: Env> Groups<E> {
     }
 }
 
-async fn admit<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+async fn admit(
+    groups: &Groups,
+    member: &VolumeGroup,
     ask: AttachV1,
 ) -> Result<AttachOutcome, Redirect> {
     let AttachV1 { attachment, node, epoch, .. } = ask;
@@ -134,7 +133,7 @@ async fn admit<E: Env>(
 }
 
 /// Hands the lead to the node that serves the writer, if it has a replica in sync. Best effort.
-async fn move_leader_to_writer<E: Env>(groups: &Groups<E>, member: &VolumeGroup<E>, node: NodeId) {
+async fn move_leader_to_writer(groups: &Groups, member: &VolumeGroup, node: NodeId) {
     if groups.config.leader_follows_writer && node != groups.config.node {
         let _ = hand_over(member.group(), node).await;
     }

@@ -12,7 +12,6 @@ use std::time::Duration;
 use ballast_block::SnapshotId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_cluster::{Replica, SnapshotContent, Volume};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::pool::{Base, ReplicaDescriptor};
@@ -31,8 +30,8 @@ const CUT_MAX: Duration = Duration::from_millis(500);
 ///
 /// # Errors
 /// The pool's error, as text.
-pub(super) async fn make_replica<E: Env>(
-    groups: &Groups<E>,
+pub(super) async fn make_replica(
+    groups: &Groups,
     replica: &Replica,
     volume: &Volume,
     awaited: &mut BTreeSet<SnapshotId>,
@@ -81,7 +80,7 @@ fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
 }
 
 /// Waits briefly for the replica of the base's volume to apply the cut, unless it still fills.
-async fn wait_for_cut<E: Env>(groups: &Groups<E>, base: &Base) {
+async fn wait_for_cut(groups: &Groups, base: &Base) {
     let group_id = groups.cluster.state().volume(base.volume).map(|source| source.group_id);
     let Some(source) = group_id.and_then(|id| groups.group(id)) else { return };
     let own = source.replica().id();

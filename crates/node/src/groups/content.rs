@@ -4,7 +4,6 @@
 //! [`Content::Formatting`] for it. The volume's log decides; this file only carries the request.
 
 use ballast_block::{Epoch, GroupId, VolumeId};
-use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use ballast_volume::command::{Refusal, SetContentCommandV1, SetContentV1, VolumeCommand};
 use ballast_volume::content::{Author, Content};
@@ -95,7 +94,7 @@ impl ContentReplyV1 {
     }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Sets what a volume holds; with `None`, only reads it.
     pub(crate) async fn set_content(
         &self,
@@ -138,7 +137,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-async fn read<E: Env>(member: &VolumeGroup<E>) -> Result<ContentOutcome, Redirect> {
+async fn read(member: &VolumeGroup) -> Result<ContentOutcome, Redirect> {
     member.group().wake_and_pass_gate().await?;
     let state = member.state();
     let (content, ever_written) = state.content();
@@ -146,9 +145,9 @@ async fn read<E: Env>(member: &VolumeGroup<E>) -> Result<ContentOutcome, Redirec
     Ok(ContentOutcome { reply, not_leased: false })
 }
 
-async fn propose<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+async fn propose(
+    groups: &Groups,
+    member: &VolumeGroup,
     content: Content,
     lease: Option<Epoch>,
 ) -> Result<ContentOutcome, Redirect> {

@@ -10,7 +10,6 @@
 use std::time::Duration;
 
 use ballast_block::limits::DOUBT_SECONDS_MAX;
-use ballast_env::Env;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::LogId;
 use bytes::Bytes;
@@ -34,7 +33,7 @@ enum Verdict {
 }
 
 /// Asks the members once about each entry in doubt. Returns whether the replica may join its group.
-pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>) -> bool {
+pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
     let own = replica.id();
     while let Some(id) = replica.doubtful_entry() {
         let settled = match verdict_on(groups, replica, id).await {
@@ -64,7 +63,7 @@ pub(crate) async fn is_settled<E: Env>(groups: &Groups<E>, replica: &Replica<E>)
     true
 }
 
-async fn verdict_on<E: Env>(groups: &Groups<E>, replica: &Replica<E>, id: LogId) -> Verdict {
+async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
     let own = replica.id();
     let (mut voters, mut heard) = (0, 0);
     let mut committed = false;

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_cluster::{Replica as Peer, ReplicaState};
-use ballast_env::Env;
 use ballast_raft_store::entry::{Body, WriteData};
 use ballast_raft_store::replica::{DamagedBlock, ReadError, Replica};
 use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
@@ -73,7 +72,7 @@ pub(crate) enum Told {
     Nothing,
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Asks the other replicas in turn for their copy of a block that is damaged here.
     pub(crate) async fn fetch_block(
         &self,
@@ -155,7 +154,7 @@ impl<E: Env> Groups<E> {
     /// Asks a member about an entry.
     pub(crate) async fn fetch_entry(
         &self,
-        replica: &Replica<E>,
+        replica: &Replica,
         (node, to): (NodeId, ReplicaId),
         id: LogId,
         longest: Duration,
@@ -199,10 +198,7 @@ impl<E: Env> Groups<E> {
 }
 
 /// The payload of exactly that entry, if this replica has it and it is a write.
-async fn entry_payload<E: Env>(
-    replica: &Replica<E>,
-    ask: EntryV1,
-) -> std::io::Result<Option<Bytes>> {
+async fn entry_payload(replica: &Replica, ask: EntryV1) -> std::io::Result<Option<Bytes>> {
     let found = replica.log().limited_get_log_entries(ask.index, ask.index + 1).await?;
     let entry = found.into_iter().find(|entry| entry.log_id == log_id(ask.term, ask.index));
     Ok(match entry.map(|entry| entry.payload) {

@@ -11,7 +11,6 @@
 use std::collections::BTreeSet;
 
 use ballast_block::ReplicaId;
-use ballast_env::Env;
 use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::group::Group;
 use futures_util::future::join_all;
@@ -24,8 +23,8 @@ use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
 /// Handles a leader's `LogEnd` or `Forgotten` call.
-pub(crate) async fn answer_about_log<E: Env>(
-    group: &Group<E>,
+pub(crate) async fn answer_about_log(
+    group: &Group,
     tag: Tag,
     message: ForgottenV1,
 ) -> Result<FlagV1, PeerError> {
@@ -36,7 +35,7 @@ pub(crate) async fn answer_about_log<E: Env>(
 }
 
 /// Marks this replica suspect if it really lacks the entry that it acknowledged.
-async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+async fn told(group: &Group, message: ForgottenV1) -> Result<FlagV1, PeerError> {
     let entry = log_id(message.entry_term, message.entry_index);
     let found = group.has_forgotten(message.term, entry).await;
     let flag = found.map_err(|error| PeerError::Refused(error.to_string()))?;
@@ -53,11 +52,7 @@ async fn told<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, 
 ///
 /// Returns whether a majority has received the end and will vote, and `suspect` has received it
 /// too: a new leader would not help a suspect that is unreachable.
-pub(crate) async fn tell_end<E: Env>(
-    groups: &Groups<E>,
-    group: &Group<E>,
-    suspect: ReplicaId,
-) -> bool {
+pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId) -> bool {
     // Address only the processes that run now. One that starts later may have lost entries
     // acknowledged in the meantime.
     let connection = |node| groups.links.connection(node, Lane::Control).ok();
@@ -108,7 +103,7 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
 }
 
 /// Records the end of the leader's log, and replies whether this member will vote.
-async fn told_end<E: Env>(group: &Group<E>, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+async fn told_end(group: &Group, message: ForgottenV1) -> Result<FlagV1, PeerError> {
     let last = log_id(message.entry_term, message.entry_index);
     let votes = group.replica().learn_end(message.term, last).await;
     let flag = votes.map_err(|error| PeerError::Refused(error.to_string()))?;

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::pool::PoolFailure;
 use ballast_raft_store::types::{Member, Membership};
@@ -27,7 +26,7 @@ const ELECTION_MAX: Duration = Duration::from_secs(1);
 
 /// The replicas of a volume that is being created; `None` once it is ready and its replica set may
 /// change.
-fn founders<E: Env>(groups: &Groups<E>, group_id: GroupId) -> Option<Vec<Replica>> {
+fn founders(groups: &Groups, group_id: GroupId) -> Option<Vec<Replica>> {
     let state = groups.cluster.state();
     let is_new = state.volume_of_group(group_id)?.phase == VolumePhase::Creating;
     is_new.then(|| state.replicas_of(group_id).copied().collect())
@@ -38,10 +37,7 @@ fn members(replicas: &[Replica]) -> BTreeMap<u64, Member> {
 }
 
 /// Gives a replica that was just made its group's first entry, if the volume is new.
-pub(crate) async fn begin_log<E: Env>(
-    groups: &Groups<E>,
-    own: &Replica,
-) -> Result<(), PoolFailure> {
+pub(crate) async fn begin_log(groups: &Groups, own: &Replica) -> Result<(), PoolFailure> {
     match (founders(groups, own.group_id), groups.pool.replica(own.id)) {
         (Some(all), Some(stored)) => stored.begin_log(Membership::from(members(&all))).await,
         _ => Ok(()),
@@ -49,7 +45,7 @@ pub(crate) async fn begin_log<E: Env>(
 }
 
 /// Tells the cluster that a new volume is ready, once its group has committed an entry.
-pub(crate) async fn form<E: Env>(groups: &Groups<E>, own: &Replica) {
+pub(crate) async fn form(groups: &Groups, own: &Replica) {
     let group_id = own.group_id;
     let (Some(all), Some(group)) = (founders(groups, group_id), groups.group(group_id)) else {
         return;

@@ -4,7 +4,6 @@
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_volume::group::Group;
 use openraft::async_runtime::WatchReceiver;
 use prost::Message;
@@ -78,10 +77,10 @@ impl MovedV1 {
     }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Transfers leadership to another connected, in-sync member, and returns that member's node.
     /// Prefers the next replica by id, so that repeated transfers reach every member in turn.
-    pub(crate) async fn pass_lead_on(&self, group: &Group<E>) -> Option<NodeId> {
+    pub(crate) async fn pass_lead_on(&self, group: &Group) -> Option<NodeId> {
         group.leading_term()?;
         let own = group.replica().id();
         let mut heirs = self.other_members(group);
@@ -164,7 +163,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-pub(super) async fn hand_over<E: Env>(group: &Group<E>, node: NodeId) -> Result<(), String> {
+pub(super) async fn hand_over(group: &Group, node: NodeId) -> Result<(), String> {
     let target = voter_on(group, node)?;
     if !group.has_caught_up(target).await {
         return Err(format!("the replica on {node} is behind; wait until it is in sync"));
@@ -172,7 +171,7 @@ pub(super) async fn hand_over<E: Env>(group: &Group<E>, node: NodeId) -> Result<
     group.transfer(target).await.map_err(|error| error.to_string())
 }
 
-fn voter_on<E: Env>(group: &Group<E>, node: NodeId) -> Result<ReplicaId, String> {
+fn voter_on(group: &Group, node: NodeId) -> Result<ReplicaId, String> {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let membership = metrics.membership_config.membership();

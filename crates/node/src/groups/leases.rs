@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::{ClusterState, Command, Lease, LeaseMode, Volume};
-use ballast_env::Env;
 use ballast_volume::command::{GrantV1, ResizeV1, SetLeasesV1, VolumeCommand};
 use ballast_volume::volume_group::VolumeGroup;
 use prost::Message;
@@ -71,7 +70,7 @@ impl CommitLeasesReplyV1 {
     }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Has the volume's leader commit the leases and the size that the cluster group knows. After
     /// that no write under an ended lease is applied. `lease` is the one whose holder waits for
     /// this.
@@ -154,9 +153,9 @@ impl<E: Env> Groups<E> {
 }
 
 /// Waits until this node knows as much of the cluster's state as the caller.
-async fn catch_up_or_hand_over<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+async fn catch_up_or_hand_over(
+    groups: &Groups,
+    member: &VolumeGroup,
     ask: CommitLeasesV1,
 ) -> Result<(), Redirect> {
     let group_id = member.group().replica().group_id();
@@ -177,9 +176,9 @@ async fn catch_up_or_hand_over<E: Env>(
 
 /// On the leader: proposes the size and leases from the cluster state, if the volume's log has
 /// older ones.
-pub(crate) async fn commit_leases_and_size<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+pub(crate) async fn commit_leases_and_size(
+    groups: &Groups,
+    member: &VolumeGroup,
 ) -> Result<(), Redirect> {
     let id = member.group().replica().group_id();
     let known = groups.cluster.state().volume_of_group(id).cloned();
@@ -200,9 +199,9 @@ pub(crate) async fn commit_leases_and_size<E: Env>(
 /// A cluster recovered from an old copy of its state may list leases that the volume has since
 /// ended. Their holders must stay fenced, so this releases them in the cluster, and fails the
 /// commit until none is left.
-async fn release_revived<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+async fn release_revived(
+    groups: &Groups,
+    member: &VolumeGroup,
     volume: &Volume,
 ) -> Result<(), Redirect> {
     let revision = member.state().leases().revision();
@@ -224,9 +223,9 @@ async fn release_revived<E: Env>(
 
 /// Whether the lease is in force in the volume's group, after committing the cluster group's
 /// decisions if necessary. The leader calls this before it admits an attachment.
-pub(crate) async fn is_in_force<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
+pub(crate) async fn is_in_force(
+    groups: &Groups,
+    member: &VolumeGroup,
     epoch: Epoch,
 ) -> Result<bool, Redirect> {
     let id = member.group().replica().group_id();

@@ -12,7 +12,6 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, ReplicaState, Reply, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::types::Member;
 use ballast_volume::group::Group;
@@ -30,7 +29,7 @@ const CHANGE_MAX: Duration = Duration::from_secs(3);
 /// Rounds between a follower's probes of its leader, while their group has the wrong members.
 const ASK_ROUNDS: u32 = 5;
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) async fn run_membership(self: Rc<Self>) {
         let mut unsettled = BTreeMap::new();
         loop {
@@ -44,7 +43,7 @@ impl<E: Env> Groups<E> {
 }
 
 /// `unsettled` counts, for each group led elsewhere, the consecutive rounds with the wrong members.
-async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<GroupId, u32>) {
+async fn round(groups: &Groups, unsettled: &mut BTreeMap<GroupId, u32>) {
     if let Some(group) = groups.cluster.group() {
         timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
     }
@@ -73,7 +72,7 @@ async fn round<E: Env>(groups: &Groups<E>, unsettled: &mut BTreeMap<GroupId, u32
 
 /// After a recovery a group may have fewer members than its volume needs. Reports the survivors to
 /// the cluster, which then places new replicas. Returns whether a report was due.
-async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool {
+async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
     let group_id = group.replica().group_id();
     let Members { voters, is_joint, .. } = members_of(group);
     // Count only voters: a learner that is lost before it has caught up holds nothing.
@@ -103,7 +102,7 @@ async fn tell_who_is_left<E: Env>(groups: &Groups<E>, group: &Group<E>) -> bool 
 
 /// The members that the cluster group should have. A replacement counts once the cluster has seen
 /// its pool. Until then the old member counts, unless a recovery removed it.
-fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u64, Member> {
+fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
     let known = members_of(group).known;
     let state = groups.cluster.state();
     let joined = state.nodes().filter(|node| node.member.is_some() && !node.replacing);
@@ -125,7 +124,7 @@ fn wanted_of_cluster<E: Env>(groups: &Groups<E>, group: &Group<E>) -> BTreeMap<u
     founders.collect()
 }
 
-fn wanted_of_volume<E: Env>(groups: &Groups<E>, group: &Group<E>) -> Option<BTreeMap<u64, Member>> {
+fn wanted_of_volume(groups: &Groups, group: &Group) -> Option<BTreeMap<u64, Member>> {
     let state = groups.cluster.state();
     let group_id = group.replica().group_id();
     let volume = state.volume_of_group(group_id)?;
@@ -159,7 +158,7 @@ struct Members {
     is_joint: bool,
 }
 
-fn members_of<E: Env>(group: &Group<E>) -> Members {
+fn members_of(group: &Group) -> Members {
     let caught_up = group.caught_up();
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
@@ -173,7 +172,7 @@ fn members_of<E: Env>(group: &Group<E>) -> Members {
 }
 
 /// Whether the group's voters differ from `wanted`, unless `wanted` is out of date.
-fn is_unsettled<E: Env>(group: &Group<E>, wanted: &BTreeMap<u64, Member>) -> bool {
+fn is_unsettled(group: &Group, wanted: &BTreeMap<u64, Member>) -> bool {
     let Members { voters, known, .. } = members_of(group);
     !is_outdated(wanted, &known) && !voters.iter().eq(wanted.keys())
 }
@@ -194,7 +193,7 @@ fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTree
 }
 
 /// Moves the membership one step towards `wanted`, if this node leads the group.
-async fn settle<E: Env>(group: &Group<E>, wanted: BTreeMap<u64, Member>) {
+async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
     if group.leading_term().is_none() {
         return;
     }

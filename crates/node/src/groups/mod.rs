@@ -65,19 +65,19 @@ pub(crate) use self::report_messages::ReportAskV1;
 pub use self::report_messages::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
 
 /// The groups of one shard.
-pub(crate) struct Groups<E: Env> {
-    env: E,
+pub(crate) struct Groups {
+    env: Env,
     config: Rc<NodeConfig>,
     shard: ShardId,
-    pool: Pool<E>,
+    pool: Pool,
     buffers: BufferPool,
     begun: Instant,
     stopping: watch::Sender<bool>,
-    links: Rc<Links<E>>,
-    transfers: Rc<Transfers<E>>,
-    cluster: Rc<ClusterGroup<E>>,
-    space: Rc<Space<E>>,
-    volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup<E>>>,
+    links: Rc<Links>,
+    transfers: Rc<Transfers>,
+    cluster: Rc<ClusterGroup>,
+    space: Rc<Space>,
+    volume_groups: RefCell<BTreeMap<GroupId, VolumeGroup>>,
     /// Inactive replicas that have already been reported in a log message.
     logged_as_inactive: RefCell<BTreeSet<ReplicaId>>,
     /// Volume groups that are being started right now.
@@ -100,13 +100,13 @@ pub(crate) struct Groups<E: Env> {
     not_accepted: RefCell<Option<String>>,
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) fn new(
-        context: &ShardContext<E>,
-        links: &Rc<Links<E>>,
-        transfers: &Rc<Transfers<E>>,
-        cluster: &Rc<ClusterGroup<E>>,
-        space: &Rc<Space<E>>,
+        context: &ShardContext,
+        links: &Rc<Links>,
+        transfers: &Rc<Transfers>,
+        cluster: &Rc<ClusterGroup>,
+        space: &Rc<Space>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
@@ -136,7 +136,7 @@ impl<E: Env> Groups<E> {
     }
 
     /// The local member of a volume's group or of the cluster group.
-    pub(crate) fn group(&self, group_id: GroupId) -> Option<Group<E>> {
+    pub(crate) fn group(&self, group_id: GroupId) -> Option<Group> {
         match group_id {
             GroupId::CLUSTER => self.cluster.group().cloned(),
             _ => self.volume_groups.borrow().get(&group_id).map(|member| member.group().clone()),
@@ -144,19 +144,19 @@ impl<E: Env> Groups<E> {
     }
 
     /// All groups that have a member here.
-    pub(crate) fn all(&self) -> Vec<Group<E>> {
+    pub(crate) fn all(&self) -> Vec<Group> {
         let volume_groups = self.volume_groups.borrow();
         let volume_groups = volume_groups.values().map(|member| member.group().clone());
         self.cluster.group().cloned().into_iter().chain(volume_groups).collect()
     }
 
     /// The volume group's member on this shard, if it runs.
-    pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup<E>> {
+    pub(crate) fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
         self.volume_groups.borrow().get(&group_id).cloned()
     }
 
     /// All volume groups that run on this shard.
-    pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup<E>> {
+    pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup> {
         self.volume_groups.borrow().values().cloned().collect()
     }
 
@@ -190,7 +190,7 @@ impl<E: Env> Groups<E> {
     }
 
     /// The members of a group on other nodes, by replica id.
-    pub(crate) fn other_members(&self, group: &Group<E>) -> Vec<(NodeId, ReplicaId)> {
+    pub(crate) fn other_members(&self, group: &Group) -> Vec<(NodeId, ReplicaId)> {
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let nodes = metrics.membership_config.membership().nodes();
@@ -201,7 +201,7 @@ impl<E: Env> Groups<E> {
 
     /// The other nodes that may have a member of the group. A log that has lost entries names too
     /// few, or none, so the cluster's records or the configuration add to it.
-    pub(crate) fn other_nodes(&self, group: &Group<E>) -> Vec<NodeId> {
+    pub(crate) fn other_nodes(&self, group: &Group) -> Vec<NodeId> {
         let recorded: Vec<NodeId> = match group.replica().group_id() {
             GroupId::CLUSTER => self.config.founders.iter().map(|it| it.node).collect(),
             group_id => self.cluster.state().replicas_of(group_id).map(|it| it.node).collect(),

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_block::limits::GROUPS_AWAKE_MAX;
 use ballast_block::{NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_volume::group::{Group, RaftSettings};
@@ -35,7 +34,7 @@ pub(crate) struct SleepV1 {
     pub(crate) last: u64,
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) async fn run_quiesce(self: Rc<Self>) {
         loop {
             let awake = self.awake();
@@ -56,7 +55,7 @@ impl<E: Env> Groups<E> {
     }
 
     /// The volume groups that are awake here.
-    pub(crate) fn awake(&self) -> Vec<VolumeGroup<E>> {
+    pub(crate) fn awake(&self) -> Vec<VolumeGroup> {
         let all = self.volume_groups.borrow();
         all.values().filter(|member| !member.group().is_asleep()).cloned().collect()
     }
@@ -79,7 +78,7 @@ fn nanos(duration: Duration) -> u64 {
 
 /// Puts a group to sleep that is led here, in sync, and idle `since` then. Every member must agree;
 /// otherwise the leader wakes again, and its heartbeat wakes those that did.
-pub(super) async fn put_to_sleep<E: Env>(groups: &Groups<E>, group: &Group<E>, since: Instant) {
+pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant) {
     let Some((term, last)) = group.may_sleep(since) else { return };
     let (own, others) = (group.replica().id(), groups.other_members(group));
     let RaftSettings { heartbeat, election_min, .. } = *group.settings();

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_cluster::VolumePhase;
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_raft_store::types::TypeConfig;
 use ballast_volume::group::Group;
@@ -26,16 +25,16 @@ use crate::peers::wire::Frame;
 /// Longest that a message waits for a member that is about to start.
 const STARTING_MAX: Duration = Duration::from_millis(250);
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// The group that a frame is addressed to, if exactly that replica is here.
-    pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+    pub(crate) fn addressed_by(&self, frame: &Frame) -> Result<Group, PeerError> {
         let group = self.group(frame.group_id);
         group.filter(|group| group.replica().id() == frame.to).ok_or(PeerError::ReplicaNotHere)
     }
 
     /// Like [`Self::addressed_by`], but waits briefly for the member of a new volume. Its peers may
     /// learn before this node that it may start, and a refusal would cost them an election timeout.
-    pub(crate) async fn addressed_soon(&self, frame: &Frame) -> Result<Group<E>, PeerError> {
+    pub(crate) async fn addressed_soon(&self, frame: &Frame) -> Result<Group, PeerError> {
         let is_starting = || {
             let state = self.cluster.state();
             let volume = state.volume_of_group(frame.group_id);
@@ -105,8 +104,8 @@ impl<E: Env> Groups<E> {
 }
 
 /// Step 5 of a write on a follower: appends one leader's entries to the log, in order.
-pub(crate) async fn serve_append_stream<E: Env>(
-    group: Group<E>,
+pub(crate) async fn serve_append_stream(
+    group: Group,
     frames: mpsc::Receiver<Frame>,
     reply: Box<dyn Fn(Bytes)>,
 ) -> Result<(), PeerError> {
@@ -139,8 +138,8 @@ pub(crate) async fn serve_append_stream<E: Env>(
     }
 }
 
-fn decode_request<E: Env>(
-    group: &Group<E>,
+fn decode_request(
+    group: &Group,
     frame: &Frame,
 ) -> Result<AppendEntriesRequest<TypeConfig>, PeerError> {
     let request = codec::decode_append(&frame.body, &frame.payload).map_err(refused)?;
@@ -148,10 +147,7 @@ fn decode_request<E: Env>(
     Ok(request)
 }
 
-fn accept_from<E: Env>(
-    group: &Group<E>,
-    request: &AppendEntriesRequest<TypeConfig>,
-) -> Result<(), PeerError> {
+fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Result<(), PeerError> {
     let term = request.vote.leader_id.term;
     if !group.may_acknowledge(term) {
         return Err(PeerError::Refused(format!(

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, PoolId, SnapshotId};
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_volume::volume_group::VolumeGroup;
 
@@ -25,7 +24,7 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 /// How long start-up waits for peers to resolve entries in doubt. Later rounds keep trying.
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) async fn run_reconcile(self: Rc<Self>) {
         start_existing(&self).await;
         form_cluster(&self).await;
@@ -60,7 +59,7 @@ impl<E: Env> Groups<E> {
 /// Starts the pool's replicas at once: they serve without a quorum of the cluster group. A volume
 /// with one replica waits until the cluster has accepted the pool, because it has no peer that
 /// would detect a rolled-back pool.
-async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
+async fn start_existing(groups: &Rc<Groups>) {
     let known = groups.cluster.state().pool(groups.pool.id()).map(|pool| pool.shard);
     if known != Some(groups.shard) {
         // The pool is new, or is now configured for a different shard. The cluster will decide.
@@ -108,7 +107,7 @@ async fn start_existing<E: Env>(groups: &Rc<Groups<E>>) {
     }
 }
 
-async fn form_cluster<E: Env>(groups: &Rc<Groups<E>>) {
+async fn form_cluster(groups: &Rc<Groups>) {
     let Some(cluster) = groups.cluster.member() else { return };
     let lowest = groups.config.founders.iter().map(|founder| founder.node).min();
     let own = cluster.group().replica().id();
@@ -137,7 +136,7 @@ impl Agenda {
     }
 
     /// The replicas on this pool that need work, by id.
-    fn take<E: Env>(&mut self, groups: &Groups<E>) -> Vec<(Replica, Option<Volume>)> {
+    fn take(&mut self, groups: &Groups) -> Vec<(Replica, Option<Volume>)> {
         let (state, now, pool) = (groups.cluster.state(), groups.env.now(), groups.pool.id());
         let is_here = state.pool(pool).is_some_and(|it| it.shard == groups.shard);
         let own = match self.seen.replace(state.clone()).filter(|_| is_here && now < self.all_at) {
@@ -164,7 +163,7 @@ impl Agenda {
     }
 }
 
-async fn round<E: Env>(groups: &Rc<Groups<E>>, agenda: &mut Agenda) {
+async fn round(groups: &Rc<Groups>, agenda: &mut Agenda) {
     let own = agenda.take(groups);
     let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
@@ -185,7 +184,7 @@ async fn round<E: Env>(groups: &Rc<Groups<E>>, agenda: &mut Agenda) {
 
 /// Names the replicas of volumes that the cluster no longer has: the disk has lost their removal,
 /// or a recovery their volume. They stay, because no data is freed for the mere lack of a record.
-fn warn_of_strays<E: Env>(groups: &Groups<E>, state: &ClusterState) {
+fn warn_of_strays(groups: &Groups, state: &ClusterState) {
     for replica in groups.pool.replicas() {
         let (id, group_id) = (replica.id(), replica.group_id());
         let is_known = group_id == GroupId::CLUSTER || state.volume_of_group(group_id).is_some();
@@ -199,15 +198,15 @@ fn warn_of_strays<E: Env>(groups: &Groups<E>, state: &ClusterState) {
 }
 
 /// The groups that have several replicas on this pool.
-fn groups_with_predecessors<E: Env>(groups: &Groups<E>) -> BTreeSet<GroupId> {
+fn groups_with_predecessors(groups: &Groups) -> BTreeSet<GroupId> {
     let mut ids: Vec<GroupId> = groups.pool.replicas().iter().map(|it| it.group_id()).collect();
     ids.sort_unstable();
     ids.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
 }
 
 /// Whether the replica runs, with the volume's size and leases.
-fn is_in_line<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) -> bool {
-    let has_all = |member: &VolumeGroup<E>| {
+fn is_in_line(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
+    let has_all = |member: &VolumeGroup| {
         let state = member.state();
         member.group().replica().id() == replica.id
             && state.size() >= volume.size_bytes
@@ -232,7 +231,7 @@ fn own_replicas<'a>(
         .collect()
 }
 
-async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
+async fn report_pool(groups: &Rc<Groups>) {
     let now = space(groups);
     let pool = groups.links.identity().pool;
     let worth = {
@@ -244,8 +243,8 @@ async fn report_pool<E: Env>(groups: &Rc<Groups<E>>) {
     }
 }
 
-async fn create<E: Env>(
-    groups: &Rc<Groups<E>>,
+async fn create(
+    groups: &Rc<Groups>,
     replica: &Replica,
     volume: &Volume,
     awaited: &mut BTreeSet<SnapshotId>,
@@ -272,7 +271,7 @@ async fn create<E: Env>(
     }
 }
 
-async fn reconcile_replica<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, volume: &Volume) {
+async fn reconcile_replica(groups: &Rc<Groups>, replica: &Replica, volume: &Volume) {
     stop_others(groups, replica).await;
     let running = groups.volume_groups.borrow().contains_key(&replica.group_id);
     if !running {
@@ -292,7 +291,7 @@ async fn reconcile_replica<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica, vo
 }
 
 /// Stops the volume's running member if `replica` has replaced it.
-async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+async fn stop_others(groups: &Rc<Groups>, replica: &Replica) {
     let running = groups.volume_group(replica.group_id);
     if let Some(member) = running.filter(|it| it.group().replica().id() < replica.id) {
         groups.volume_groups.borrow_mut().remove(&replica.group_id);
@@ -302,9 +301,9 @@ async fn stop_others<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
 
 /// On the leader: copies the volume's size and leases into its own log, by which writes are
 /// checked.
-async fn update_led_group<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
+async fn update_led_group(groups: &Rc<Groups>, volume: &Volume) {
     let member = groups.volume_group(volume.group_id);
-    let leads = |member: &VolumeGroup<E>| member.group().leading_term().is_some();
+    let leads = |member: &VolumeGroup| member.group().leading_term().is_some();
     let Some(member) = member.filter(leads) else { return };
     // A group that commits nothing must not keep the other volumes waiting.
     if let Some(Err(error)) =
@@ -315,7 +314,7 @@ async fn update_led_group<E: Env>(groups: &Rc<Groups<E>>, volume: &Volume) {
 }
 
 /// Stops a lost replica, which must no longer vote or acknowledge. Its data is kept for inspection.
-async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+async fn stop_lost(groups: &Rc<Groups>, replica: &Replica) {
     let member = groups.volume_groups.borrow_mut().remove(&replica.group_id);
     if let Some(member) = member {
         tracing::error!(replica = %replica.id, "the cluster calls this replica lost: stopped");
@@ -323,7 +322,7 @@ async fn stop_lost<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
     }
 }
 
-async fn remove<E: Env>(groups: &Rc<Groups<E>>, replica: &Replica) {
+async fn remove(groups: &Rc<Groups>, replica: &Replica) {
     // Also remove any predecessors that are still on the pool.
     let mut ids: Vec<_> =
         groups.pool.replicas().iter().map(|one| (one.group_id(), one.id())).collect();

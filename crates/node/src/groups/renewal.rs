@@ -10,7 +10,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_cluster::Reply;
-use ballast_env::Env;
 use ballast_env::knobs::Knob;
 
 use super::Groups;
@@ -25,7 +24,7 @@ const INTERVAL_MIN: Duration = Duration::from_secs(60);
 /// second.
 const INTERVAL_PER_POOL: Duration = Duration::from_secs(1);
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) async fn run_renewal(self: Rc<Self>) {
         loop {
             let env = &self.env;
@@ -46,7 +45,7 @@ impl<E: Env> Groups<E> {
 
 /// Offers a new mark and settles it. An unconfirmed mark stays on offer, even across a restart,
 /// because the cluster may have recorded it.
-async fn renew<E: Env>(groups: &Rc<Groups<E>>) {
+async fn renew(groups: &Rc<Groups>) {
     let boot = match groups.pool.offer_mark().await {
         Ok(boot) => boot,
         // The pool has failed, so the node is about to exit.

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, NodeId};
 use ballast_cluster::PoolSpace;
-use ballast_env::Env;
 use ballast_raft_store::pool::Space;
 use ballast_raft_store::types::StoredMembership;
 use ballast_volume::command::Writer;
@@ -60,7 +59,7 @@ pub(crate) fn pool_space(space: Space) -> PoolSpace {
     PoolSpace { capacity_bytes: space.capacity, used_bytes: space.taken() }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// This shard's report, without what only the rooms above know: rebuilds, scrubs and addresses.
     pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
         let space = self.pool.space();
@@ -68,7 +67,7 @@ impl<E: Env> Groups<E> {
             Cover::All => self.volume_groups(),
             Cover::Group(id) => Vec::from_iter(self.volume_group(id)),
         };
-        let of = |group: &Group<E>| {
+        let of = |group: &Group| {
             let mut report = replica(group);
             report.alone = report.role == "leader" && !self.is_followed(group);
             report
@@ -122,7 +121,7 @@ impl<E: Env> Groups<E> {
         let mut nodes = self.config.founders.iter().map(|founder| founder.node);
         let are_linked =
             nodes.all(|node| node == self.config.node || self.links.peer(node).is_some());
-        let is_led = |group: &Group<E>| match group.is_asleep() {
+        let is_led = |group: &Group| match group.is_asleep() {
             true if are_linked => group.sleeps_as_leader(),
             _ => self.is_followed(group),
         };
@@ -130,7 +129,7 @@ impl<E: Env> Groups<E> {
     }
 
     /// Whether this node's replica leads as far as hosts are concerned.
-    pub(crate) fn is_followed(&self, group: &Group<E>) -> bool {
+    pub(crate) fn is_followed(&self, group: &Group) -> bool {
         group.is_followed(|node| self.links.peer(node).is_some())
     }
 
@@ -153,7 +152,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-fn replica<E: Env>(group: &Group<E>) -> ReplicaReportV1 {
+fn replica(group: &Group) -> ReplicaReportV1 {
     let caught_up = group.caught_up().into_iter().map(|member| member.0).collect();
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();

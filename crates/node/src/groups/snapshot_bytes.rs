@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, NodeId, SnapshotId};
-use ballast_env::Env;
 use prost::Message;
 
 use super::Groups;
@@ -27,7 +26,7 @@ struct ChargeV1 {
     bytes: u64,
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// The bytes of each snapshot, from the first whole replica that answers; the leader is asked
     /// first. The error has each node's reason.
     pub(crate) async fn snapshot_bytes(

@@ -12,7 +12,6 @@ use ballast_block::PoolId;
 use ballast_cluster::{
     ClusterState, Command, NodeBooted, Pool, PoolSpace, PoolState, Refusal, RegisterNode, Reply,
 };
-use ballast_env::Env;
 
 use super::{Groups, report};
 use crate::peers::admission::superseded;
@@ -32,7 +31,7 @@ pub(super) enum Standing {
 }
 
 /// Registers this node, and this start of its pool, with the cluster.
-pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
+pub(super) async fn announce(groups: &Rc<Groups>) {
     let Some(own) = groups.config.own() else { return };
     if groups.pool.level() < groups.cluster.state().level() {
         // The pool is still being raised, and the cluster accepts no new pool below its own level.
@@ -78,7 +77,7 @@ pub(super) async fn announce<E: Env>(groups: &Rc<Groups<E>>) {
 
 /// Proposes one step of the announcement, and returns whether the cluster accepted it. Pauses first
 /// if the caller has to retry.
-async fn is_taken<E: Env>(groups: &Rc<Groups<E>>, command: &Command) -> bool {
+async fn is_taken(groups: &Rc<Groups>, command: &Command) -> bool {
     let pause = match groups.cluster.propose(command).await {
         Ok(Reply::Done) => return true,
         Ok(Reply::PoolOlder { known }) => {
@@ -117,7 +116,7 @@ async fn is_taken<E: Env>(groups: &Rc<Groups<E>>, command: &Command) -> bool {
 }
 
 /// The report of this start.
-pub(crate) fn booted<E: Env>(groups: &Groups<E>) -> Command {
+pub(crate) fn booted(groups: &Groups) -> Command {
     let identity = groups.links.identity();
     Command::NodeBooted(NodeBooted {
         node: identity.node,
@@ -136,7 +135,7 @@ pub(crate) fn booted<E: Env>(groups: &Groups<E>) -> Command {
 }
 
 /// Whether the local cluster state includes this start of the pool, and so every earlier decision.
-pub(crate) fn knows_this_start<E: Env>(groups: &Groups<E>) -> bool {
+pub(crate) fn knows_this_start(groups: &Groups) -> bool {
     let own = groups.links.identity();
     knows(&groups.cluster.state(), own.pool, (own.boot, own.incarnation))
 }
@@ -146,12 +145,12 @@ pub(super) fn knows(state: &ClusterState, pool: PoolId, start: (u64, u64)) -> bo
     state.pool(pool).is_some_and(|known| (known.boot_counter, known.incarnation) == start)
 }
 
-pub(super) fn space<E: Env>(groups: &Groups<E>) -> PoolSpace {
+pub(super) fn space(groups: &Groups) -> PoolSpace {
     report::pool_space(groups.pool.space())
 }
 
 /// Stops an accepted node once the cluster records a later start of its pool.
-pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
+pub(crate) fn check_is_latest(groups: &Rc<Groups>) {
     let own = groups.links.identity();
     let known = groups.cluster.state().pool(own.pool).copied();
     let is_later = |known: &Pool| {
@@ -163,7 +162,7 @@ pub(crate) fn check_is_latest<E: Env>(groups: &Rc<Groups<E>>) {
     }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Records in the cluster state that a peer's pool is lost, so that every node shows it. The
     /// refused peer can't report that itself.
     pub(crate) fn declare_lost(self: &Rc<Self>, pool: &Pool) {

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica as Stored;
@@ -40,7 +39,7 @@ pub(crate) struct RetireV1 {
     remove: bool,
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Answers a [`RetireV1`]. The answer is no unless this node leads the volume.
     pub(crate) async fn retire_here(&self, group_id: GroupId, ask: RetireV1) -> FlagV1 {
         let Some(group) = self.group(group_id) else { return FlagV1 { flag: false } };
@@ -55,7 +54,7 @@ impl<E: Env> Groups<E> {
     }
 
     /// Asks for a successor of a replica whose vote may be lost.
-    pub(crate) async fn replace_voteless(&self, group: &Group<E>) {
+    pub(crate) async fn replace_voteless(&self, group: &Group) {
         let (group_id, replica) = (group.replica().group_id(), group.replica().id());
         if group_id == GroupId::CLUSTER {
             tracing::error!(%replica, "the vote of the cluster group's replica may be lost: it takes no \
@@ -66,12 +65,7 @@ impl<E: Env> Groups<E> {
     }
 }
 
-async fn retire<E: Env>(
-    groups: &Groups<E>,
-    group_id: GroupId,
-    others: &Others,
-    ask: RetireV1,
-) -> bool {
+async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: RetireV1) -> bool {
     let Some(leader) = others.leader else { return false };
     let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
     match groups.links.call(leader, Lane::Control, frame, 2 * RETIRE_MAX).await {
@@ -84,7 +78,7 @@ async fn retire<E: Env>(
 /// Requests a successor for a replica that the cluster lists on this pool, but whose creation
 /// record the disk has lost. While the volume is being created its replica set is fixed, so this
 /// only logs.
-pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, volume: &Volume) {
+pub(crate) async fn of_missing(groups: &Groups, replica: &Replica, volume: &Volume) {
     if volume.phase != VolumePhase::Creating {
         ask(groups, replica.group_id, replica.id, "the pool does not have it any more").await;
     } else if groups.logged_as_inactive.borrow_mut().insert(replica.id) {
@@ -95,7 +89,7 @@ pub(crate) async fn of_missing<E: Env>(groups: &Groups<E>, replica: &Replica, vo
 
 /// Asks the cluster group to replace an inactive replica, if its group can do without it. Called in
 /// every round.
-async fn ask<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId, why: &str) {
+async fn ask(groups: &Groups, group_id: GroupId, replica: ReplicaId, why: &str) {
     let others = Others::of(groups, group_id, replica).await;
     if groups.logged_as_inactive.borrow_mut().insert(replica) {
         tracing::error!(%replica, why, ?others, "a replica takes no part any more: it is replaced as \
@@ -113,14 +107,14 @@ async fn ask<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId, 
 }
 
 /// The replicas here that `replica` took the place of.
-fn predecessors<E: Env>(groups: &Groups<E>, replica: &Replica) -> Vec<Stored<E>> {
+fn predecessors(groups: &Groups, replica: &Replica) -> Vec<Stored> {
     let mut all = groups.pool.replicas();
     all.retain(|old| old.group_id() == replica.group_id && old.id() < replica.id);
     all
 }
 
 /// Frees a replica's predecessors once the group no longer needs them.
-pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Replica) {
+pub(crate) async fn free_predecessors(groups: &Groups, replica: &Replica) {
     let Some(successor) = groups.pool.replica(replica.id) else { return };
     for old in predecessors(groups, replica) {
         let members = successor.membership();
@@ -142,11 +136,7 @@ pub(crate) async fn free_predecessors<E: Env>(groups: &Groups<E>, replica: &Repl
 /// If the pool has no space for both replicas, and all others are in sync, removes the old one from
 /// the group before its successor is filled. Returns whether it was removed. The old replica was
 /// inactive, so the group depends on no more members than before.
-async fn retire_early_for_space<E: Env>(
-    groups: &Groups<E>,
-    successor: &Stored<E>,
-    old: &Stored<E>,
-) -> bool {
+async fn retire_early_for_space(groups: &Groups, successor: &Stored, old: &Stored) -> bool {
     if !successor.lacks_space_for_resync() {
         return groups.env.is_planted(PlantedBug::EarlyFree);
     }
@@ -165,7 +155,7 @@ struct Others {
 }
 
 impl Others {
-    async fn of<E: Env>(groups: &Groups<E>, group_id: GroupId, replica: ReplicaId) -> Self {
+    async fn of(groups: &Groups, group_id: GroupId, replica: ReplicaId) -> Self {
         let cover = Cover::Group(group_id);
         let reports = groups.all_reports(cover, groups.report(cover)).await;
         let members = reports.values().flat_map(|node| &node.replicas);

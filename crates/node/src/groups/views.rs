@@ -14,7 +14,6 @@ use ballast_cluster::{
     Command, CutReport, Listing, Snapshot, SnapshotContent, SnapshotPhase, ViewsTaken, Volume,
     VolumePhase,
 };
-use ballast_env::Env;
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
 use ballast_volume::command::{SetViewsV1, VolumeCommand};
@@ -38,7 +37,7 @@ const STEP_MAX: Duration = Duration::from_secs(15);
 /// from the cluster group, and then hands over.
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 
-impl<E: Env> Groups<E> {
+impl Groups {
     pub(crate) async fn run_views(self: Rc<Self>) {
         let mut changes = self.cluster.changes();
         let mut open = BTreeMap::new();
@@ -58,10 +57,7 @@ impl<E: Env> Groups<E> {
 
 /// Starts a task for each group led here that has open views. Returns all groups here that have
 /// some, each with its next probe; `before` is the last round's result.
-fn round<E: Env>(
-    groups: &Rc<Groups<E>>,
-    before: &BTreeMap<GroupId, Instant>,
-) -> BTreeMap<GroupId, Instant> {
+fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<GroupId, Instant> {
     let (now, state) = (groups.env.now(), groups.cluster.state());
     let mut open = BTreeMap::new();
     for volume in state.volumes().filter(|it| it.views_revision > 0 && it.shard == groups.shard) {
@@ -96,7 +92,7 @@ fn is_due(volume: &Volume, views: &Views) -> bool {
 }
 
 /// Takes steps until the cluster asks for nothing newer, or one fails.
-async fn take_all<E: Env>(groups: Rc<Groups<E>>, member: VolumeGroup<E>) {
+async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
     let id = member.group().replica().group_id();
     let mut stopping = groups.stopping.subscribe();
     let steps = async {
@@ -123,11 +119,7 @@ async fn take_all<E: Env>(groups: Rc<Groups<E>>, member: VolumeGroup<E>) {
 }
 
 /// Commits the views of `volume`, a copy of the cluster's record, and reports the result.
-async fn step<E: Env>(
-    groups: &Groups<E>,
-    member: &VolumeGroup<E>,
-    volume: &Volume,
-) -> Result<(), Redirect> {
+async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
     if !is_due(volume, member.state().views()) {
         return Ok(());
     }
@@ -152,11 +144,11 @@ async fn step<E: Env>(
     tell(groups, &Command::ViewsTaken(report.ok_or(Redirect::Unavailable)?)).await
 }
 
-async fn tell<E: Env>(groups: &Groups<E>, command: &Command) -> Result<(), Redirect> {
+async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
     groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
-fn open_views<E: Env>(groups: &Groups<E>, volume: &Volume) -> SetViewsV1 {
+fn open_views(groups: &Groups, volume: &Volume) -> SetViewsV1 {
     let ids = |phase| -> Vec<SnapshotId> {
         volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
     };

@@ -3,7 +3,6 @@
 use std::rc::Rc;
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
-use ballast_env::Env;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
@@ -13,14 +12,14 @@ use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
 
-struct Services<E: Env> {
+struct Services {
     /// Weak, because `Groups` owns the volume group that owns these services.
-    groups: std::rc::Weak<Groups<E>>,
-    space: Rc<Space<E>>,
+    groups: std::rc::Weak<Groups>,
+    space: Rc<Space>,
     group_id: GroupId,
 }
 
-impl<E: Env> NodeServices for Services<E> {
+impl NodeServices for Services {
     fn reserve_space(&self, members: &[NodeId], ask: SpaceRequest) -> Reservation {
         self.space.reserve(members, SpaceClaim { group_id: self.group_id, ask })
     }
@@ -52,10 +51,10 @@ impl<E: Env> NodeServices for Services<E> {
     }
 }
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
     /// caller must retry.
-    pub(super) async fn start_group(self: &Rc<Self>, replica: Replica<E>) {
+    pub(super) async fn start_group(self: &Rc<Self>, replica: Replica) {
         let group_id = replica.group_id();
         if !doubt::is_settled(self, &replica).await {
             return;

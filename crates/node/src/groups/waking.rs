@@ -8,7 +8,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_env::Env;
 use ballast_volume::group::Group;
 use futures_util::StreamExt;
 
@@ -24,14 +23,14 @@ const LOOK: Duration = Duration::from_millis(25);
 /// How many election timeouts a group may keep the next one waiting. Its own timer goes on.
 const PATIENCE_ELECTIONS: u32 = 3;
 
-impl<E: Env> Groups<E> {
+impl Groups {
     /// Whether the pool has so many replicas that they start asleep.
     pub(super) fn starts_asleep(&self, replicas: usize) -> bool {
         replicas > self.awake_max()
     }
 
     /// Runs until no group is dormant.
-    pub(super) async fn wake_in_turn(self: Rc<Self>, mut dormant: Vec<Group<E>>) {
+    pub(super) async fn wake_in_turn(self: Rc<Self>, mut dormant: Vec<Group>) {
         // Each node begins with those that it led. For the others, the nodes differ in their order,
         // so that they seldom campaign against each other.
         dormant.sort_by_cached_key(|group| (!group.voted_for_itself(), self.env.random_u64()));
@@ -52,14 +51,14 @@ impl<E: Env> Groups<E> {
         }
     }
 
-    fn runs(&self, group: &Group<E>) -> bool {
+    fn runs(&self, group: &Group) -> bool {
         let running = self.group(group.replica().group_id());
         running.is_some_and(|it| it.replica().id() == group.replica().id())
     }
 
     /// Leaves a group asleep that can't win yet. Awake, it would campaign along with all others as
     /// soon as the missing node is back.
-    async fn wake_one(&self, group: &Group<E>) {
+    async fn wake_one(&self, group: &Group) {
         let is_linked = |node| self.links.peer(node).is_some();
         if !(group.is_dormant() && group.has_waited_out_lease() && group.has_majority(is_linked)) {
             return;

@@ -16,7 +16,6 @@ use std::time::Duration;
 
 use ballast_block::{AttachmentId, Epoch, Generation, GroupId, IoError, NodeId};
 use ballast_cluster::Volume;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Origin;
 use ballast_volume::split::Operation;
@@ -67,8 +66,8 @@ pub enum AttachError {
 }
 
 /// A host's attachment to a volume.
-pub struct VolumeClient<E: Env> {
-    hosts: Rc<Hosts<E>>,
+pub struct VolumeClient {
+    hosts: Rc<Hosts>,
     group_id: GroupId,
     /// The snapshot that it reads in place of the volume.
     snapshot: Option<OpenSnapshot>,
@@ -95,18 +94,18 @@ pub struct VolumeClient<E: Env> {
     meter: Rc<VolumeMeter>,
 }
 
-struct Request<'a, E: Env> {
-    client: &'a VolumeClient<E>,
+struct Request<'a> {
+    client: &'a VolumeClient,
     number: u64,
 }
 
-impl<E: Env> Drop for Request<'_, E> {
+impl Drop for Request<'_> {
     fn drop(&mut self) {
         self.client.outstanding.borrow_mut().remove(&self.number);
     }
 }
 
-impl<E: Env> VolumeClient<E> {
+impl VolumeClient {
     /// Opens the volume `name` under the lease `epoch`, as a writer unless `read_only`. Retries
     /// until a leader replies, so the caller sets the deadline and may drop the future at any time.
     /// If an attachment is committed anyway, no client holds it and the next one takes over.
@@ -114,7 +113,7 @@ impl<E: Env> VolumeClient<E> {
     /// # Errors
     /// [`AttachError`].
     pub(crate) async fn open(
-        hosts: Rc<Hosts<E>>,
+        hosts: Rc<Hosts>,
         name: &str,
         read_only: bool,
         epoch: Option<Epoch>,
@@ -132,7 +131,7 @@ impl<E: Env> VolumeClient<E> {
     }
 
     /// A client that has not asked the leader for anything yet.
-    fn new(hosts: Rc<Hosts<E>>, volume: &Volume, read_only: bool, epoch: Option<Epoch>) -> Self {
+    fn new(hosts: Rc<Hosts>, volume: &Volume, read_only: bool, epoch: Option<Epoch>) -> Self {
         Self {
             group_id: volume.group_id,
             snapshot: None,
@@ -262,7 +261,7 @@ impl<E: Env> VolumeClient<E> {
 
     /// Assigns the next request number. Reads need no duplicate detection, so they never count as
     /// outstanding.
-    fn request(&self, operation: &Operation) -> Request<'_, E> {
+    fn request(&self, operation: &Operation) -> Request<'_> {
         let number = self.next_request.get();
         self.next_request.set(number + 1);
         if !is_read(operation) {
@@ -421,7 +420,7 @@ impl<E: Env> VolumeClient<E> {
     }
 }
 
-impl<E: Env> Drop for VolumeClient<E> {
+impl Drop for VolumeClient {
     fn drop(&mut self) {
         self.release_attachment();
     }

@@ -22,8 +22,8 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{GroupId, ShardId, SnapshotId};
-use ballast_env::Env;
 use ballast_env::network::{Address, Listener};
+use ballast_env::{AnyListener, Env};
 use ballast_session::RequestMemory;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use futures_util::{Stream, StreamExt};
@@ -47,35 +47,35 @@ use self::operate::{Look, OperateV1};
 use self::socket::CLOSING_MAX;
 
 /// The hosts that one shard serves.
-pub(crate) struct Hosts<E: Env> {
-    env: E,
+pub(crate) struct Hosts {
+    env: Env,
     config: Rc<NodeConfig>,
     shard: ShardId,
     buffers: BufferPool,
     stopping: watch::Sender<bool>,
-    channels: Rc<ShardChannels<E>>,
-    links: Rc<Links<E>>,
-    cluster: Rc<ClusterGroup<E>>,
-    groups: Rc<Groups<E>>,
+    channels: Rc<ShardChannels>,
+    links: Rc<Links>,
+    cluster: Rc<ClusterGroup>,
+    groups: Rc<Groups>,
     meters: Meters,
     /// NBD clients connected now.
     nbd_connections: Cell<usize>,
-    nbd_sessions: Sessions<E>,
+    nbd_sessions: Sessions,
     nbd_sizes: SizesTold,
     /// Notified whenever a connection closes.
     closed: Notify,
-    nvme: nvme::Paths<E>,
+    nvme: nvme::Paths,
     request_memory: Rc<RequestMemory>,
     nbd_addresses: RefCell<Vec<Address>>,
 }
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     pub(crate) fn new(
-        context: &ShardContext<E>,
-        channels: &Rc<ShardChannels<E>>,
-        links: &Rc<Links<E>>,
-        cluster: &Rc<ClusterGroup<E>>,
-        groups: &Rc<Groups<E>>,
+        context: &ShardContext,
+        channels: &Rc<ShardChannels>,
+        links: &Rc<Links>,
+        cluster: &Rc<ClusterGroup>,
+        groups: &Rc<Groups>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
@@ -99,10 +99,10 @@ impl<E: Env> Hosts<E> {
     }
 
     /// The task that accepts NBD clients at `listener`.
-    pub(crate) fn serve_nbd<L>(self: &Rc<Self>, listener: L) -> impl Future<Output = ()> + use<E, L>
-    where
-        L: Listener<Stream = E::Stream>,
-    {
+    pub(crate) fn serve_nbd(
+        self: &Rc<Self>,
+        listener: AnyListener,
+    ) -> impl Future<Output = ()> + use<> {
         self.nbd_addresses.borrow_mut().push(listener.address());
         nbd_target::accept(self.clone(), listener)
     }

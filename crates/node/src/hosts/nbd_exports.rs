@@ -9,7 +9,6 @@ use std::time::Duration;
 use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ReplicaState, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
 
@@ -22,30 +21,30 @@ use crate::groups::COPY_LAG_MAX;
 use crate::shards::HandOverError;
 
 /// The exports of a shard, for one client.
-pub(crate) struct Exports<'a, E: Env> {
-    pub(crate) hosts: &'a Rc<Hosts<E>>,
+pub(crate) struct Exports<'a> {
+    pub(crate) hosts: &'a Rc<Hosts>,
     /// The client's address, for the log.
     pub(crate) from: &'a str,
 }
 
 /// An export that a client has opened.
-pub(crate) struct Opened<E: Env> {
+pub(crate) struct Opened {
     pub(crate) info: ExportInfo,
-    pub(crate) attached: Attached<E>,
+    pub(crate) attached: Attached,
 }
 
 /// How a connection is attached to its volume.
-pub(crate) enum Attached<E: Env> {
+pub(crate) enum Attached {
     /// Not at all: the client is in its handshake, or has only asked for a description.
     No,
     /// By an attachment of its own.
-    Alone(Rc<VolumeClient<E>>),
+    Alone(Rc<VolumeClient>),
     /// By the attachment that all connections of its client share.
-    Shared(Rc<VolumeClient<E>>, SessionMember<E>),
+    Shared(Rc<VolumeClient>, SessionMember),
 }
 
-impl<E: Env> Attached<E> {
-    pub(crate) fn client(&self) -> Option<&Rc<VolumeClient<E>>> {
+impl Attached {
+    pub(crate) fn client(&self) -> Option<&Rc<VolumeClient>> {
         match self {
             Self::No => None,
             Self::Alone(client) | Self::Shared(client, _) => Some(client),
@@ -53,7 +52,7 @@ impl<E: Env> Attached<E> {
     }
 }
 
-impl<E: Env> Exports<'_, E> {
+impl Exports<'_> {
     pub(crate) fn volume_names(&self) -> Result<Vec<String>, ListExportsError> {
         if *self.hosts.stopping.borrow() {
             return Err(ListExportsError::ShuttingDown);
@@ -92,7 +91,7 @@ impl<E: Env> Exports<'_, E> {
         &self,
         open: &OpenExport,
         handed_over: bool,
-    ) -> Result<Opened<E>, OpenExportError> {
+    ) -> Result<Opened, OpenExportError> {
         if let Some(wanted) = &open.name.snapshot {
             return self.open_snapshot(open, wanted).await;
         }
@@ -112,7 +111,7 @@ impl<E: Env> Exports<'_, E> {
         &self,
         open: &OpenExport,
         wanted: &str,
-    ) -> Result<Opened<E>, OpenExportError> {
+    ) -> Result<Opened, OpenExportError> {
         let (hosts, policy) = (self.hosts, self.hosts.config.leases);
         let may_open =
             || nbd_snapshots::admit(&hosts.cluster.state(), open, wanted, policy).is_ok();
@@ -178,7 +177,7 @@ impl<E: Env> Exports<'_, E> {
         OpenExportError::NoQuorum { unreachable }
     }
 
-    async fn open(&self, open: &OpenExport) -> Result<Opened<E>, OpenExportError> {
+    async fn open(&self, open: &OpenExport) -> Result<Opened, OpenExportError> {
         let volume = self.volume_of(open)?;
         let read_only = open.name.access == Access::ReadOnly;
         if open.purpose == Purpose::Describe {

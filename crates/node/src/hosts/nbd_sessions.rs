@@ -14,7 +14,6 @@ use std::future::Future;
 use std::rc::Rc;
 
 use ballast_block::{Epoch, GroupId};
-use ballast_env::Env;
 use ballast_nbd::{HandleOrders, SessionConnection};
 use tokio::sync::{OnceCell, watch};
 
@@ -25,12 +24,12 @@ use super::client::{AttachError, VolumeClient};
 pub(crate) type SessionKey = (GroupId, Option<Epoch>, u64);
 
 /// The sessions that can be joined.
-pub(crate) type Sessions<E> = RefCell<BTreeMap<SessionKey, Rc<SharedSession<E>>>>;
+pub(crate) type Sessions = RefCell<BTreeMap<SessionKey, Rc<SharedSession>>>;
 
 /// The state that a session's connections share.
-pub(crate) struct SharedSession<E: Env> {
+pub(crate) struct SharedSession {
     key: SessionKey,
-    client: OnceCell<Rc<VolumeClient<E>>>,
+    client: OnceCell<Rc<VolumeClient>>,
     /// Every connection index that has ever joined. A repeated index means that the client has
     /// reconnected, while its old connection may still hold requests.
     joined: RefCell<BTreeSet<u16>>,
@@ -40,20 +39,20 @@ pub(crate) struct SharedSession<E: Env> {
 }
 
 /// One connection's membership in its session. Dropping it without `depart` ends the session.
-pub(crate) struct SessionMember<E: Env> {
-    hosts: Rc<Hosts<E>>,
-    session: Rc<SharedSession<E>>,
+pub(crate) struct SessionMember {
+    hosts: Rc<Hosts>,
+    session: Rc<SharedSession>,
     conn: u16,
     left: bool,
 }
 
 /// Joins a session, creating it if necessary. If the connection index was used before, the client
 /// has started over, so the old session ends and a new one replaces it.
-pub(crate) fn join<E: Env>(
-    hosts: &Rc<Hosts<E>>,
+pub(crate) fn join(
+    hosts: &Rc<Hosts>,
     (group_id, epoch): (GroupId, Option<Epoch>),
     SessionConnection { session, conn }: SessionConnection,
-) -> SessionMember<E> {
+) -> SessionMember {
     let key = (group_id, epoch, session);
     let known = hosts.nbd_sessions.borrow().get(&key).cloned();
     let session = match known {
@@ -80,8 +79,8 @@ pub(crate) fn join<E: Env>(
     SessionMember { hosts: hosts.clone(), session, conn, left: false }
 }
 
-impl<E: Env> SharedSession<E> {
-    fn end(&self, hosts: &Hosts<E>) {
+impl SharedSession {
+    fn end(&self, hosts: &Hosts) {
         if self.ended.send_replace(true) {
             return;
         }
@@ -92,7 +91,7 @@ impl<E: Env> SharedSession<E> {
     }
 }
 
-impl<E: Env> SessionMember<E> {
+impl SessionMember {
     /// Returns the session's attachment, calling `open` if no connection has made one yet. `None`
     /// if the session has ended meanwhile.
     ///
@@ -101,9 +100,9 @@ impl<E: Env> SessionMember<E> {
     pub(crate) async fn attached<F>(
         &self,
         open: impl FnOnce() -> F,
-    ) -> Result<Option<Rc<VolumeClient<E>>>, AttachError>
+    ) -> Result<Option<Rc<VolumeClient>>, AttachError>
     where
-        F: Future<Output = Result<VolumeClient<E>, AttachError>>,
+        F: Future<Output = Result<VolumeClient, AttachError>>,
     {
         let client = self.session.client.get_or_try_init(|| async { open().await.map(Rc::new) });
         let client = client.await?;
@@ -138,7 +137,7 @@ impl<E: Env> SessionMember<E> {
     }
 
     /// Completes when the session has ended.
-    pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<E> {
+    pub(crate) fn ended(&self) -> impl Future<Output = ()> + use<> {
         let mut ended = self.session.ended.subscribe();
         async move {
             // The member, and so the session's sender, outlives this future.
@@ -148,14 +147,14 @@ impl<E: Env> SessionMember<E> {
 
     /// Leaves the session, once the connection is closed and has nothing in flight. Returns the
     /// attachment to the last connection, which must detach it.
-    pub(crate) fn depart(mut self, said_good_bye: bool) -> Option<Rc<VolumeClient<E>>> {
+    pub(crate) fn depart(mut self, said_good_bye: bool) -> Option<Rc<VolumeClient>> {
         self.left = said_good_bye;
         let is_last = self.session.present.get() == 1;
         self.session.client.get().filter(|_| is_last).cloned()
     }
 }
 
-impl<E: Env> Drop for SessionMember<E> {
+impl Drop for SessionMember {
     fn drop(&mut self) {
         self.session.present.set(self.session.present.get() - 1);
         if !self.left || self.session.present.get() == 0 {

@@ -18,8 +18,8 @@ use std::time::Duration;
 
 use ballast_block::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
 use ballast_block::{IoError, IoReply, ShardId};
-use ballast_env::Env;
 use ballast_env::network::Listener;
+use ballast_env::{AnyListener, AnyStream};
 use ballast_nbd::{
     Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,
 };
@@ -33,11 +33,11 @@ use super::nbd_exports::{Attached, Exports, Opened};
 use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, flush, poll_receive, poll_send};
 use crate::shards::HandOver;
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     /// Resumes a connection that another shard of this node accepted.
     pub(crate) fn resume_nbd(
         self: &Rc<Self>,
-        stream: E::Stream,
+        stream: AnyStream,
         handshake: SuspendedHandshake,
         open: OpenExport,
         from: String,
@@ -51,10 +51,7 @@ impl<E: Env> Hosts<E> {
     }
 }
 
-pub(crate) async fn accept<E: Env, L>(hosts: Rc<Hosts<E>>, listener: L)
-where
-    L: Listener<Stream = E::Stream>,
-{
+pub(crate) async fn accept(hosts: Rc<Hosts>, listener: AnyListener) {
     loop {
         let accepted = listener.accept().await;
         match accepted {
@@ -75,12 +72,12 @@ where
 
 type Completion = (CommandId, Result<IoReply, IoError>);
 
-struct Connection<E: Env> {
-    hosts: Rc<Hosts<E>>,
-    stream: E::Stream,
+struct Connection {
+    hosts: Rc<Hosts>,
+    stream: AnyStream,
     from: String,
     session: Session,
-    attached: Attached<E>,
+    attached: Attached,
     /// Completes when another connection has ended the session that this one shares.
     others_ended: LocalBoxFuture<'static, ()>,
     running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
@@ -90,20 +87,20 @@ struct Connection<E: Env> {
     client_resends: bool,
     /// The cluster state's revision when the volume's size was last checked.
     revision_seen: u64,
-    _counted: Counted<E>,
+    _counted: Counted,
 }
 
 /// Counts a connection against the connection limit until dropped.
-struct Counted<E: Env>(Rc<Hosts<E>>);
+struct Counted(Rc<Hosts>);
 
-impl<E: Env> Counted<E> {
-    fn new(hosts: Rc<Hosts<E>>) -> Self {
+impl Counted {
+    fn new(hosts: Rc<Hosts>) -> Self {
         hosts.nbd_connections.set(hosts.nbd_connections.get() + 1);
         Self(hosts)
     }
 }
 
-impl<E: Env> Drop for Counted<E> {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.nbd_connections.set(self.0.nbd_connections.get() - 1);
         self.0.closed.notify_waiters();
@@ -130,8 +127,8 @@ enum Ending {
     Lost,
 }
 
-impl<E: Env> Connection<E> {
-    fn new(hosts: Rc<Hosts<E>>, stream: E::Stream, from: String, mut session: Session) -> Self {
+impl Connection {
+    fn new(hosts: Rc<Hosts>, stream: AnyStream, from: String, mut session: Session) -> Self {
         session.share(hosts.request_memory.clone());
         Self {
             _counted: Counted::new(hosts.clone()),
@@ -266,8 +263,7 @@ impl<E: Env> Connection<E> {
     /// shard.
     fn hand_over(self, shard: ShardId, open: OpenExport) {
         let Self { hosts, stream, from, session, .. } = self;
-        let handed =
-            hosts.channels.reserve(shard).map(|channel| (channel, hosts.env.detach(stream)));
+        let handed = hosts.channels.reserve(shard).map(|channel| (channel, stream.detach()));
         match handed {
             Ok((channel, Ok(stream))) => {
                 let handshake = Box::new(session.suspend());
@@ -341,7 +337,7 @@ impl<E: Env> Connection<E> {
         }
     }
 
-    fn exports(&self) -> Exports<'_, E> {
+    fn exports(&self) -> Exports<'_> {
         Exports { hosts: &self.hosts, from: &self.from }
     }
 

@@ -17,8 +17,8 @@ use crate::error::StartNodeError;
 ///
 /// # Errors
 /// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
-pub async fn format<E: Env>(
-    env: &E,
+pub async fn format(
+    env: &Env,
     config: &NodeConfig,
     create_bytes: Option<u64>,
     overwrite_foreign: bool,
@@ -48,8 +48,8 @@ pub async fn format<E: Env>(
 ///
 /// # Errors
 /// [`StartNodeError`]; nothing is written unless the whole configuration is valid.
-pub async fn format_further<E: Env>(
-    env: &E,
+pub async fn format_further(
+    env: &Env,
     config: &NodeConfig,
     create_bytes: Option<u64>,
     overwrite_foreign: bool,
@@ -64,8 +64,8 @@ pub async fn format_further<E: Env>(
 ///
 /// # Errors
 /// [`StartNodeError`].
-pub async fn check_format<E: Env>(
-    env: &E,
+pub async fn check_format(
+    env: &Env,
     config: &NodeConfig,
     create_bytes: Option<u64>,
     overwrite_foreign: bool,

@@ -217,7 +217,7 @@ impl View {
 
     /// The fate of a local replica's group. A sole voter that has lost part of its log has no peer
     /// to catch up from, so it needs recovery too.
-    fn fate_of<E: Env>(&self, shard: ShardId, replica: &Replica<E>) -> Fate {
+    fn fate_of(&self, shard: ShardId, replica: &Replica) -> Fate {
         let members = replica.last_membership();
         let own = replica.id();
         let is_stuck = members.voter_ids().eq([own.0]) && replica.health() != Health::Good;
@@ -236,11 +236,7 @@ impl View {
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn plan<E: Env>(
-    env: &E,
-    shards: &[NodeConfig],
-    lost: &[String],
-) -> Result<Plan, RecoverError> {
+pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<Plan, RecoverError> {
     let mut pools = Vec::new();
     for config in shards {
         let path = config.pool.display().to_string();
@@ -278,10 +274,7 @@ pub async fn plan<E: Env>(
 }
 
 /// The cluster's state at the end of this copy of the log.
-async fn cluster_state<E: Env>(
-    config: &NodeConfig,
-    member: &Replica<E>,
-) -> Result<ClusterState, String> {
+async fn cluster_state(config: &NodeConfig, member: &Replica) -> Result<ClusterState, String> {
     let machine = Rc::new(RefCell::new(ClusterMachine::new(config.cluster)));
     let stopped = offline::replay(member, machine.clone()).await;
     match stopped.map_err(|DecodeStateError(problem)| problem)? {
@@ -325,9 +318,9 @@ fn named(
     Ok(named)
 }
 
-async fn cluster_group<E: Env>(
+async fn cluster_group(
     view: &View,
-    member: &Replica<E>,
+    member: &Replica,
     (path, lost): (&str, &[String]),
 ) -> Result<Group, RecoverError> {
     let members = member.last_membership();
@@ -363,7 +356,7 @@ async fn cluster_group<E: Env>(
 }
 
 /// The plan for a volume's group, if both the volume and this replica are ready.
-async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -> Option<Group> {
+async fn volume_group(view: &View, shard: usize, replica: &Replica) -> Option<Group> {
     let known = view.state.replica(replica.id())?;
     let volume = view.state.volume_of_group(replica.group_id())?;
     if known.state != ReplicaState::Ready || volume.phase != VolumePhase::Ready {
@@ -386,13 +379,7 @@ async fn volume_group<E: Env>(view: &View, shard: usize, replica: &Replica<E>) -
     Some(group(shard, replica, volume.name.clone(), voters, fate).await)
 }
 
-async fn group<E: Env>(
-    shard: usize,
-    replica: &Replica<E>,
-    name: String,
-    voters: usize,
-    fate: Fate,
-) -> Group {
+async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {
     let last = replica.log().get_log_state().await.ok().and_then(|state| state.last_log_id);
     let last = last.max(replica.applied());
     let part = |id: LogId| (id.leader_id.term, id.index);
@@ -401,7 +388,7 @@ async fn group<E: Env>(
 }
 
 /// Why a replica can't serve alone, if so: no peer is left to supply what it lacks.
-fn fit<E: Env>(replica: &Replica<E>) -> Option<String> {
+fn fit(replica: &Replica) -> Option<String> {
     if !replica.map_problems().is_empty() || replica.lost_of_head().is_some() {
         return Some("its extent map is damaged".to_owned());
     }
@@ -444,11 +431,7 @@ fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String,
 ///
 /// # Errors
 /// [`RecoverError`].
-pub async fn execute<E: Env>(
-    env: &E,
-    shards: &[NodeConfig],
-    plan: &Plan,
-) -> Result<(), RecoverError> {
+pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<(), RecoverError> {
     let takes_cluster = matches!(plan.groups[0].fate, Fate::TakenUp(_));
     if takes_cluster {
         check_silent(env, &shards[0]).await?;
@@ -492,7 +475,7 @@ fn only(left: &BTreeMap<ReplicaId, Member>) -> Membership {
 }
 
 /// Fails if any other node is running.
-async fn check_silent<E: Env>(env: &E, config: &NodeConfig) -> Result<(), RecoverError> {
+async fn check_silent(env: &Env, config: &NodeConfig) -> Result<(), RecoverError> {
     for founder in config.founders.iter().filter(|founder| founder.node != config.node) {
         let answers = tokio::select! {
             biased;

@@ -25,10 +25,10 @@ use super::wire::{Frame, Kind};
 const REMEDY: &str = "its replicas are lost; replace it: `ballastctl pool replace`";
 
 /// What this process has seen of its peers' starts.
-pub(crate) struct Admission<E: Env> {
-    env: E,
+pub(crate) struct Admission {
+    env: Env,
     shard: ShardId,
-    links: Rc<Links<E>>,
+    links: Rc<Links>,
     /// The newest start of each peer's pool that this process has seen (hazard **amnesia**).
     boots: RefCell<BTreeMap<NodeId, (PoolId, u64, u64)>>,
     /// For each peer, the last process that a later start of the same pool superseded.
@@ -39,8 +39,8 @@ pub(crate) struct Admission<E: Env> {
     rolled_back: RefCell<BTreeSet<PoolId>>,
 }
 
-impl<E: Env> Admission<E> {
-    pub(crate) fn new(links: Rc<Links<E>>) -> Rc<Self> {
+impl Admission {
+    pub(crate) fn new(links: Rc<Links>) -> Rc<Self> {
         let (env, shard) = (links.env.clone(), links.identity().shard);
         let (boots, superseded, copies, rolled_back) = Default::default();
         Rc::new(Self { env, shard, links, boots, superseded, copies, rolled_back })
@@ -114,7 +114,7 @@ impl<E: Env> Admission<E> {
 }
 
 /// Lets this start of a peer supersede the previous one, if that has gone silent.
-fn take_place<E: Env>(admission: &Rc<Admission<E>>, peer: &Identity) -> Result<(), Refusal> {
+fn take_place(admission: &Rc<Admission>, peer: &Identity) -> Result<(), Refusal> {
     let mut boots = admission.boots.borrow_mut();
     if let Some(&(pool, boot, incarnation)) = boots.get(&peer.node)
         && pool == peer.pool
@@ -155,7 +155,7 @@ fn take_place<E: Env>(admission: &Rc<Admission<E>>, peer: &Identity) -> Result<(
 /// Probes a node's `earlier` process. If it replies after the hello of a `later` start, that start
 /// is a copy and not a restart. The copy must stay refused even after the earlier process exits, or
 /// it would serve stale data of single-replica volumes.
-fn prove_copy<E: Env>(admission: &Rc<Admission<E>>, later: Identity, earlier: u64) {
+fn prove_copy(admission: &Rc<Admission>, later: Identity, earlier: u64) {
     let connection = admission.links.connection(later.node, Lane::Control).ok();
     let Some(connection) = connection.filter(|it| it.peer() == Some((later.node, earlier))) else {
         return;
@@ -181,8 +181,8 @@ pub(crate) fn superseded(pool: PoolId) -> String {
 
 /// The cluster's record of the peer's pool. Refuses an unexpected pool, because it would bring a
 /// member of the cluster group that has forgotten everything.
-fn known_pool<E: Env>(
-    admission: &Admission<E>,
+fn known_pool(
+    admission: &Admission,
     state: &ClusterState,
     peer: &Identity,
 ) -> Result<Option<Pool>, Refusal> {

@@ -78,14 +78,14 @@ impl Progress {
 }
 
 /// The task that sends a stream's frames.
-pub(super) struct Sender<E: Env> {
-    pub client: RaftClient<E>,
+pub(super) struct Sender {
+    pub client: RaftClient,
     pub connection: Connection,
     pub id: u64,
     pub progress: Rc<Progress>,
 }
 
-impl<E: Env> Sender<E> {
+impl Sender {
     pub async fn run<S>(self, mut input: S)
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin,
@@ -169,7 +169,7 @@ struct Requests<'a, S> {
 }
 
 impl<S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin> Requests<'_, S> {
-    async fn next<E: Env>(&mut self, clock: &E) -> Option<AppendEntriesRequest<TypeConfig>> {
+    async fn next(&mut self, clock: &Env) -> Option<AppendEntriesRequest<TypeConfig>> {
         loop {
             let request = if self.held.is_some() {
                 let timer = self.timer.get_or_insert_with(|| Box::pin(clock.sleep(COMMIT_HOLD)));

@@ -8,7 +8,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::types::TypeConfig;
@@ -32,8 +31,8 @@ const STREAM_PROGRESS_MAX: Duration = Duration::from_secs(10);
 const UNKEPT_WAIT_MAX: Duration = Duration::from_millis(500);
 
 /// One running stream: a task sends, answers arrive in order.
-pub(super) struct OpenStream<E: Env> {
-    client: RaftClient<E>,
+pub(super) struct OpenStream {
+    client: RaftClient,
     connection: Connection,
     id: u64,
     replies: UnboundedReceiver<Result<Frame, PeerError>>,
@@ -43,8 +42,8 @@ pub(super) struct OpenStream<E: Env> {
     _sender: OwnedTask,
 }
 
-impl<E: Env> OpenStream<E> {
-    pub(super) fn start<S>(client: &RaftClient<E>, connection: Connection, input: S) -> Self
+impl OpenStream {
+    pub(super) fn start<S>(client: &RaftClient, connection: Connection, input: S) -> Self
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Unpin + 'static,
     {
@@ -129,7 +128,7 @@ impl<E: Env> OpenStream<E> {
     }
 }
 
-impl<E: Env> Drop for OpenStream<E> {
+impl Drop for OpenStream {
     fn drop(&mut self) {
         self.connection.close_stream(self.id);
         let _ = self.connection.send(Frame::plain(Kind::AppendEnd, self.id, Bytes::new()));

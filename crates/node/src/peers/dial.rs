@@ -48,8 +48,8 @@ enum NoLink {
 }
 
 /// Keeps one lane to one peer up.
-pub(super) struct Dialler<E: Env> {
-    pub(super) links: Rc<Links<E>>,
+pub(super) struct Dialler {
+    pub(super) links: Rc<Links>,
     pub(super) node: NodeId,
     pub(super) lane: Lane,
     /// The peer's address in this node's configuration.
@@ -59,7 +59,7 @@ pub(super) struct Dialler<E: Env> {
     pub(super) handler: Rc<dyn Handler>,
 }
 
-impl<E: Env> Dialler<E> {
+impl Dialler {
     pub(super) async fn run(self) {
         let env = &self.links.env;
         let mut pause = REDIAL_MIN;
@@ -229,8 +229,8 @@ impl<E: Env> Dialler<E> {
 }
 
 /// Runs reading, writing and liveness of a connection until one of them ends it.
-async fn pump<E: Env, R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
-    env: &E,
+async fn pump<R: AsyncRead + Unpin, W: AsyncWrite + Unpin>(
+    env: &Env,
     connection: &Connection,
     mut reader: FrameReader<R>,
     mut writer: W,

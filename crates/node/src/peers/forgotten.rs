@@ -5,7 +5,6 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_env::Env;
 use ballast_raft_store::types::{LogId, term_of};
 use prost::Message;
 
@@ -33,12 +32,7 @@ pub struct ForgottenV1 {
 }
 
 /// Tells a member, which `frame` names, that the leader of `term` saw it acknowledge `entry`.
-pub(crate) async fn tell<E: Env>(
-    links: &Links<E>,
-    node: NodeId,
-    frame: Frame,
-    (term, entry): (u64, LogId),
-) {
+pub(crate) async fn tell(links: &Links, node: NodeId, frame: Frame, (term, entry): (u64, LogId)) {
     let message = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
     let (group_id, replica) = (frame.group_id, frame.to);
     tracing::error!(family = %group_id, %replica, %node, term, %entry,

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ballast_env::Env;
+use ballast_env::{AnyStream, Env};
 use bytes::Bytes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::mpsc;
@@ -23,9 +23,9 @@ use crate::shards::{HandOver, HandOverError};
 const STREAM_FRAMES_MAX: usize = 64;
 
 /// Serves a connection that was accepted: here, or on the shard that it is for.
-pub(super) async fn accept_one<E: Env>(
-    links: Rc<Links<E>>,
-    stream: E::Stream,
+pub(super) async fn accept_one(
+    links: Rc<Links>,
+    stream: AnyStream,
     from: String,
     handler: Rc<dyn Handler>,
 ) {
@@ -55,8 +55,7 @@ pub(super) async fn accept_one<E: Env>(
     if peer.shard == links.identity().shard {
         return serve(links, connection, stream, (peer, hello), from, handler).await;
     }
-    let handed =
-        links.channels.reserve(peer.shard).map(|channel| (channel, links.env.detach(stream)));
+    let handed = links.channels.reserve(peer.shard).map(|channel| (channel, stream.detach()));
     match handed {
         Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
         Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
@@ -69,9 +68,9 @@ pub(super) async fn accept_one<E: Env>(
 }
 
 /// Serves a connection that shard 0 accepted for this one.
-pub(crate) async fn adopt_connection<E: Env>(
-    links: Rc<Links<E>>,
-    stream: E::Stream,
+pub(crate) async fn adopt_connection(
+    links: Rc<Links>,
+    stream: AnyStream,
     hello: Bytes,
     from: String,
     handler: Rc<dyn Handler>,
@@ -89,10 +88,10 @@ fn identity_in(hello: &Frame) -> Result<Identity, PeerError> {
     Identity::decode(hello.body.clone()).map(|(peer, _)| peer)
 }
 
-async fn serve<E: Env>(
-    links: Rc<Links<E>>,
+async fn serve(
+    links: Rc<Links>,
     connection: Connection,
-    stream: E::Stream,
+    stream: AnyStream,
     (peer, hello): (Identity, Bytes),
     from: String,
     handler: Rc<dyn Handler>,
@@ -126,15 +125,15 @@ async fn serve<E: Env>(
     connection.close();
 }
 
-struct Inbound<E: Env> {
-    env: E,
+struct Inbound {
+    env: Env,
     connection: Connection,
     handler: Rc<dyn Handler>,
     peer: Identity,
     refused: bool,
 }
 
-impl<E: Env> Inbound<E> {
+impl Inbound {
     async fn serve<R, W>(self, mut reader: FrameReader<R>, mut writer: W)
     where
         R: AsyncRead + Unpin,

@@ -13,10 +13,10 @@ use std::time::Duration;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{Level, NodeId};
 use ballast_cluster::{Marks, Pool};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::network::{Address, Listener};
 use ballast_env::spawn::OwnedTask;
+use ballast_env::{AnyListener, Env};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
@@ -102,12 +102,12 @@ pub(super) struct Dialled {
 }
 
 /// All links of a node.
-pub struct Links<E: Env> {
-    pub(super) env: E,
+pub struct Links {
+    pub(super) env: Env,
     identity: Cell<Identity>,
     pub(super) buffers: BufferPool,
     /// The channels to the other shards of this node.
-    pub(super) channels: Rc<ShardChannels<E>>,
+    pub(super) channels: Rc<ShardChannels>,
     pub(super) peers: RefCell<BTreeMap<NodeId, Dialled>>,
     /// Each caller's last refusal and its time. Callers that are not configured peers share the key
     /// `None`.
@@ -116,13 +116,13 @@ pub struct Links<E: Env> {
     accepted: RefCell<Vec<Connection>>,
 }
 
-impl<E: Env> Links<E> {
+impl Links {
     /// No peer yet.
     pub(crate) fn new(
-        env: E,
+        env: Env,
         identity: Identity,
         buffers: BufferPool,
-        channels: Rc<ShardChannels<E>>,
+        channels: Rc<ShardChannels>,
     ) -> Rc<Self> {
         let (peers, accepted) = (RefCell::default(), RefCell::default());
         let identity = Cell::new(identity);
@@ -278,10 +278,7 @@ impl<E: Env> Links<E> {
     }
 
     /// Accepts peers until the task is dropped.
-    pub async fn accept<L>(self: Rc<Self>, listener: L, handler: Rc<dyn Handler>)
-    where
-        L: Listener<Stream = E::Stream>,
-    {
+    pub async fn accept(self: Rc<Self>, listener: AnyListener, handler: Rc<dyn Handler>) {
         loop {
             match listener.accept().await {
                 Ok((stream, from)) => {

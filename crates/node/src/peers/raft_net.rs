@@ -48,37 +48,33 @@ const RESYNC_MAX: Duration = Duration::from_secs(6 * 3600);
 pub(super) type Rpc<T> = Result<T, RPCError<TypeConfig>>;
 
 /// Makes the clients of one group.
-pub struct RaftNet<E: Env> {
+pub struct RaftNet {
     /// The environment.
-    env: E,
+    env: Env,
     /// Links to all peers.
-    links: Rc<Links<E>>,
+    links: Rc<Links>,
     /// This node's replica of the group.
-    replica: Replica<E>,
+    replica: Replica,
     /// Where views are kept while a peer pulls them.
-    transfers: Rc<Transfers<E>>,
+    transfers: Rc<Transfers>,
     /// The members' acknowledgements, while this replica leads.
     acks: Acks,
 }
 
-impl<E: Env> NotesAcks for RaftNet<E> {
+impl NotesAcks for RaftNet {
     fn acks(&self) -> Acks {
         self.acks.clone()
     }
 }
 
-impl<E: Env> RaftNet<E> {
+impl RaftNet {
     /// The network of the group that `replica` is a member of.
-    pub(crate) fn new(
-        links: &Rc<Links<E>>,
-        transfers: &Rc<Transfers<E>>,
-        replica: Replica<E>,
-    ) -> Self {
+    pub(crate) fn new(links: &Rc<Links>, transfers: &Rc<Transfers>, replica: Replica) -> Self {
         let (env, acks) = (links.env.clone(), Acks::default());
         Self { env, links: links.clone(), replica, transfers: transfers.clone(), acks }
     }
 
-    fn client(&self, target: u64, member: &Member, lane: Lane) -> RaftClient<E> {
+    fn client(&self, target: u64, member: &Member, lane: Lane) -> RaftClient {
         RaftClient {
             env: self.env.clone(),
             links: self.links.clone(),
@@ -92,28 +88,28 @@ impl<E: Env> RaftNet<E> {
     }
 }
 
-impl<E: Env> RaftNetworkFactory<TypeConfig> for RaftNet<E> {
-    type Network = RaftClient<E>;
+impl RaftNetworkFactory<TypeConfig> for RaftNet {
+    type Network = RaftClient;
 
-    async fn new_client(&mut self, target: u64, member: &Member) -> RaftClient<E> {
+    async fn new_client(&mut self, target: u64, member: &Member) -> RaftClient {
         self.client(target, member, Lane::Data)
     }
 
-    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> RaftClient<E> {
+    async fn new_heartbeat_client(&mut self, target: u64, member: &Member) -> RaftClient {
         self.client(target, member, Lane::Control)
     }
 }
 
 /// A group's client for one remote member. Clones share the recorded acknowledgements.
 #[derive(Clone)]
-pub struct RaftClient<E: Env> {
-    pub(super) env: E,
-    links: Rc<Links<E>>,
-    replica: Replica<E>,
+pub struct RaftClient {
+    pub(super) env: Env,
+    links: Rc<Links>,
+    replica: Replica,
     to: ReplicaId,
     node: NodeId,
     lane: Lane,
-    transfers: Rc<Transfers<E>>,
+    transfers: Rc<Transfers>,
     pub(super) acks: Acks,
 }
 
@@ -125,7 +121,7 @@ fn undecodable(error: codec::DecodeMessageError) -> RPCError<TypeConfig> {
     RPCError::Unreachable(Unreachable::new(&error))
 }
 
-impl<E: Env> RaftClient<E> {
+impl RaftClient {
     pub(super) fn group_id(&self) -> GroupId {
         self.replica.group_id()
     }
@@ -217,8 +213,8 @@ pub(super) struct Asked {
     pub(super) acknowledged: Option<LogId>,
 }
 
-impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
-    type SnapshotData = GroupSnapshot<E>;
+impl RaftNetworkV2<TypeConfig> for RaftClient {
+    type SnapshotData = GroupSnapshot;
 
     async fn append_entries(
         &mut self,
@@ -289,7 +285,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig> for RaftClient<E> {
     async fn full_snapshot(
         &mut self,
         vote: Vote,
-        snapshot: SnapshotOf<TypeConfig, GroupSnapshot<E>>,
+        snapshot: SnapshotOf<TypeConfig, GroupSnapshot>,
         cancel: impl Future<Output = ReplicationClosed> + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {

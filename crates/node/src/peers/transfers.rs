@@ -4,7 +4,6 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ballast_env::Env;
 use ballast_raft_store::replica::{Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
@@ -30,20 +29,20 @@ pub struct OfferV1 {
 }
 
 /// Views that are being pulled by peers, by transfer id.
-pub struct Transfers<E: Env> {
-    pins: RefCell<BTreeMap<u64, Rc<Pin<E>>>>,
+pub struct Transfers {
+    pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
     next: Cell<u64>,
 }
 
-impl<E: Env> Default for Transfers<E> {
+impl Default for Transfers {
     fn default() -> Self {
         Self { pins: RefCell::default(), next: Cell::new(1) }
     }
 }
 
-impl<E: Env> Transfers<E> {
+impl Transfers {
     /// The view of a transfer that still runs.
-    pub fn get(&self, transfer: u64) -> Option<Rc<Pin<E>>> {
+    pub fn get(&self, transfer: u64) -> Option<Rc<Pin>> {
         self.pins.borrow().get(&transfer).cloned()
     }
 
@@ -53,7 +52,7 @@ impl<E: Env> Transfers<E> {
         self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
     }
 
-    pub(super) fn begin(self: &Rc<Self>, pin: Rc<Pin<E>>) -> RunningTransfer<E> {
+    pub(super) fn begin(self: &Rc<Self>, pin: Rc<Pin>) -> RunningTransfer {
         let id = self.next.get();
         self.next.set(id + 1);
         self.pins.borrow_mut().insert(id, pin);
@@ -61,12 +60,12 @@ impl<E: Env> Transfers<E> {
     }
 }
 
-pub(super) struct RunningTransfer<E: Env> {
-    transfers: Rc<Transfers<E>>,
+pub(super) struct RunningTransfer {
+    transfers: Rc<Transfers>,
     pub(super) id: u64,
 }
 
-impl<E: Env> Drop for RunningTransfer<E> {
+impl Drop for RunningTransfer {
     fn drop(&mut self) {
         self.transfers.pins.borrow_mut().remove(&self.id);
     }

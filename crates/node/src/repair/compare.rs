@@ -14,7 +14,6 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{SCRUB_FINDINGS_MAX, VOLUME_BYTES_MAX};
 use ballast_block::{BranchId, Feature, GroupId, NodeId, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
 use prost::Message;
@@ -98,11 +97,11 @@ impl CompareError {
     }
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Returns the local replica's block versions, once it has applied as much as the caller.
     pub(crate) async fn answer_stretch(
         &self,
-        group: &Group<E>,
+        group: &Group,
         ask: StretchAskV1,
     ) -> Result<StretchV1, PeerError> {
         if ask.from >= ask.end || ask.from > BLOCKS_MAX {
@@ -150,8 +149,8 @@ impl StretchV1 {
 }
 
 /// Asks a replica, here or elsewhere.
-pub(crate) async fn ask<E: Env>(
-    repair: &Repair<E>,
+pub(crate) async fn ask(
+    repair: &Repair,
     group_id: GroupId,
     (node, to): Member,
     ask: StretchAskV1,
@@ -177,7 +176,7 @@ pub(crate) async fn ask<E: Env>(
 }
 
 /// The replicas of a volume, as the cluster group placed them.
-pub(crate) fn members<E: Env>(repair: &Repair<E>, group_id: GroupId) -> Vec<Member> {
+pub(crate) fn members(repair: &Repair, group_id: GroupId) -> Vec<Member> {
     let state = repair.cluster.state();
     let mut members: Vec<Member> =
         state.replicas_of(group_id).map(|replica| (replica.node, replica.id)).collect();
@@ -234,8 +233,8 @@ pub(crate) struct Compared {
 
 /// Compares `before`, a sample of `mine` starting at block `from`, with another replica. With
 /// `reads`, that replica also reads the blocks from disk.
-pub(crate) async fn with<E: Env>(
-    repair: &Repair<E>,
+pub(crate) async fn with(
+    repair: &Repair,
     group_id: GroupId,
     (mine, from, before): (Member, u64, &Stretch),
     other: Member,
@@ -295,11 +294,7 @@ pub struct Difference {
 }
 
 /// Collects every replica's version of a block, and logs them as an error.
-pub(crate) async fn evidence<E: Env>(
-    repair: &Repair<E>,
-    group_id: GroupId,
-    block: u64,
-) -> Difference {
+pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> Difference {
     let wanted = StretchAskV1 { from: block, end: block + 1, applied: 0, reads: false };
     let mut sides = Vec::new();
     for (node, replica) in members(repair, group_id) {

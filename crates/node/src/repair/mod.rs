@@ -52,18 +52,18 @@ pub struct Resyncs {
 }
 
 /// The repairs of one shard.
-pub(crate) struct Repair<E: Env> {
-    env: E,
+pub(crate) struct Repair {
+    env: Env,
     config: Rc<NodeConfig>,
-    pool: Pool<E>,
-    links: Rc<Links<E>>,
-    transfers: Rc<Transfers<E>>,
-    cluster: Rc<ClusterGroup<E>>,
-    groups: Rc<Groups<E>>,
+    pool: Pool,
+    links: Rc<Links>,
+    transfers: Rc<Transfers>,
+    cluster: Rc<ClusterGroup>,
+    groups: Rc<Groups>,
     /// Views that peers pull from to repair their maps.
-    views: Views<E>,
+    views: Views,
     /// Interrupted resyncs, kept so that they can resume.
-    broken: RefCell<BTreeMap<ReplicaId, Incoming<E>>>,
+    broken: RefCell<BTreeMap<ReplicaId, Incoming>>,
     /// The scrub findings.
     scrubs: Scrubs,
     /// The resyncs that peers are pulling from here.
@@ -76,13 +76,13 @@ pub(crate) struct Repair<E: Env> {
     resyncs: Cell<u64>,
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     pub(crate) fn new(
-        context: &ShardContext<E>,
-        links: &Rc<Links<E>>,
-        transfers: &Rc<Transfers<E>>,
-        cluster: &Rc<ClusterGroup<E>>,
-        groups: &Rc<Groups<E>>,
+        context: &ShardContext,
+        links: &Rc<Links>,
+        transfers: &Rc<Transfers>,
+        cluster: &Rc<ClusterGroup>,
+        groups: &Rc<Groups>,
     ) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
@@ -117,7 +117,7 @@ impl<E: Env> Repair<E> {
     }
 
     /// Replaces each damaged block with a peer's copy. Returns whether all were repaired.
-    async fn repair_blocks(&self, replica: &Replica<E>, damaged: Vec<DamagedBlock>) -> bool {
+    async fn repair_blocks(&self, replica: &Replica, damaged: Vec<DamagedBlock>) -> bool {
         for block in damaged {
             if self.repair_block(replica, block, None).await.is_err() {
                 return false;

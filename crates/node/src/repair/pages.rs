@@ -4,7 +4,6 @@
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
 
 use ballast_block::{Feature, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::replica::{
     DamagedBlock, DiffChange, DiffPage, Pin, ReadError, Replica, ResyncError,
@@ -30,7 +29,7 @@ const REPAIR_ROUNDS_MAX: u32 = 3;
 /// this text.
 pub(super) const VIEW_DROPPED: &str = "transfer is over";
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Returns one page of a view to a peer.
     ///
     /// A peer may keep pulling after this process has restarted and reused the transfer id for
@@ -57,7 +56,7 @@ impl<E: Env> Repair<E> {
 
     async fn read_page(
         &self,
-        pin: &Pin<E>,
+        pin: &Pin,
         to: ReplicaId,
         ask: ResyncPageAskV1,
     ) -> Result<DiffPage, ReadError> {
@@ -87,7 +86,7 @@ impl<E: Env> Repair<E> {
     /// Replaces a damaged block with a peer's copy.
     pub(super) async fn repair_block(
         &self,
-        replica: &Replica<E>,
+        replica: &Replica,
         block: DamagedBlock,
         receiver: Option<ReplicaId>,
     ) -> Result<(), NoCopy> {

@@ -8,7 +8,6 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 
 use ballast_block::{GroupId, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Pin;
 
@@ -64,7 +63,7 @@ pub(crate) struct Given {
 }
 
 /// Notes a page of the view `pin`.
-pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
+pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
     let &Given { to, ask, bytes, next } = page;
     let mut all = repair.rebuilds.0.borrow_mut();
     all.retain(|&transfer, _| repair.transfers.get(transfer).is_some());
@@ -86,7 +85,7 @@ pub(crate) fn note<E: Env>(repair: &Repair<E>, pin: &Pin<E>, page: &Given) {
     pass.bound_left = pass.bound_left.saturating_sub(bound);
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// The progress of each replica of a volume that is resyncing from here.
     pub(crate) fn rebuilds_of(&self, group_id: GroupId) -> Vec<RebuildV1> {
         let all = self.rebuilds.0.borrow();

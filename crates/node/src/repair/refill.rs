@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use ballast_block::limits::{VIEW_KEPT_SECONDS, VIEW_WAIT_MS_MAX};
 use ballast_block::{NodeId, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{DiffCursor, Pin, Resync, ResyncBase, ResyncError, SnapshotV1};
@@ -62,25 +61,25 @@ pub struct ViewV1 {
 }
 
 /// The views lent to peers, one per requesting replica.
-pub(crate) struct Views<E: Env> {
-    lent: RefCell<BTreeMap<ReplicaId, Lent<E>>>,
+pub(crate) struct Views {
+    lent: RefCell<BTreeMap<ReplicaId, Lent>>,
     next: Cell<u64>,
 }
 
-struct Lent<E: Env> {
+struct Lent {
     name: u64,
-    pin: Rc<Pin<E>>,
+    pin: Rc<Pin>,
     used: Instant,
 }
 
-impl<E: Env> Default for Views<E> {
+impl Default for Views {
     fn default() -> Self {
         Self { lent: RefCell::default(), next: Cell::new(NAMES) }
     }
 }
 
-impl<E: Env> Views<E> {
-    fn lend(&self, to: ReplicaId, pin: Rc<Pin<E>>, now: Instant) -> u64 {
+impl Views {
+    fn lend(&self, to: ReplicaId, pin: Rc<Pin>, now: Instant) -> u64 {
         let name = self.next.get();
         self.next.set(name + 1);
         self.lent.borrow_mut().insert(to, Lent { name, pin, used: now });
@@ -88,7 +87,7 @@ impl<E: Env> Views<E> {
     }
 
     /// The view of that name, if it is still lent.
-    pub(crate) fn get(&self, name: u64, now: Instant) -> Option<Rc<Pin<E>>> {
+    pub(crate) fn get(&self, name: u64, now: Instant) -> Option<Rc<Pin>> {
         let mut lent = self.lent.borrow_mut();
         let view = lent.values_mut().find(|view| view.name == name)?;
         view.used = now;
@@ -105,11 +104,11 @@ impl<E: Env> Views<E> {
     }
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Lends a view of the local replica, once it has applied as much as the caller.
     pub(crate) async fn lend_view(
         &self,
-        group: &Group<E>,
+        group: &Group,
         to: ReplicaId,
         ask: ViewAskV1,
     ) -> Result<ViewV1, PeerError> {
@@ -147,7 +146,7 @@ impl Refills {
     }
 
     /// Starts a task that refills or sweeps this replica, unless one is running.
-    pub(crate) fn keep<E: Env>(&mut self, repair: &Rc<Repair<E>>, group: &Group<E>) {
+    pub(crate) fn keep(&mut self, repair: &Rc<Repair>, group: &Group) {
         self.running.retain(|_, (runs, _)| runs.get());
         let id = group.replica().id();
         if self.running.contains_key(&id) {
@@ -187,7 +186,7 @@ impl Refills {
 }
 
 /// Pulls from each peer in turn, as one may have blocks that another lacks.
-async fn refill<E: Env>(repair: &Repair<E>, group: &Group<E>) -> Result<(), ResyncError> {
+async fn refill(repair: &Repair, group: &Group) -> Result<(), ResyncError> {
     let replica = group.replica();
     // An interrupted resync must not resume: it relies on the map as it was then.
     repair.broken.borrow_mut().remove(&replica.id());
@@ -218,10 +217,10 @@ enum Stopped {
 }
 
 /// Pulls the lost range from one peer, in block order.
-async fn fill<E: Env>(
-    repair: &Repair<E>,
-    group: &Group<E>,
-    resync: &Resync<E>,
+async fn fill(
+    repair: &Repair,
+    group: &Group,
+    resync: &Resync,
     peer: NodeId,
     ask: Frame,
 ) -> Result<(), Stopped> {
@@ -259,11 +258,7 @@ async fn fill<E: Env>(
 
 /// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,
 /// a replica refilled from that view mixes different points in time and can't be read.
-pub(crate) async fn reach<E: Env>(
-    repair: &Repair<E>,
-    group: &Group<E>,
-    sequence: Sequence,
-) -> bool {
+pub(crate) async fn reach(repair: &Repair, group: &Group, sequence: Sequence) -> bool {
     let mut applied = group.applied();
     let waited = repair.env.sleep(Duration::from_millis(VIEW_WAIT_MS_MAX));
     let mut waited = std::pin::pin!(waited);

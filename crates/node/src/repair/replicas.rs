@@ -12,7 +12,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId};
-use ballast_env::Env;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::LogId;
 use ballast_volume::group::Group;
@@ -31,7 +30,7 @@ const SOON_BLOCKS: u64 = 4096;
 /// Entries fetched in one round of one replica: bounds what a badly damaged log asks of its peers.
 const ENTRIES_PER_ROUND: usize = 64;
 
-impl<E: Env> Repair<E> {
+impl Repair {
     pub(crate) async fn run_replica_repair(self: Rc<Self>) {
         let (mut held_up, mut refills) = (BTreeMap::new(), Refills::new());
         loop {
@@ -76,9 +75,9 @@ impl<E: Env> Repair<E> {
 
 /// Repairs a replica's damaged log entries. `held_up` has, per replica, the first unapplied entry
 /// that the last round could not repair.
-async fn repair_entries<E: Env>(
-    repair: &Rc<Repair<E>>,
-    group: &Group<E>,
+async fn repair_entries(
+    repair: &Rc<Repair>,
+    group: &Group,
     held_up: &mut BTreeMap<ReplicaId, LogId>,
 ) {
     let replica = group.replica();
@@ -125,7 +124,7 @@ async fn repair_entries<E: Env>(
 /// leader can't send that entry, nor any later one to a member not known to have it, so that member
 /// could never acknowledge again. After the purge the member gets a resync, whose blocks any
 /// replica's map can supply.
-async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
+async fn give_up(repair: &Repair, group: &Group, id: LogId) {
     let replica = group.replica();
     let is_covered = replica.checkpointed().is_some_and(|(covered, _)| covered >= id);
     if !is_covered && let Err(error) = repair.pool.checkpoint().await {
@@ -144,7 +143,7 @@ async fn give_up<E: Env>(repair: &Repair<E>, group: &Group<E>, id: LogId) {
 /// Resigns over a damaged, unapplied entry that no reachable peer has in its log, provided that the
 /// others can elect a leader. The entry can't be sent, so nothing after it could commit. Either it
 /// was never acknowledged, or the members that applied it can lead without this replica.
-async fn step_aside<E: Env>(group: &Group<E>, id: LogId, others_can_elect: bool) {
+async fn step_aside(group: &Group, id: LogId, others_can_elect: bool) {
     let Some(term) = group.leading_term() else { return };
     let replica = group.replica().id();
     if !others_can_elect {
@@ -168,11 +167,7 @@ struct Unfetched {
     others_can_elect: bool,
 }
 
-async fn fetch<E: Env>(
-    repair: &Repair<E>,
-    group: &Group<E>,
-    id: LogId,
-) -> Result<Bytes, Unfetched> {
+async fn fetch(repair: &Repair, group: &Group, id: LogId) -> Result<Bytes, Unfetched> {
     let (mut are_all_heard, mut heard) = (true, Vec::new());
     for member in repair.groups.other_members(group) {
         match repair.groups.fetch_entry(group.replica(), member, id, FETCH_MAX).await {
@@ -194,13 +189,13 @@ async fn fetch<E: Env>(
 }
 
 /// Whether this replica may have lost its vote, which no leader can restore.
-fn vote_lost<E: Env>(group: &Group<E>) -> bool {
+fn vote_lost(group: &Group) -> bool {
     matches!(group.replica().health(), Health::Suspect { vote_lost: true, .. })
 }
 
 /// Refills the lost part of the replica's map, and frees the space that it referenced. If the part
 /// is large and this replica leads, hands over to a member that can read it.
-async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut Refills) {
+async fn refill(repair: &Rc<Repair>, group: &Group, refills: &mut Refills) {
     let lost = group.replica().lost();
     if lost.is_some() || group.replica().has_leaked() {
         refills.keep(repair, group);
@@ -216,14 +211,14 @@ async fn refill<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>, refills: &mut 
 
 /// Hands over if this replica leads a clone whose base is missing here. It was elected as a last
 /// resort, and serves no read; once another member has caught up from it, that one can.
-async fn leave_lead_without_base<E: Env>(repair: &Repair<E>, group: &Group<E>) {
+async fn leave_lead_without_base(repair: &Repair, group: &Group) {
     if group.leading_term().is_some() && !group.replica().has_base() {
         let heir = repair.groups.pass_lead_on(group).await;
         tracing::warn!(replica = %group.replica().id(), ?heir, "leads a clone without its base: hands over");
     }
 }
 
-async fn ask_for_newer_term<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>) {
+async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
     let replica = group.replica();
     let Health::Suspect { term, end, .. } = replica.health() else { return };
     let is_brought_up = || group.followed_term().is_some_and(|followed| followed > term);
@@ -257,12 +252,7 @@ async fn ask_for_newer_term<E: Env>(repair: &Rc<Repair<E>>, group: &Group<E>) {
 }
 
 /// Asks `to` to hand over to `heir`. Returns whether `to` was the leader and agreed.
-async fn ask_to_hand_over<E: Env>(
-    repair: &Repair<E>,
-    group: &Group<E>,
-    to: NodeId,
-    heir: NodeId,
-) -> bool {
+async fn ask_to_hand_over(repair: &Repair, group: &Group, to: NodeId, heir: NodeId) -> bool {
     let ask = MoveLeaderV1::new(heir, Some(group.replica().id()));
     let moved = repair.groups.ask_to_move(group.replica().group_id(), to, ask, FETCH_MAX).await;
     tracing::debug!(%to, ?moved, "asked to hand over");

@@ -11,7 +11,6 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Replica, Resync, ResyncBase, ResyncError, Snapshots,
@@ -44,12 +43,12 @@ const FULL_PAUSE: Duration = Duration::from_secs(5);
 /// election.
 const KEPT_MAX: Duration = Duration::from_secs(60);
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Accepts an offered snapshot: pulls the changes and installs them. Returns this replica's
     /// resulting vote.
     pub(crate) async fn accept_offer(
         &self,
-        group: Group<E>,
+        group: Group,
         from: NodeId,
         frame: &Frame,
         offer: OfferV1,
@@ -95,8 +94,8 @@ impl<E: Env> Repair<E> {
 /// A suspect may do this, too: like the install, it acknowledges only what is committed already.
 /// Entries that still wait in openraft's queue are not seen here; then the next append restores the
 /// cursor.
-async fn commit_if_held<E: Env>(
-    group: &Group<E>,
+async fn commit_if_held(
+    group: &Group,
     vote: Vote,
     offered: Option<LogId>,
 ) -> Result<(), PeerError> {
@@ -113,7 +112,7 @@ async fn commit_if_held<E: Env>(
     Ok(())
 }
 
-fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {
+fn first_base(replica: &Replica, sequence: Sequence) -> ResyncBase {
     // A resync that began in place must continue in place. A replica that has lost part of its map
     // has no consistent state to protect either.
     match replica.lost().is_some() || replica.is_partly_resynced() {
@@ -123,8 +122,8 @@ fn first_base<E: Env>(replica: &Replica<E>, sequence: Sequence) -> ResyncBase {
 }
 
 /// A resync that a local replica is receiving.
-pub(crate) struct Incoming<E: Env> {
-    resync: Resync<E>,
+pub(crate) struct Incoming {
+    resync: Resync,
     base: ResyncBase,
     /// The replica's last applied entry when the resync began.
     applied: Option<LogId>,
@@ -138,9 +137,9 @@ pub(crate) struct Incoming<E: Env> {
     kept_until: Instant,
 }
 
-impl<E: Env> Incoming<E> {
+impl Incoming {
     async fn begin(
-        replica: &Replica<E>,
+        replica: &Replica,
         base: ResyncBase,
         sequence: Sequence,
     ) -> Result<Self, PeerError> {
@@ -154,19 +153,14 @@ impl<E: Env> Incoming<E> {
 
 /// Keeps an interrupted resync so that it can resume. An in-place resync needs only its progress
 /// kept.
-fn keep<E: Env>(
-    repair: &Repair<E>,
-    replica: &Replica<E>,
-    mut incoming: Incoming<E>,
-    error: &PeerError,
-) {
+fn keep(repair: &Repair, replica: &Replica, mut incoming: Incoming, error: &PeerError) {
     tracing::warn!(replica = %replica.id(), %error, reach = ?incoming.reach, "the resync was interrupted");
     incoming.kept_until = repair.env.now().after(KEPT_MAX);
     repair.broken.borrow_mut().insert(replica.id(), incoming);
 }
 
 /// Returns the replica's interrupted resync, if it can resume towards sequence `to`.
-fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Option<Incoming<E>> {
+fn go_on(repair: &Repair, replica: &Replica, to: Sequence) -> Option<Incoming> {
     let mut kept = repair.broken.borrow_mut().remove(&replica.id())?;
     // A new leader may not have applied all staged changes, which would then appear too early. And
     // changes applied from the log meanwhile would be here twice.
@@ -178,7 +172,7 @@ fn go_on<E: Env>(repair: &Repair<E>, replica: &Replica<E>, to: Sequence) -> Opti
 }
 
 /// Drops interrupted resyncs that have expired, or whose staged data occupies a full pool.
-pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
+pub(crate) fn drop_stale(repair: &Repair) {
     let now = repair.env.now();
     let full = repair.pool.space_report().full;
     repair.broken.borrow_mut().retain(|replica, kept| {
@@ -192,11 +186,7 @@ pub(crate) fn drop_stale<E: Env>(repair: &Repair<E>) {
 
 /// Logs that the replica can't accept a resync, and pauses. The leader would offer again at once,
 /// but space is not freed that fast, and each attempt costs all the data that it pulled.
-async fn not_taken<E: Env>(
-    repair: &Repair<E>,
-    replica: &Replica<E>,
-    error: ResyncError,
-) -> PeerError {
+async fn not_taken(repair: &Repair, replica: &Replica, error: ResyncError) -> PeerError {
     match &error {
         ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
             "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
@@ -218,9 +208,9 @@ enum Stopped {
 }
 
 /// A transfer that a peer offered.
-struct Pulling<'a, E: Env> {
-    repair: &'a Repair<E>,
-    source: Source<'a, E>,
+struct Pulling<'a> {
+    repair: &'a Repair,
+    source: Source<'a>,
     transfer: u64,
     /// The view's sequence.
     sequence: Sequence,
@@ -230,10 +220,10 @@ struct Pulling<'a, E: Env> {
     bytes: &'a Cell<u64>,
 }
 
-impl<E: Env> Pulling<'_, E> {
+impl Pulling<'_> {
     /// Pulls until `replica` has all of the view. Falls back to replacing in place when the pool is
     /// full, and to a full copy when the sender no longer knows what changed.
-    async fn complete(&self, replica: &Replica<E>) -> Result<Resync<E>, PeerError> {
+    async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.node, self.sequence);
         let kept = go_on(repair, replica, sequence);
         let mut goes_on = kept.is_some();
@@ -280,7 +270,7 @@ impl<E: Env> Pulling<'_, E> {
         Ok(incoming.resync)
     }
 
-    async fn all(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+    async fn all(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
         incoming.resync.expect(&self.snapshots, self.sequence);
         self.holes(incoming).await?;
         let (mut is_first, mut last) = (true, None);
@@ -303,7 +293,7 @@ impl<E: Env> Pulling<'_, E> {
         Ok(())
     }
 
-    async fn holes(&self, incoming: &mut Incoming<E>) -> Result<(), Stopped> {
+    async fn holes(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
         let mut next = incoming.holes_from.map(DiffCursor::from);
         while let Some(from) = next {
             let mut page = self.page(incoming.resync.since(), from, from == 0.into(), true).await?;
@@ -336,17 +326,17 @@ impl<E: Env> Pulling<'_, E> {
 }
 
 /// Where the pages of a view come from.
-pub(crate) struct Source<'a, E: Env> {
-    repair: &'a Repair<E>,
+pub(crate) struct Source<'a> {
+    repair: &'a Repair,
     node: NodeId,
     group_id: GroupId,
     from: ReplicaId,
     to: ReplicaId,
 }
 
-impl<'a, E: Env> Source<'a, E> {
+impl<'a> Source<'a> {
     /// The replica that `call` goes to, on `node`.
-    pub(crate) fn behind(repair: &'a Repair<E>, node: NodeId, call: &Frame) -> Self {
+    pub(crate) fn behind(repair: &'a Repair, node: NodeId, call: &Frame) -> Self {
         let &Frame { group_id, from, to, .. } = call;
         Self { repair, node, group_id, from, to }
     }

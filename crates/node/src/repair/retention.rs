@@ -3,14 +3,12 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_env::Env;
-
 use super::Repair;
 
 /// How often logs are checked against their retention bound.
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Bounds what is kept only for peers that are behind: log entries, and views.
     pub(crate) async fn run_retention(self: Rc<Self>) {
         loop {

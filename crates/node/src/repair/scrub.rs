@@ -65,7 +65,7 @@ pub struct ScrubNow {
     pub differing: usize,
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// The scrub status of this shard's pool.
     pub fn scrubbed(&self) -> ScrubNow {
         let scrubs = &self.scrubs;
@@ -106,9 +106,9 @@ pub(crate) struct Read {
 
 /// Reads a local replica's blocks in `from..end`, or a prefix of them, from disk, and repairs any
 /// damage.
-pub(crate) async fn read<E: Env>(
-    repair: &Repair<E>,
-    replica: &Replica<E>,
+pub(crate) async fn read(
+    repair: &Repair,
+    replica: &Replica,
     (from, end): (u64, u64),
     patience: Duration,
 ) -> Result<(Stretch, Read), ReadError> {
@@ -136,9 +136,9 @@ pub(crate) async fn read<E: Env>(
 
 /// Reads a stretch and compares it with a peer. Returns the first block after it, and the bytes
 /// read.
-async fn examine<E: Env>(
-    repair: &Repair<E>,
-    replica: &Replica<E>,
+async fn examine(
+    repair: &Repair,
+    replica: &Replica,
     range: (u64, u64),
     patience: Duration,
 ) -> Result<(u64, u64), ReadError> {
@@ -162,9 +162,9 @@ async fn examine<E: Env>(
 
 /// Returns the blocks that differ on the next replica by id, if there is one. This covers every
 /// replica, regardless of which one leads and how far the others' scrubs are.
-async fn compare_with_next<E: Env>(
-    repair: &Repair<E>,
-    replica: &Replica<E>,
+async fn compare_with_next(
+    repair: &Repair,
+    replica: &Replica,
     from: u64,
     stretch: &Stretch,
 ) -> Result<Option<Vec<u64>>, CompareError> {
@@ -211,7 +211,7 @@ impl Pace {
     }
 
     /// Sleeps for the rest of the time allotted to `bytes`.
-    async fn rest<E: Env>(&self, env: &E, begun: Instant, bytes: u64) {
+    async fn rest(&self, env: &Env, begun: Instant, bytes: u64) {
         let left = self.time_of(bytes).saturating_sub(env.now().since(begun));
         if !left.is_zero() {
             env.sleep(left).await;
@@ -219,7 +219,7 @@ impl Pace {
     }
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Scrubs the pool once per `period`, and rechecks the findings in between.
     pub(crate) async fn run_scrub(self: Rc<Self>, period: Duration) {
         let env = &self.env;
@@ -236,7 +236,7 @@ impl<E: Env> Repair<E> {
 }
 
 /// Reads everything that is on the pool now.
-async fn pass<E: Env>(repair: &Repair<E>, period: Duration) {
+async fn pass(repair: &Repair, period: Duration) {
     let env = &repair.env;
     let damaged = repair.scrubs.damaged.get();
     // Data that only start-up reads is rewritten instead of scrubbed.
@@ -259,7 +259,7 @@ async fn pass<E: Env>(repair: &Repair<E>, period: Duration) {
 }
 
 /// Scrubs a replica's log. Returns whether all of it was read.
-async fn read_log<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &Pace) -> bool {
+async fn read_log(repair: &Repair, id: ReplicaId, pace: &Pace) -> bool {
     let env = &repair.env;
     let mut at = Some(0);
     while let Some(from) = at {
@@ -282,7 +282,7 @@ async fn read_log<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &Pace) -> boo
 }
 
 /// Scrubs a replica's blocks from a random start, wrapping around. Returns whether all were read.
-async fn read_blocks<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &mut Pace) -> bool {
+async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
     let env = &repair.env;
     let end = repair.pool.replica(id).map_or(0, |replica| replica.mapped_end());
     let start = env.random_u64() % end.max(1);
@@ -318,7 +318,7 @@ async fn read_blocks<E: Env>(repair: &Repair<E>, id: ReplicaId, pace: &mut Pace)
 
 /// Rechecks unrepaired and differing blocks: a host may have overwritten them, or a peer may be
 /// back.
-async fn look_again<E: Env>(repair: &Repair<E>) {
+async fn look_again(repair: &Repair) {
     let scrubs = &repair.scrubs;
     let places: BTreeSet<_> = {
         let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());

@@ -9,7 +9,6 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::Volume;
-use ballast_env::Env;
 use futures_util::future::join_all;
 
 use super::Repair;
@@ -53,7 +52,7 @@ impl Verified {
     }
 }
 
-impl<E: Env> Repair<E> {
+impl Repair {
     /// Reads and compares a piece of a volume on all its nodes, starting at block `from`. Call it
     /// on the volume's shard.
     ///
@@ -91,10 +90,7 @@ impl<E: Env> Repair<E> {
 
 /// The replicas to compare, and those left out because they lag and would show only old data. The
 /// local replica comes first, as the first one determines which ranges hold data.
-async fn caught_up<E: Env>(
-    repair: &Repair<E>,
-    group_id: GroupId,
-) -> (Vec<Member>, BTreeMap<NodeId, String>) {
+async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap<NodeId, String>) {
     let mut members = compare::members(repair, group_id);
     members.sort_by_key(|(node, _)| *node != repair.config.node);
     let cover = Cover::Group(group_id);
@@ -118,8 +114,8 @@ async fn caught_up<E: Env>(
 
 /// Reads and compares the blocks of one map page. Returns the first block after them, or `None` if
 /// no replica could be read.
-async fn stretch<E: Env>(
-    repair: &Repair<E>,
+async fn stretch(
+    repair: &Repair,
     group_id: GroupId,
     members: &[Member],
     from: u64,

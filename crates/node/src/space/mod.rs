@@ -42,16 +42,16 @@ const ASK_AGAIN: Duration = Duration::from_millis(10);
 const CREDIT_SHORT: u64 = 256 << 20;
 
 /// The space reservations of one shard.
-pub(crate) struct Space<E: Env> {
-    env: E,
+pub(crate) struct Space {
+    env: Env,
     config: Rc<NodeConfig>,
-    pool: Pool<E>,
-    links: Rc<Links<E>>,
+    pool: Pool,
+    links: Rc<Links>,
     table: SpaceTable,
 }
 
-impl<E: Env> Space<E> {
-    pub(crate) fn new(context: &ShardContext<E>, links: &Rc<Links<E>>) -> Rc<Self> {
+impl Space {
+    pub(crate) fn new(context: &ShardContext, links: &Rc<Links>) -> Rc<Self> {
         Rc::new(Self {
             env: context.env.clone(),
             config: context.config.clone(),
@@ -145,17 +145,17 @@ impl<E: Env> Space<E> {
 }
 
 /// Refreshes this node's own entry in the table from its pool.
-fn note_own_space<E: Env>(space: &Space<E>) {
+fn note_own_space(space: &Space) {
     space.table.note(space.config.node, space.pool.space_report().into(), space.env.now());
 }
 
 /// On drop, marks the waiter as absent. The queue keeps its position for a while.
-struct PlaceKept<E: Env> {
-    space: Rc<Space<E>>,
+struct PlaceKept {
+    space: Rc<Space>,
     place: Rc<Waiter>,
 }
 
-impl<E: Env> Drop for PlaceKept<E> {
+impl Drop for PlaceKept {
     fn drop(&mut self) {
         self.space.table.queue.borrow_mut().leave(&self.place, self.space.env.now());
     }

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::limits::RECOUNT_TIME_ONE_IN;
-use ballast_env::Env;
 
 use super::Space;
 
@@ -16,7 +15,7 @@ const ROUND: Duration = Duration::from_secs(1);
 /// step.
 const PAUSE_MIN: Duration = Duration::from_millis(1);
 
-impl<E: Env> Space<E> {
+impl Space {
     pub(crate) async fn run_usage(self: Rc<Self>) {
         loop {
             let env = &self.env;

@@ -3,7 +3,6 @@
 use ballast_node::node::Node;
 use ballast_raft_store::replica::Replica;
 
-use crate::env::SimEnv;
 use crate::system::Act;
 use crate::world::World;
 
@@ -11,7 +10,7 @@ use crate::world::World;
 const INSTALL_MS: u64 = 4_000;
 
 /// Ignores errors, because other faults happen meanwhile.
-pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
+pub(super) async fn carry_out(world: World, node: Node, act: Act) {
     match act {
         Act::TakeLeads => {
             let volumes: Vec<_> = node.admin().cluster_state().volumes().cloned().collect();
@@ -38,7 +37,7 @@ pub(super) async fn carry_out(world: World, node: Node<SimEnv>, act: Act) {
     }
 }
 
-async fn clean_in_install(world: &World, node: &Node<SimEnv>) {
+async fn clean_in_install(world: &World, node: &Node) {
     let (pool, end) = (node.pool(), world.now_ms() + INSTALL_MS);
     while !pool.replicas().iter().any(Replica::is_draining) {
         if world.now_ms() > end {

@@ -16,7 +16,6 @@ use ballast_volume::volume_group::{OperationReply, VolumeGroup};
 
 use super::Ballast;
 use super::digest::{digest, digest_of};
-use crate::env::SimEnv;
 use crate::world::World;
 
 /// Pause between two attempts, in milliseconds.
@@ -166,7 +165,7 @@ fn has_history(volume: &Volume) -> bool {
 }
 
 /// What the replica lacks to be compared.
-fn unsettled(volume: &Volume, member: &VolumeGroup<SimEnv>) -> Option<String> {
+fn unsettled(volume: &Volume, member: &VolumeGroup) -> Option<String> {
     let (replica, state) = (member.group().replica(), member.state());
     if replica.is_draining() || !replica.condition().may_take_lead() {
         return Some(format!("is {:?}", replica.condition()));
@@ -180,7 +179,7 @@ fn unsettled(volume: &Volume, member: &VolumeGroup<SimEnv>) -> Option<String> {
     (held != cut).then(|| format!("has the snapshots {held:?} in its map, {cut:?} in its state"))
 }
 
-async fn sums(member: &VolumeGroup<SimEnv>, with_head: bool) -> Result<Sums, String> {
+async fn sums(member: &VolumeGroup, with_head: bool) -> Result<Sums, String> {
     let cuts: Vec<_> = member.state().views().iter().map(|(id, cut)| (id, cut.size)).collect();
     let mut sums = Sums::new();
     for (id, size) in cuts {
@@ -199,11 +198,7 @@ async fn sums(member: &VolumeGroup<SimEnv>, with_head: bool) -> Result<Sums, Str
     Ok(sums)
 }
 
-async fn snapshot_sum(
-    member: &VolumeGroup<SimEnv>,
-    id: SnapshotId,
-    size: u64,
-) -> Result<u64, String> {
+async fn snapshot_sum(member: &VolumeGroup, id: SnapshotId, size: u64) -> Result<u64, String> {
     let (mut sum, mut at) = (0, 0);
     while at < size {
         let range = ByteRange::new(at, (size - at).min(TRANSFER_BYTES_MAX as u64));
@@ -222,7 +217,7 @@ async fn snapshot_sum(
 }
 
 /// Whether the disk has lost the removal of a replica whose log nobody will apply any more.
-fn has_unapplied_stray(node: &Node<SimEnv>) -> bool {
+fn has_unapplied_stray(node: &Node) -> bool {
     let state = node.admin().cluster_state();
     node.pool().replicas().iter().any(|replica| {
         let group_id = replica.group_id();

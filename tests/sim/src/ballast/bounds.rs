@@ -7,14 +7,13 @@ use ballast_block::limits::{
 };
 use ballast_node::node::Node;
 
-use crate::env::SimEnv;
 use crate::sizes::Sizes;
 
 /// Most requests from one leader that a follower has appended but not acknowledged: the depth of
 /// the consensus library's pipeline, plus two in transit.
 const UNFLUSHED_REQUESTS_MAX: usize = 66;
 
-pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
+pub(super) fn damage_on(node: &Node, is_torn: bool) -> Option<String> {
     let (stats, recovery) = (node.pool().stats(), node.recovery());
     let has_payload = stats.damaged_blocks == 0 && recovery.damaged_entries == 0;
     let whole = (has_payload || is_torn) && stats.suspects == 0;
@@ -25,7 +24,7 @@ pub(super) fn damage_on(node: &Node<SimEnv>, is_torn: bool) -> Option<String> {
     (!whole || !recovery.suspects.is_empty()).then(found)
 }
 
-pub(super) fn over_limit_on(node: &Node<SimEnv>, sizes: Sizes, calm: bool) -> Option<String> {
+pub(super) fn over_limit_on(node: &Node, sizes: Sizes, calm: bool) -> Option<String> {
     let stats = node.pool().stats();
     // A claim counts twice: its next volume may exist while the last one is still being deleted.
     let clones = node.pool().replicas().iter().filter(|it| it.descriptor().base.is_some()).count();

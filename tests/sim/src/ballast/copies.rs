@@ -26,12 +26,12 @@ const ADMITTED_MS: u64 = 3_000;
 impl Ballast {
     /// Starts node `of` on another machine from a copy of its first pool, like a cloned virtual
     /// machine. The copy has its own address.
-    pub async fn start_copy(&self, env: SimEnv, of: NodeId) -> Node<SimEnv> {
+    pub async fn start_copy(&self, env: SimEnv, of: NodeId) -> Node {
         let mut config = self.config(of, ShardId(0));
         config.peer_listen = Some(Address::Tcp(SocketAddr::new(ip_of(env.node()), PEER_PORT)));
         (config.nbd_listen, config.nvme_listen) = (Vec::new(), None);
         let only = shards::wirings(self.0.cluster, 1).pop().expect("one was asked for");
-        Node::start_at(env, config, only).await.expect("the copy is whole")
+        Node::start_at(env.as_env(), config, only).await.expect("the copy is whole")
     }
 
     /// See [`System::try_copies`]. Runs only if a knob speeds up mark renewal, which takes minutes

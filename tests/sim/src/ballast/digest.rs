@@ -8,12 +8,11 @@ use ballast_raft_store::replica::{ReadContent, ReadError};
 use ballast_volume::state::ROOT_BRANCH;
 use ballast_volume::volume_group::VolumeGroup;
 
-use crate::env::SimEnv;
 use crate::oracle::stamp;
 use crate::rng::Rng;
 
 /// A digest of the first `blocks` blocks.
-pub(super) async fn digest(member: &VolumeGroup<SimEnv>, blocks: u64) -> Result<u64, ReadError> {
+pub(super) async fn digest(member: &VolumeGroup, blocks: u64) -> Result<u64, ReadError> {
     const STEP: u32 = 256;
     let mut digest = 0_u64;
     let mut start = 0;

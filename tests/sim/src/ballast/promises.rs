@@ -12,7 +12,6 @@ use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, StoredMembership};
 
 use super::{Ballast, volume_name};
-use crate::env::SimEnv;
 use crate::world::World;
 
 /// Poll intervals in milliseconds: the usual one, and a shorter one while there is a suspect, which
@@ -67,14 +66,14 @@ pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
 }
 
 impl Promises {
-    fn note_applied(&mut self, replica: &Replica<SimEnv>) {
+    fn note_applied(&mut self, replica: &Replica) {
         let group = self.groups.entry(replica.group_id()).or_default();
         if replica.applied() > group.entry {
             *group = Committed { entry: replica.applied(), members: replica.membership() };
         }
     }
 
-    fn cleared_early(&mut self, node: &Node<SimEnv>) -> Option<String> {
+    fn cleared_early(&mut self, node: &Node) -> Option<String> {
         let incarnation = node.identity().incarnation;
         for replica in node.pool().replicas() {
             let (id, group_id, has) = (replica.id(), replica.group_id(), replica.durable());
@@ -96,7 +95,7 @@ impl Promises {
 
     /// Finds a replica freed while still a voter. Checks only the first `volumes` volumes, which
     /// are never deleted.
-    fn freed_early(&mut self, node: &Node<SimEnv>, volumes: usize) -> Option<String> {
+    fn freed_early(&mut self, node: &Node, volumes: usize) -> Option<String> {
         node.pool().dropped().into_iter().find_map(|id| {
             let seen = self.replicas.remove(&id)?;
             let name = node.admin().cluster_state().volume_of_group(seen.group_id)?.name.clone();

@@ -9,7 +9,6 @@ use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::LogId;
 
 use super::Ballast;
-use crate::env::SimEnv;
 use crate::world::World;
 
 impl Ballast {
@@ -28,7 +27,7 @@ impl Ballast {
         and_more: bool,
     ) -> bool {
         let is_up = |node: &NodeId| world.machine(*node).is_some_and(|node| node.is_running());
-        let running: BTreeMap<NodeId, Node<SimEnv>> = self
+        let running: BTreeMap<NodeId, Node> = self
             .nodes()
             .filter(is_up)
             .filter_map(|node| Some((node, self.shard(node, shard)?)))
@@ -54,7 +53,7 @@ impl Ballast {
 
 /// The last entry that the replica knows it may have acknowledged; a suspect's log may end earlier.
 /// With `and_more`, includes entries still being written.
-fn last_of(replica: &Replica<SimEnv>, and_more: bool) -> Option<LogId> {
+fn last_of(replica: &Replica, and_more: bool) -> Option<LogId> {
     let last = if and_more { replica.last() } else { replica.durable() };
     match replica.health() {
         Health::Good => last,
@@ -63,14 +62,14 @@ fn last_of(replica: &Replica<SimEnv>, and_more: bool) -> Option<LogId> {
 }
 
 /// Whether the replica votes in every configuration of its group. A successor does not at first.
-fn votes(replica: &Replica<SimEnv>) -> bool {
+fn votes(replica: &Replica) -> bool {
     let members = replica.membership();
     let halves = members.membership().get_joint_config();
     // A replica that has applied nothing since it started knows no members.
     !halves.is_empty() && halves.iter().all(|voters| voters.contains(&replica.id().0))
 }
 
-fn is_whole(replica: &Replica<SimEnv>) -> bool {
+fn is_whole(replica: &Replica) -> bool {
     let is_good = replica.health() == Health::Good && replica.damaged_entries().is_empty();
     is_good && !replica.is_partly_resynced() && replica.lost().is_none() && replica.has_base()
 }

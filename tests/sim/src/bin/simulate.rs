@@ -128,7 +128,7 @@ enum PlantedBug {
 
 impl RunOptions {
     fn adjust(&self, plan: &mut Plan) {
-        plan.planted = self.planted();
+        plan.planted = self.planted_bug();
         plan.mix.moves_hidden = matches!(self.plant, Some(PlantedBug::HiddenMoves));
         plan.readers = self.readers.unwrap_or(plan.readers);
         plan.flip_rate = self.flips.unwrap_or(plan.flip_rate);
@@ -158,7 +158,7 @@ impl RunOptions {
         arguments
     }
 
-    fn planted(&self) -> Option<planted::PlantedBug> {
+    fn planted_bug(&self) -> Option<planted::PlantedBug> {
         match self.plant? {
             PlantedBug::LeaderRestore => Some(planted::PlantedBug::LeaderRestore),
             PlantedBug::EarlyAck => Some(planted::PlantedBug::EarlyAck),

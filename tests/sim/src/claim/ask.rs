@@ -39,7 +39,7 @@ impl Claim {
     async fn ask<T: 'static, F: Future<Output = T> + 'static>(
         &self,
         asking: &Asking<'_>,
-        call: impl FnOnce(Node<SimEnv>) -> F,
+        call: impl FnOnce(Node) -> F,
     ) -> Option<T> {
         let through = self.ballast.any_node(asking.rng);
         asking.wait(self.ballast.call(&self.world, through, ShardId(0), call)).await
@@ -51,12 +51,12 @@ impl Claim {
         &self,
         asking: &Asking<'_>,
         volume: VolumeId,
-        call: impl FnOnce(Node<SimEnv>, Volume) -> F,
+        call: impl FnOnce(Node, Volume) -> F,
     ) -> Option<T> {
         let through = self.ballast.any_node(asking.rng);
         let known = self.ballast.known_to(through, volume)?;
         let shard = known.shard;
-        let call = |node: Node<SimEnv>| call(node, known);
+        let call = |node: Node| call(node, known);
         asking.wait(self.ballast.call(&self.world, through, shard, call)).await
     }
 

@@ -36,7 +36,6 @@ use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, NodeId};
 use ballast_env::disk::{File, OpenMode};
 use ballast_env::knobs::Knob;
-use ballast_env::planted::Planted;
 use bytes::Bytes;
 use futures_util::future::OptionFuture;
 use tokio::sync::oneshot;
@@ -528,7 +527,7 @@ impl File for SimFile {
         &self,
         within: Range<u64>,
     ) -> impl Future<Output = io::Result<Option<Range<u64>>>> + 'static {
-        let tells = self.env.knob(Knob::PrewriteStepBytes, 0_u64) > 0;
+        let tells = self.env.world().turned(Knob::PrewriteStepBytes).is_some_and(|step| step > 0);
         let told = tells.then(|| {
             self.complete(0, move |_, _, content| {
                 let (blocks, first) = (content.blocks.borrow(), within.start / BLOCK_SIZE_U64);

@@ -13,6 +13,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
+use ballast_env::Env;
 use ballast_env::clock::{Clock, Instant};
 use ballast_env::disk::{Disk, OpenMode};
 use ballast_env::entropy::Entropy;
@@ -20,7 +21,7 @@ use ballast_env::knobs::Knob;
 use ballast_env::network::{Address, Network};
 use ballast_env::planted::{Planted, PlantedBug};
 use ballast_env::raft_runtime;
-use ballast_env::spawn::{Spawn, Task};
+use ballast_env::spawn::{AnyFuture, Spawn, Task};
 
 use crate::env::disk::SimFile;
 use crate::env::network::SimListener;
@@ -40,6 +41,16 @@ pub struct SimEnv {
 impl SimEnv {
     pub(crate) fn new(world: World, machine: Machine, process: Rc<Process>) -> Self {
         Self { world, machine, process }
+    }
+
+    /// This process's outside world as the product takes it.
+    pub fn as_env(&self) -> Env {
+        Env::boxed(self.clone())
+    }
+
+    /// Runs `future` concurrently, as a task of this process.
+    pub fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
+        Spawn::spawn(self, Box::pin(future))
     }
 
     /// The machine that it is on.
@@ -88,18 +99,18 @@ impl Entropy for SimEnv {
 }
 
 impl Planted for SimEnv {
-    fn is_planted(&self, bug: PlantedBug) -> bool {
-        self.world.planted() == Some(bug)
+    fn planted(&self) -> Option<PlantedBug> {
+        self.world.planted()
     }
 
-    fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
-        self.world.turned(knob).and_then(|value| value.try_into().ok()).unwrap_or(usual)
+    fn turned(&self, knob: Knob) -> Option<u64> {
+        self.world.turned(knob)
     }
 }
 
 impl Spawn for SimEnv {
-    fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
-        Task::start(Box::pin(future))
+    fn spawn(&self, future: AnyFuture) -> Task {
+        Task::start(future)
     }
 }
 
@@ -117,8 +128,6 @@ impl Disk for SimEnv {
 
 impl Network for SimEnv {
     type Stream = SimStream;
-    /// A simulated process has one thread, so streams need no conversion.
-    type Detached = SimStream;
     type Listener = SimListener;
 
     fn listen(
@@ -133,13 +142,5 @@ impl Network for SimEnv {
         address: &Address,
     ) -> impl Future<Output = std::io::Result<SimStream>> + 'static {
         network::connect(self.clone(), address.clone())
-    }
-
-    fn detach(&self, stream: SimStream) -> std::io::Result<SimStream> {
-        Ok(stream)
-    }
-
-    fn adopt(&self, detached: SimStream) -> std::io::Result<SimStream> {
-        Ok(detached)
     }
 }

@@ -10,7 +10,6 @@ use ballast_node::node::Node;
 
 use super::{History, Source, Taken, source_of};
 use crate::ballast::volume_name;
-use crate::env::SimEnv;
 
 /// How long a node may wait for a snapshot or a clone to be ready.
 const READY_MAX: Duration = Duration::from_secs(5);
@@ -26,7 +25,7 @@ impl History {
     async fn ask<T: 'static, F: Future<Output = Result<T, AdminError>> + 'static>(
         &self,
         source: &Source,
-        call: impl Fn(Node<SimEnv>) -> F,
+        call: impl Fn(Node) -> F,
     ) -> Result<T, AdminError> {
         loop {
             let through = self.ballast.any_node(&self.rng);
@@ -52,7 +51,7 @@ impl History {
         source: &Source,
         name: &str,
     ) -> Result<SnapshotId, AdminError> {
-        let call = |node: Node<SimEnv>| {
+        let call = |node: Node| {
             let (volume, name) = (source.id.to_string(), name.to_owned());
             async move { node.admin().create_snapshot(&volume, &name, READY_MAX).await }
         };
@@ -69,7 +68,7 @@ impl History {
         let index = self.next_name();
         let of = taken.map_or_else(|| volume_name(source.index), |taken| taken.name.clone());
         self.world.note(format!("{} of {of} begins", volume_name(index)));
-        let call = |node: Node<SimEnv>| {
+        let call = |node: Node| {
             let ask = CloneAsk {
                 name: volume_name(index),
                 source: match taken {
@@ -87,23 +86,21 @@ impl History {
 
     pub(super) async fn ask_to_delete_snapshot(&self, taken: &Taken) -> Result<bool, AdminError> {
         let id = taken.id;
-        let call = |node: Node<SimEnv>| async move {
-            node.admin().delete_snapshot(&id.to_string(), true).await
-        };
+        let call =
+            |node: Node| async move { node.admin().delete_snapshot(&id.to_string(), true).await };
         self.ask(&taken.source, call).await
     }
 
     pub(super) async fn ask_to_delete_volume(&self, source: &Source) -> Result<bool, AdminError> {
         let id = source.id;
-        let call =
-            |node: Node<SimEnv>| async move { node.admin().delete_volume(&id.to_string()).await };
+        let call = |node: Node| async move { node.admin().delete_volume(&id.to_string()).await };
         self.ask(source, call).await
     }
 
     /// Tries once to raise the feature level, as a refusal for a low one advises.
     pub(super) async fn raise_level(&self) {
         let through = self.ballast.any_node(&self.rng);
-        let call = |node: Node<SimEnv>| async move { node.admin().raise_level().await };
+        let call = |node: Node| async move { node.admin().raise_level().await };
         tokio::select! {
             biased;
             _ = self.ballast.call(&self.world, through, ShardId(0), call) => {}
@@ -117,7 +114,7 @@ impl History {
     /// The refusal.
     pub async fn lease(&self, taken: &Taken) -> Result<Epoch, AdminError> {
         let id = taken.id;
-        let call = |node: Node<SimEnv>| async move {
+        let call = |node: Node| async move {
             node.admin().acquire_snapshot_lease(&id.to_string(), HOST).await
         };
         Ok(self.ask(&taken.source, call).await?.1.epoch)
@@ -129,7 +126,7 @@ impl History {
     /// The refusal.
     pub async fn release(&self, taken: &Taken) -> Result<bool, AdminError> {
         let id = taken.id;
-        let call = |node: Node<SimEnv>| async move {
+        let call = |node: Node| async move {
             node.admin().release_snapshot_lease(&id.to_string(), HOST, None).await
         };
         self.ask(&taken.source, call).await

@@ -16,7 +16,6 @@ use tokio::sync::oneshot;
 
 use super::{History, READER, Source, Taken};
 use crate::ballast::volume_name;
-use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient};
 use crate::oracle::SnapshotNumber;
 use crate::system::System;
@@ -61,7 +60,7 @@ impl History {
         let (volume, snapshot) = (taken.source.id, taken.id);
         for range in self.ranges_of(&taken.source) {
             let (offset, length) = self.layout.bytes_of(range);
-            let read = move |node: Node<SimEnv>| async move {
+            let read = move |node: Node| async move {
                 let group_id = node.admin().cluster_state().volume(volume)?.group_id;
                 let bytes = ByteRange::new(offset, length.into());
                 node.volume_group(group_id)?.read_snapshot(snapshot, bytes).await.ok()

@@ -87,7 +87,7 @@ impl ScriptHost {
     pub async fn release_lease(&self, scene: &Scene, through: NodeId) {
         let epoch = self.lease.take().expect("it has one").epoch;
         let (host, name) = (format!("host-{}", self.id().0), volume_name(self.volume as usize));
-        let release = move |node: Node<SimEnv>| async move {
+        let release = move |node: Node| async move {
             node.admin().release_lease(&name, &host, Some(epoch), None).await
         };
         assert_eq!(scene.ask(through, release).await, Ok(true));

@@ -10,8 +10,8 @@ use std::process::ExitCode;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{BlockRange, GroupId, SnapshotId};
 use ballast_cluster::ClusterState;
-use ballast_env::linux::{LinuxEnv, LinuxShard};
-use ballast_env::overlay::Overlay;
+use ballast_env::Env;
+use ballast_env::linux::LinuxShard;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
@@ -63,7 +63,7 @@ pub struct Export {
 
 /// A volume's replica on the pool.
 pub struct Copy {
-    pub replica: Replica<Overlay<LinuxEnv>>,
+    pub replica: Replica,
     /// The volume's state, or why it could not be loaded.
     pub volume: Result<OfflineVolume, String>,
     /// Its snapshots, oldest first.
@@ -126,7 +126,7 @@ pub fn run(asked: Export) -> ExitCode {
     }
 }
 
-async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
+async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     let pool = SalvagedPool::open(env, &asked.pool).await.map_err(|error| explained(&error))?;
     let copies = copies_of(&pool).await;
     let (Some(wanted), Some(path)) = (&asked.volume, &asked.file) else {
@@ -158,7 +158,7 @@ async fn export(env: &LinuxEnv, asked: &Export) -> Result<ExitCode, String> {
 }
 
 /// Applies the logs of all volumes, because a clone reads through to a snapshot of another one.
-async fn copies_of(pool: &SalvagedPool<LinuxEnv>) -> Vec<Copy> {
+async fn copies_of(pool: &SalvagedPool) -> Vec<Copy> {
     let (cluster, volumes): (Vec<_>, Vec<_>) =
         pool.replicas().into_iter().partition(|replica| replica.group_id() == GroupId::CLUSTER);
     // Only the cluster's state has the names of snapshots, and here as of the last checkpoint.

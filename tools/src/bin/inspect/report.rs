@@ -4,7 +4,6 @@ use std::fmt::Write;
 use std::path::Path;
 
 use ballast_block::SnapshotId;
-use ballast_env::Env;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::stream::Finding;
@@ -36,8 +35,8 @@ pub struct Report {
 }
 
 impl Report {
-    pub fn new<E: Env>(
-        pool: &SalvagedPool<E>,
+    pub fn new(
+        pool: &SalvagedPool,
         copy: &Copy,
         volume: &OfflineVolume,
         snapshot: Option<SnapshotId>,

@@ -10,7 +10,6 @@ use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
-use ballast_env::Env;
 use ballast_volume::split::{self, Operation};
 use ballast_volume::volume_group::OperationReply;
 use bytes::Bytes;
@@ -23,7 +22,7 @@ use crate::hosts::operate::Look;
 /// Minimum time that a request waits before a full pool ends its session.
 const HELD_MIN: Duration = Duration::from_secs(10);
 
-impl<E: Env> VolumeClient<E> {
+impl VolumeClient {
     /// Runs a host's command to its end.
     ///
     /// # Errors

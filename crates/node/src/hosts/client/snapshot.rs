@@ -9,7 +9,6 @@ use std::rc::Rc;
 
 use ballast_block::{Epoch, IoError, NodeId, SnapshotId};
 use ballast_cluster::{Snapshot, Volume};
-use ballast_env::Env;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
 use super::VolumeClient;
@@ -24,10 +23,10 @@ pub(super) struct OpenSnapshot {
     answered: Cell<Option<NodeId>>,
 }
 
-impl<E: Env> VolumeClient<E> {
+impl VolumeClient {
     /// Opens a snapshot of `volume` under its lease `epoch`. Asks no other node.
     pub(crate) fn of_snapshot(
-        hosts: Rc<Hosts<E>>,
+        hosts: Rc<Hosts>,
         volume: &Volume,
         snapshot: &Snapshot,
         epoch: Option<Epoch>,

@@ -4,17 +4,16 @@ use std::rc::Rc;
 
 use ballast_block::Epoch;
 use ballast_cluster::Volume;
-use ballast_env::Env;
 
 use super::VolumeClient;
 use crate::counter;
 use crate::hosts::Hosts;
 
-impl<E: Env> VolumeClient<E> {
+impl VolumeClient {
     /// A client that has yet to attach. This node vouches for it already, so that no other
     /// attachment takes it for gone between its commit and the leader's answer.
     pub(in crate::hosts) fn unattached(
-        hosts: Rc<Hosts<E>>,
+        hosts: Rc<Hosts>,
         volume: &Volume,
         read_only: bool,
         epoch: Option<Epoch>,

@@ -6,7 +6,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_nvme_tcp::wire::Command;
 use ballast_nvme_tcp::{Answer, Event, Step};
@@ -23,7 +22,7 @@ const LEADER_MAX: Duration = Duration::from_secs(1);
 /// How long the queue stays open after its association has ended.
 const LINGER: Duration = Duration::from_secs(3);
 
-pub(super) async fn serve<E: Env>(mut connection: Connection<E>, association: Rc<Association<E>>) {
+pub(super) async fn serve(mut connection: Connection, association: Rc<Association>) {
     let hosts = connection.hosts.clone();
     let mut stopping = hosts.stopping.subscribe();
     let lingered = async {
@@ -44,7 +43,7 @@ pub(super) async fn serve<E: Env>(mut connection: Connection<E>, association: Rc
 }
 
 /// Returns when the connection ends.
-async fn answer_all<E: Env>(connection: &mut Connection<E>, association: &Association<E>) {
+async fn answer_all(connection: &mut Connection, association: &Association) {
     let hosts = connection.hosts.clone();
     loop {
         while let Some((id, event)) = association.controller.borrow_mut().next_event() {
@@ -63,11 +62,7 @@ async fn answer_all<E: Env>(connection: &mut Connection<E>, association: &Associ
     }
 }
 
-async fn answer<E: Env>(
-    hosts: &Rc<Hosts<E>>,
-    association: &Association<E>,
-    command: &Command,
-) -> Option<Answer> {
+async fn answer(hosts: &Rc<Hosts>, association: &Association, command: &Command) -> Option<Answer> {
     let step = association.controller.borrow_mut().command(command);
     if association.controller.borrow().is_known_as_optimized()
         && let Some(client) = association.client()
@@ -81,7 +76,7 @@ async fn answer<E: Env>(
             association.notify();
             // Usually the host's first ANA log then has the outcome. Without a leader the path
             // stays a standby, and the host waits without errors.
-            let is_decided = |it: &Association<E>| it.decisions.get() > 0 || it.is_over();
+            let is_decided = |it: &Association| it.decisions.get() > 0 || it.is_over();
             timeout(&hosts.env, LEADER_MAX, association.until(is_decided)).await;
             Some(Answer::Done(0))
         }
@@ -99,7 +94,7 @@ async fn answer<E: Env>(
 }
 
 /// Never this node's own idea of the size: if it lagged, the host's device would shrink.
-async fn size_at_leader<E: Env>(hosts: &Rc<Hosts<E>>, association: &Association<E>) -> Option<u64> {
+async fn size_at_leader(hosts: &Rc<Hosts>, association: &Association) -> Option<u64> {
     let reader = opening::unattached(hosts, association, true)?;
     timeout(&hosts.env, LEADER_MAX, reader.size_at_leader()).await?
 }

@@ -8,7 +8,6 @@ use std::rc::Rc;
 use ballast_block::limits::{NVME_CONNECTIONS_MAX, NVME_CONTROLLERS_MAX};
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::{ClusterState, Lease, ReplicaState, Volume, VolumePhase};
-use ballast_env::Env;
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
 use ballast_nvme_tcp::{Connect, ConnectError, Controller, Identity};
 
@@ -51,17 +50,13 @@ pub(super) fn serving_nodes(state: &ClusterState, group_id: GroupId) -> Vec<Node
 }
 
 /// Waits briefly for a lease that may have been granted through another node a moment ago.
-pub(super) async fn hear_of<E: Env>(hosts: &Hosts<E>, subsystem: Subsystem) {
+pub(super) async fn hear_of(hosts: &Hosts, subsystem: Subsystem) {
     let is_decided =
         |state: &ClusterState| !matches!(find(state, subsystem), Err(ConnectError::NotNow(_)));
     hosts.cluster.until(&hosts.env, COPY_LAG_MAX, is_decided).await;
 }
 
-fn target<E: Env>(
-    hosts: &Hosts<E>,
-    subsystem: Subsystem,
-    host: &str,
-) -> Result<Target, ConnectError> {
+fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, ConnectError> {
     let state = hosts.cluster.state();
     let (volume, lease) = find(&state, subsystem)?;
     match lease {
@@ -91,12 +86,12 @@ fn target<E: Env>(
 }
 
 /// Makes the association of an admin queue.
-pub(super) fn associate<E: Env>(
-    hosts: &Hosts<E>,
+pub(super) fn associate(
+    hosts: &Hosts,
     subsystem: Subsystem,
     connect: &Connect,
     from: &str,
-) -> Result<Rc<Association<E>>, ConnectError> {
+) -> Result<Rc<Association>, ConnectError> {
     let target = target(hosts, subsystem, &connect.host)?;
     let mut siblings = hosts.nvme.of_volume(target.group_id);
     siblings.retain(|it| it.target.subsystem == subsystem);
@@ -121,7 +116,7 @@ pub(super) fn associate<E: Env>(
 
 /// A controller id that no other node has, or Linux would refuse the path. Slots are taken in turn
 /// from a random one, because a host keeps the id of a path for as long as it tries to reconnect.
-fn free_id<E: Env>(hosts: &Hosts<E>, group_id: GroupId) -> Result<u16, ConnectError> {
+fn free_id(hosts: &Hosts, group_id: GroupId) -> Result<u16, ConnectError> {
     let first = (hosts.config.node.0.wrapping_sub(1) % 1000) as u16 * NVME_CONTROLLERS_MAX + 1;
     let last = hosts
         .nvme
@@ -137,14 +132,14 @@ fn free_id<E: Env>(hosts: &Hosts<E>, group_id: GroupId) -> Result<u16, ConnectEr
 }
 
 /// Gives an association its I/O queue.
-pub(super) fn join<E: Env>(
-    hosts: &Hosts<E>,
+pub(super) fn join(
+    hosts: &Hosts,
     subsystem: Subsystem,
     host: &str,
     controller: u16,
-) -> Result<Rc<Association<E>>, ConnectError> {
+) -> Result<Rc<Association>, ConnectError> {
     let group_id = target(hosts, subsystem, host)?.group_id;
-    let fits = |it: &Rc<Association<E>>| {
+    let fits = |it: &Rc<Association>| {
         (it.target.subsystem, it.host.as_str()) == (subsystem, host)
             && it.controller.borrow().was_enabled()
             && !it.has_io_queue.get()

@@ -8,7 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::GroupId;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_nvme_tcp::names::Subsystem;
 use ballast_nvme_tcp::{AnaState, Controller};
@@ -55,14 +54,14 @@ pub(super) enum Ending {
     Stopping,
 }
 
-enum Path<E: Env> {
+enum Path {
     Standby,
-    Open(Rc<VolumeClient<E>>),
+    Open(Rc<VolumeClient>),
     Over,
 }
 
 /// What the queues of an association and the task that opens its path share.
-pub(super) struct Association<E: Env> {
+pub(super) struct Association {
     pub(super) id: u16,
     pub(super) target: Target,
     /// The host's NQN.
@@ -70,7 +69,7 @@ pub(super) struct Association<E: Env> {
     /// Its address, for the log.
     pub(super) from: String,
     pub(super) controller: RefCell<Controller>,
-    path: RefCell<Path<E>>,
+    path: RefCell<Path>,
     pub(super) begun: Instant,
     /// When the host last sent a command.
     pub(super) heard: Cell<Instant>,
@@ -95,7 +94,7 @@ pub(super) struct Association<E: Env> {
     changed: Notify,
 }
 
-impl<E: Env> Association<E> {
+impl Association {
     pub(super) fn new(
         (id, controller): (u16, Controller),
         target: Target,
@@ -139,7 +138,7 @@ impl<E: Env> Association<E> {
     }
 
     /// The attachment, while the path is open.
-    pub(super) fn client(&self) -> Option<Rc<VolumeClient<E>>> {
+    pub(super) fn client(&self) -> Option<Rc<VolumeClient>> {
         match &*self.path.borrow() {
             Path::Open(client) => Some(client.clone()),
             Path::Standby | Path::Over => None,
@@ -167,7 +166,7 @@ impl<E: Env> Association<E> {
     }
 
     /// Opens the path, whose attachment is committed. Only then may the host hear of it.
-    pub(super) fn open(&self, client: Rc<VolumeClient<E>>, state: AnaState) {
+    pub(super) fn open(&self, client: Rc<VolumeClient>, state: AnaState) {
         let before = self.path.replace(Path::Open(client));
         assert!(matches!(before, Path::Standby), "only a standby opens");
         tracing::info!(from = self.from, volume = self.target.volume, "NVMe path open");
@@ -184,7 +183,7 @@ impl<E: Env> Association<E> {
     }
 
     /// Ends the association: no I/O of it is run or answered any more, and another path may open.
-    pub(super) fn end(&self, hosts: &Hosts<E>, why: Ending) {
+    pub(super) fn end(&self, hosts: &Hosts, why: Ending) {
         match self.path.replace(Path::Over) {
             Path::Over => return,
             Path::Open(client) => client.release_attachment(),

@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_block::limits::{NVME_CONNECTIONS_MAX, NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_MAX};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::network::Listener;
+use ballast_env::{AnyListener, AnyStream};
 use ballast_nvme_tcp::names::{DISCOVERY, Subsystem};
 use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
 use ballast_session::Want;
@@ -24,15 +24,12 @@ use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, poll_receive, poll_send};
 use crate::shards::HandOver;
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     /// The task that accepts NVMe hosts at `listener`.
-    pub(crate) fn serve_nvme<L>(
+    pub(crate) fn serve_nvme(
         self: &Rc<Self>,
-        listener: L,
-    ) -> impl Future<Output = ()> + use<E, L>
-    where
-        L: Listener<Stream = E::Stream>,
-    {
+        listener: AnyListener,
+    ) -> impl Future<Output = ()> + use<> {
         self.nvme.address.replace(Some(listener.address()));
         let hosts = self.clone();
         async move {
@@ -51,7 +48,7 @@ impl<E: Env> Hosts<E> {
     /// Resumes a connection that shard 0 has accepted.
     pub(crate) fn resume_nvme(
         self: &Rc<Self>,
-        stream: E::Stream,
+        stream: AnyStream,
         session: SuspendedSession,
         connect: Connect,
         from: String,
@@ -61,7 +58,7 @@ impl<E: Env> Hosts<E> {
 
     fn start(
         self: &Rc<Self>,
-        stream: E::Stream,
+        stream: AnyStream,
         session: Session,
         asked: Option<Connect>,
         from: String,
@@ -77,25 +74,25 @@ impl<E: Env> Hosts<E> {
 }
 
 /// Counts a connection until dropped. A node that stops waits for that.
-pub(super) struct Counted<E: Env>(Rc<Hosts<E>>);
+pub(super) struct Counted(Rc<Hosts>);
 
-impl<E: Env> Drop for Counted<E> {
+impl Drop for Counted {
     fn drop(&mut self) {
         self.0.nvme.connections.set(self.0.nvme.connections() - 1);
         self.0.closed.notify_waiters();
     }
 }
 
-pub(super) struct Connection<E: Env> {
-    pub(super) hosts: Rc<Hosts<E>>,
-    stream: E::Stream,
+pub(super) struct Connection {
+    pub(super) hosts: Rc<Hosts>,
+    stream: AnyStream,
     pub(super) session: Session,
     /// The host's address, for the log.
     pub(super) from: String,
-    counted: Counted<E>,
+    counted: Counted,
 }
 
-impl<E: Env> Connection<E> {
+impl Connection {
     /// `asked` is the pending Connect of a connection that was handed over.
     async fn run(mut self, asked: Option<Connect>) {
         let hosts = self.hosts.clone();
@@ -148,7 +145,7 @@ impl<E: Env> Connection<E> {
 
     fn hand_over(self, shard: ShardId, connect: Connect) {
         let Self { hosts, stream, session, from, .. } = self;
-        match (hosts.channels.reserve(shard), hosts.env.detach(stream)) {
+        match (hosts.channels.reserve(shard), stream.detach()) {
             (Ok(channel), Ok(stream)) => {
                 let session = Box::new(session.suspend());
                 channel.send(HandOver::Nvme { stream, session, connect, from });
@@ -195,7 +192,7 @@ impl<E: Env> Connection<E> {
 
     /// Sends the last replies and closes the socket. Returns what must last for as long as the
     /// connection's work does: its charge for memory, and its count.
-    pub(super) async fn close(self) -> (Session, Counted<E>) {
+    pub(super) async fn close(self) -> (Session, Counted) {
         let Self { hosts, stream, mut session, counted, .. } = self;
         session.end();
         // A host that has gone needs no replies.

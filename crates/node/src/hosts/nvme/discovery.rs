@@ -5,7 +5,6 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use ballast_nvme_tcp::discovery::Entry;
@@ -37,14 +36,14 @@ pub(crate) struct PortalV1 {
     pub(crate) address: String,
 }
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     pub(crate) fn nvme_portal(&self) -> PortalV1 {
         let address = self.nvme.address.borrow().as_ref().map(ToString::to_string);
         PortalV1 { address: address.unwrap_or_default() }
     }
 }
 
-pub(super) async fn serve<E: Env>(mut connection: Connection<E>, connect: Connect) {
+pub(super) async fn serve(mut connection: Connection, connect: Connect) {
     let hosts = connection.hosts.clone();
     let identity = Identity { subsystem: None, controller: 1, read_only: true };
     let mut controller = Controller::new(identity, connect.keep_alive);
@@ -73,7 +72,7 @@ pub(super) async fn serve<E: Env>(mut connection: Connection<E>, connect: Connec
 }
 
 /// The paths of a host's leases, through the nodes that answer now.
-async fn paths_of<E: Env>(hosts: &Hosts<E>, host: &str) -> Vec<Entry> {
+async fn paths_of(hosts: &Hosts, host: &str) -> Vec<Entry> {
     let ask = async |node: &Founder| {
         Some((node.node, timeout(&hosts.env, ASK_MAX, portal_of(hosts, node)).await??))
     };
@@ -93,7 +92,7 @@ async fn paths_of<E: Env>(hosts: &Hosts<E>, host: &str) -> Vec<Entry> {
     entries
 }
 
-async fn portal_of<E: Env>(hosts: &Hosts<E>, node: &Founder) -> Option<SocketAddr> {
+async fn portal_of(hosts: &Hosts, node: &Founder) -> Option<SocketAddr> {
     let portal = if node.node == hosts.config.node {
         hosts.nvme_portal()
     } else {

@@ -11,7 +11,6 @@ use std::task::{Context, Poll};
 
 use ballast_block::limits::NVME_TRIMS_AT_ONCE_MAX;
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply};
-use ballast_env::Env;
 use ballast_nvme_tcp::{Event, Status};
 use ballast_session::CommandId;
 use futures_util::future::{LocalBoxFuture, join};
@@ -25,13 +24,13 @@ use crate::hosts::client::VolumeClient;
 /// A command's result; `None` only with a planted bug.
 type Completion = (CommandId, Option<Result<IoReply, IoError>>);
 
-struct IoQueue<E: Env> {
-    connection: Connection<E>,
-    association: Rc<Association<E>>,
+struct IoQueue {
+    connection: Connection,
+    association: Rc<Association>,
     running: FuturesUnordered<LocalBoxFuture<'static, Completion>>,
 }
 
-pub(super) async fn serve<E: Env>(mut connection: Connection<E>, association: Rc<Association<E>>) {
+pub(super) async fn serve(mut connection: Connection, association: Rc<Association>) {
     let hosts = connection.hosts.clone();
     connection.session.share(hosts.request_memory.clone());
     let running = FuturesUnordered::new();
@@ -46,7 +45,7 @@ pub(super) async fn serve<E: Env>(mut connection: Connection<E>, association: Rc
     join(hosts.let_finish(&mut running), connection.close()).await;
 }
 
-impl<E: Env> IoQueue<E> {
+impl IoQueue {
     async fn run(&mut self) -> Ending {
         loop {
             let client = self.association.client();
@@ -87,7 +86,7 @@ impl<E: Env> IoQueue<E> {
         Poll::Pending
     }
 
-    fn handle(&mut self, event: Event, client: Rc<VolumeClient<E>>) {
+    fn handle(&mut self, event: Event, client: Rc<VolumeClient>) {
         let hosts = &self.connection.hosts;
         if !self.association.was_used.replace(true) {
             self.association.look();
@@ -113,10 +112,7 @@ impl<E: Env> IoQueue<E> {
 }
 
 /// Trims the ranges, until one fails. If the outcome of one is unknown, that of the command is.
-async fn trim<E: Env>(
-    client: &VolumeClient<E>,
-    ranges: Vec<ByteRange>,
-) -> Result<IoReply, IoError> {
+async fn trim(client: &VolumeClient, ranges: Vec<ByteRange>) -> Result<IoReply, IoError> {
     let mut running = FuturesUnordered::new();
     let (mut waiting, mut worst) = (ranges.into_iter(), None);
     loop {

@@ -22,7 +22,6 @@ use std::time::Duration;
 
 use ballast_block::limits::NVME_PATHS_OPENING_MAX;
 use ballast_block::{GroupId, NodeId};
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
 use bytes::Bytes;
@@ -42,12 +41,12 @@ const MOVE_MAX: Duration = Duration::from_secs(1);
 type Key = (GroupId, u16);
 
 /// The NVMe side of a shard.
-pub(super) struct Paths<E: Env> {
+pub(super) struct Paths {
     /// Where this node listens. Only shard 0 knows.
     address: RefCell<Option<Address>>,
     connections: Cell<usize>,
     /// The associations that have not ended.
-    living: RefCell<BTreeMap<Key, Rc<Association<E>>>>,
+    living: RefCell<BTreeMap<Key, Rc<Association>>>,
     /// Notified when an association is added.
     added: Notify,
     /// The slot of the controller id that was given out last.
@@ -57,7 +56,7 @@ pub(super) struct Paths<E: Env> {
     timed_out: Cell<u64>,
 }
 
-impl<E: Env> Default for Paths<E> {
+impl Default for Paths {
     fn default() -> Self {
         Self {
             address: RefCell::default(),
@@ -71,16 +70,16 @@ impl<E: Env> Default for Paths<E> {
     }
 }
 
-impl<E: Env> Paths<E> {
+impl Paths {
     pub(super) fn connections(&self) -> usize {
         self.connections.get()
     }
 
-    fn all(&self) -> Vec<Rc<Association<E>>> {
+    fn all(&self) -> Vec<Rc<Association>> {
         self.living.borrow().values().cloned().collect()
     }
 
-    fn of_volume(&self, group_id: GroupId) -> Vec<Rc<Association<E>>> {
+    fn of_volume(&self, group_id: GroupId) -> Vec<Rc<Association>> {
         let keys: RangeInclusive<Key> = (group_id, 0)..=(group_id, u16::MAX);
         self.living.borrow().range(keys).map(|(_, it)| it.clone()).collect()
     }
@@ -94,7 +93,7 @@ pub(crate) struct NvmeCounts {
     pub(crate) timed_out: u64,
 }
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     pub(crate) fn nvme_counts(&self) -> NvmeCounts {
         let living = self.nvme.living.borrow();
         let open = living.values().filter(|it| it.client().is_some()).count();

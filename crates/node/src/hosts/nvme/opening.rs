@@ -7,7 +7,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::AnaState;
@@ -32,7 +31,7 @@ const LISTEN: Duration = Duration::from_millis(100);
 const SUCCESSOR_MAX: Duration = Duration::from_millis(500);
 
 /// Runs for as long as the association, and until its attachment has ended.
-pub(super) async fn attend<E: Env>(hosts: &Rc<Hosts<E>>, association: &Association<E>) {
+pub(super) async fn attend(hosts: &Rc<Hosts>, association: &Association) {
     let mut attached = None;
     let life = async {
         let client = attached.insert(open(hosts, association).await?);
@@ -57,11 +56,11 @@ pub(super) async fn attend<E: Env>(hosts: &Rc<Hosts<E>>, association: &Associati
 }
 
 /// A new client for the association's lease. `None` if the volume is gone.
-pub(super) fn unattached<E: Env>(
-    hosts: &Rc<Hosts<E>>,
-    association: &Association<E>,
+pub(super) fn unattached(
+    hosts: &Rc<Hosts>,
+    association: &Association,
     read_only: bool,
-) -> Option<VolumeClient<E>> {
+) -> Option<VolumeClient> {
     let state = hosts.cluster.state();
     let volume = state.volume_of_group(association.target.group_id)?;
     Some(VolumeClient::unattached(
@@ -73,10 +72,7 @@ pub(super) fn unattached<E: Env>(
 }
 
 /// Stands by until the path is open. `None` if it never can be.
-async fn open<E: Env>(
-    hosts: &Rc<Hosts<E>>,
-    association: &Association<E>,
-) -> Option<Rc<VolumeClient<E>>> {
+async fn open(hosts: &Rc<Hosts>, association: &Association) -> Option<Rc<VolumeClient>> {
     association.until(|it| it.controller.borrow().was_enabled()).await;
     loop {
         let mut controlled = subscribe(hosts, association);
@@ -109,7 +105,7 @@ async fn open<E: Env>(
 
 /// Whether the lease has no living open path, as far as this node can tell, or an administrator
 /// wants this one. Then waits until the host could use it.
-async fn is_wanted<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> bool {
+async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
     let target = &association.target;
     let member = hosts.groups.volume_group(target.group_id);
     let writer = member.and_then(|member| member.state().writer_before(target.subsystem.lease));
@@ -133,10 +129,10 @@ async fn is_wanted<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> bo
 }
 
 /// Asks for an attachment until a leader decides. `None` if the volume is gone.
-async fn ask<E: Env>(
-    hosts: &Rc<Hosts<E>>,
-    association: &Association<E>,
-) -> Option<Result<VolumeClient<E>, AttachError>> {
+async fn ask(
+    hosts: &Rc<Hosts>,
+    association: &Association,
+) -> Option<Result<VolumeClient, AttachError>> {
     let mut client = unattached(hosts, association, association.target.read_only)?;
     let (begun, mut backoff) = (hosts.env.now(), Backoff::new());
     loop {
@@ -154,11 +150,7 @@ async fn ask<E: Env>(
 }
 
 /// Returns when the open path is fenced. An idle host would not find out otherwise.
-async fn watch_open<E: Env>(
-    hosts: &Hosts<E>,
-    association: &Association<E>,
-    client: &VolumeClient<E>,
-) {
+async fn watch_open(hosts: &Hosts, association: &Association, client: &VolumeClient) {
     loop {
         let mut controlled = subscribe(hosts, association);
         association.should_look.set(false);
@@ -179,7 +171,7 @@ async fn watch_open<E: Env>(
 /// A writer's path is non-optimized until it is used. The host may still have the one before as
 /// optimized, and must give that up first: its node may answer reads by a leader lease that a pause
 /// has outlived (hazard **two-open-paths**).
-fn ana_state<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> AnaState {
+fn ana_state(hosts: &Hosts, association: &Association) -> AnaState {
     let is_best = match association.target.read_only {
         true => leads(hosts, association),
         false => association.was_used.get() || hosts.env.is_planted(PlantedBug::OpensOptimized),
@@ -187,14 +179,11 @@ fn ana_state<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> AnaState
     if is_best { AnaState::Optimized } else { AnaState::NonOptimized }
 }
 
-fn leads<E: Env>(hosts: &Hosts<E>, association: &Association<E>) -> bool {
+fn leads(hosts: &Hosts, association: &Association) -> bool {
     hosts.groups.group(association.target.group_id).is_some_and(|it| it.leading_term().is_some())
 }
 
-fn subscribe<E: Env>(
-    hosts: &Hosts<E>,
-    association: &Association<E>,
-) -> Option<watch::Receiver<()>> {
+fn subscribe(hosts: &Hosts, association: &Association) -> Option<watch::Receiver<()>> {
     hosts.groups.group(association.target.group_id).map(|group| group.controlled())
 }
 

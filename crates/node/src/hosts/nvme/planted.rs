@@ -16,15 +16,15 @@ use crate::hosts::client::VolumeClient;
 /// How long a command runs before it gets its path error.
 const SLOW: Duration = Duration::from_millis(50);
 
-pub(super) fn is_any<E: Env>(env: &E) -> bool {
+pub(super) fn is_any(env: &Env) -> bool {
     env.is_planted(PlantedBug::PathReopened) || env.is_planted(PlantedBug::PathErrorAfterStart)
 }
 
 /// `None` stands for a path error.
-pub(super) async fn run<E: Env>(
-    hosts: Rc<Hosts<E>>,
-    association: Rc<Association<E>>,
-    client: Rc<VolumeClient<E>>,
+pub(super) async fn run(
+    hosts: Rc<Hosts>,
+    association: Rc<Association>,
+    client: Rc<VolumeClient>,
     command: IoCommand,
 ) -> Option<Result<IoReply, IoError>> {
     let IoCommand::Write { range, data } = &command else { return Some(client.run(command).await) };

@@ -10,7 +10,6 @@ use std::time::Duration;
 
 use ballast_block::GroupId;
 use ballast_block::limits::NVME_HANDSHAKE_SECONDS_MAX;
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::{ConnectError, Controller};
@@ -47,7 +46,7 @@ const WITHOUT_REPLICA_MAX: Duration = Duration::from_secs(30);
 /// after nvme-cli rather than the kernel has asked here.
 const ANNOUNCEMENTS: [u64; 4] = [0, 2, 10, 40];
 
-impl<E: Env> Hosts<E> {
+impl Hosts {
     pub(crate) async fn run_paths(self: Rc<Self>) {
         let mut without_replica = BTreeMap::new();
         for round in 0_u64.. {
@@ -80,7 +79,7 @@ impl<E: Env> Hosts<E> {
     }
 }
 
-fn check_times<E: Env>(hosts: &Hosts<E>, association: &Association<E>, now: Instant) {
+fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
     let keep_alive = association.controller.borrow().keep_alive();
     let handshake = Duration::from_secs(NVME_HANDSHAKE_SECONDS_MAX);
     let is_stuck = association.waiting_since.get().is_some_and(|it| now.since(it) > CUT_OFF_MAX);
@@ -94,14 +93,14 @@ fn check_times<E: Env>(hosts: &Hosts<E>, association: &Association<E>, now: Inst
 }
 
 /// On a cluster that is merely overloaded the links are up, and no path ends.
-fn reaches_majority<E: Env>(hosts: &Hosts<E>, group_id: GroupId) -> bool {
+fn reaches_majority(hosts: &Hosts, group_id: GroupId) -> bool {
     let nodes = serving_nodes(&hosts.cluster.state(), group_id);
     let is_reached = |&&node: &&_| node == hosts.config.node || hosts.links.peer(node).is_some();
     2 * nodes.iter().filter(is_reached).count() > nodes.len()
 }
 
 /// Ends the association of a lease that is over, and announces a size until the host has it.
-fn check_volume<E: Env>(hosts: &Hosts<E>, association: &Association<E>) {
+fn check_volume(hosts: &Hosts, association: &Association) {
     let state = hosts.cluster.state();
     if association.revision_seen.replace(state.revision()) != state.revision() {
         match find(&state, association.target.subsystem) {
@@ -132,9 +131,9 @@ fn check_volume<E: Env>(hosts: &Hosts<E>, association: &Association<E>) {
 }
 
 /// Returns the volumes that have paths but no replica here, and since when.
-fn check_replicas<E: Env>(
-    hosts: &Hosts<E>,
-    all: &[Rc<Association<E>>],
+fn check_replicas(
+    hosts: &Hosts,
+    all: &[Rc<Association>],
     before: &BTreeMap<GroupId, Instant>,
 ) -> BTreeMap<GroupId, Instant> {
     let (mut without, now) = (BTreeMap::new(), hosts.env.now());

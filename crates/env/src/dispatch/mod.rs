@@ -1,0 +1,185 @@
+//! [`Env`], the one type through which the node reaches the outside world.
+//!
+//! Owns only the choice of backend: Linux is called directly, any other through boxed futures. So
+//! the crates above are compiled once, not once per backend. Never adds behaviour of its own.
+
+mod boxed;
+mod file;
+mod socket;
+
+use std::future::Future;
+use std::io;
+use std::path::Path;
+use std::rc::Rc;
+use std::time::Duration;
+
+use futures_util::future::{Either, TryFutureExt};
+
+pub use file::AnyFile;
+pub use socket::{AnyListener, AnyStream, Detached};
+
+use boxed::{BoxedBackend, BoxedDisk};
+
+use crate::Backend;
+use crate::clock::{Clock, Instant};
+use crate::disk::{Disk, OpenMode};
+use crate::entropy::Entropy;
+use crate::knobs::Knob;
+use crate::linux::LinuxEnv;
+use crate::network::{Address, Network};
+use crate::planted::PlantedBug;
+use crate::spawn::{Spawn, Task};
+
+/// One of two implementations of something: Linux's own, or any other behind a pointer.
+#[derive(Clone)]
+enum Kind<L, B> {
+    Linux(L),
+    Boxed(B),
+}
+
+/// The outside world of one shard. Cheap to clone; clones share everything.
+///
+/// Its methods are those of the backend's traits, which state the contracts.
+#[derive(Clone)]
+pub struct Env {
+    backend: Kind<LinuxEnv, Rc<dyn BoxedBackend>>,
+    /// Opens files in place of the backend.
+    disk: Option<Rc<dyn BoxedDisk>>,
+}
+
+impl Env {
+    /// The real clock, disks and network.
+    pub fn linux(linux: LinuxEnv) -> Self {
+        Self { backend: Kind::Linux(linux), disk: None }
+    }
+
+    /// Any other backend, at the cost of an allocation per operation.
+    pub fn boxed(backend: impl Backend) -> Self {
+        Self { backend: Kind::Boxed(Rc::new(backend)), disk: None }
+    }
+
+    /// The same environment, except that `disk` opens its files.
+    pub fn with_disk(&self, disk: impl Disk + 'static) -> Self {
+        Self { backend: self.backend.clone(), disk: Some(Rc::new(disk)) }
+    }
+
+    /// See [`Clock::now`].
+    #[inline]
+    pub fn now(&self) -> Instant {
+        match &self.backend {
+            Kind::Linux(linux) => Clock::now(linux),
+            Kind::Boxed(other) => other.now(),
+        }
+    }
+
+    /// See [`Clock::wall_ms`].
+    pub fn wall_ms(&self) -> u64 {
+        match &self.backend {
+            Kind::Linux(linux) => Clock::wall_ms(linux),
+            Kind::Boxed(other) => other.wall_ms(),
+        }
+    }
+
+    /// See [`Clock::sleep`].
+    #[inline]
+    pub fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + use<> {
+        match &self.backend {
+            Kind::Linux(_) => Either::Left(crate::linux::sleep(duration)),
+            Kind::Boxed(other) => Either::Right(other.sleep_boxed(duration)),
+        }
+    }
+
+    /// See [`Entropy::random_u64`].
+    pub fn random_u64(&self) -> u64 {
+        match &self.backend {
+            Kind::Linux(linux) => linux.random_u64(),
+            Kind::Boxed(other) => other.random_u64(),
+        }
+    }
+
+    /// 16 random bytes, for ids.
+    pub fn random_16(&self) -> [u8; 16] {
+        let mut bytes = [0; 16];
+        bytes[..8].copy_from_slice(&self.random_u64().to_le_bytes());
+        bytes[8..].copy_from_slice(&self.random_u64().to_le_bytes());
+        bytes
+    }
+
+    /// See [`Spawn::spawn`].
+    pub fn spawn(&self, future: impl Future<Output = ()> + 'static) -> Task {
+        match &self.backend {
+            Kind::Linux(linux) => linux.spawn(Box::pin(future)),
+            Kind::Boxed(other) => other.spawn(Box::pin(future)),
+        }
+    }
+
+    /// Whether the code must behave as if it had `bug`. A release build contains none of them.
+    #[inline]
+    pub fn is_planted(&self, bug: PlantedBug) -> bool {
+        cfg!(debug_assertions)
+            && matches!(&self.backend, Kind::Boxed(other) if other.planted() == Some(bug))
+    }
+
+    /// The value of `knob`: always `usual` on Linux.
+    #[inline]
+    pub fn knob<T: TryFrom<u64>>(&self, knob: Knob, usual: T) -> T {
+        let Kind::Boxed(other) = &self.backend else { return usual };
+        other.turned(knob).and_then(|value| value.try_into().ok()).unwrap_or(usual)
+    }
+
+    /// See [`Disk::open`].
+    pub fn open(
+        &self,
+        path: &Path,
+        mode: OpenMode,
+    ) -> impl Future<Output = io::Result<AnyFile>> + use<> {
+        let opening: boxed::Pending<io::Result<AnyFile>> = match (&self.disk, &self.backend) {
+            (Some(disk), _) => disk.open_boxed(path, mode),
+            (None, Kind::Linux(linux)) => Box::pin(linux.open(path, mode).map_ok(AnyFile::linux)),
+            (None, Kind::Boxed(other)) => other.open_boxed(path, mode),
+        };
+        opening
+    }
+
+    /// See [`Network::listen`].
+    pub async fn listen(&self, address: &Address) -> io::Result<AnyListener> {
+        match &self.backend {
+            Kind::Linux(linux) => linux.listen(address).await.map(AnyListener::linux),
+            Kind::Boxed(other) => other.listen_boxed(address).await,
+        }
+    }
+
+    /// See [`Network::resolve`].
+    pub async fn resolve(&self, address: &Address) -> io::Result<Vec<Address>> {
+        match &self.backend {
+            Kind::Linux(linux) => linux.resolve(address).await,
+            Kind::Boxed(other) => other.resolve_boxed(address).await,
+        }
+    }
+
+    /// See [`Network::connect`].
+    pub fn connect(
+        &self,
+        address: &Address,
+    ) -> impl Future<Output = io::Result<AnyStream>> + use<> {
+        let connecting: boxed::Pending<io::Result<AnyStream>> = match &self.backend {
+            Kind::Linux(linux) => Box::pin(linux.connect(address).map_ok(AnyStream::linux)),
+            Kind::Boxed(other) => other.connect_boxed(address),
+        };
+        connecting
+    }
+}
+
+impl Clock for Env {
+    fn now(&self) -> Instant {
+        Env::now(self)
+    }
+
+    fn wall_ms(&self) -> u64 {
+        Env::wall_ms(self)
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + 'static {
+        Env::sleep(self, duration)
+    }
+}
