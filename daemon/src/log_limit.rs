@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard};
 use std::time::Duration;
 
-use ballast_block::limits::{LOG_BURST_LINES, LOG_LINES_PER_MINUTE};
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::layer::{Context, Layer};
 
 use crate::admin::CHANGES;
+use crate::limits::{LOG_BURST_LINES, LOG_LINES_PER_MINUTE};
 
 /// A statement that logs: its target and its line.
 type Statement = (&'static str, Option<u32>);

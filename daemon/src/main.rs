@@ -14,6 +14,7 @@ mod dev;
 mod error;
 mod format;
 mod http;
+mod limits;
 mod log_limit;
 mod logging;
 mod process;

@@ -4,20 +4,19 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use ballast_block::limits::{
-    NO_SPACE_SECONDS_MAX, NODE_SHARDS_MAX, READ_CACHE_BYTES, READ_CACHE_BYTES_MAX, SCRUB_DAYS,
-    SCRUB_DAYS_MAX,
-};
+use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_node::cluster::is_node_name;
 use ballast_node::config::LeasePolicy;
 use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::limits::{NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES};
 use ballast_node::{RaftSettings, Reads};
 
 use crate::address::ListenAddress;
 use crate::cli::Overrides;
 use crate::config::{ConfigError, ConfigFile, Leases, Log, NodeEntry, RaftTimes, ReadPolicy};
+use crate::limits::{READ_CACHE_BYTES_MAX, SCRUB_DAYS, SCRUB_DAYS_MAX};
 use crate::size::Size;
 
 /// Shortest heartbeat: below it, heartbeats of many idle volumes alone load a core.
@@ -312,9 +311,8 @@ fn overcommit_percent(percent: Option<u64>) -> Result<Option<u64>, ConfigError> 
 
 /// A shard's part of the memory for clients' requests.
 fn request_memory(bytes: Option<u64>, shards: usize) -> Result<usize, ConfigError> {
-    use ballast_block::limits::{
-        REQUEST_MEMORY_BYTES, REQUEST_MEMORY_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN,
-    };
+    use crate::limits::{REQUEST_MEMORY_BYTES_MAX, REQUEST_MEMORY_BYTES_MIN};
+    use ballast_node::limits::REQUEST_MEMORY_BYTES;
     let (least, most) = (REQUEST_MEMORY_BYTES_MIN * shards, REQUEST_MEMORY_BYTES_MAX * shards);
     let bytes = bytes.unwrap_or(REQUEST_MEMORY_BYTES.max(least) as u64);
     match usize::try_from(bytes) {

@@ -90,7 +90,7 @@ spec:
             httpGet: {path: "/readyz?exclude=majority", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 6
-          # The bounds of one pool (crates/block/src/limits.rs: buffers, log cache, map, peers' queues) are 0.6 GiB in sum, the
+          # The bounds of one pool (docs/internals/memory.md: buffers, log cache, map, peers' queues) are 0.6 GiB in sum, the
           # requests of clients 256 MiB (memory.requests), those of the other nodes' clients to volumes led here as much
           # for each node: docs/guide/memory.md. Add 512Mi for each further pool. Request and limit are equal, so that the node keeps that
           # memory free for it: locked memory (memory.lock) can't be reclaimed, and a limit above the request would be a

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use ballast_block::limits::NVME_QUEUE_ENTRIES_MAX;
 use thiserror::Error;
 
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::status::Status;
 use crate::wire::{Command, u16_at};
 

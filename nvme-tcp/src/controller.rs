@@ -5,9 +5,10 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use ballast_block::limits::{NVME_QUEUE_ENTRIES_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 
 use crate::discovery::{self, Entry};
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::names::Subsystem;
 use crate::status::Status;
 use crate::wire::{ALL_NAMESPACES, Command, NAMESPACE, admin, fabrics, sgl};

@@ -2,9 +2,8 @@
 
 use std::net::SocketAddr;
 
-use ballast_block::limits::NVME_QUEUE_ENTRIES_MAX;
-
 use crate::connect::ANY_CONTROLLER;
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::names::Subsystem;
 use crate::wire::{set, set_text};
 

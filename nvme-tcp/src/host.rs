@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{NVME_QUEUE_ENTRIES_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::connect::{self, ANY_CONTROLLER, Connect, NO_FLOW_CONTROL};
@@ -14,6 +14,7 @@ use crate::controller::{
 };
 use crate::error::SessionError;
 use crate::io_command::{DEALLOCATE, RANGE_BYTES};
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::status::Status;
 use crate::wire::{
     COMMAND_BYTES, COMMON_BYTES, Command, Digests, Framing, IC_BYTES, Layout, NAMESPACE,

@@ -4,9 +4,10 @@
 
 use ballast_block::VolumeId;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::limits::{NVME_QUEUE_ENTRIES_MAX, NVME_TRIM_BLOCKS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 
 use crate::controller::{ANA_EVENTS, EVENT_REQUESTS_MAX, Identity, NAMESPACE_EVENTS};
+use crate::limits::{NVME_QUEUE_ENTRIES_MAX, NVME_TRIM_BLOCKS_MAX};
 use crate::names::{DISCOVERY, MODEL};
 use crate::wire::{COMMAND_BYTES, NAMESPACE, set, set_text};
 

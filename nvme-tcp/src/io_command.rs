@@ -3,9 +3,10 @@
 //! Knows no volume's size: its leader refuses what lies beyond the end. Write path, step 2.
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::limits::{NVME_TRIM_BLOCKS_MAX, TRANSFER_BYTES_MAX, VOLUME_BYTES_MAX};
+use ballast_block::limits::{TRANSFER_BYTES_MAX, VOLUME_BYTES_MAX};
 use ballast_block::{ByteRange, IoCommand};
 
+use crate::limits::NVME_TRIM_BLOCKS_MAX;
 use crate::status::Status;
 use crate::wire::{ALL_NAMESPACES, Command, NAMESPACE, io, sgl, u32_at, u64_at};
 

@@ -13,6 +13,7 @@ pub mod host;
 mod identify;
 mod io_command;
 mod io_queue;
+pub mod limits;
 mod log_page;
 pub mod names;
 mod reply;

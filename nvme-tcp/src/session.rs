@@ -6,7 +6,6 @@ use std::rc::Rc;
 use std::task::{Poll, Waker};
 
 use ballast_block::command::ReadPart;
-use ballast_block::limits::NVME_CONNECTION_OWN_BYTES;
 use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply};
 use ballast_session::{CommandId, Input, ReplyQueue, RequestMemory, Share, Want};
 use bytes::Buf;
@@ -15,6 +14,7 @@ use crate::connect::{self, Connect, ConnectError, NO_FLOW_CONTROL};
 use crate::controller::Answer;
 use crate::error::SessionError;
 use crate::io_queue::IoQueue;
+use crate::limits::NVME_CONNECTION_OWN_BYTES;
 use crate::reply::Replier;
 use crate::status::Status;
 use crate::wire::{

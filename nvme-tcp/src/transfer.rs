@@ -7,11 +7,11 @@
 use std::collections::VecDeque;
 
 use ballast_block::AlignedBuf;
-use ballast_block::limits::NVME_QUEUE_ENTRIES_MAX;
 use ballast_session::CommandId;
 
 use crate::error::SessionError;
 use crate::io_command::Incoming;
+use crate::limits::NVME_QUEUE_ENTRIES_MAX;
 use crate::reply::Replier;
 use crate::wire::{u16_at, u32_at};
 

@@ -7,6 +7,7 @@
 
 pub mod entry;
 pub mod format;
+pub mod limits;
 pub mod log;
 pub mod map;
 pub mod place;

@@ -6,8 +6,8 @@ use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::pool::path;
 use crate::support::{MemoryEnv, run, splitmix};
 use ballast_block::ReplicaId;
-use ballast_block::limits::DISCARD_BYTES_PER_SECOND;
 use ballast_env::clock::Clock;
+use ballast_raft_store::limits::DISCARD_BYTES_PER_SECOND;
 use openraft::storage::RaftLogStorage;
 
 /// Blocks of one write here.

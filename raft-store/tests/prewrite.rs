@@ -5,9 +5,11 @@ use std::time::Duration;
 use crate::store::{self, CLUSTER, Machine, NODE, append, blocks, read, write};
 use crate::support::pool::path;
 use crate::support::{AsEnv, Event, MemoryEnv, run, splitmix};
-use ballast_block::limits::{PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
+use ballast_raft_store::limits::{
+    PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
+};
 
 use ballast_raft_store::pool::{FormatOptions, Pool};
 use openraft::storage::{RaftLogReader, RaftLogStorage};

@@ -5,10 +5,10 @@ use std::rc::Rc;
 
 use crate::support::pool::{append, append_as, format, ids, path, payload, reopen};
 use crate::support::{MemoryEnv, run};
-use ballast_block::limits::STREAM_SEAL_IDLE_MS;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::vote_slot::{SlotNumber, SlotState};
+use ballast_raft_store::limits::STREAM_SEAL_IDLE_MS;
 use ballast_raft_store::segment::SegmentState;
 use ballast_raft_store::stream::{
     AppendError, PayloadState, RecordHead, RecordKind, SpaceClass, StreamId,

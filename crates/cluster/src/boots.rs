@@ -19,10 +19,10 @@
 use std::num::NonZeroU64;
 
 use ballast_block::ShardId;
-use ballast_block::limits::NODE_POOLS_MAX;
 
 use crate::command::{NodeBooted, PoolStart};
 use crate::error::Refusal;
+use crate::limits::NODE_POOLS_MAX;
 use crate::lineage::{Marks, Past};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_node_booted;

@@ -4,14 +4,17 @@
 use std::collections::BTreeMap;
 
 use ballast_block::limits::{
-    HOST_NAME_BYTES_MAX, LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX,
-    NAME_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX, NODE_POOLS_MAX, NODE_SHARDS_MAX,
-    PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN,
+    HOST_NAME_BYTES_MAX, NAME_BYTES_MAX, NODE_SHARDS_MAX, PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX,
+    VOLUME_BYTES_MIN,
 };
 use ballast_block::show::UNITS;
 use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
+use crate::limits::{
+    LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
+    NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
+};
 use crate::snapshots::SnapshotRefusal;
 use crate::view::LeaseMode;
 

@@ -3,11 +3,12 @@
 //! This module grants leases but never fences. The volume's group does that, after adopting the
 //! grants through a committed entry of its own log (guarantees **fenced**, **one-writer**).
 
-use ballast_block::limits::{HOST_NAME_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX};
+use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use ballast_block::{Epoch, VolumeId};
 
 use crate::command::AcquireLease;
 use crate::error::{Leased, Refusal};
+use crate::limits::{LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::view::{Lease, LeaseMode, Volume, VolumePhase};
 

@@ -18,6 +18,7 @@ mod error;
 mod giving_up;
 mod leases;
 mod level;
+pub mod limits;
 mod lineage;
 mod nodes;
 mod placement;

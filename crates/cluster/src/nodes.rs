@@ -1,10 +1,10 @@
 //! Commands about nodes and pools.
 
-use ballast_block::limits::CLUSTER_NODES_MAX;
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 
 use crate::command::RegisterNode;
 use crate::error::Refusal;
+use crate::limits::CLUSTER_NODES_MAX;
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_register_node;
 use crate::view::{

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use ballast_block::limits::{
-    LABEL_BYTES_MAX, NAME_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX, NODE_SHARDS_MAX,
-    PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN,
+    NAME_BYTES_MAX, NODE_SHARDS_MAX, PEER_ADDRESS_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN,
 };
 use ballast_block::{BLOCK_SIZE, NodeId, ShardId};
 use uuid::Uuid;
 
 use crate::command::{CreateVolume, NodeBooted, RegisterNode};
 use crate::error::{NodeProblem, Refusal, SizeProblem};
+use crate::limits::{LABEL_BYTES_MAX, NODE_LABELS_MAX, NODE_NAME_BYTES_MAX};
 use crate::snapshots::SnapshotRefusal;
 
 /// Checks a volume's name: a DNS label (RFC 1123) that is not a UUID, because a volume may be named

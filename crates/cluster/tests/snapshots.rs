@@ -1,7 +1,8 @@
 //! Snapshots: names, phases, readers, limits, headless volumes, and what a recovery leaves.
 
-use ballast_block::limits::{CLUSTER_STATE_BYTES_MAX, LEASES_PER_VOLUME_MAX, VOLUME_SNAPSHOTS_MAX};
+use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::limits::{LEASES_PER_VOLUME_MAX, VOLUME_SNAPSHOTS_MAX};
 use ballast_cluster::{
     ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply, SnapshotPhase::*, Source,
     ViewsTaken, VolumePhase,

@@ -14,6 +14,7 @@ pub mod disk;
 mod dispatch;
 pub mod entropy;
 pub mod knobs;
+pub mod limits;
 pub mod linux;
 pub mod network;
 pub mod overlay;

@@ -57,7 +57,7 @@ pub trait Network {
     /// peer's machine has been silent for [`TCP_SILENCE_SECONDS_MAX`], even on an idle connection.
     /// Dropping the stream closes both directions.
     ///
-    /// [`TCP_SILENCE_SECONDS_MAX`]: ballast_block::limits::TCP_SILENCE_SECONDS_MAX
+    /// [`TCP_SILENCE_SECONDS_MAX`]: crate::limits::TCP_SILENCE_SECONDS_MAX
     type Stream: AsyncRead + AsyncWrite + Unpin + 'static;
     /// A listening socket.
     type Listener: Listener<Stream = Self::Stream>;

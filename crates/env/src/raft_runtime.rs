@@ -24,9 +24,10 @@ use std::ops::{Add, AddAssign, Sub, SubAssign};
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use ballast_block::limits::TICK_GRID_MS;
 use openraft::async_runtime::{AsyncRuntime, Instant};
 use openraft_rt_tokio::TokioRuntime;
+
+use crate::limits::TICK_GRID_MS;
 
 /// Tokio as the consensus library sees it: put this into the type configuration.
 ///

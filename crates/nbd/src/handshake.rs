@@ -4,10 +4,7 @@
 //! extended headers are unsupported and are refused as the protocol specifies.
 
 use ballast_block::BLOCK_SIZE;
-use ballast_block::limits::{
-    NBD_META_QUERIES_MAX, NBD_OPTION_BYTES_MAX, NBD_OPTION_SKIP_BYTES_MAX, NBD_OPTIONS_MAX,
-    TRANSFER_BYTES_MAX,
-};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_session::{Input, ReplyQueue};
 use bytes::{BufMut, BytesMut};
 
@@ -16,6 +13,9 @@ use crate::export::{
     ExportInfo, ExportName, ListExportsError, OpenExport, OpenExportError, Purpose,
 };
 use crate::io_command::Negotiated;
+use crate::limits::{
+    NBD_META_QUERIES_MAX, NBD_OPTION_BYTES_MAX, NBD_OPTION_SKIP_BYTES_MAX, NBD_OPTIONS_MAX,
+};
 use crate::reply::clipped;
 use crate::wire::{
     self, ALLOCATION_CONTEXT, ALLOCATION_CONTEXT_ID, Fields, OptionHeader, handshake_flag, info,

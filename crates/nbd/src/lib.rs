@@ -12,6 +12,7 @@ mod error;
 mod export;
 mod handshake;
 mod io_command;
+pub mod limits;
 mod multi_conn;
 mod reply;
 mod session;

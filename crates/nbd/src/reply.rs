@@ -4,11 +4,12 @@
 //! read. Write path, step 8.
 
 use ballast_block::command::{ReadPart, StatusExtent};
-use ballast_block::limits::{NBD_STATUS_EXTENTS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{ByteRange, IoError};
 use ballast_session::ReplyQueue;
 use bytes::BufMut;
 
+use crate::limits::NBD_STATUS_EXTENTS_MAX;
 use crate::wire::{self, Errno, STRING_BYTES_MAX, allocation, chunk};
 
 /// Encodes a connection's replies in the negotiated format.

@@ -6,10 +6,7 @@
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ballast_block::limits::{
-    CONNECTION_INPUT_BYTES, NBD_CONNECTION_OWN_BYTES, NBD_HANDSHAKE_REPLY_BYTES_MAX,
-    NBD_OPTION_BYTES_MAX, NBD_REQUEST_BYTES_MAX,
-};
+use ballast_block::limits::{CONNECTION_INPUT_BYTES, NBD_REQUEST_BYTES_MAX};
 use ballast_block::{AlignedBuf, ByteRange, IoCommand, IoError, IoReply};
 use ballast_session::{
     CommandId, InFlight, Input, READ_AHEAD_PAYLOAD_BYTES, ReplyQueue, RequestMemory, Share, Want,
@@ -20,6 +17,9 @@ use crate::error::SessionError;
 use crate::export::{ExportInfo, ListExportsError, OpenExport, OpenExportError};
 use crate::handshake::{Handshake, Question, Step};
 use crate::io_command::{self, Action, Negotiated, Refusal, Reply};
+use crate::limits::{
+    NBD_CONNECTION_OWN_BYTES, NBD_HANDSHAKE_REPLY_BYTES_MAX, NBD_OPTION_BYTES_MAX,
+};
 use crate::reply::{Replier, errno_of};
 use crate::wire::{Errno, OPTION_HEADER_BYTES, REQUEST_BYTES, Request, command};
 

@@ -4,14 +4,13 @@ mod client;
 #[path = "conversations/endings.rs"]
 mod endings;
 
-use ballast_block::limits::{
-    CONNECTION_INFLIGHT_BYTES_MAX, CONNECTION_INFLIGHT_COMMANDS_MAX, NBD_OPTION_BYTES_MAX,
-    NBD_OPTIONS_MAX, NBD_REQUEST_BYTES_MAX,
-};
+use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, NBD_REQUEST_BYTES_MAX};
 use ballast_block::{AlignedBuf, IoReply};
+use ballast_nbd::limits::{NBD_OPTION_BYTES_MAX, NBD_OPTIONS_MAX};
 use ballast_nbd::{
     Event, ExportNameError, ListExportsError, OpenExportError, Session, SessionError, Want,
 };
+use ballast_session::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use bytes::Buf;
 use client::{SIZE, converse, converse_across_threads, export, go, meta, option, request, string};
 use proptest::prelude::*;

@@ -3,12 +3,13 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use ballast_block::limits::{
-    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
-};
 use ballast_block::{ClusterId, Level, NodeId};
 use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
+
+use crate::limits::{
+    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
+};
 
 /// Idle time after which a volume's group sleeps. Much longer than an election, yet short enough
 /// that a hundred idle volumes cost little.

@@ -19,6 +19,7 @@ mod counter;
 pub mod error;
 pub mod groups;
 mod hosts;
+pub mod limits;
 pub mod node;
 pub mod offline;
 pub mod peers;

@@ -10,7 +10,6 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Acquire, Release};
 
-use ballast_block::limits::{SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
 use ballast_block::{ClusterId, Level, PoolId, ShardId};
 use ballast_cluster::{ClusterState, Command, PoolStart, Reply};
 use ballast_env::Detached;
@@ -18,6 +17,8 @@ use ballast_nbd::{OpenExport, SuspendedHandshake};
 use ballast_nvme_tcp::{Connect, SuspendedSession};
 use bytes::Bytes;
 use tokio::sync::{mpsc, oneshot, watch};
+
+use crate::limits::{SHARD_HAND_OVERS_MAX, SHARD_PROPOSALS_MAX};
 
 /// A connection being handed over to its shard.
 pub(crate) enum HandOver {

@@ -3,9 +3,10 @@
 //! Bounds their number and their memory. Never waits: when a command does not fit, the session
 //! retries after a completion or after replies were sent.
 
-use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, CONNECTION_INFLIGHT_COMMANDS_MAX};
+use ballast_block::limits::CONNECTION_INFLIGHT_BYTES_MAX;
 use bytes::Buf;
 
+use crate::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use crate::memory::Share;
 use crate::reply_queue::ReplyQueue;
 

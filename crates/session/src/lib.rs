@@ -5,6 +5,7 @@
 
 mod in_flight;
 mod input;
+pub mod limits;
 mod memory;
 mod reply_queue;
 

@@ -11,7 +11,9 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::task::{Poll, Waker};
 
-use ballast_block::limits::{NBD_CONNECTION_LITTLE_BYTES, NBD_REQUEST_BYTES_MAX};
+use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
+
+use crate::limits::NBD_CONNECTION_LITTLE_BYTES;
 
 /// Memory that the connections of one thread may hold for requests and replies, beyond each one's
 /// own allowance.

@@ -14,10 +14,6 @@ use std::cell::RefCell;
 use std::rc::{Rc, Weak};
 use std::time::Duration;
 
-use ballast_block::limits::{
-    BATCHING_BYTES_MAX, BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX,
-    BATCHING_US_MAX, BATCHING_WRITES_ENOUGH,
-};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::Command;
@@ -25,6 +21,10 @@ use ballast_raft_store::types::{ApplyReply, LogId};
 use tokio::sync::Notify;
 
 use crate::group::{Group, Proposal, ProposeError};
+use crate::limits::{
+    BATCHING_BYTES_MAX, BATCHING_FREE_WRITES_MAX, BATCHING_FREE_WRITES_MIN, BATCHING_PAUSE_US_MAX,
+    BATCHING_US_MAX, BATCHING_WRITES_ENOUGH,
+};
 use crate::volume_group::Inner;
 
 /// Batches the small writes of one volume.

@@ -10,8 +10,10 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{GROUP_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX, TRANSFER_BLOCKS_MAX};
+use ballast_block::limits::TRANSFER_BLOCKS_MAX;
 use tokio::sync::{Semaphore, SemaphorePermit};
+
+use crate::limits::{GROUP_INFLIGHT_BYTES_MAX, INTAKE_MS_MAX};
 
 /// The highest limit on payload in flight, in blocks.
 const MOST: usize = GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE;

@@ -13,6 +13,7 @@ pub mod group;
 pub mod in_sync;
 mod intake;
 pub mod leases;
+pub mod limits;
 pub mod locks;
 pub mod machine;
 pub mod offline;

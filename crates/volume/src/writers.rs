@@ -6,7 +6,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::limits::APPLIED_AHEAD_MAX;
 use ballast_block::{AttachmentId, Epoch, Generation, NodeId};
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::types::Rejection;
@@ -14,6 +13,7 @@ use prost::Message;
 
 use crate::command::Writer;
 use crate::leases::LeaseTable;
+use crate::limits::APPLIED_AHEAD_MAX;
 
 /// The attachments that may write: one, or one for each lease that shares the volume.
 #[derive(Default)]

@@ -2,7 +2,6 @@
 
 use ballast_api::v1 as api;
 use ballast_block::Epoch;
-use ballast_block::limits::FS_TYPE_BYTES_MAX;
 use ballast_node::admin::LeaseAsk;
 use ballast_node::cluster::{Lease, LeaseMode, Volume};
 use ballast_node::content::Content;
@@ -12,6 +11,7 @@ use tonic::Status;
 
 use super::errors::status;
 use super::picture::api_lease;
+use crate::limits::FS_TYPE_BYTES_MAX;
 
 /// Lets a host use a volume, on the volume's shard.
 ///

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1::admin_server::AdminServer;
-use ballast_block::limits::ADMIN_REQUEST_BYTES_MAX;
 use tokio::net::TcpListener;
 use tonic::transport::server::TcpIncoming;
 
@@ -29,6 +28,8 @@ pub use access::Access;
 pub use change::CHANGES;
 pub use promise::Promise;
 use service::Service;
+
+use crate::limits::ADMIN_REQUEST_BYTES_MAX;
 
 /// Requests of one connection that are worked on at a time.
 const REQUESTS_MAX: usize = 32;

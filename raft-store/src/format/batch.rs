@@ -5,7 +5,7 @@
 //! `raft-store/src/stream/set.rs` then writes it, and `raft-store/src/stream/scan.rs` decides
 //! whether recovery trusts it.
 
-use ballast_block::limits::{BATCH_REPLICAS_MAX, ENTRY_BLOCKS_MAX, RECORD_BODY_BYTES_MAX};
+use ballast_block::limits::ENTRY_BLOCKS_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use bytes::Bytes;
 use thiserror::Error;
@@ -13,6 +13,7 @@ use thiserror::Error;
 use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
 use super::{NO_SEGMENT, SegmentNumber};
 use crate::format::record::{RecordHead, RecordKind, StreamId};
+use crate::limits::{BATCH_REPLICAS_MAX, RECORD_BODY_BYTES_MAX};
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BBAT");
 const CRC_AT: usize = 92;

@@ -3,11 +3,9 @@
 use std::fmt;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{
-    POOL_REPLICAS_MAX, POOL_SEGMENTS_MIN, POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX,
-    SEGMENT_BYTES_MIN,
-};
+use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
 
+use crate::limits::{POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX};
 use crate::place::{PLACE_BITS, Place};
 
 /// Where the two superblocks start, in bytes.

@@ -94,6 +94,6 @@ pub struct RecordHead<'a> {
     pub replica: ReplicaId,
     /// The replica's operation number, assigned by the caller: gapless in the hot stream, from 1.
     pub op: u64,
-    /// At most [`ballast_block::limits::RECORD_BODY_BYTES_MAX`] bytes.
+    /// At most [`crate::limits::RECORD_BODY_BYTES_MAX`] bytes.
     pub body: &'a [u8],
 }

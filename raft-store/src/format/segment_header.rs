@@ -1,12 +1,12 @@
 //! The first block of a segment: its pool and use, and its link to the previous segment.
 
-use ballast_block::limits::BATCH_REPLICAS_MAX;
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use thiserror::Error;
 
 use super::fields::{Reader, Writer, check_block, seal_block};
 use super::{NO_SEGMENT, SegmentNumber, pool_tag};
 use crate::format::record::StreamId;
+use crate::limits::BATCH_REPLICAS_MAX;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BSEG");
 const CRC_AT: usize = 92;

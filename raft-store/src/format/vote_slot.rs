@@ -2,13 +2,14 @@
 //! all its fields lie in the block's first 512 bytes, which no disk tears.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{POOL_REPLICAS_MAX, VOTE_SLOT_BODY_BYTES_MAX};
+use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use bytes::Bytes;
 use thiserror::Error;
 
 use super::fields::{BlockProblem, Reader, Writer, check_block, seal_block};
 use super::geometry::VOTE_SLOTS_OFFSET;
+use crate::limits::VOTE_SLOT_BODY_BYTES_MAX;
 
 const MAGIC: u32 = u32::from_le_bytes(*b"BVOT");
 const CRC_AT: usize = 4;

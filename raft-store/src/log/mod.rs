@@ -25,7 +25,7 @@ use crate::types::{Entry, LogId, TypeConfig, Vote};
 ///
 /// `entries_stream` and `try_get_log_entries` return writes as `WriteData::Stored` and touch no
 /// payload. `limited_get_log_entries`, used for replication, loads up to
-/// [`ballast_block::limits::APPEND_BYTES_MAX`] of payload (at least one entry) from memory or disk.
+/// [`crate::limits::APPEND_BYTES_MAX`] of payload (at least one entry) from memory or disk.
 /// If the next entry is damaged it returns no entries, never an error (hazard
 /// **damaged-log-entry**).
 pub struct Log {

@@ -7,11 +7,11 @@ use std::io;
 
 use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::APPEND_BYTES_MAX;
 use ballast_env::knobs::Knob;
 use futures_util::future::join_all;
 
 use crate::entry::{Body, Command, WriteData};
+use crate::limits::APPEND_BYTES_MAX;
 use crate::log::index::Slot;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;

@@ -11,7 +11,7 @@
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{CLEANER_READ_BYTES, TRANSFER_BLOCKS_MAX};
+use ballast_block::limits::TRANSFER_BLOCKS_MAX;
 use ballast_block::{BranchId, Payload, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
 use bytes::Bytes;
@@ -20,6 +20,7 @@ use prost::Message;
 use crate::entry::{self, Body, Command, WriteData};
 use crate::format::batch::{Batch, BatchRecord};
 use crate::format::{SegmentNumber, pool_tag};
+use crate::limits::CLEANER_READ_BYTES;
 use crate::map::{MapError, Move};
 use crate::place::Place;
 use crate::pool::shared::{Shared, count};

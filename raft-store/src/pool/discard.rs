@@ -7,8 +7,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD_MS};
-
+use crate::limits::{DISCARD_BYTES_PER_SECOND, KEEPER_PERIOD_MS};
 use crate::pool::budget::Pressure;
 use crate::pool::shared::Shared;
 

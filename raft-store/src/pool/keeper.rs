@@ -11,13 +11,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{
-    CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
-    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, TIDY_PAUSE_MS,
-};
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
+use crate::limits::{
+    CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
+    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, TIDY_PAUSE_MS,
+};
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
 use crate::pool::cleaner::{Cleaned, map_failed};

@@ -24,7 +24,6 @@ mod unused_maps;
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_ONE_IN};
 use ballast_block::{Level, PoolId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -43,6 +42,7 @@ pub use crate::format::superblock::Lineage;
 pub use crate::stream::PoolExpectation;
 
 use crate::format::vote_slot::SlotNumber;
+use crate::limits::{READ_AHEAD_BYTES_MIN, READ_AHEAD_ONE_IN};
 use crate::log::cache::PayloadCache;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::DescriptorV1;

@@ -11,10 +11,10 @@ use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{ORPHAN_RETRY_SECONDS, ORPHAN_SEGMENTS_SAVED_MAX};
 use ballast_env::clock::Instant;
 
 use crate::format::SegmentNumber;
+use crate::limits::{ORPHAN_RETRY_SECONDS, ORPHAN_SEGMENTS_SAVED_MAX};
 use crate::pool::shared::Shared;
 use crate::replica::saved::OrphansV1;
 use crate::replica::sweep::Swept;

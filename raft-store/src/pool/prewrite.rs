@@ -9,13 +9,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::AlignedBuf;
-use ballast_block::limits::{
-    KEEPER_PERIOD_MS, PREWRITE_BUSY_BYTES_PER_SECOND, PREWRITE_FAR_BYTES_MAX,
-    PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
-};
 use ballast_env::knobs::Knob;
 use bytes::Bytes;
 
+use crate::limits::{
+    KEEPER_PERIOD_MS, PREWRITE_BUSY_BYTES_PER_SECOND, PREWRITE_FAR_BYTES_MAX,
+    PREWRITE_NEAR_SEGMENTS, PREWRITE_ROUND_STEPS, PREWRITE_STEP_BYTES,
+};
 use crate::pool::budget::Pressure;
 use crate::pool::shared::{Shared, count};
 use crate::stream::StreamId;

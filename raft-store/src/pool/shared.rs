@@ -6,15 +6,15 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::{
-    FULL_UNTIL_ONE_IN, KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX,
-    SHARED_REST_ONE_IN,
-};
 use ballast_block::{GroupId, Payload, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use tokio::sync::{Mutex, Notify, watch};
 
+use crate::limits::{
+    FULL_UNTIL_ONE_IN, KEEPER_PERIOD_MS, LOG_CACHE_BYTES_MAX, MAP_CACHE_BYTES_MAX,
+    SHARED_REST_ONE_IN,
+};
 use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::map::PageCache;
 use crate::place::Place;

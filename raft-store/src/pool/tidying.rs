@@ -6,8 +6,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{KEEPER_PERIOD_MS, TIDY_RANGES};
-
+use crate::limits::{KEEPER_PERIOD_MS, TIDY_RANGES};
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::map_failed;
 use crate::pool::shared::Shared;

@@ -18,11 +18,11 @@ use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::KEEPER_PERIOD_MS;
 use ballast_block::{AlignedBuf, BlockRange, BranchId, Payload, Sequence};
 use ballast_env::planted::PlantedBug;
 use prost::Message;
 
+use crate::limits::KEEPER_PERIOD_MS;
 use crate::map::{ExtentMap, Lacks, ROOT_BRANCH};
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;

@@ -4,9 +4,9 @@
 //! Followers serve no reads, so without this list such a block would silently lack a copy until the
 //! next scrub. The list is in memory only; after a second crash, the scrub has to find the blocks.
 
-use ballast_block::limits::TORN_BLOCKS_MAX;
 use ballast_block::{BlockRange, BranchId, Sequence};
 
+use crate::limits::TORN_BLOCKS_MAX;
 use crate::map::RunContent;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;

@@ -3,11 +3,11 @@
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::limits::VIEW_GROWTH_ONE_IN;
 use ballast_block::{Payload, Sequence};
 use ballast_env::planted::PlantedBug;
 use futures_util::future::join_all;
 
+use crate::limits::VIEW_GROWTH_ONE_IN;
 use crate::map::{DiffData, DiffRun, MapError, PinId, ROOT_BRANCH};
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};

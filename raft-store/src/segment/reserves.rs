@@ -1,7 +1,7 @@
 //! Free segments that are kept back, so that a full pool can always vote, checkpoint, clean and
 //! trim (hazard **full-follower**).
 
-use ballast_block::limits::{
+use crate::limits::{
     RESERVE_CHECKPOINT_ONE_IN, RESERVE_CHECKPOINT_SEGMENTS_MIN, RESERVE_CLEANER_SEGMENTS,
     RESERVE_CONTROL_SEGMENTS, RESERVE_TRIM_SEGMENTS,
 };

@@ -1,10 +1,10 @@
 //! Reads segment blocks for recovery: many at a time, or one by one if the large read fails.
 
-use ballast_block::limits::{RECOVERY_READ_ATTEMPTS, RECOVERY_READ_BYTES};
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::disk::File;
 
 use crate::format::{PoolGeometry, SegmentNumber};
+use crate::limits::{RECOVERY_READ_ATTEMPTS, RECOVERY_READ_BYTES};
 
 /// Reads single blocks through a large window.
 pub(super) struct BlockReader<'a, F: File> {

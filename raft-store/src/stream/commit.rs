@@ -4,7 +4,6 @@
 //! Owns the order (hazards **segment-reuse**, **apply-before-flush**): durable streams, body, both
 //! superblocks, and only then are segments freed.
 
-use ballast_block::limits::RECOVERY_READ_BYTES;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
 use ballast_env::disk::File;
 use ballast_env::planted::PlantedBug;
@@ -23,6 +22,7 @@ use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::{
     CHECKPOINT_SEGMENTS_MAX, CheckpointBody, INCOMPAT_LEVEL, Lineage, StreamStart, Superblock,
 };
+use crate::limits::RECOVERY_READ_BYTES;
 use crate::place::Place;
 use crate::segment::{FrozenTable, SegmentState, SpaceClass};
 

@@ -7,7 +7,6 @@ use std::path::Path;
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{BATCH_WRITE_BYTES_MAX, RECOVERY_READ_BYTES};
 use ballast_block::show::show_size;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, NodeId, PoolId};
 use ballast_env::Env;
@@ -26,6 +25,7 @@ use super::verdict::Finding;
 use crate::format::record::StreamId;
 use crate::format::superblock::{DecodeSuperblockError, Features, Superblock};
 use crate::format::{PoolGeometry, SegmentNumber};
+use crate::limits::{BATCH_WRITE_BYTES_MAX, RECOVERY_READ_BYTES};
 use crate::segment::{DecodeTableError, SegmentState, SegmentTable};
 
 /// The identity and layout of an open pool.

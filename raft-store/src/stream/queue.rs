@@ -9,10 +9,7 @@ use std::collections::VecDeque;
 
 use ballast_block::buffer::{BufferPool, is_block_aligned};
 use ballast_block::checksum::block_crcs;
-use ballast_block::limits::{
-    BATCH_REPLICAS_MAX, BATCH_WRITE_BYTES_MAX, BATCH_WRITE_PARTS_MAX, ENTRY_BLOCKS_MAX,
-    RECORD_BODY_BYTES_MAX, TRANSFER_BLOCKS_MAX,
-};
+use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BLOCKS_MAX};
 use ballast_block::{AlignedBuf, BLOCK_SIZE, PoolId, ReplicaId};
 use bytes::Bytes;
 
@@ -23,6 +20,9 @@ use crate::format::record::{RecordHead, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{SegmentNumber, pool_tag};
+use crate::limits::{
+    BATCH_REPLICAS_MAX, BATCH_WRITE_BYTES_MAX, BATCH_WRITE_PARTS_MAX, RECORD_BODY_BYTES_MAX,
+};
 use crate::place::Place;
 use crate::segment::{SegmentState, SegmentTable, SpaceClass};
 

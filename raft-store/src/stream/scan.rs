@@ -12,7 +12,6 @@
 //! | R4 | header damaged, or payload that a record needs for decoding | no such proof | torn, never acknowledged: it and all after it are dropped, the stream continues in a fresh segment |
 //! | R5 | header whole, payload of writes damaged | no such proof | replayed; torn, or acknowledged and rotten since: the peers know |
 
-use ballast_block::limits::BATCH_WRITE_BYTES_MAX;
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_env::disk::File;
 use bytes::Bytes;
@@ -27,6 +26,7 @@ use crate::format::record::{RecordKind, StreamId};
 use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};
+use crate::limits::BATCH_WRITE_BYTES_MAX;
 use crate::place::Place;
 
 /// Why recovery can't interpret the stream.

@@ -14,9 +14,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
-use ballast_block::limits::{
-    DISK_WRITE_OVERDUE_MS, DISK_WRITE_OVERDUE_STEP_MS, STREAM_SEAL_IDLE_MS,
-};
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::disk::File;
 use ballast_env::knobs::Knob;
@@ -33,6 +30,7 @@ use super::votes::VoteWriter;
 use crate::format::SegmentNumber;
 use crate::format::record::{RecordHead, StreamId};
 use crate::format::superblock::Superblock;
+use crate::limits::{DISK_WRITE_OVERDUE_MS, DISK_WRITE_OVERDUE_STEP_MS, STREAM_SEAL_IDLE_MS};
 use crate::place::Place;
 use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 

@@ -7,7 +7,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
 use std::rc::Rc;
 
-use ballast_block::limits::{POOL_REPLICAS_MAX, RECOVERY_READ_BYTES};
+use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
 use ballast_env::disk::File;
 use bytes::Bytes;
@@ -17,6 +17,7 @@ use super::record::PoolFailed;
 use super::set::{Shared, StreamSet};
 use crate::format::pool_tag;
 use crate::format::vote_slot::{DecodeVoteSlotError, SlotNumber, SlotState, VoteSlot};
+use crate::limits::RECOVERY_READ_BYTES;
 use crate::place::Place;
 
 /// Pending writes by vote slot. Every slot in the map has a writer task.
@@ -48,7 +49,7 @@ impl StreamSet {
     /// [`PoolFailed`].
     ///
     /// # Panics
-    /// When the body is longer than [`ballast_block::limits::VOTE_SLOT_BODY_BYTES_MAX`], or there
+    /// When the body is longer than [`crate::limits::VOTE_SLOT_BODY_BYTES_MAX`], or there
     /// is no such slot.
     pub async fn write_vote_slot(
         &self,

@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
-use ballast_block::limits::ORPHAN_RETRY_SECONDS;
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::{Batch, BatchFields, BatchWriter};
+use ballast_raft_store::limits::ORPHAN_RETRY_SECONDS;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::ResyncBase;
 use ballast_raft_store::stream::{RecordHead, RecordKind, StreamId};

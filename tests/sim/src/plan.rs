@@ -4,8 +4,9 @@
 //! that some runs have only one and reach states which a mix of all would never reach.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{DOUBT_SECONDS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_env::planted::PlantedBug;
+use ballast_node::limits::DOUBT_SECONDS_MAX;
 
 use crate::host::islands;
 use crate::host::workload::Mix;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_block::limits::{GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 use ballast_node::Reads;
 use ballast_node::config::RISE_AFTER;
 use ballast_node::config::SLEEP_AFTER;
+use ballast_node::limits::{GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX};
 
 use crate::host::islands;
 use crate::rng::Rng;

@@ -3,10 +3,10 @@
 
 use std::rc::Rc;
 
-use ballast_block::limits::CLONE_TRIM_BLOCKS_MAX;
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
+use ballast_node::limits::CLONE_TRIM_BLOCKS_MAX;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::history::Taken;
 use ballast_sim::host::nbd::{Command, NbdError};

@@ -24,6 +24,7 @@ const NODE: Floors = &[
     &["peers"],
     &["context"],
     &["config", "counter", "error", "shards"],
+    &["limits"],
 ];
 
 /// A pool's replicas share its streams and its checkpoint, so `pool`, `replica` and `log` are one
@@ -37,6 +38,7 @@ const STORE: Floors = &[
     &["entry", "types"],
     &["map"],
     &["place"],
+    &["limits"],
 ];
 
 const ADMIN: Floors = &[

@@ -3,11 +3,12 @@
 use std::collections::BTreeMap;
 
 use ballast_block::SnapshotId;
-use ballast_block::limits::{CLONE_DEPTH_MAX, LEASES_PER_VOLUME_MAX};
+use ballast_block::limits::CLONE_DEPTH_MAX;
 
 use super::{Snapshot, SnapshotPhase};
 use crate::codec::StateProblem;
 use crate::leases::check_host;
+use crate::limits::LEASES_PER_VOLUME_MAX;
 use crate::state::ClusterState;
 use crate::view::{Volume, VolumePhase};
 

@@ -14,9 +14,6 @@ mod report;
 mod view;
 pub(crate) mod wire;
 
-use ballast_block::limits::{
-    LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
-};
 use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 
 pub(crate) use self::clones::check_source;
@@ -28,6 +25,7 @@ pub use self::view::{
 };
 use crate::error::Refusal;
 use crate::leases::check_host;
+use crate::limits::{LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
 use crate::view::{Pool, PoolState, Volume, VolumePhase};

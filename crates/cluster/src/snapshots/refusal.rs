@@ -1,13 +1,11 @@
 //! Why a command about a snapshot or a clone was refused.
 
-use ballast_block::limits::{
-    CLONE_DEPTH_MAX, LEASES_PER_VOLUME_MAX, NAME_BYTES_MAX, POOL_REPLICAS_MAX,
-    SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
-};
+use ballast_block::limits::{CLONE_DEPTH_MAX, NAME_BYTES_MAX, POOL_REPLICAS_MAX};
 use ballast_block::{Feature, NodeId, PoolId, SnapshotId};
 use thiserror::Error;
 
 use crate::error::{RefusalCode, exact};
+use crate::limits::{LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
 
 /// Why a command about a snapshot or a clone was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -8,10 +8,10 @@ use std::io;
 use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
-use ballast_block::limits::RING_PUT_OFF_MAX;
 use io_uring::{opcode, squeue, types};
 
 use super::open::Handle;
+use crate::limits::RING_PUT_OFF_MAX;
 
 /// How writes of regular files are made durable (devices always use the flag).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -7,12 +7,13 @@ use std::path::{Path, PathBuf};
 use std::pin::Pin;
 use std::task::{Context, Poll};
 
-use ballast_block::limits::{TCP_SILENCE_SECONDS_MAX, UNIX_PATH_BYTES_MAX, UNIX_SEND_BYTES};
+use ballast_block::limits::UNIX_PATH_BYTES_MAX;
 use nix::sys::socket::{setsockopt, sockopt};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 
 use super::LinuxEnv;
+use crate::limits::{TCP_SILENCE_SECONDS_MAX, UNIX_SEND_BYTES};
 use crate::network::{Address, Listener, Network};
 
 impl Network for LinuxEnv {

@@ -7,11 +7,11 @@ use std::os::fd::AsRawFd;
 use std::sync::Arc;
 
 use ballast_block::AlignedBuf;
-use ballast_block::limits::RING_PUT_OFF_MAX;
 use bytes::Bytes;
 use io_uring::{opcode, squeue, types};
 
 use super::open::Handle;
+use crate::limits::RING_PUT_OFF_MAX;
 
 /// Maximum number of iovecs per system call (UIO_MAXIOV).
 const VECTORS_MAX: usize = 1024;

@@ -15,7 +15,6 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use ballast_block::limits::RING_OPERATIONS_MAX;
 use io_uring::types::{SubmitArgs, Timespec};
 use io_uring::{IoUring, squeue};
 use tokio::io::Interest;
@@ -24,6 +23,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use super::flush::{self, Flushed, Flushes};
 use super::operation::{Operation, Step};
+use crate::limits::RING_OPERATIONS_MAX;
 
 /// How long a stopping shard waits for the disk before it leaks the memory of operations still in
 /// flight. A hung disk must not keep the process from exiting.

@@ -9,13 +9,13 @@
 
 use std::time::Duration;
 
-use ballast_block::limits::DOUBT_SECONDS_MAX;
 use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::LogId;
 use bytes::Bytes;
 
 use super::Groups;
 use super::fetch::Told;
+use crate::limits::DOUBT_SECONDS_MAX;
 
 /// Longest wait for a member's reply; the next round asks again.
 const ANSWER_MAX: Duration = Duration::from_secs(1);

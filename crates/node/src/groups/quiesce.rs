@@ -3,7 +3,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::GROUPS_AWAKE_MAX;
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
@@ -13,6 +12,7 @@ use futures_util::StreamExt;
 use prost::Message;
 
 use super::Groups;
+use crate::limits::GROUPS_AWAKE_MAX;
 use crate::peers::calls::{FlagV1, Tag, decode};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};

@@ -6,7 +6,6 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
 use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::timeout;
@@ -18,6 +17,7 @@ use super::nbd_sessions::{self, SessionMember};
 use super::nbd_snapshots;
 use crate::config::{LeasePolicy, NodeConfig};
 use crate::groups::COPY_LAG_MAX;
+use crate::limits::{NBD_HANDSHAKE_SECONDS_MAX, NBD_OPEN_ELECTIONS, NBD_OPEN_SECONDS_MAX};
 use crate::shards::HandOverError;
 
 /// The exports of a shard, for one client.

@@ -16,7 +16,6 @@ use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use ballast_block::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
 use ballast_block::{IoError, IoReply, ShardId};
 use ballast_env::network::Listener;
 use ballast_env::{AnyListener, AnyStream};
@@ -31,6 +30,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
 use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, flush, poll_receive, poll_send};
+use crate::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
 use crate::shards::HandOver;
 
 impl Hosts {

@@ -13,7 +13,6 @@ use std::task::Waker;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_block::limits::PEER_QUEUE_BYTES_MAX;
 use ballast_env::clock::{Clock, Instant};
 use thiserror::Error;
 use tokio::io::AsyncWrite;
@@ -21,6 +20,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::identity::Identity;
 use super::wire::{Frame, Kind, OutQueue};
+use crate::limits::PEER_QUEUE_BYTES_MAX;
 
 /// A peer that can't be asked, or did not answer.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -12,11 +12,12 @@ use std::task::Poll;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
-use ballast_block::limits::PEER_FRAME_BYTES_MAX;
 use ballast_block::{GroupId, ReplicaId};
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
+
+use crate::limits::PEER_FRAME_BYTES_MAX;
 
 /// The version of the frame format.
 pub const WIRE_VERSION: u8 = 1;

@@ -12,7 +12,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{SCRUB_FINDINGS_MAX, VOLUME_BYTES_MAX};
+use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{BranchId, Feature, GroupId, NodeId, ReplicaId, Sequence};
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
@@ -21,6 +21,7 @@ use thiserror::Error;
 
 use super::messages::ChangeV1;
 use super::{Repair, refill, scrub};
+use crate::limits::SCRUB_FINDINGS_MAX;
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;

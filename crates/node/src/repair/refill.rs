@@ -9,7 +9,6 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::{VIEW_KEPT_SECONDS, VIEW_WAIT_MS_MAX};
 use ballast_block::{NodeId, ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
@@ -20,6 +19,7 @@ use prost::Message;
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::resync::Source;
+use crate::limits::{VIEW_KEPT_SECONDS, VIEW_WAIT_MS_MAX};
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;

@@ -12,17 +12,16 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::ReplicaId;
-use ballast_block::limits::{
-    SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRUB_FINDINGS_MAX, SCRUB_READ_BYTES,
-};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
+use ballast_raft_store::limits::SCRUB_READ_BYTES;
 use ballast_raft_store::pool::CheckpointError;
 use ballast_raft_store::replica::{ReadError, Replica, Stretch};
 
 use super::Repair;
 use super::compare::{self, CompareError};
 use crate::counter::add;
+use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRUB_FINDINGS_MAX};
 
 /// Delay before the first pass, as a starting node has more urgent work.
 const BEGIN_AFTER: Duration = Duration::from_secs(10);

@@ -12,13 +12,13 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::NodeId;
-use ballast_block::limits::SPACE_ATTEMPT_MS_MAX;
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 use ballast_volume::volume_group::Reservation;
 
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
+use crate::limits::SPACE_ATTEMPT_MS_MAX;
 use crate::peers::calls::Tag;
 use crate::peers::links::{Lane, Links};
 use crate::peers::wire::{Frame, Kind};

@@ -9,11 +9,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::SPACE_PLACE_MS;
 use ballast_block::{AttachmentId, GroupId, NodeId};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use tokio::sync::Notify;
+
+use crate::limits::SPACE_PLACE_MS;
 
 /// A write that waits.
 #[derive(Clone, Copy, Debug)]

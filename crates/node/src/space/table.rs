@@ -19,15 +19,13 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use ballast_block::limits::{
-    NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX,
-};
 use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::Instant;
 use ballast_volume::volume_group::{Reservation, SpaceRequest};
 use prost::Message;
 
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
+use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX};
 
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);

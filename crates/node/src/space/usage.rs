@@ -4,9 +4,8 @@ use std::collections::VecDeque;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::RECOUNT_TIME_ONE_IN;
-
 use super::Space;
+use crate::limits::RECOUNT_TIME_ONE_IN;
 
 /// How often the replicas are checked for a pending recount.
 const ROUND: Duration = Duration::from_secs(1);

@@ -1,11 +1,11 @@
 //! Checks a node for problems that hosts cannot see: damage that no fault caused, and queues over
 //! their limits.
 
-use ballast_block::limits::{
-    APPEND_BYTES_MAX, GROUP_INFLIGHT_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX,
-    PEER_QUEUE_BYTES_MAX, READ_CACHE_BYTES, TRANSFER_BYTES_MAX,
-};
+use ballast_block::limits::TRANSFER_BYTES_MAX;
+use ballast_node::limits::{PEER_QUEUE_BYTES_MAX, READ_CACHE_BYTES};
 use ballast_node::node::Node;
+use ballast_raft_store::limits::{APPEND_BYTES_MAX, LOG_CACHE_BYTES_MAX, MAP_DELTA_BYTES_MAX};
+use ballast_volume::limits::GROUP_INFLIGHT_BYTES_MAX;
 
 use crate::sizes::Sizes;
 

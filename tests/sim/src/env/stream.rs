@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
 
 use ballast_block::NodeId;
-use ballast_block::limits::TCP_SILENCE_SECONDS_MAX;
+use ballast_env::limits::TCP_SILENCE_SECONDS_MAX;
 use bytes::{Buf, Bytes};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use ballast_block::limits::LEASE_REASON_BYTES_MAX;
 use ballast_block::size::parse_size;
+use ballast_cluster::limits::LEASE_REASON_BYTES_MAX;
 use clap::{Args, Parser, Subcommand, ValueEnum};
 
 const EXAMPLES: &str = "\

@@ -8,7 +8,6 @@ use std::time::Duration;
 
 use ballast_block::command::{ReadPart, StatusExtent};
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply, Level};
 use ballast_volume::split::{self, Operation};
 use ballast_volume::volume_group::OperationReply;
@@ -18,6 +17,7 @@ use futures_util::future::join_all;
 use super::VolumeClient;
 use crate::hosts::meters;
 use crate::hosts::operate::Look;
+use crate::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 
 /// Minimum time that a request waits before a full pool ends its session.
 const HELD_MIN: Duration = Duration::from_secs(10);

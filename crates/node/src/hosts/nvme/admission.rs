@@ -5,7 +5,6 @@
 
 use std::rc::Rc;
 
-use ballast_block::limits::{NVME_CONNECTIONS_MAX, NVME_CONTROLLERS_MAX};
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::{ClusterState, Lease, ReplicaState, Volume, VolumePhase};
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
@@ -15,6 +14,7 @@ use super::association::{Association, Ending, Target};
 use crate::config::LeasePolicy;
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
+use crate::limits::{NVME_CONNECTIONS_MAX, NVME_CONTROLLERS_MAX};
 
 /// The volume of a subsystem and its lease, by this node's copy of the cluster's state.
 pub(super) fn find(

@@ -10,7 +10,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ballast_block::ShardId;
-use ballast_block::limits::{NVME_CONNECTIONS_MAX, NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_MAX};
 use ballast_env::clock::timeout;
 use ballast_env::network::Listener;
 use ballast_env::{AnyListener, AnyStream};
@@ -22,6 +21,7 @@ use bytes::Buf;
 use super::{admin_queue, admission, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, poll_receive, poll_send};
+use crate::limits::{NVME_CONNECTIONS_MAX, NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_MAX};
 use crate::shards::HandOver;
 
 impl Hosts {

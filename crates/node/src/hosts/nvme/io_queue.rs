@@ -9,7 +9,6 @@ use std::io;
 use std::rc::Rc;
 use std::task::{Context, Poll};
 
-use ballast_block::limits::NVME_TRIMS_AT_ONCE_MAX;
 use ballast_block::{ByteRange, IoCommand, IoError, IoReply};
 use ballast_nvme_tcp::{Event, Status};
 use ballast_session::CommandId;
@@ -20,6 +19,7 @@ use super::association::{Association, Ending};
 use super::connection::Connection;
 use super::planted;
 use crate::hosts::client::VolumeClient;
+use crate::limits::NVME_TRIMS_AT_ONCE_MAX;
 
 /// A command's result; `None` only with a planted bug.
 type Completion = (CommandId, Option<Result<IoReply, IoError>>);

@@ -20,7 +20,6 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::NVME_PATHS_OPENING_MAX;
 use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
@@ -30,6 +29,7 @@ use tokio::sync::{Notify, Semaphore};
 
 use self::association::Association;
 use super::Hosts;
+use crate::limits::NVME_PATHS_OPENING_MAX;
 use crate::peers::calls::{FlagV1, Tag};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};

@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::GroupId;
-use ballast_block::limits::NVME_HANDSHAKE_SECONDS_MAX;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::{ConnectError, Controller};
@@ -17,6 +16,7 @@ use ballast_nvme_tcp::{ConnectError, Controller};
 use super::admission::{find, serving_nodes};
 use super::association::{Association, Ending};
 use crate::hosts::Hosts;
+use crate::limits::NVME_HANDSHAKE_SECONDS_MAX;
 
 const ROUND: Duration = Duration::from_millis(200);
 

@@ -1,0 +1,31 @@
+//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+
+/// Snapshots of one volume, hidden ones and deleted bases included. A resync's offer lists them
+/// all, and a look-up in the oldest may read a record of each.
+pub const VOLUME_SNAPSHOTS_MAX: usize = 1024;
+
+/// Use of a pool, in percent of its capacity, from which its volumes get no new snapshot or clone.
+/// After either, an overwrite takes new space, and on a full pool it would have to wait.
+pub const SNAPSHOT_POOL_PERCENT_MAX: u64 = 85;
+
+/// Nodes of a cluster group that bootstraps statically.
+pub const CLUSTER_NODES_MAX: usize = 5;
+
+/// Concurrent leases of one volume: hosts that read it, or that write a shared raw block volume.
+/// More than any shared-disk file system supports; each is fenced by an entry in the volume's log.
+pub const LEASES_PER_VOLUME_MAX: usize = 64;
+
+/// Length of the reason of a forced lease, in bytes: a sentence or two.
+pub const LEASE_REASON_BYTES_MAX: usize = 256;
+
+/// Length of a node's name, in bytes: a DNS subdomain, as Kubernetes nodes have.
+pub const NODE_NAME_BYTES_MAX: usize = 253;
+
+/// Labels of one node: what topology needs and some more; the whole cluster state stays small.
+pub const NODE_LABELS_MAX: usize = 64;
+
+/// Length of a label's key and of its value, in bytes: a Kubernetes label key has at most 317.
+pub const LABEL_BYTES_MAX: usize = 317;
+
+/// Pools that one node can ever have registered, lost ones included: the state stays small.
+pub const NODE_POOLS_MAX: usize = 64;

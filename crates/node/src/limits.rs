@@ -1,0 +1,139 @@
+//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+
+use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
+use ballast_raft_store::limits::APPEND_BYTES_MAX;
+/// Default memory that a node's connections share on top of their own, in bytes: sixty clients with
+/// 32 writes of 128 KiB each, or a quarter of a second of a fast network. Two other nodes may each
+/// forward as much again to this one.
+pub const REQUEST_MEMORY_BYTES: usize = 256 << 20;
+
+/// Log kept per volume for lagging followers, in bytes of payload and headers. A follower that
+/// misses more can't catch up from the log and is resynced.
+pub const GROUP_RETENTION_BYTES_MAX: u64 = 256 << 20;
+
+/// Default memory for blocks that hosts have read, per pool, in bytes. Small: a host with a page
+/// cache does not ask twice.
+pub const READ_CACHE_BYTES: usize = 64 << 20;
+
+/// Bytes queued to one peer, for all volumes. Beyond this the peer counts as slow: its streams fail
+/// and its replicas catch up later.
+pub const PEER_QUEUE_BYTES_MAX: usize = 32 << 20;
+
+/// A peer frame, in bytes: one largest entry, or one AppendEntries message, with headers.
+pub const PEER_FRAME_BYTES_MAX: usize = 4 << 20;
+
+/// How long a replica whose last write is damaged waits for all members to answer before it settles
+/// for a majority, in seconds. After a power cut, machines start some tens of seconds apart. One
+/// that stays down must not keep the others from serving for longer.
+pub const DOUBT_SECONDS_MAX: u64 = 45;
+
+/// How long a write that fits queues behind larger ones that don't before it overtakes them, in
+/// milliseconds. Counts only while no write gets space in that pool. Several passes of the keeper.
+pub const SPACE_WAIT_MS_MAX: u64 = 3_000;
+
+/// How long a write waits by default for a pool that is full or frees nothing before it is refused,
+/// in seconds: time to trim or delete something. Also the configurable maximum: a node retries a
+/// request for at most 300 s, and after that could not report that nothing was written.
+pub const NO_SPACE_SECONDS_MAX: u64 = 240;
+
+/// How long one attempt of a write waits for space, in milliseconds, before the leader replies "not
+/// proposed, retry". Shorter than the client's timeout: an unanswered attempt may have been
+/// proposed, so the write could no longer be refused for lack of space.
+pub const SPACE_ATTEMPT_MS_MAX: u64 = 3_500;
+
+/// How long a write keeps its queue position between attempts, in milliseconds: a few round trips
+/// to its client.
+pub const SPACE_PLACE_MS: u64 = 1_000;
+
+/// How far writers may run ahead of the pace that free space allows, in milliseconds. Waits shorter
+/// than the timer's 1 ms resolution would throttle them far more than intended.
+pub const SPACE_AHEAD_MS: u64 = 20;
+
+/// Writers are paced so that the free space lasts at least this long, in milliseconds. As it runs
+/// out, they slow to the rate at which the keeper frees it instead of stopping. Longer than a pass
+/// of the keeper.
+pub const SPACE_SPREAD_MS: u64 = 1_000;
+
+/// How long a view is kept after a peer last pulled from it, in seconds: longer than a reconnect
+/// takes. The view pins data that has been overwritten since.
+pub const VIEW_KEPT_SECONDS: u64 = 60;
+
+/// Longest wait for one replica to apply entries that another has applied, in milliseconds.
+/// Replicas are milliseconds apart, unless one is cut off from the leader.
+pub const VIEW_WAIT_MS_MAX: u64 = 500;
+
+/// Bytes of a volume that one block status reply covers. Each block is looked up, and the result
+/// must fit one peer message however fragmented the range is.
+pub const STATUS_BYTES_MAX: u64 = 256 << 20;
+
+/// Minimum scrub rate, in bytes per second: too low for a disk or host to notice. A small pool
+/// finishes within its period even if its node is restarted often.
+pub const SCRUB_BYTES_PER_SECOND_MIN: u64 = 1 << 20;
+
+/// Maximum background scrub rate, in bytes per second, however large the pool: a fraction of the
+/// slowest disk's throughput.
+pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 64 << 20;
+
+/// Unrepaired scrub findings that a pool remembers and rechecks. All findings are logged.
+pub const SCRUB_FINDINGS_MAX: usize = 1000;
+
+/// Longest trim of a clone in one log entry, in blocks (256 MiB). It leaves a record for each MiB
+/// in which the base has data, and apply must not take long.
+pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
+
+/// Idle groups of a shard that stay awake for the usual time, and groups that elect a leader at the
+/// same time after a start. An idle group that is awake costs about a thousandth of a core.
+pub const GROUPS_AWAKE_MAX: usize = 64;
+
+/// NBD clients connected to one node: well within its file descriptors and memory.
+pub const NBD_CONNECTIONS_MAX: usize = 1024;
+
+/// NVMe connections to one shard: 20 hosts with 100 volumes each, and two connections per path.
+pub const NVME_CONNECTIONS_MAX: usize = 4096;
+
+/// NVMe connections beyond [`NVME_CONNECTIONS_MAX`] that are still read: they may be on their way
+/// to another shard, and a host must be able to replace its own path, or learn why it is refused.
+pub const NVME_PASSING_MAX: usize = NVME_CONNECTIONS_MAX / 16;
+
+/// NVMe controllers of one node in one subsystem: the 16-bit ids are divided among 1,000 nodes.
+pub const NVME_CONTROLLERS_MAX: u16 = 64;
+
+/// Ranges of one NVMe trim command that run at a time. Each takes 7 KiB while it runs.
+pub const NVME_TRIMS_AT_ONCE_MAX: usize = 4;
+
+/// Requests of one shard to open an NVMe path that run at a time: each may wake a volume.
+pub const NVME_PATHS_OPENING_MAX: usize = 32;
+
+/// Seconds that an NVMe host may take for each step until its queues stand. Linux takes a few ms.
+pub const NVME_HANDSHAKE_SECONDS_MAX: u64 = 10;
+
+/// Time that an NBD client may take to attach, in seconds, so that a silent client can't hold a
+/// connection for longer.
+pub const NBD_HANDSHAKE_SECONDS_MAX: u64 = 60;
+
+/// How long opening an NBD export waits for the volume's leader before it fails with a message, in
+/// seconds. With Raft's default timing that is five times as long as an election or a start of all
+/// nodes; with slower timing the wait is [`NBD_OPEN_ELECTIONS`] elections. A client that does not
+/// retry must survive a failover, and one with other servers must get its refusal soon.
+pub const NBD_OPEN_SECONDS_MAX: u64 = 10;
+
+/// The same wait, in elections of the longest configured duration: two fail and one succeeds.
+pub const NBD_OPEN_ELECTIONS: u32 = 3;
+
+/// Commands queued from a node's other shards to shard 0; further callers wait. Shard 0 proposes
+/// those it has dequeued concurrently, each for at most ten seconds. A shard has one command of its
+/// own at a time, plus one for each peer whose pool was rolled back.
+pub const SHARD_PROPOSALS_MAX: usize = 64;
+
+/// Connections queued for hand-over to one shard; a shard that does not accept them gets no more.
+/// Covers the burst when a peer or a host comes back.
+pub const SHARD_HAND_OVERS_MAX: usize = 256;
+
+/// The fraction of its time that a shard spends counting its volumes' used space, disk waits
+/// included. That covers thousands of MiB a second if the map is in memory, and a read or two on a
+/// spinning disk.
+pub const RECOUNT_TIME_ONE_IN: u32 = 50;
+
+// A frame holds the largest AppendEntries message, or the cluster's whole state.
+const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
+const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);

@@ -1,0 +1,45 @@
+//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+
+use ballast_block::geometry::BLOCK_SIZE;
+use ballast_block::limits::TRANSFER_BYTES_MAX;
+
+/// Requests per volume that may be applied ahead of an unanswered one from the same writer. Above
+/// this, only each writer's earliest request proceeds. The volume's state stores each request
+/// number (six bytes at most) and must fit one record (1 MiB), including the requests in flight
+/// when the bound is reached. Two seconds' worth on the fastest disks.
+pub const APPLIED_AHEAD_MAX: usize = 128 << 10;
+
+/// Payload that a volume's leader has proposed but not applied, in bytes. Above it, callers wait.
+pub const GROUP_INFLIGHT_BYTES_MAX: usize = 32 << 20;
+
+/// Latency from proposal to apply above which a volume admits fewer writes at a time, in
+/// milliseconds. Hosts may abandon a write that takes much longer, yet the log still carries it.
+pub const INTAKE_MS_MAX: u64 = 1_500;
+
+/// Largest write that is batched, in bytes. For larger ones the per-batch overhead is negligible,
+/// so they are proposed while others are in flight.
+pub const BATCHING_BYTES_MAX: usize = 16 << 10;
+
+/// A batch of this many writes waits for no more: each write's share of the overhead is then about
+/// what the write costs anyway (`benches/README.md`).
+pub const BATCHING_WRITES_ENOUGH: usize = 32;
+
+/// How long a batch waits for the next expected write, in microseconds: the time a host on a busy
+/// machine takes to see the previous batch's reply and send its next request.
+pub const BATCHING_PAUSE_US_MAX: u64 = 1_000;
+
+/// How long a batch waits for expected writes in total, in microseconds: that of one or two
+/// batches.
+pub const BATCHING_US_MAX: u64 = 3_000;
+
+/// Writes that bypass batching after the first batch that times out.
+pub const BATCHING_FREE_WRITES_MIN: u32 = 32;
+
+/// Writes that bypass batching after many timeouts. Waiting then costs far less than a thousandth
+/// of their time.
+pub const BATCHING_FREE_WRITES_MAX: u32 = 4096;
+
+// The list of requests applied ahead must fit one record, with the rest of a volume's state.
+const _: () = assert!(
+    (APPLIED_AHEAD_MAX + GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8
+);

@@ -1,0 +1,40 @@
+//! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
+
+use ballast_block::limits::CONNECTION_INFLIGHT_BYTES_MAX;
+use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
+use ballast_node::limits::NBD_CONNECTIONS_MAX;
+
+/// Minimum configurable request memory per pool of a node, in bytes: the largest request must fit.
+pub const REQUEST_MEMORY_BYTES_MIN: usize = NBD_REQUEST_BYTES_MAX;
+
+/// Maximum configurable request memory per pool, in bytes (64 GiB): every connection at its
+/// in-flight limit. More is never used, so a larger number is a mistake.
+pub const REQUEST_MEMORY_BYTES_MAX: usize = NBD_CONNECTIONS_MAX * CONNECTION_INFLIGHT_BYTES_MAX;
+
+/// Maximum configurable read cache per pool, in bytes (1 TiB): more is a mistake.
+pub const READ_CACHE_BYTES_MAX: usize = 1 << 40;
+
+/// Default scrub period, in which a whole pool is read once, in days. Disks and file systems are
+/// commonly scrubbed monthly.
+pub const SCRUB_DAYS: u64 = 28;
+
+/// Longest configurable scrub period, in days.
+pub const SCRUB_DAYS_MAX: u64 = 365;
+
+/// Length of the type of a file system in a volume's record of what it holds, in bytes: `ext4`.
+pub const FS_TYPE_BYTES_MAX: usize = 32;
+
+/// Lines that one log statement may emit in a burst: one per volume on most nodes.
+pub const LOG_BURST_LINES: u32 = 200;
+
+/// Lines per minute that a log statement may emit after its burst: under 2 MB a day.
+pub const LOG_LINES_PER_MINUTE: u32 = 4;
+
+/// A request to the administration interface, in bytes: the largest holds a few names.
+pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
+
+/// Head of an HTTP request for metrics or health, in bytes: scrapers send a few hundred.
+pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
+
+/// Connections for metrics and health at a time: a scraper, a kubelet and some people.
+pub const HTTP_CONNECTIONS_MAX: usize = 32;
