@@ -1,13 +1,11 @@
 //! What `ballastd` must refuse: a clear message, the right exit code, and nothing written.
 
-mod support;
-
 use std::fs;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
+use crate::support::{Running, Scratch, assert_refused, ballastd, until};
 use nix::sys::signal::Signal;
-use support::{Running, Scratch, assert_refused, ballastd, until};
 
 const BLOCK: usize = 4096;
 const MIB: usize = 1 << 20;

@@ -1,17 +1,15 @@
 //! A development cluster from its first start to its last, with real processes and clients.
 
-mod support;
-
 use std::fs;
 use std::io::{Read, Write};
 use std::process::{Command, Output};
 
+use crate::support::{Running, Scratch, assert_refused, ballastd, until};
 use ballast_api::v1 as api;
 use ballast_api::v1::admin_client::AdminClient;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use serde_json::Value;
-use support::{Running, Scratch, assert_refused, ballastd, until};
 
 const UP: &str = "Any NBD client";
 

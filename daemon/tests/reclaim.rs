@@ -1,12 +1,10 @@
 //! A running node protects itself from memory reclaim as far as its privileges allow. Without them
 //! it still serves, and logs a warning.
 
-mod support;
-
 use std::fs;
 use std::path::Path;
 
-use support::{Running, Scratch, ballastd};
+use crate::support::{Running, Scratch, ballastd};
 
 /// `CAP_IPC_LOCK` and `CAP_SYS_RESOURCE` of capability(7), as bits.
 const IPC_LOCK: u64 = 1 << 14;

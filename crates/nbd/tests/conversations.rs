@@ -1,9 +1,10 @@
 //! Whole conversations, byte by byte as the protocol document has them, and hostile ones.
 
-mod client;
-#[path = "conversations/endings.rs"]
 mod endings;
 
+use crate::client::{
+    SIZE, converse, converse_across_threads, export, go, meta, option, request, string,
+};
 use ballast_block::limits::{CONNECTION_INFLIGHT_BYTES_MAX, NBD_REQUEST_BYTES_MAX};
 use ballast_block::{AlignedBuf, IoReply};
 use ballast_nbd::limits::{NBD_OPTION_BYTES_MAX, NBD_OPTIONS_MAX};
@@ -12,7 +13,6 @@ use ballast_nbd::{
 };
 use ballast_session::limits::CONNECTION_INFLIGHT_COMMANDS_MAX;
 use bytes::Buf;
-use client::{SIZE, converse, converse_across_threads, export, go, meta, option, request, string};
 use proptest::prelude::*;
 
 const FLAGS: &[u8] = &[0, 0, 0, 3];
@@ -193,7 +193,7 @@ fn cookie(number: u64) -> [u8; 8] {
 }
 
 /// Returns the server's replies to `requests`, after a handshake with `options`.
-fn transmit(options: &[Vec<u8>], requests: &[Vec<u8>]) -> client::Seen {
+fn transmit(options: &[Vec<u8>], requests: &[Vec<u8>]) -> crate::client::Seen {
     let start = [FLAGS, &options.concat(), &go(7, "disk", &[])].concat();
     let before = converse(&start, &[usize::MAX]).sent.len();
     let mut seen = converse(&[start, requests.concat()].concat(), &[usize::MAX]);

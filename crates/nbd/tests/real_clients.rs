@@ -9,15 +9,13 @@
     reason = "runs real programs on real sockets and files"
 )]
 
-mod server;
-
 use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use server::Server;
+use crate::server::Server;
 
 const SIZE: u64 = 16 << 20;
 

@@ -1,7 +1,5 @@
 //! Shared test support: scratch folders, and running `ballastd` to completion or in the background.
 
-#![allow(dead_code, reason = "each test uses its part")]
-
 use std::fs;
 use std::io::Read;
 use std::path::{Path, PathBuf};

@@ -23,14 +23,19 @@ fn may_use() -> Vec<(String, Vec<String>)> {
 /// Used by the code that `tonic-prost-build` generates, which is not in the repository.
 const USED_BY_GENERATED_CODE: [&str; 3] = ["prost", "prost-types", "tonic-prost"];
 
-fn packages() -> Vec<Value> {
-    let output = Command::new(env!("CARGO"))
-        .args(["metadata", "--no-deps", "--offline", "--format-version", "1"])
-        .current_dir(root())
-        .output()
-        .expect("cargo runs");
+/// The folder of the crate that has no code, and only asks for features.
+const FEATURES: &str = "features";
+
+fn cargo(arguments: &[&str]) -> String {
+    let output = Command::new(env!("CARGO")).args(arguments).current_dir(root()).output();
+    let output = output.expect("cargo runs");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
-    let metadata: Value = serde_json::from_slice(&output.stdout).expect("cargo writes JSON");
+    String::from_utf8(output.stdout).expect("cargo writes UTF-8")
+}
+
+fn packages() -> Vec<Value> {
+    let metadata = cargo(&["metadata", "--no-deps", "--offline", "--format-version", "1"]);
+    let metadata: Value = serde_json::from_str(&metadata).expect("cargo writes JSON");
     metadata["packages"].as_array().expect("packages").clone()
 }
 
@@ -42,7 +47,11 @@ fn workspace() -> BTreeMap<String, (String, BTreeSet<String>)> {
     };
     let uses = |package: &Value| {
         let all = package["dependencies"].as_array().expect("dependencies");
-        all.iter().filter_map(|d| d["path"].as_str()).map(folder).collect()
+        all.iter()
+            .filter_map(|d| d["path"].as_str())
+            .map(folder)
+            .filter(|it| it != FEATURES)
+            .collect()
     };
     packages()
         .iter()
@@ -98,7 +107,11 @@ fn every_dependency_is_used() {
             };
             let is_generated =
                 code.contains("tonic_prost_build") && USED_BY_GENERATED_CODE.contains(&name);
-            if !is_generated && !words(&code, &name.replace('-', "_")).any(begins_path) {
+            let is_for_features = folder.contains(FEATURES) || name.ends_with(FEATURES);
+            if !is_generated
+                && !is_for_features
+                && !words(&code, &name.replace('-', "_")).any(begins_path)
+            {
                 unused.push(format!("{folder}Cargo.toml: {name}"));
             }
             declared.insert(name.to_owned());
@@ -114,4 +127,20 @@ fn every_dependency_is_used() {
             .map(|(name, _)| format!("Cargo.toml: {name}")),
     );
     assert!(unused.is_empty(), "unused dependencies:\n  {}", unused.join("\n  "));
+}
+
+/// Otherwise `cargo test -p` of one crate compiles openraft and tonic anew.
+#[test]
+fn the_tests_of_each_crate_share_one_build_of_the_dependencies() {
+    let built = |selection: &[&str]| -> BTreeSet<String> {
+        let tree = ["tree", "--offline", "--prefix", "none", "--format", "{p} {f}"];
+        let lines = cargo(&[&tree, selection].concat());
+        lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
+    };
+    let all = built(&["--workspace"]);
+    let mut apart = BTreeSet::new();
+    for name in workspace().keys().filter(|name| name.starts_with("ballast-")) {
+        apart.extend(built(&["--package", name]).difference(&all).cloned());
+    }
+    assert!(apart.is_empty(), "tests/features must ask for more features of {apart:#?}");
 }

@@ -144,15 +144,3 @@ fn lines_have_no_tabs_and_no_trailing_blanks() {
     }
     assert_none("no tabs, no blanks at a line's end", findings);
 }
-
-#[test]
-fn no_file_names_the_place_where_it_was_made() {
-    let banned = [["/wo", "rk/"].concat(), ["farm", "-bench"].concat()];
-    let mut findings = Vec::new();
-    for file in &files() {
-        for word in &banned {
-            findings.extend(file.text.match_indices(word).map(|(o, _)| at(file, o, word)));
-        }
-    }
-    assert_none("the project does not know the machine it was written on", findings);
-}

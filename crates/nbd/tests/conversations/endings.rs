@@ -5,8 +5,8 @@ use ballast_block::{AlignedBuf, IoError, IoReply};
 use ballast_nbd::{CommandId, Event, Session, Want};
 use bytes::Buf;
 
-use super::client::request;
 use super::{attached, feed, sent};
+use crate::client::request;
 
 /// Three flushes, the first of which is answered and partly sent.
 fn answered_and_two_more() -> (Session, [CommandId; 2]) {

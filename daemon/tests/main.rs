@@ -1,0 +1,6 @@
+//! Tests of the `ballastd` program, as one program.
+
+mod bad_input;
+mod dev;
+mod reclaim;
+mod support;

@@ -1,0 +1,3 @@
+//! Empty: cargo ignores build dependencies without a build script.
+
+fn main() {}

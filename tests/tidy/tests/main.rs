@@ -1,0 +1,9 @@
+//! The rules for the source and the documents, as one program.
+
+mod dependencies;
+mod deploy;
+mod documents;
+mod guarantees;
+mod rooms;
+mod source;
+mod stages;

@@ -1,1 +1,0 @@
-//! What the command line tools share; nothing so far.
