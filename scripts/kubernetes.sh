@@ -3,12 +3,16 @@
 # manifests name, made of Debian's packages. No registry of images is asked. All of it is made once, until something that
 # it is made from changes; the layer with our own programs is made each time.
 #
-#   kubernetes.sh FOLDER PROGRAMS
+#   kubernetes.sh FOLDER PROGRAMS [conformance]
 #
 # Needs root. Leaves FOLDER/bin and FOLDER/images; PROGRAMS is the folder with ballastd and the others.
+# `conformance` adds Kubernetes' own storage tests, and stand-ins for the images that their pods name.
 set -euo pipefail
 shopt -s inherit_errexit
 export PATH=$PATH:/usr/sbin:/sbin:/usr/local/go/bin
+# The same flags for all modules, which then share compiled packages. Without debug information, and with less garbage
+# collection, the compiler needs less time.
+export CGO_ENABLED=0 GOGC=400 GOFLAGS='-buildvcs=false -trimpath -gcflags=all=-dwarf=false'
 
 mkdir -p "${1:?a folder}"/{bin,images,layers}
 folder=$(realpath "$1")
@@ -16,7 +20,7 @@ programs=$(realpath "${2:?the folder of the programs}")
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 
 kubernetes=v1.34.4
-packages=(containerd runc containernetworking-plugins debootstrap tini openssl jq binutils iproute2)
+packages=(containerd runc containernetworking-plugins debootstrap tini openssl jq binutils iproute2 busybox-static)
 own=(ballastd ballastctl ballast-inspect ballast-csi)
 
 log() { printf 'kubernetes: %s\n' "$*" >&2; }
@@ -31,7 +35,7 @@ install_packages() {
 # build MODULE ARGUMENT...: a Go module of tests/e2e/kubernetes.
 build() {
     log "building $1"
-    (cd "tests/e2e/kubernetes/$1" && CGO_ENABLED=0 go build -trimpath "${@:2}")
+    (cd "tests/e2e/kubernetes/$1" && go build "${@:2}")
 }
 
 build_programs() {
@@ -78,7 +82,7 @@ make_layers() {
     rm -rf "$folder/roots"
 }
 
-# image FILE NAME ENTRYPOINT LAYER...: an archive as containerd imports it.
+# image FILE NAMES ENTRYPOINT LAYER...: an archive as containerd imports it. NAMES has a name on each line.
 image() {
     local file=$1 name=$2 entrypoint=$3 work layer sums=()
     shift 3
@@ -96,7 +100,7 @@ image() {
         rootfs: {type: "layers", diff_ids: $ARGS.positional}
     }' --args "${sums[@]}" >"$work/config.json"
     jq -n --arg name "$name" --argjson layers "${#sums[@]}" \
-        '[{Config: "config.json", RepoTags: [$name], Layers: [range($layers) | "\(.).tar"]}]' >"$work/manifest.json"
+        '[{Config: "config.json", RepoTags: ($name / "\n"), Layers: [range($layers) | "\(.).tar"]}]' >"$work/manifest.json"
     tar -C "$work" -cf "$file" manifest.json config.json $(seq -f '%g.tar' 0 $((${#sums[@]} - 1)))
     rm -rf "$work"
 }
@@ -132,13 +136,54 @@ make_own_image() {
     rm -rf "$root"
 }
 
-install_packages
-made_from=$(find scripts/kubernetes.sh tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt -type f -print0 |
-    sort -z | xargs -0 sha256sum | sha256sum)
-if [[ $(cat "$folder/made-from" 2>/dev/null) != "$made_from" ]]; then
+# suite_image NAME PATTERN ENTRYPOINT LAYER...: stands in for the suite's images whose short name matches.
+suite_image() {
+    local names
+    names=$("$folder/bin/conformance.test" -list-images | grep -E "/($2):" | grep -v authenticated | sort -u)
+    image "$folder/images/suite-$1.tar" "$names" "${@:3}"
+}
+
+make_busybox_layer() {
+    local root=$folder/busybox applet
+    rm -rf "$root"
+    install -D /bin/busybox "$root/bin/busybox"
+    install -d -m 1777 "$root/tmp"
+    for applet in $(/bin/busybox --list | grep -vx busybox); do ln -s busybox "$root/bin/$applet"; done
+    tar -C "$root" -cf "$folder/layers/busybox.tar" .
+    rm -rf "$root"
+}
+
+make_suite() {
+    local layers=$folder/layers
+    build conformance -o "$folder/bin/" -ldflags "-s -w" ./agnhost tool
+    go test -C tests/e2e/kubernetes/conformance -c -vet=off -ldflags "-s -w" -o "$folder/bin/conformance.test" .
+    make_busybox_layer
+    tar -C "$folder/bin" -cf "$layers/agnhost.tar" agnhost
+    suite_image busybox busybox "" "$layers/busybox.tar"
+    suite_image agnhost agnhost /agnhost "$layers/debian.tar" "$layers/agnhost.tar"
+    # The storage tests use these two only for their shell and GNU dd.
+    suite_image debian 'nginx|jessie-dnsutils' "" "$layers/debian.tar"
+    suite_image pause pause /pause "$layers/pause.tar"
+}
+
+make_cluster() {
     build_programs
     make_layers
     make_images
-    echo "$made_from" >"$folder/made-from"
+}
+
+# when_changed FUNCTION SOURCE...: calls it, unless it has run on the same sources.
+when_changed() {
+    local sum
+    sum=$(find scripts/kubernetes.sh "${@:2}" -type f -print0 | sort -z | xargs -0 sha256sum | sha256sum)
+    [[ $(cat "$folder/$1.sum" 2>/dev/null) != "$sum" ]] || return 0
+    "$1"
+    echo "$sum" >"$folder/$1.sum"
+}
+
+install_packages
+when_changed make_cluster tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt
+if [[ ${3:-} == conformance ]]; then
+    when_changed make_suite tests/e2e/kubernetes/conformance/{go.mod,suite_test.go,agnhost}
 fi
 make_own_image

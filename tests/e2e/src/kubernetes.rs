@@ -5,6 +5,7 @@
 //! and images. All nodes share this machine's kernel: `/dev`, loop devices and memory. Tests drive
 //! the cluster only through `kubectl`, and inject faults by killing processes.
 
+pub mod conformance;
 mod control;
 mod install;
 mod leftovers;
@@ -35,9 +36,9 @@ const POLL: Duration = Duration::from_secs(1);
 /// # Panics
 /// When it is not true in this many seconds.
 #[track_caller]
-pub fn until_true(what: &str, seconds: u64, mut look: impl FnMut() -> bool) {
+pub fn until_true(what: &str, seconds: u64, mut poll: impl FnMut() -> bool) {
     let start = Instant::now();
-    while !look() {
+    while !poll() {
         assert!(start.elapsed().as_secs() < seconds, "{what} did not come in {seconds} s");
         std::thread::sleep(POLL);
     }
@@ -78,6 +79,11 @@ impl Cluster {
     /// # Panics
     /// When a part of it does not come up; its log is in the scratch folder.
     pub fn start(scratch: &Scratch) -> Cluster {
+        Cluster::start_with(scratch, &[])
+    }
+
+    /// `parts` are further arguments of `scripts/kubernetes.sh`.
+    fn start_with(scratch: &Scratch, parts: &[&str]) -> Cluster {
         let target = scratch::binaries().parent().expect("it lies in target").to_path_buf();
         let place = Place {
             made: target.join("kubernetes"),
@@ -87,7 +93,7 @@ impl Cluster {
         leftovers::clear_dead();
         // Check for cgroup v1 now, so that the build is not wasted.
         leftovers::group_trees();
-        make(&place.made);
+        make(&place.made, parts);
         let leftovers = Leftovers(place.prefix.clone());
         let control = Control::start(&place);
         let start = |(number, name)| (name, Node::start(&place, &control, name, number));
@@ -97,6 +103,17 @@ impl Cluster {
             cluster.kubectl(&["get", "nodes", "--no-headers"]).matches(" Ready").count() == 3
         });
         cluster
+    }
+
+    /// Stops the cluster and keeps its logs, but deletes the nodes' gigabytes of data.
+    pub fn keep_logs(self, scratch: Scratch) {
+        drop(self);
+        for node in NODES {
+            let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));
+            let _ = std::fs::remove_file(scratch.path().join(node).join("disk"));
+        }
+        println!("left for you to look at: {}", scratch.path().display());
+        std::mem::forget(scratch);
     }
 
     /// One of [`NODES`].
@@ -174,8 +191,8 @@ impl Cluster {
     }
 }
 
-fn make(folder: &Path) {
+fn make(folder: &Path, parts: &[&str]) {
     let script = repository().join("scripts/kubernetes.sh");
-    let status = Command::new(script).arg(folder).arg(scratch::binaries()).status();
+    let status = Command::new(script).arg(folder).arg(scratch::binaries()).args(parts).status();
     assert!(status.is_ok_and(|it| it.success()), "scripts/kubernetes.sh failed");
 }

@@ -75,6 +75,13 @@ impl Control {
     }
 
     pub(super) fn kubectl(&self, arguments: &[&str]) -> Command {
+        let mut command = self.as_administrator();
+        command.args(["timeout", "-k", "5", "900", "kubectl"]).args(arguments);
+        command
+    }
+
+    /// The start of a command line that runs in the control plane's network, which has no way out.
+    pub(super) fn as_administrator(&self) -> Command {
         let mut command = Command::new("nsenter");
         command.arg(format!("--net=/run/netns/{}", self.network()));
         // Use environment variables, because plugins inherit them.
@@ -85,12 +92,15 @@ impl Control {
             format!("KUBECONFIG={}", self.access_of("admin")),
             format!("KUBECACHEDIR={}", self.file("kubectl")),
         ]);
-        command.args(["timeout", "-k", "5", "900", "kubectl"]).args(arguments);
         command
     }
 
     pub(super) fn file(&self, name: &str) -> String {
         self.place.folder.join(name).display().to_string()
+    }
+
+    pub(super) fn program(&self, name: &str) -> String {
+        self.place.made.join("bin").join(name).display().to_string()
     }
 
     fn certificate(&self) -> String {
@@ -169,7 +179,7 @@ impl Control {
 
     fn run(&self, program: &str, arguments: &[&str]) {
         let network = format!("--net=/run/netns/{}", self.network());
-        let path = self.place.made.join("bin").join(program).display().to_string();
+        let path = self.program(program);
         let log = PathBuf::from(self.file(&format!("{program}.log")));
         let command = [&["nsenter", &network, &path], arguments].concat();
         let running = Running::start(&log, &command, false);

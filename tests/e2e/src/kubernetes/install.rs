@@ -49,6 +49,20 @@ impl Cluster {
         self.await_installed();
     }
 
+    /// The installation restarts the storage pods, after which the level may wait a day to rise.
+    pub fn raise_level(&self) {
+        self.kubectl(&["ballast", "cluster", "level", "--raise"]);
+    }
+
+    /// The snapshot API, its controller, and the driver's part of it.
+    pub fn install_snapshots(&self) {
+        let definitions = path("deploy/snapshot-controller/crds.yaml");
+        self.kubectl(&["create", "-f", &definitions]);
+        self.kubectl(&["wait", "--for=condition=Established", "-f", &definitions]);
+        self.kubectl(&["apply", "-f", &path("deploy/snapshot-controller/controller.yaml")]);
+        self.kubectl(&["apply", "-k", &path("deploy/snapshots")]);
+    }
+
     /// `kubectl apply -k`.
     pub fn apply_manifests(&self) {
         self.kubectl(&["apply", "-k", &path(OVERLAY)]);
@@ -89,7 +103,7 @@ impl Cluster {
         self.await_health();
     }
 
-    fn write(&self, name: &str, text: &str) -> String {
+    pub(super) fn write(&self, name: &str, text: &str) -> String {
         let file = self.control.file(name);
         fs::write(&file, text).expect("a file can be written");
         file
@@ -109,10 +123,10 @@ pub fn build_check(package: &str, name: &str) -> String {
     program
 }
 
-fn path(in_repository: &str) -> String {
+pub(super) fn path(in_repository: &str) -> String {
     repository().join(in_repository).display().to_string()
 }
 
-fn read(in_repository: &str) -> String {
+pub(super) fn read(in_repository: &str) -> String {
     fs::read_to_string(path(in_repository)).expect(in_repository)
 }

@@ -17,7 +17,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 use std::time::Instant;
 
-use ballast_e2e::kubernetes::{Cluster, NODES};
+use ballast_e2e::kubernetes::Cluster;
 use ballast_e2e::scratch::Scratch;
 use nix::sys::signal::{SigSet, Signal};
 use space::Space;
@@ -94,9 +94,8 @@ fn main() -> ExitCode {
         let ends: SigSet = [Signal::SIGINT, Signal::SIGTERM].into_iter().collect();
         ends.thread_block().and_then(|()| ends.wait()).expect("signals can be waited for");
     }
-    drop(cluster);
     if failed > 0 {
-        keep_logs(scratch);
+        cluster.keep_logs(scratch);
     }
     ExitCode::from(u8::from(failed > 0))
 }
@@ -122,14 +121,4 @@ fn passes(cluster: &Cluster, (name, test): &Test) -> bool {
     let word = if ended.is_ok() { "ok" } else { "FAILED" };
     println!("test {name} ... {word} ({} s)", start.elapsed().as_secs());
     ended.is_ok()
-}
-
-/// Keeps the cluster's logs, but deletes the nodes' gigabytes of data.
-fn keep_logs(scratch: Scratch) {
-    for node in NODES {
-        let _ = std::fs::remove_dir_all(scratch.path().join(node).join("lib"));
-        let _ = std::fs::remove_file(scratch.path().join(node).join("disk"));
-    }
-    println!("left for you to look at: {}", scratch.path().display());
-    std::mem::forget(scratch);
 }

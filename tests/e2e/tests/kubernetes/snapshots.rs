@@ -13,7 +13,7 @@ const SNAPSHOT: &str = "volumesnapshot/postgresql";
 
 /// Clones a claim that is in use, on a cluster without the snapshot API.
 pub fn clone(space: &Space) {
-    raise_level(space.cluster);
+    space.cluster.raise_level();
     space.kubectl(&["apply", "-f", &example("first-volume.yaml")]);
     space.ready("first");
     space.shell("first", "echo first >/data/file && sync /data/file");
@@ -34,7 +34,7 @@ pub fn clone(space: &Space) {
 /// Restores a database that was snapshotted under pgbench, then deletes the source before the
 /// snapshot, and the snapshot before its restores.
 pub fn restore(space: &Space) {
-    raise_level(space.cluster);
+    space.cluster.raise_level();
     let _installed = Installed::new(space.cluster);
     Database::start(space);
     space.shell(POD, "pgbench -U postgres -q --initialize --scale=1 2>&1");
@@ -88,10 +88,7 @@ impl Installed<'_> {
     fn new(cluster: &Cluster) -> Installed<'_> {
         let installed = Installed(cluster);
         let definitions = deploy("snapshot-controller/crds.yaml");
-        cluster.kubectl(&["create", "-f", &definitions]);
-        cluster.kubectl(&["wait", "--for=condition=Established", "-f", &definitions]);
-        cluster.kubectl(&["apply", "-f", &deploy("snapshot-controller/controller.yaml")]);
-        cluster.kubectl(&["apply", "-k", &deploy("snapshots")]);
+        cluster.install_snapshots();
         let again = cluster.try_kubectl(&["create", "-f", &definitions]);
         assert!(!again.status.success(), "definitions that exist are left alone");
         installed
@@ -121,11 +118,6 @@ pub fn assert_none_left(cluster: &Cluster) {
         let said = cluster.ballast(&["snapshot", "list", "--all"]);
         said["snapshots"].as_array().expect("a list").is_empty()
     });
-}
-
-/// The installation restarts the storage pods, after which the level may wait a day to rise.
-fn raise_level(cluster: &Cluster) {
-    cluster.kubectl(&["ballast", "cluster", "level", "--raise"]);
 }
 
 fn deploy(path: &str) -> String {
