@@ -1,9 +1,12 @@
 #!/usr/bin/env bash
-# Installs what the tests need on a Debian 12 machine that has Rust (rustup) and git.
-# Run as root. Does nothing, in a fraction of a second, when everything is there.
+# Installs what the tests need on a Debian 12 machine that has Rust (rustup). Run as root. Does nothing, in a fraction of a
+# second, when everything is there.
 #
-#   install-test-tools.sh [--bench]    --bench adds the peers of the benchmark (Ceph, nbd-server)
+#   install-test-tools.sh [--bench | --deny | --fuzz]
+#
+# --bench adds the peers of the benchmark (Ceph, nbd-server), --deny cargo-deny, and --fuzz cargo-fuzz.
 set -euo pipefail
+export PATH=$PATH:/usr/local/go/bin
 
 # Clients and tools of the tests, by what they are for.
 packages=(
@@ -15,13 +18,19 @@ packages=(
     prometheus                                     # promtool, checks /metrics
     qemu-system-x86 busybox-static cpio kmod       # a stock kernel as a client
     shellcheck python3-pip                         # scripts/lint.sh
-    xz-utils dash socat binutils
+    git ca-certificates xz-utils dash socat binutils
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
 )
 bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)
-# Checks licences, sources and bans of dependencies. Built without optimisation and without
-# its advisory fetcher's defaults: one minute on two cores, and it still answers in a second.
+# Where tools go that Debian does not have; /usr/local/bin gets links.
+own=/usr/local/lib/ballast-tests
+
+nextest=0.9.132
 cargo_deny=0.20.2
+cargo_fuzz=0.13.2
+# Debian 12's Go is too old for csi-sanity and Kubernetes. This one is used unless the machine has one as new.
+go_minor=25
+go_toolchain=go1.25.5
 
 # The conformance tests of CSI drivers, built from the Go module proxy.
 csi_sanity=v5.6.0
@@ -55,37 +64,73 @@ install_packages() {
         -o Dpkg::Options::=--force-confold "${missing[@]}" </dev/null >/dev/null
 }
 
-install_cargo_deny() {
-    [[ $(cargo deny --version 2>/dev/null) != "cargo-deny $cargo_deny" ]] || return 0
-    log "building cargo-deny $cargo_deny"
+# build_crate NAME VERSION [OPTION...]: without optimisation, which would take minutes and save a second.
+build_crate() {
+    log "building $1 $2"
     CARGO_PROFILE_DEV_DEBUG=0 CARGO_PROFILE_DEV_INCREMENTAL=false \
-        cargo install --quiet --locked --debug --no-default-features --force \
-        --version "$cargo_deny" cargo-deny
+        cargo install --quiet --locked --debug --force --version "$2" "${@:3}" "$1"
 }
 
-# Reads the manifests by Kubernetes' own types (deploy/check), builds csi-sanity. Debian 12 has an
-# older one.
-find_go() {
+has_version() { [[ $(cargo "$1" --version 2>/dev/null) == "cargo-$1 $2"* ]]; }
+
+install_nextest() {
+    has_version nextest "$nextest" && return
+    if command -v micromamba >/dev/null; then
+        log "installing cargo-nextest $nextest from conda-forge"
+        rm -rf "$own/nextest"
+        micromamba create --quiet --yes --prefix "$own/nextest" --channel conda-forge "cargo-nextest=$nextest" >/dev/null
+        ln -sf "$own/nextest/bin/cargo-nextest" /usr/local/bin/
+    fi
+    # Another version in cargo's own folder would hide that one.
+    has_version nextest "$nextest" || build_crate cargo-nextest "$nextest" --no-default-features
+}
+
+has_go() {
     local minor
-    go=$(command -v go || echo /usr/local/go/bin/go)
-    minor=$("$go" env GOVERSION 2>/dev/null | sed -n 's/^go1\.\([0-9]*\).*/\1/p') || true
-    ((${minor:-0} >= 25)) && return
-    log "Go 1.25 or newer is missing: install it from https://go.dev/dl to /usr/local/go" >&2
-    exit 1
+    minor=$(go env GOVERSION 2>/dev/null | sed -n 's/^go1\.\([0-9]*\).*/\1/p') || true
+    ((${minor:-0} >= go_minor))
+}
+
+# Go's own toolchains are modules, so Debian's old Go can fetch a new one and check its sum.
+install_go() {
+    local module folder
+    has_go && return
+    install_packages golang-go
+    log "installing $go_toolchain"
+    module=golang.org/toolchain@v0.0.1-$go_toolchain.linux-$(/usr/bin/go env GOARCH)
+    folder=$(GOFLAGS='' /usr/bin/go mod download -json "$module" | jq -er .Dir)
+    rm -rf "$own/go"
+    mkdir -p "$own"
+    cp -r "$folder" "$own/go"
+    # A module has no executable files, and no go.mod below its top.
+    chmod -R +x "$own/go/bin" "$own/go/pkg/tool"
+    find "$own/go" -name _go.mod -exec sh -c 'cp "$1" "${1%_go.mod}go.mod"' - {} \;
+    ln -sf "$own/go/bin/go" /usr/local/bin/
+    hash -r
+    has_go || { log "$(command -v go) is too old and hides /usr/local/bin/go: take it off the PATH" >&2; exit 1; }
 }
 
 install_csi_sanity() {
     local module=github.com/kubernetes-csi/csi-test/v5 there=/usr/local/bin/csi-sanity
     # The line of the module itself: mod, path, version, sum.
-    [[ ! -x $there ]] || [[ $("$go" version -m "$there" 2>/dev/null |
+    [[ ! -x $there ]] || [[ $(go version -m "$there" 2>/dev/null |
         awk -v m="$module" '$1 == "mod" && $2 == m { print $3 }') != "$csi_sanity" ]] || return 0
     log "building csi-sanity $csi_sanity"
-    GOBIN=${there%/*} GOFLAGS=-mod=mod "$go" install "$module/cmd/csi-sanity@$csi_sanity"
+    GOBIN=${there%/*} GOGC=400 GOFLAGS='-mod=mod -gcflags=all=-dwarf=false' go install "$module/cmd/csi-sanity@$csi_sanity"
 }
 
-[[ ${1:-} != --bench ]] || packages+=("${bench_packages[@]}")
 cd / # away from the project's toolchain file
-find_go # first: it is the one thing that this script does not install
 install_packages "${packages[@]}"
-install_cargo_deny
+install_nextest
+install_go
 install_csi_sanity
+case ${1:-} in
+    '') ;;
+    --bench) install_packages "${bench_packages[@]}" ;;
+    --deny) has_version deny "$cargo_deny" || build_crate cargo-deny "$cargo_deny" --no-default-features ;;
+    --fuzz)
+        install_packages g++
+        has_version fuzz "$cargo_fuzz" || build_crate cargo-fuzz "$cargo_fuzz"
+        ;;
+    *) log "there is no option $1" >&2; exit 2 ;;
+esac

@@ -8,6 +8,6 @@ tools=$PWD/target/python-tools/ruff-$ruff-mypy-$mypy
 [[ -x $tools/bin/ruff ]] ||
     python3 -m pip install --quiet --target "$tools" "ruff==$ruff" "mypy==$mypy"
 
-git ls-files -z '*.sh' .ci/run deploy/package/kubectl-ballast | xargs -0 shellcheck --severity=warning
+git ls-files -z '*.sh' .ci/run deploy/package/kubectl-ballast | xargs -0 shellcheck --external-sources --severity=warning
 "$tools/bin/ruff" check --no-cache --select E,F,W,B --line-length 100 benches
 PYTHONPATH=$tools python3 -m mypy --cache-dir "$tools/cache" benches/*.py

@@ -59,8 +59,8 @@ fn every_right_has_its_reason() {
 #[test]
 fn a_right_without_a_reason_is_found() {
     assert_eq!(unexplained("a: 1\nhostNetwork: true\n"), [2]);
-    assert_eq!(unexplained("# why\n- name: dev\n  hostPath: {path: /dev}\n"), []);
+    assert_eq!(unexplained("# why\n- name: dev\n  hostPath: {path: /dev}\n"), [0; 0]);
     assert_eq!(unexplained("# why\n- name: dev\n  x: 1\n  hostPath: {path: /dev}\n"), [4]);
     assert_eq!(unexplained("capabilities: {add: [SYS_ADMIN]}\n"), [1]);
-    assert_eq!(unexplained("privileged: true  # why\n"), []);
+    assert_eq!(unexplained("privileged: true  # why\n"), [0; 0]);
 }

@@ -4,7 +4,7 @@
 
 use ballast_tidy::{SourceFile, files, functions, mask, rust_files, words};
 
-/// Lines in one file. Past this, a file holds more than one thing.
+/// Lines in one file, without its unit tests. Past this, a file holds more than one thing.
 const FILE_LINES: usize = 600;
 /// Lines in one function, signature and braces included.
 const FUNCTION_LINES: usize = 70;
@@ -21,11 +21,15 @@ fn at(file: &SourceFile, offset: usize, what: &str) -> String {
     format!("{}:{} {what}", file.path, file.line_of(offset))
 }
 
+fn lines_before_tests(text: &str) -> usize {
+    text.split("#[cfg(test)]\nmod tests {").next().unwrap_or(text).lines().count()
+}
+
 #[test]
 fn rust_files_are_at_most_600_lines() {
     let long = rust_files()
         .iter()
-        .map(|file| (file.path.clone(), file.text.lines().count()))
+        .map(|file| (file.path.clone(), lines_before_tests(&file.text)))
         .filter(|(_, lines)| *lines > FILE_LINES)
         .map(|(path, lines)| format!("{path} has {lines} lines"))
         .collect();

@@ -1,48 +1,148 @@
-//! A single stage of `scripts/test.sh` never passes on the programs of an older build.
+//! `scripts/test.sh` runs what it is asked for, and never passes without having tested.
 //!
-//! Runs a copy of the script in a folder where old programs pass and the compiler fails.
+//! Runs a copy of the scripts in a small repository whose `cargo` is a few lines of shell.
 
 use std::fs;
-use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use ballast_tidy::root;
+use ballast_tidy::{root, table};
 
-/// Whether the stage passed, and what the script printed.
-fn run(stage: &str) -> (bool, String) {
-    let folder =
-        Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{stage}-{}", std::process::id()));
-    for part in ["scripts", "bin", "block", "target/test-logs"] {
-        fs::create_dir_all(folder.join(part)).unwrap();
+struct Copy(PathBuf);
+
+impl Copy {
+    /// `cargo` is what stands in for that program.
+    fn new(name: &str, cargo: &str) -> Copy {
+        let folder = format!("{name}-{}", std::process::id());
+        let copy = Copy(Path::new(env!("CARGO_TARGET_TMPDIR")).join(folder));
+        copy.write("bin/cargo", &format!("#!/bin/sh\n{cargo}\n"));
+        let scripts = root().join("scripts");
+        copy.succeed("cp", &["-r", &scripts.to_string_lossy(), "."]);
+        copy.write("scripts/install-test-tools.sh", "#!/bin/sh\n");
+        copy.succeed("git", &["init", "--quiet"]);
+        copy.commit();
+        copy
     }
-    fs::copy(root().join("scripts/test.sh"), folder.join("scripts/test.sh")).unwrap();
-    let stale = "block/old\t/bin/echo\ttest result: ok. 1 passed; 0 failed\n";
-    fs::write(folder.join("target/test-logs/executables"), stale).unwrap();
-    symlink("/bin/false", folder.join("bin/cargo")).unwrap();
-    let output = Command::new("bash")
-        .args(["scripts/test.sh", stage])
-        .current_dir(&folder)
-        .env("PATH", format!("{}/bin:/usr/bin:/bin", folder.display()))
-        .env("BALLAST_SIM_SEED", "1")
-        .output();
-    fs::remove_dir_all(&folder).unwrap();
-    let output = output.unwrap();
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
+
+    fn write(&self, path: &str, text: &str) {
+        let path = self.0.join(path);
+        fs::create_dir_all(path.parent().unwrap()).unwrap();
+        fs::write(&path, text).unwrap();
+        fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).unwrap();
+    }
+
+    fn commit(&self) {
+        self.succeed("git", &["add", "."]);
+        let who = ["-c", "user.name=test", "-c", "user.email=test@example.org"];
+        self.succeed("git", &[&who[..], &["commit", "--allow-empty", "-qm", "step"]].concat());
+    }
+
+    /// Whether it passed, and what it printed.
+    fn run(&self, program: &str, arguments: &[&str]) -> (bool, String) {
+        let mut command = Command::new(program);
+        command.args(arguments).current_dir(&self.0).env_clear();
+        let output =
+            command.env("PATH", format!("{}/bin:/usr/bin:/bin", self.0.display())).output();
+        let output = output.unwrap();
+        let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        (output.status.success(), text)
+    }
+
+    fn succeed(&self, program: &str, arguments: &[&str]) -> String {
+        let (passed, output) = self.run(program, arguments);
+        assert!(passed, "{program} {arguments:?}: {output}");
+        output
+    }
+
+    fn test(&self, name: &str) -> (bool, String) {
+        self.run("bash", &["scripts/test.sh", name])
+    }
+
+    fn list(&self, arguments: &[&str]) -> Vec<String> {
+        let names = self.succeed("bash", &[&["scripts/test.sh", "--list"], arguments].concat());
+        names.split_whitespace().map(str::to_owned).collect()
+    }
+}
+
+impl Drop for Copy {
+    fn drop(&mut self) {
+        fs::remove_dir_all(&self.0).unwrap();
+    }
 }
 
 #[test]
 fn a_stage_fails_when_the_code_does_not_build() {
-    for stage in
-        ["unit", "simulator", "fixed-seeds", "commit-seed", "measured", "processes", "kernel"]
-    {
-        let (passed, output) = run(stage);
-        assert!(!passed && output.contains("FAILED: built"), "{stage}: {output}");
+    let copy = Copy::new("stale", "test $1 != build && echo 'test result: ok. 1 passed; 0 failed'");
+    for stage in ["unit", "scenes", "end-to-end", "kernel", "faults", "guest", "kubernetes"] {
+        let (passed, output) = copy.test(stage);
+        assert!(!passed && output.contains("FAILED: build"), "{stage}: {output}");
     }
 }
 
 #[test]
-fn a_mistyped_stage_is_an_error() {
-    let (passed, output) = run("units");
-    assert!(!passed && output.contains("there is no stage units"), "{output}");
+fn a_stage_without_tests_fails() {
+    let (passed, output) = Copy::new("empty", "true").test("kernel");
+    assert!(!passed && output.contains("kernel ran no test"), "{output}");
+}
+
+#[test]
+fn passed_failed_and_skipped_tests_are_counted() {
+    let cargo = r#"test $1 = nextest || exit 0
+        echo 'growth: no capability' >>"$BALLAST_SKIPPED"
+        echo '    test result: FAILED. 0 passed; 1 failed'
+        echo '     Summary [ 1.0s] 10 tests run: 7 passed (1 slow), 2 failed, 1 timed out, 5 skipped'
+        exit 100"#;
+    let (passed, output) = Copy::new("counts", cargo).test("unit");
+    assert!(!passed && output.ends_with("\n6 passed, 3 failed, 1 skipped\n"), "{output}");
+}
+
+#[test]
+fn a_mistyped_name_is_an_error() {
+    let (passed, output) = Copy::new("mistyped", "true").test("units");
+    assert!(!passed && output.contains("there is no stage or slice units"), "{output}");
+}
+
+#[test]
+fn changed_paths_call_for_their_slices() {
+    let copy = Copy::new("changed", "true");
+    copy.write("README.md", "");
+    assert_eq!(copy.list(&["changed", "HEAD"]), [""; 0]);
+    copy.write("csi-shim/src/lib.rs", "");
+    let of_driver = copy.list(&["changed", "HEAD"]);
+    assert!(["guest", "kubernetes"].iter().all(|it| of_driver.contains(&it.to_string())));
+    assert!(!of_driver.contains(&"simulator".to_owned()));
+    copy.commit();
+    assert_eq!(copy.list(&["changed", "HEAD~"]), of_driver);
+    copy.write("raft-store/src/lib.rs", "");
+    assert!(copy.list(&["changed", "HEAD"]).contains(&"simulator".to_owned()));
+    assert!(!copy.run("bash", &["scripts/test.sh", "changed", "nowhere"]).0);
+}
+
+#[test]
+fn each_slice_has_its_turn() {
+    let copy = Copy::new("rotation", "true");
+    let mut slices = copy.list(&["long"]);
+    let turn = |_| {
+        copy.commit();
+        copy.list(&["rotation"])
+    };
+    let mut turns: Vec<String> = (0..slices.len()).flat_map(turn).collect();
+    turns.sort();
+    slices.sort();
+    assert_eq!(turns, slices);
+}
+
+#[test]
+fn the_testing_page_lists_every_stage_and_slice() {
+    let page = fs::read_to_string(root().join("docs/internals/testing.md")).unwrap();
+    let copy = Copy::new("page", "true");
+    for (heading, tier) in [("## The default tier", "default"), ("## The long tier", "long")] {
+        let mut listed: Vec<_> = table(&page, heading).iter().map(|row| row[0]).collect();
+        listed.retain(|name| name.starts_with('`'));
+        let mut names: Vec<_> = copy.list(&[tier]).iter().map(|name| format!("`{name}`")).collect();
+        listed.sort_unstable();
+        names.sort();
+        assert_eq!(listed, names);
+    }
 }

@@ -1,0 +1,127 @@
+# shellcheck shell=bash disable=SC2154
+# The slices of the long tier, and the paths that call for each: one function `run_NAME` for each, which scripts/test.sh
+# calls. None may take more than 40 minutes after the default tier.
+
+slices=(simulator processes kubernetes seeds faults conformance-data fuzz csi guest conformance-mounts release sources packages)
+
+# slices_for PATH: the slices that a change of this file calls for.
+slices_for() {
+    case $1 in
+        docs/guide/*) echo processes ;;
+        *.md) ;;
+        Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
+        crates/attach/* | csi-shim/*) echo csi guest kubernetes conformance-data conformance-mounts ;;
+        deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
+        deploy/*) echo sources kubernetes conformance-data conformance-mounts ;;
+        crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
+        raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes ;;
+        crates/env/src/linux/*) echo faults processes release ;;
+        crates/api/* | daemon/* | tools/*) echo processes faults ;;
+        crates/*) echo simulator seeds faults ;;
+        tests/sim/*) echo simulator seeds ;;
+        tests/fuzz/*) echo fuzz ;;
+        tests/e2e/*conformance*) echo conformance-data conformance-mounts ;;
+        tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes conformance-data conformance-mounts ;;
+        tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
+        tests/e2e/tests/*csi*) echo csi ;;
+        tests/e2e/*) echo processes faults csi ;;
+    esac
+}
+
+# slices_since COMMIT: for all files that differ from it, committed or not; one a line, in the order of `slices`.
+slices_since() {
+    local base path wanted=' ' slice
+    base=$(git merge-base "$1" HEAD 2>/dev/null) || return
+    while IFS= read -r -d '' path; do
+        wanted+="$(slices_for "$path") "
+    done < <(git diff -z --name-only --no-renames "$base" && git ls-files -z --others --exclude-standard)
+    for slice in "${slices[@]}"; do [[ $wanted != *" $slice "* ]] || echo "$slice"; done
+}
+
+# modules NAME...: a filter for the end-to-end tests of these modules.
+modules() {
+    local IFS='|'
+    echo "($end_to_end & test(/^(long::)?($*)::/))"
+}
+
+# The end-to-end tests of every other module are in `processes`.
+of_faults=$(modules failover network pause damage space brim memory shards five)
+of_csi=$(modules 'csi\w*' map)
+of_sources=$(modules deploy chart)
+of_packages=$(modules package)
+
+run_simulator() {
+    nextest simulator "package(ballast-sim) | ($long - $end_to_end)" BALLAST_LONG=1
+    nextest store-histories 'binary_id(ballast-raft-store::all) & test(/^snapshots::/)' BALLAST_STORE_SEEDS=3000
+}
+
+# A failed seed prints the command that replays it.
+run_seeds() {
+    local simulate=target/sim/simulate
+    stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate
+    test_stage seeds "$simulate" --first "$first_seed" --hours 0.2 --jobs "$(nproc)"
+    test_stage nvme-seeds "$simulate" --nvme --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
+    test_stage long-seed "$simulate" --seed "$first_seed" --steps 1000000 --limit 7200
+}
+
+run_processes() {
+    nextest processes "$end_to_end - ($in_guest | $of_faults | $of_csi | $of_sources | $of_packages)" BALLAST_LONG=1
+}
+
+run_faults() { nextest faults "$of_faults" BALLAST_LONG=1; }
+
+run_csi() { nextest csi "$of_csi" BALLAST_LONG=1; }
+
+run_guest() {
+    guest guest BALLAST_LONG=1 vm::
+    # Before Linux 6.10 the driver has to remove the paths of a lease that has ended.
+    guest old-kernel BALLAST_GUEST_KERNEL=6.1 vm::nvme
+}
+
+# on_kubernetes NAME PROGRAM [ARGUMENT...]
+on_kubernetes() {
+    run_build
+    test_stage "$1" cargo test --locked -p ballast-e2e --test "$2" -- "${@:3}"
+}
+
+run_kubernetes() { on_kubernetes kubernetes kubernetes; }
+
+run_conformance_data() { on_kubernetes conformance-data conformance growth sources serial capacity; }
+
+run_conformance_mounts() { on_kubernetes conformance-mounts conformance topology several mounts; }
+
+run_fuzz() {
+    local target fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.
+    stage fuzz-tools scripts/install-test-tools.sh --fuzz
+    stage fuzz-build "${fuzz[@]}" build --fuzz-dir tests/fuzz
+    for target in tests/fuzz/fuzz_targets/*.rs; do
+        target=$(basename "$target" .rs)
+        stage "fuzz-$target" "${fuzz[@]}" run --fuzz-dir tests/fuzz "$target" -- \
+            -seed=$((first_seed % 2 ** 31 + 1)) -max_total_time=240
+        passed=$((passed + 1))
+    done
+}
+
+# The programs as they are shipped: optimised, without debug assertions, and aborting at a panic.
+run_release() {
+    stage release-build \
+        cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-csi-shim
+    nextest release "$end_to_end - $in_guest - $long" "BALLAST_PROGRAMS=$PWD/target/release"
+    # A pool holds 4,096 replicas.
+    stage volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
+}
+
+run_sources() {
+    stage sources-tools scripts/install-test-tools.sh --deny
+    stage dependencies cargo deny check --hide-inclusion-graph bans licenses sources
+    stage rustdoc env RUSTDOCFLAGS='-D warnings' cargo doc --workspace --no-deps --document-private-items --locked
+    nextest manifests "$of_sources"
+}
+
+run_packages() {
+    nextest install "$of_packages"
+    rm -rf target/package
+    stage package scripts/package.sh
+    stage tarball deploy/check/package.sh target/package/*.tar.gz
+    stage deb deploy/check/package.sh target/package/*.deb
+}
