@@ -137,10 +137,13 @@ fn the_tests_of_each_crate_share_one_build_of_the_dependencies() {
         let lines = cargo(&[&tree, selection].concat());
         lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     };
-    let all = built(&["--workspace"]);
     let mut apart = BTreeSet::new();
-    for name in workspace().keys().filter(|name| name.starts_with("ballast-")) {
-        apart.extend(built(&["--package", name]).difference(&all).cloned());
+    // What macros and build scripts use is built apart, and could hide a difference in the rest.
+    for edges in ["--edges=normal,build,dev", "--edges=no-build,no-proc-macro"] {
+        let all = built(&[edges, "--workspace"]);
+        for name in workspace().keys().filter(|name| name.starts_with("ballast-")) {
+            apart.extend(built(&[edges, "--package", name]).difference(&all).cloned());
+        }
     }
     assert!(apart.is_empty(), "tests/features must ask for more features of {apart:#?}");
 }
