@@ -1,5 +1,5 @@
 # Makes the pool of one storage node, once: change the node's name in both places, apply, look at the log (it prints the
-# pool's id), delete. It refuses whatever is not empty, and whatever ever was a pool: docs/reference/configuration.md.
+# pool's id), delete. It refuses whatever is not empty, and whatever ever was a pool: docs/guide/pools.md.
 # With pools that are files add --create=100GiB to args, and the volume `pools` of deploy/file-pools in place of `dev`.
 apiVersion: v1
 kind: Pod
