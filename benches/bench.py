@@ -1,4 +1,4 @@
-"""Runs the benchmark: starts the targets, runs fio on them in turn, writes one CSV row a run.
+"""Runs the benchmark: starts the targets, runs fio on them in turn, writes a CSV row for each run.
 
 Interleaved, so that a slow minute of the machine hits all targets alike: for each round, for each
 work, each target once. CPU is that of whole processes, read from /proc before and after a run.
@@ -33,13 +33,13 @@ WORKS = {
     "r128k-seq-qd1": (["--rw=read", "--bs=128k", "--iodepth=1"], False),
 }
 
-# Read in the order in which it was written: before it the whole region is written so.
+# Before these works the whole region is rewritten sequentially, so they read it in log order.
 REWRITTEN = {"r128k-seq", "r128k-seq-qd1"}
 
-# The work whose time is told by step.
+# The work whose latency is broken down by stage.
 SPLIT_WORK = "w4k-qd1"
 
-# After each fill, in seconds: what was overwritten is given back meanwhile.
+# After each fill, in seconds: overwritten space is freed meanwhile.
 FILL_PAUSE = 2
 
 # Volumes without a client are asleep by then, in seconds.
@@ -167,7 +167,7 @@ def fill(target):
 
 
 def rewrite(target):
-    """The region as a sequential writer leaves it: what lies in a log lies in order again."""
+    """Rewrites the region sequentially, so that a log-structured target stores it in order."""
     options, _ = WORKS["w128k-seq"]
     fio([*options, *target.fio_jobs()])
     time.sleep(FILL_PAUSE)
@@ -206,12 +206,12 @@ def arguments_from(words):
     parser.add_argument("--pools", choices=["written", "fresh"], default="written",
                         help="whether Ballast's pool files are written in full first")
     parser.add_argument("--pools-per-node", type=int, default=1)
-    parser.add_argument("--volumes", type=int, default=1, help="share the region; a client each")
+    parser.add_argument("--volumes", type=int, default=1, help="split the region; one fio each")
     parser.add_argument("--link", choices=["tcp", "unix"], default="tcp", help="to Ballast")
     parser.add_argument("--work-dir", type=Path, default=Path("/var/tmp/ballast-bench"))
     parser.add_argument("--out", type=Path, default=HERE / "results", help="CSV, tables and plot")
     parser.add_argument("--quiet", type=int, default=2, help="longest wait for quiet, in seconds")
-    parser.add_argument("--idle-seconds", type=int, default=20, help="0 leaves the idle row out")
+    parser.add_argument("--idle-seconds", type=int, default=20, help="0 skips the idle measurement")
     parser.add_argument("--idle-volumes", type=int, default=100)
     parser.add_argument("--binaries", type=Path, default=HERE.parent / "target" / "release")
     return parser.parse_args(words)

@@ -98,7 +98,7 @@ def main() -> None:
     options.work_dir.mkdir(parents=True, exist_ok=True)
     older = copy.copy(options)
     older.binaries, older.link = own.before, own.link_before
-    # Pools of ten times the volume need no time to give room back.
+    # Pools of ten times the volume need no pause to free space.
     bench.FILL_PAUSE = 0
     rounds = defaultdict(list)
     for number in range(options.rounds):

@@ -1,4 +1,4 @@
-"""Makes tables and a plot of a run's CSV: medians over rounds, the gates, one panel a work.
+"""Makes tables and a plot of a run's CSV: medians over the rounds, and a panel for each work.
 
     python3 benches/report.py [FOLDER]     FOLDER holds speed.csv and facts.json
 """
@@ -44,6 +44,11 @@ def medians(rows):
 
 def number(value):
     return f"{value:,.0f}" if value >= 100 else f"{value:.1f}"
+
+
+def rate_of(work: str) -> tuple[str, str]:
+    """The column and unit of a work's rate: IOPS for small requests, MB/s for large ones."""
+    return ("mb_s", "MB/s") if "128k" in work else ("iops", "IOPS")
 
 
 def speed_table(table, works, targets):
@@ -94,59 +99,29 @@ def split_table(facts):
     return [*lines, ""]
 
 
-def gates(table, facts):
-    """(work, gate, goal, measured, what was reached) where there is something to compare."""
-    found = []
-
-    def value(work, target, name):
-        return table.get((work, target), {}).get(name)
-
-    def add(work, gate, goal, measured, gate_met, goal_met):
-        reached = "goal" if gate_met and goal_met else "gate" if gate_met else "missed"
-        found.append((work, gate, goal or "-", measured, reached))
-
-    def add_ratio(work, peer, name, gate, goal):
-        ours, theirs = value(work, "ours", name), value(work, peer, name)
-        if ours and theirs:
-            ratio = ours / theirs
-            wish = f">= {goal} x" if goal else ""
-            add(TITLES[work], f">= {gate} x {peer}", wish, f"{ratio:.2f} x", ratio >= gate,
-                bool(goal) and ratio >= goal)
-
-    cpu, iops = (value("w4k-qd32", "ours", n) for n in ("server_us_per_io", "iops"))
-    if cpu is not None:
-        add(TITLES["w4k-qd32"], "<= 50 us server CPU per write", "<= 35 us, >= 30k IOPS",
-            f"{cpu:.1f} us, {iops:,.0f} IOPS", cpu <= 50, cpu <= 35 and iops >= 30_000)
-    add_ratio("w4k-qd32", "ceph", "iops", 12, None)
-    mean = value("w4k-qd1", "ours", "mean_us")
-    if mean is not None:
-        add(TITLES["w4k-qd1"], "mean <= 350 us", "<= 250 us", f"{mean:.0f} us", mean <= 350,
-            mean <= 250)
-    flushed, plain = (value(work, "ours", "iops") for work in ("w4k-qd1-flush", "w4k-qd1"))
-    if flushed and plain:
-        more = (plain / flushed - 1) * 100
-        add(TITLES["w4k-qd1-flush"], "the pair within 10% of the write", "", f"{more:+.1f}%",
-            more <= 10, False)
-    add_ratio("r4k-qd32", "nbdkit", "iops", 0.8, 1.1)
-    add_ratio("w128k-seq", "ceph", "mb_s", 1.2, None)
-    speed = value("w128k-seq", "ours", "mb_s")
-    if speed is not None:
-        add(TITLES["w128k-seq"], "-", ">= 600 MB/s", f"{speed:.0f} MB/s", True, speed >= 600)
-    add_ratio("r128k-seq", "nbdkit", "mb_s", 0.7, 1.0)
-    if facts.get("idle"):
-        most = max(facts["idle"].values())
-        add("idle, 100 volumes", "< 2% of a core per node", "~0", f"{most:.2f}%", most < 2,
-            most < 0.2)
-    return found
+def summary_table(table: dict, works: list[str], targets: list[str]) -> list[str]:
+    """The table of README.md: each target's rate, then Ballast's latency and CPU time."""
+    heads = [*(LABELS[target] for target in targets), "Ballast: mean us", "p99 us", "CPU us"]
+    lines = [f"| work | {' | '.join(heads)} |", "|---|" + "--:|" * len(heads)]
+    for work in works:
+        rate, unit = rate_of(work)
+        columns = [*((target, rate) for target in targets),
+                  *(("ours", name) for name in ("mean_us", "p99_us", "server_us_per_io"))]
+        cells = (number(table[work, target][name]) if (work, target) in table else "-"
+                 for target, name in columns)
+        lines.append(f"| {TITLES[work]}, {unit} | {' | '.join(cells)} |")
+    return lines
 
 
-def gate_table(table, facts):
-    lines = ["| work | gate | goal | measured | reached |", "|---|---|---|---|---|"]
-    return lines + ["| " + " | ".join(gate) + " |" for gate in gates(table, facts)]
+def idle_line(facts: dict) -> list[str]:
+    if not facts.get("idle"):
+        return []
+    return [f"With idle volumes, the busiest node uses {max(facts['idle'].values()):.1f}% of a "
+            "core.", ""]
 
 
 def plot(table, works, targets):
-    """One panel a work, one bar a target: IOPS for small requests, MB/s for large ones."""
+    """A panel for each work, with a bar for each target."""
     width, row, left, right, head = 760, 20, 170, 170, 26
     panel = head + row * len(targets) + 14
     height = panel * len(works) + 10
@@ -154,7 +129,7 @@ def plot(table, works, targets):
              f'viewBox="0 0 {width} {height}" font-family="sans-serif" font-size="12">',
              f'<rect width="{width}" height="{height}" fill="#ffffff"/>']
     for index, work in enumerate(works):
-        name, unit = ("mb_s", "MB/s") if "128k" in work else ("iops", "IOPS")
+        name, unit = rate_of(work)
         present = [t for t in targets if (work, t) in table]
         most = max((table[work, t][name] for t in present), default=1) or 1
         top = index * panel + 10
@@ -183,8 +158,9 @@ def write(folder):
     works = [work for work in TITLES if any(row["work"] == work for row in rows)]
     targets = [target for target in ("ours", "ceph", "nbdkit", "nbdkit-uncached", "qemu-nbd", "raw")
                if any(row["target"] == target for row in rows)]
-    lines = [*gate_table(table, facts), "", *speed_table(table, works, targets), "",
-             *process_table(rows, works, targets), "", *split_table(facts)]
+    lines = [*summary_table(table, works, targets), "", *idle_line(facts),
+             *speed_table(table, works, targets), "", *process_table(rows, works, targets), "",
+             *split_table(facts)]
     (folder / "tables.md").write_text("\n".join(lines))
     (folder / "speed.svg").write_text(plot(table, works, targets))
     print("\n".join(lines))
