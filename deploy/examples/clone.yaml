@@ -16,7 +16,7 @@ kind: Pod
 metadata:
   name: copy
 spec:
-  # `sleep` as a container's first process does not hear that it is to end.
+  # As a container's first process, `sleep` ignores SIGTERM.
   terminationGracePeriodSeconds: 1
   containers:
     - name: shell

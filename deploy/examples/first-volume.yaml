@@ -14,7 +14,7 @@ kind: Pod
 metadata:
   name: first
 spec:
-  # `sleep` as a container's first process does not hear that it is to end.
+  # As a container's first process, `sleep` ignores SIGTERM.
   terminationGracePeriodSeconds: 1
   containers:
     - name: shell

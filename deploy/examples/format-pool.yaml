@@ -1,6 +1,8 @@
-# Makes the pool of one storage node, once: change the node's name in both places, apply, look at the log (it prints the
-# pool's id), delete. It refuses whatever is not empty, and whatever ever was a pool: docs/guide/pools.md.
-# With pools that are files add --create=100GiB to args, and the volume `pools` of deploy/file-pools in place of `dev`.
+# Formats one storage node's pool (docs/guide/pools.md). Set the node's name in both places, apply
+# this, read the pool's id in the log, and delete the pod. It refuses a disk that is not empty or
+# that holds a pool.
+# For a pool file, add --create=100GiB to args, and replace the volume `dev` with `pools` from
+# deploy/file-pools.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -12,7 +14,7 @@ spec:
   automountServiceAccountToken: false
   containers:
     - name: format
-      # Not through kustomize: the image by its whole name.
+      # kustomize does not process this file, so give the image's full name.
       image: registry.example/ballast:0.1.0
       command: [ballastd]
       args: [format, --config=/etc/ballast/node-a.toml]

@@ -1,6 +1,6 @@
-# A shell on a node whose ballastd was taken away, to read volumes out of its disk (docs/guide/last-copy.md) or to take the
-# cluster up again from it (docs/guide/recover.md). Change the node's name in both places, and `rescue` to a folder of the
-# node with room for what the volumes hold.
+# A shell on a node whose ballastd is stopped, to export volumes from its disk
+# (docs/guide/last-copy.md) or to recover the cluster (docs/guide/recover.md). Set the node's name
+# in both places, and point `rescue` at a folder with enough space for the volumes' data.
 apiVersion: v1
 kind: Pod
 metadata:
@@ -12,7 +12,7 @@ spec:
   automountServiceAccountToken: false
   containers:
     - name: shell
-      # Not through kustomize: the image by its whole name.
+      # kustomize does not process this file, so give the image's full name.
       image: registry.example/ballast:0.1.0
       command: [sleep]
       args: [infinity]

@@ -32,7 +32,8 @@ spec:
       # A fast shutdown writes a checkpoint: PostgreSQL may need more than the usual 30 s.
       terminationGracePeriodSeconds: 120
       securityContext:
-        # postgres in this image. The volume's files get this group when it is first mounted (fsGroupPolicy File).
+        # postgres in this image. The volume's files get this group when it is first mounted
+        # (fsGroupPolicy File).
         runAsUser: 999
         runAsGroup: 999
         fsGroup: 999
@@ -66,6 +67,6 @@ spec:
         name: data
       spec:
         storageClassName: ballast
-        # One pod, wherever it runs: a second one that would write beside it is refused.
+        # Only one pod in the cluster may use the volume.
         accessModes: [ReadWriteOncePod]
         resources: {requests: {storage: 20Gi}}

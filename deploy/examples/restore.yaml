@@ -1,5 +1,5 @@
-# A second PostgreSQL beside the one in postgresql.yaml, started from snapshot.yaml on a larger volume. It recovers as after
-# a power cut.
+# A second PostgreSQL beside the one in postgresql.yaml, started from snapshot.yaml on a larger
+# volume. It recovers as after a power cut.
 apiVersion: v1
 kind: Service
 metadata:
@@ -25,7 +25,8 @@ spec:
       # A fast shutdown writes a checkpoint: PostgreSQL may need more than the usual 30 s.
       terminationGracePeriodSeconds: 120
       securityContext:
-        # postgres in this image. The volume's files get this group when it is first mounted (fsGroupPolicy File).
+        # postgres in this image. The volume's files get this group when it is first mounted
+        # (fsGroupPolicy File).
         runAsUser: 999
         runAsGroup: 999
         fsGroup: 999
@@ -59,7 +60,7 @@ spec:
         name: data
       spec:
         storageClassName: ballast
-        # One pod, wherever it runs: a second one that would write beside it is refused.
+        # Only one pod in the cluster may use the volume.
         accessModes: [ReadWriteOncePod]
         # In the same namespace. Once the claim is bound, the snapshot may be deleted.
         dataSource: {apiGroup: snapshot.storage.k8s.io, kind: VolumeSnapshot, name: postgresql}

@@ -4,7 +4,7 @@ kind: ServiceAccount
 metadata:
   name: ballastd
   namespace: ballast-system
-# It asks nothing of Kubernetes' API.
+# ballastd does not use Kubernetes' API.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -16,12 +16,13 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: ballastd}
-  # One node at a time: with a second one down, volumes of three replicas have no majority and stall.
+  # One node at a time: with a second one down, volumes of three replicas have no majority and
+  # stall.
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxUnavailable: 1}
-  # Ready is not yet caught up. This gives a replica time to; a node that was away for long may need more:
-  # `ballastctl status` tells. With updateStrategy OnDelete, you decide when the next one goes.
+  # A ready node may still be catching up, so wait before the next one. After a long outage it may
+  # need more time: see `ballastctl status`. With updateStrategy OnDelete, you set the pace.
   minReadySeconds: 60
   template:
     metadata:
@@ -34,19 +35,21 @@ spec:
       nodeSelector: {ballast.storage/storage-node: "true"}
       serviceAccountName: ballastd
       automountServiceAccountToken: false
-      # The host's network: the other nodes know this one by an address that must stay (nodes[].peer), and kernels hold
-      # NBD connections to it that must not go through a network that ends with a pod.
+      # Peers need a stable address for this node (nodes[].peer), and the kernels' NVMe and NBD
+      # connections must not depend on a pod's network.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      # Everything on the node that has a volume waits for this pod: it goes last, and the kubelet makes it the last
-      # choice when the node is out of memory (oom_score_adj -997).
+      # Every pod with a volume depends on this one, so it is evicted last, and killed last when the
+      # node is out of memory (oom_score_adj -997).
       priorityClassName: system-node-critical
       # A taint, or a node that is not ready, is no reason to take its replicas away.
       tolerations: [{operator: Exists}]
-      # It stops in order within 15 s (docs/reference/configuration.md, "Health"); the rest is for a slow machine.
+      # ballastd stops cleanly within 15 s (docs/reference/configuration.md, "Health"). The rest is
+      # a margin for slow machines.
       terminationGracePeriodSeconds: 30
       initContainers:
-        # The NBD socket leads to every volume, and the kubelet makes its folder open to all.
+        # The NBD socket gives access to every volume, and the kubelet creates its folder readable
+        # by all.
         - name: close-socket-folder
           image: ballast
           imagePullPolicy: IfNotPresent
@@ -61,10 +64,10 @@ spec:
         - name: ballastd
           image: ballast
           imagePullPolicy: IfNotPresent
-          # $(NODE_NAME) is put in by the kubelet: each node has a file of its own in the ConfigMap.
+          # The kubelet substitutes $(NODE_NAME): each node has its own file in the ConfigMap.
           command: [ballastd]
-          # The socket is for ballast-csi on this node. It is named here, beside its folder: a pod that has not been replaced
-          # yet already sees a new ConfigMap.
+          # The socket is for ballast-csi on this node. It is set here and not in the ConfigMap,
+          # because an old pod, which lacks the socket's folder, already sees a new ConfigMap.
           args: [run, --config=/etc/ballast/$(NODE_NAME).toml, --nbd-socket=/run/ballast/nbd.sock]
           env:
             - name: NODE_NAME
@@ -77,34 +80,33 @@ spec:
             - {name: grpc, containerPort: 7431, hostPort: 7431}
             - {name: metrics, containerPort: 7432, hostPort: 7432}
             - {name: nbd, containerPort: 10809, hostPort: 10809}
-          # A shard that does not answer for 5 s makes it fail. A minute of that, so that a disk's long pause is not
-          # made worse by a restart.
+          # Fails if a shard does not answer within 5 s. The pod is restarted only after a minute of
+          # that, because a restart would make a long disk stall worse.
           livenessProbe:
             httpGet: {path: /healthz, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 6
             failureThreshold: 6
-          # Pool 0 is open and the cluster has accepted the node. Not the majority: an update replaces all pods that are
-          # not ready at once.
+          # Ready means that pool 0 is open and the cluster has accepted the node. It ignores the
+          # majority, because an update replaces all unready pods at once.
           readinessProbe:
             httpGet: {path: "/readyz?exclude=majority", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 6
-          # The bounds of one pool (docs/internals/memory.md: buffers, log cache, map, peers' queues) are 0.6 GiB in sum, the
-          # requests of clients 256 MiB (memory.requests), those of the other nodes' clients to volumes led here as much
-          # for each node: docs/guide/memory.md. Add 512Mi for each further pool. Request and limit are equal, so that the node keeps that
-          # memory free for it: locked memory (memory.lock) can't be reclaimed, and a limit above the request would be a
-          # promise that the node can break by killing it. No limit of CPU: throttled, it would miss heartbeats and lose
-          # its leaders.
+          # With one pool and three nodes, buffers, caches and queues take up to 2.1 GiB. The rest
+          # is for replicas and their maps (docs/internals/memory.md). Add 768Mi for each further
+          # pool.
+          # The request equals the limit, because locked memory can't be reclaimed. There is no CPU
+          # limit, because a throttled node would miss heartbeats and lose its leaders.
           resources:
-            requests: {cpu: "1", memory: 2Gi}
-            limits: {memory: 2Gi}
+            requests: {cpu: "1", memory: 3Gi}
+            limits: {memory: 3Gi}
           securityContext:
-            # For the pool's disk: an unprivileged container's device cgroup refuses every block device that
-            # the kubelet did not hand it, and a DaemonSet can't hand a disk of its own to each node. It brings the two
-            # rights with it that deploy/file-pools asks for by name (CAP_SYS_RESOURCE, io_uring).
+            # To open the pool's disk: an unprivileged container may open only block devices that
+            # the kubelet gave it, and a DaemonSet can't give each node a different one. This
+            # includes the two privileges that deploy/file-pools lists (CAP_SYS_RESOURCE, io_uring).
             privileged: true
-            # It writes to its pool, makes its socket, and nothing else.
+            # ballastd writes only its pool and its socket.
             readOnlyRootFilesystem: true
           volumeMounts:
             - {name: config, mountPath: /etc/ballast, readOnly: true}

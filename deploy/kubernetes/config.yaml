@@ -1,20 +1,21 @@
-# The cluster, to be changed: ids, names, addresses and pools. docs/reference/configuration.md explains every key.
-# One file per storage node, named after the node in Kubernetes: the DaemonSet picks its own by that name.
-# The addresses here are the nodes' InternalIP, where the kubelet probes: with a network of its own for storage let `metrics`
-# listen on 0.0.0.0. `cluster` and [[nodes]] are the same in all of them. Changes need a restart of the pod.
+# Edit the ids, names, addresses and pools. docs/reference/configuration.md explains every key.
+# There is one file per storage node, named after the node in Kubernetes. `cluster` and [[nodes]]
+# must be the same in all of them. Changes need a restart of the pod.
+# The addresses here are the nodes' InternalIP, which the kubelet probes. If storage has a network
+# of its own, let `metrics` listen on 0.0.0.0.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: ballast
   namespace: ballast-system
 data:
-  # Where ballast-csi asks: listen.grpc of all storage nodes. Any of them will do, and the next one if it does not answer.
+  # listen.grpc of all storage nodes. ballast-csi tries them in turn.
   endpoints: http://10.0.0.1:7431,http://10.0.0.2:7431,http://10.0.0.3:7431
   node-a.toml: |
-    # uuidgen, once for the cluster, and never changed.
+    # Generate this once with uuidgen, and never change it.
     cluster = "0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21"
     node = 1
-    # Made once with `ballastd format` (deploy/examples/format-pool.yaml). By id: /dev/sdX may be another disk tomorrow.
+    # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0001"
 
     [listen]
@@ -26,7 +27,7 @@ data:
     [log]
     format = "json"
 
-    # The names are those of the nodes in Kubernetes: ballast-csi finds by them which host has replicas.
+    # Use the nodes' names in Kubernetes: ballast-csi matches hosts to replicas by them.
     [[nodes]]
     id = 1
     name = "node-a"
@@ -40,10 +41,10 @@ data:
     name = "node-c"
     peer = "10.0.0.3:7430"
   node-b.toml: |
-    # uuidgen, once for the cluster, and never changed.
+    # Generate this once with uuidgen, and never change it.
     cluster = "0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21"
     node = 2
-    # Made once with `ballastd format` (deploy/examples/format-pool.yaml). By id: /dev/sdX may be another disk tomorrow.
+    # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0002"
 
     [listen]
@@ -55,7 +56,7 @@ data:
     [log]
     format = "json"
 
-    # The names are those of the nodes in Kubernetes: ballast-csi finds by them which host has replicas.
+    # Use the nodes' names in Kubernetes: ballast-csi matches hosts to replicas by them.
     [[nodes]]
     id = 1
     name = "node-a"
@@ -69,10 +70,10 @@ data:
     name = "node-c"
     peer = "10.0.0.3:7430"
   node-c.toml: |
-    # uuidgen, once for the cluster, and never changed.
+    # Generate this once with uuidgen, and never change it.
     cluster = "0f2b5c3e-7a4d-4c1b-9e56-3d8f0a6b7c21"
     node = 3
-    # Made once with `ballastd format` (deploy/examples/format-pool.yaml). By id: /dev/sdX may be another disk tomorrow.
+    # Format it once (deploy/examples/format-pool.yaml). Name it by id: /dev/sdX can change.
     pool = "/dev/disk/by-id/nvme-example_0003"
 
     [listen]
@@ -84,7 +85,7 @@ data:
     [log]
     format = "json"
 
-    # The names are those of the nodes in Kubernetes: ballast-csi finds by them which host has replicas.
+    # Use the nodes' names in Kubernetes: ballast-csi matches hosts to replicas by them.
     [[nodes]]
     id = 1
     name = "node-a"

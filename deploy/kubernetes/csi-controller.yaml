@@ -1,5 +1,6 @@
-# The driver's controller: ballast-csi and the sidecars that turn claims and attachments into its calls. It has no state:
-# any replica can go on. deploy/check/sidecars.txt has the flags that these versions of the sidecars know.
+# The driver's controller: ballast-csi, and the sidecars that turn claims and attachments into its
+# calls. It has no state, so either pod can take over. deploy/check/sidecars.txt lists the flags
+# that these versions of the sidecars accept.
 apiVersion: v1
 kind: ServiceAccount
 metadata:
@@ -13,9 +14,9 @@ metadata:
   namespace: ballast-system
   labels: {app.kubernetes.io/name: ballast-csi-controller}
 spec:
-  # One works (each sidecar elects a leader), one stands by for when its node is lost.
+  # Each sidecar elects a leader. The second pod is a standby.
   replicas: 2
-  # Where only two nodes can take them, a third has no place while both run.
+  # If only two nodes can run these pods, a third could not be scheduled during an update.
   strategy: {rollingUpdate: {maxUnavailable: 1}}
   selector:
     matchLabels: {app.kubernetes.io/name: ballast-csi-controller}
@@ -24,9 +25,9 @@ spec:
       labels: {app.kubernetes.io/name: ballast-csi-controller}
     spec:
       serviceAccountName: ballast-csi-controller
-      # Without it nothing moves away from a node that died.
+      # Without the controller, no volume can move away from a dead node.
       priorityClassName: system-cluster-critical
-      # The two on different nodes, also where that delays one.
+      # Keep the pods on different nodes, even if one has to wait.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -35,7 +36,8 @@ spec:
                 matchLabels: {app.kubernetes.io/name: ballast-csi-controller}
       securityContext:
         runAsNonRoot: true
-        # Any user but root: the socket is its owner's only, and all containers here are the same user.
+        # Any user but root: the socket is its owner's only, and all containers here are the same
+        # user.
         runAsUser: 65534
         runAsGroup: 65534
         fsGroup: 65534
@@ -93,7 +95,8 @@ spec:
           volumeMounts: [{name: socket, mountPath: /csi}]
         - name: csi-resizer
           image: registry.k8s.io/sig-storage/csi-resizer:v2.3.0
-          # Volumes grow while they are used, so it need not watch pods; the driver modifies nothing else.
+          # Volumes grow while they are used, so it need not watch pods; the driver modifies nothing
+          # else.
           args:
             - --csi-address=/csi/csi.sock
             - --leader-election
@@ -112,8 +115,8 @@ spec:
         - name: socket
           emptyDir: {}
 ---
-# A drain waits until the other replica is up. ballastd and the node plugin have none: a drain leaves DaemonSets alone, and
-# what keeps two storage nodes from going down together is whoever drains them, one after another.
+# A drain waits until the other pod is up. A drain ignores DaemonSets, so ballastd and the node
+# plugin have no such budget: drain storage nodes one at a time yourself.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

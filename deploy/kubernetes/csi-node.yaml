@@ -4,7 +4,7 @@ kind: ServiceAccount
 metadata:
   name: ballast-csi-node
   namespace: ballast-system
-# Neither the driver nor its sidecars here ask anything of Kubernetes' API.
+# Neither the driver nor these sidecars use Kubernetes' API.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -16,7 +16,8 @@ metadata:
 spec:
   selector:
     matchLabels: {app.kubernetes.io/name: ballast-csi-node}
-  # Volumes that are mounted stay so while the driver is replaced; only a server that is lost meanwhile waits for it.
+  # Volumes stay mounted while the driver is replaced. Only the failover of an NBD device waits for
+  # it.
   updateStrategy:
     type: RollingUpdate
     rollingUpdate: {maxUnavailable: 1}
@@ -26,22 +27,24 @@ spec:
     spec:
       serviceAccountName: ballast-csi-node
       automountServiceAccountToken: false
-      # The host's network: the kernel's NBD is configured over netlink, which it answers in the host's network
-      # namespace only; and the connections that the driver opens for the kernel must outlive this pod.
+      # The host's network: the kernel's NBD is configured over netlink, which it answers in the
+      # host's network namespace only; and the connections that the driver opens for the kernel must
+      # outlive this pod.
       hostNetwork: true
       dnsPolicy: ClusterFirstWithHostNet
-      # It connects volumes again whose server was lost: pods wait for it.
+      # Pods depend on the driver to reconnect their NBD devices.
       priorityClassName: system-node-critical
       tolerations: [{operator: Exists}]
-      # Calls that run are let end: 20 s at most (docs/reference/csi.md).
+      # The driver waits up to 20 s for running calls (docs/reference/csi.md).
       terminationGracePeriodSeconds: 30
       initContainers:
-        # Loads the kernel's NBD and NVMe/TCP clients where they are modules. Without the second, volumes use the first.
+        # Loads the kernel's NBD and NVMe/TCP clients if they are modules. Without NVMe/TCP, volumes
+        # use NBD.
         - name: load-nbd
           image: ballast
           imagePullPolicy: IfNotPresent
-          # Without partitions: what is inside a raw volume is its pod's, and a host that uses it keeps the volume from leaving. Where the
-          # client is part of the kernel there is nothing to load.
+          # No partitions: a raw volume's contents belong to its pod, and a host that used them
+          # would keep the volume from being detached. A built-in client needs no loading.
           command: [sh, -c, "modprobe nvme-tcp; modprobe nbd max_part=0 || test -e /sys/module/nbd"]
           resources: {requests: {cpu: 5m, memory: 8Mi}, limits: {memory: 64Mi}}
           securityContext:
@@ -49,7 +52,7 @@ spec:
             readOnlyRootFilesystem: true
             capabilities:
               drop: [ALL]
-              # Loading a module is this capability.
+              # Needed to load modules.
               add: [SYS_MODULE]
           volumeMounts: [{name: modules, mountPath: /lib/modules, readOnly: true}]
       containers:
@@ -63,11 +66,11 @@ spec:
             - --ballast=$(BALLAST_ENDPOINTS)
             - --node-id=$(NODE_NAME)
             - --state-dir=/var/lib/ballast-csi
-            # Never fuse here: its processes would end with this container, and can wait for themselves.
+            # Never use fuse here: its processes would end with this container, and can deadlock.
             - --nbd=kernel
-            # This node's ballastd, if it has one that listens there; else TCP.
+            # The socket of this node's ballastd. If there is none, the driver uses TCP.
             - --nbd-socket=/run/ballast/nbd.sock
-            # A guard, not a measured limit: the scheduler sends no pod beyond it.
+            # A precaution, not a measured limit. The scheduler places no pod beyond it.
             - --max-volumes=100
           env:
             - name: NODE_NAME
@@ -75,7 +78,8 @@ spec:
             - name: BALLAST_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: ballast, key: endpoints}}
           livenessProbe:
-            # The host's loopback, where the liveness-probe container listens: nobody else can reach it.
+            # The host's loopback, where the liveness-probe container listens: nobody else can reach
+            # it.
             httpGet: {host: 127.0.0.1, path: /healthz, port: 7440}
             initialDelaySeconds: 10
             periodSeconds: 20
@@ -83,8 +87,8 @@ spec:
             failureThreshold: 3
           resources: {requests: {cpu: 10m, memory: 64Mi}, limits: {memory: 512Mi}}
           securityContext:
-            # For mounts that the host sees (Bidirectional needs it), for the kernel's NBD over netlink
-            # (CAP_SYS_ADMIN), and for the block devices that appear as it attaches.
+            # For mounts that the host sees (Bidirectional needs it), for the kernel's NBD over
+            # netlink (CAP_SYS_ADMIN), and for the block devices that appear as it attaches.
             privileged: true
             readOnlyRootFilesystem: true
           volumeMounts:

@@ -1,6 +1,6 @@
-# What the controller's sidecars ask of Kubernetes' API, and nothing more. They share a pod and so a ServiceAccount; each
-# has a role of its own, so that one that goes takes its rights along. ballastd, ballast-csi and the sidecars of the node plugin
-# ask nothing.
+# The API permissions of the controller's sidecars. They share a pod and so a ServiceAccount, but
+# each has its own role, which can be removed with it. ballastd, ballast-csi and the node plugin's
+# sidecars need none.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -14,7 +14,7 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch, update]
-  # What a claim is to become.
+  # To read a claim's StorageClass.
   - apiGroups: [storage.k8s.io]
     resources: [storageclasses]
     verbs: [get, list, watch]
@@ -70,11 +70,11 @@ rules:
   - apiGroups: [""]
     resources: [persistentvolumeclaims]
     verbs: [get, list, watch]
-  # How far the growth has come.
+  # To report the progress of a resize.
   - apiGroups: [""]
     resources: [persistentvolumeclaims/status]
     verbs: [patch]
-  # Says on the claim how it goes.
+  # To report events on the claim.
   - apiGroups: [""]
     resources: [events]
     verbs: [list, watch, create, update, patch]
@@ -85,15 +85,15 @@ metadata:
   name: ballast-csi-controller
   namespace: ballast-system
 rules:
-  # The election of a leader, of each sidecar for itself.
+  # Each sidecar elects its own leader.
   - apiGroups: [coordination.k8s.io]
     resources: [leases]
     verbs: [get, watch, list, delete, update, create]
-  # The provisioner says here how much room there is, for each class and node.
+  # The provisioner publishes the free space for each class and node.
   - apiGroups: [storage.k8s.io]
     resources: [csistoragecapacities]
     verbs: [get, list, watch, create, update, patch, delete]
-  # It looks from its pod up to the Deployment, which then owns those objects.
+  # The provisioner follows its pod's owners up to the Deployment, which then owns those objects.
   - apiGroups: [""]
     resources: [pods]
     verbs: [get]

@@ -1,16 +1,18 @@
-# Parameters: docs/reference/csi.md. A parameter that the driver does not know is refused by its name.
+# docs/reference/csi.md lists the parameters. The driver rejects unknown ones.
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata:
   name: ballast
 provisioner: csi.ballast.storage
-# After the scheduler chose a node for the pod: the driver is told which, and capacity counts.
+# Create the volume once the pod is scheduled, so that the driver knows the pod's node and the
+# scheduler checks the capacity.
 volumeBindingMode: WaitForFirstConsumer
 allowVolumeExpansion: true
 reclaimPolicy: Delete
 parameters:
   replicas: "3"
-  # The first replica beside the pod: reads are local then, and a write makes one trip over the network.
+  # The first replica beside the pod: reads are local then, and a write makes one trip over the
+  # network.
   placement: local
   csi.storage.k8s.io/fstype: ext4
 ---

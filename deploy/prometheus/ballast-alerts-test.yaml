@@ -1,4 +1,5 @@
-# What each rule must say, and when it must be silent: `promtool test rules`, run by the daemon's tests.
+# What each rule must say, and when it must be silent: `promtool test rules`, run by the daemon's
+# tests.
 rule_files: [ballast-alerts.yaml]
 evaluation_interval: 1m
 tests:
@@ -20,7 +21,8 @@ tests:
           - exp_labels: {severity: critical, job: a}
             exp_annotations:
               summary: "No storage node of a answers: all hosts wait"
-              description: "The nodes are down, or Prometheus can't reach port 7432 of them. Start them: the cluster serves as soon as a majority runs."
+              description: "The nodes are down, or Prometheus can't reach their port 7432. Start them: the cluster serves as soon as a majority runs."
+              runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
       - {eval_time: 25h, alertname: BallastClusterDown, exp_alerts: *cluster-down}
   - name: one node of three is gone
     interval: 1m
@@ -37,7 +39,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1}
             exp_annotations:
               summary: "Storage node n1 does not answer"
-              description: "Its volumes have a replica less; those whose only replica it has are not served. Start the node, or see docs/guide/node-failure.md."
+              description: "Its volumes have one replica less, and those with no other replica are not served. Start the node."
+              runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
   - name: a volume's leader is followed by nobody
     interval: 1m
     input_series:
@@ -54,7 +57,8 @@ tests:
           - exp_labels: {severity: critical, job: a, volume: db}
             exp_annotations:
               summary: "Volume db has no leader that a majority follows: its hosts wait"
-              description: "Fewer than half of its replicas are up and see each other. Start their nodes; check the network between them."
+              description: "No majority of its replicas is up and connected. Start their nodes, and check the network between them."
+              runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumewithoutleader"
   - name: the only copy of a volume is gone with its node, and comes back
     interval: 1m
     input_series:
@@ -81,7 +85,8 @@ tests:
           - exp_labels: {severity: critical, job: a, volume: db}
             exp_annotations:
               summary: "No replica of volume db runs: its hosts wait"
-              description: "The node or pool with its only replica is down, or all that have one: `ballastctl volume show` names them. Start them, or see docs/guide/recover.md."
+              description: "Every node or pool with one of its replicas is down. `ballastctl volume show` names them. Start them."
+              runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
   - name: a pool is full for a while
     interval: 1m
     input_series:
@@ -95,7 +100,8 @@ tests:
           - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
             exp_annotations:
               summary: "Pool 0 of n1 is full: writes that add blocks to its volumes wait"
-              description: "Delete volumes or snapshots, or trim (fstrim) file systems, within four minutes of the first such write (volumes.no_space_seconds): then all goes on by itself. Later writes fail, and file systems may turn read-only. Reads go on, and so does overwriting what no snapshot holds."
+              description: "Delete volumes or snapshots, or run fstrim, and the writes resume. NVMe hosts, pods and mapped devices wait without a time limit. Other NBD clients get errors after four minutes (volumes.no_space_seconds). Reads continue, and so do overwrites of blocks that no snapshot holds."
+              runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
   - name: writes are held for a while
     interval: 1m
     input_series:
@@ -108,8 +114,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
             exp_annotations:
-              summary: "Writes that add blocks to volumes led by n1 wait for room"
-              description: "A pool of these volumes is full, or they have had their part of what was left: `ballastctl pool list` shows which. Delete volumes, or trim (fstrim) the file systems on them, within four minutes of the first such write (volumes.no_space_seconds)."
+              summary: "Writes that add blocks to volumes led by n1 wait for space"
+              description: "A pool of these volumes is full, or they have used their share of its last free space. Find it with `ballastctl pool list`. Delete volumes or snapshots, or run fstrim."
+              runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
   - name: hosts get errors, and those of a namesake in another cluster none
     interval: 1m
     input_series:
@@ -124,7 +131,8 @@ tests:
           - exp_labels: {severity: critical, job: a, volume: db}
             exp_annotations:
               summary: "Hosts of volume db get I/O errors"
-              description: "The log of the node that serves them says why."
+              description: "The serving node's log gives the cause."
+              runbook: "docs/guide/trouble.md#ballasthosterrors"
   - name: replicas differ until the blocks are overwritten
     interval: 1m
     input_series:
@@ -138,7 +146,8 @@ tests:
           - exp_labels: {severity: critical, job: a, instance: n1, shard: "0", volume: db}
             exp_annotations:
               summary: "Replicas of db hold different blocks: n1 and another"
-              description: "Nothing is repaired, because nobody knows which is right. Keep the pools and the logs of all its nodes: docs/guide/scrub.md says what to do."
+              description: "Ballast can't tell which copy is right, so it repairs nothing. Keep the pools and logs of all the volume's nodes."
+              runbook: "docs/guide/trouble.md#replicas-differ-ballastreplicasdiffer"
   - name: no peer gives damaged blocks
     interval: 1m
     input_series:
@@ -151,8 +160,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: a, instance: n1, shard: "0"}
             exp_annotations:
-              summary: "Disk 0 of n1 has damaged blocks that no other replica could give"
-              description: "Start the nodes that are down: the blocks are then repaired. If no node has them, the log names them."
+              summary: "Disk 0 of n1 has damaged blocks that no other replica could supply"
+              description: "Start the nodes that are down, so that the blocks can be repaired. If no node has a good copy, the log lists the blocks."
+              runbook: "docs/guide/trouble.md#blocks-damaged-ballastblocksnotmended"
   - name: the start of a pool is not accepted
     interval: 1m
     input_series:
@@ -166,7 +176,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
             exp_annotations:
               summary: "Shard 0 of n1 does not serve"
-              description: "The cluster has not accepted its pool's start, or it hangs; or it is a further shard whose pool has failed. The node's log says why."
+              description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
+              runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
   - name: a further shard has ended
     interval: 1m
     input_series:
@@ -180,7 +191,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "1"}
             exp_annotations:
               summary: "Shard 1 of n1 does not serve"
-              description: "The cluster has not accepted its pool's start, or it hangs; or it is a further shard whose pool has failed. The node's log says why."
+              description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
+              runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
   - name: a link is cut
     interval: 1m
     input_series:
@@ -194,7 +206,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0", peer: n2}
             exp_annotations:
               summary: "n1 has no link to shard 0 of n2"
-              description: "The node is down, or its shard, or the network between the two is. Volumes on both have one replica less."
+              description: "That node or shard is down, or the network between the two has failed. Volumes on both have one replica less."
+              runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
   - name: a replica stays suspect
     interval: 1m
     input_series:
@@ -207,8 +220,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
             exp_annotations:
-              summary: "n1 has replicas that may have forgotten what they acknowledged"
-              description: "They are brought up by a leader of a newer term by themselves. If that does not happen, the node's log says what is missing: a volume's replica gets a successor when the others are in sync, the cluster group's with `ballastctl pool replace`, an only copy with `ballastd recover`."
+              summary: "n1 has replicas that may have lost acknowledged writes"
+              description: "They normally catch up by themselves under a leader of a newer term. If not, the node's log says what is missing. A volume's replica is replaced once the others are in sync. A member of the cluster group needs `ballastctl pool replace`, and an only copy needs `ballastd recover`."
+              runbook: "docs/guide/trouble.md#ballastreplicasuspect"
   - name: a replica lags
     interval: 1m
     input_series:
@@ -222,7 +236,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0", volume: db, peer: n2}
             exp_annotations:
               summary: "The replica of db on n2 lags"
-              description: "Its disk or network is too slow, or it is being brought up after an outage."
+              description: "Its disk or network is too slow, or it is catching up after an outage."
+              runbook: "docs/guide/trouble.md#volume-degraded-ballastreplicalags"
   - name: a damaged block is told for an hour
     interval: 1m
     input_series:
@@ -237,6 +252,7 @@ tests:
             exp_annotations:
               summary: "Disk 0 of n1 returned damaged blocks"
               description: "They are repaired from another replica (ballast_repaired_blocks_total). Check the disk."
+              runbook: "docs/guide/trouble.md#ballastdamagedblocks"
   - name: a scrub is overdue
     interval: 1m
     input_series:
@@ -253,8 +269,9 @@ tests:
         exp_alerts:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
             exp_annotations:
-              summary: "Pool 0 of n1 was not read whole in its time"
-              description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map can't be read: see the node's log."
+              summary: "Pool 0 of n1 was not scrubbed within its period"
+              description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map is unreadable. See the node's log."
+              runbook: "docs/guide/trouble.md#ballastpoolnotscrubbed"
   - name: a pool is nearly full
     interval: 1m
     input_series:
@@ -269,7 +286,8 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1, shard: "0"}
             exp_annotations:
               summary: "Pool 0 of n1 is nearly full"
-              description: "When it is full, programs that write anything new stand still, and get errors after some minutes. Delete volumes, or trim (fstrim) the file systems on them."
+              description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
+              runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
   - name: writes are slow through one node, only reads through another
     interval: 1m
     input_series:
@@ -290,4 +308,5 @@ tests:
           - exp_labels: {severity: warning, job: a, instance: n1}
             exp_annotations:
               summary: "One write in a hundred through n1 takes longer than 100 ms"
-              description: "ballast_stage_seconds of the leading nodes tells where the time goes."
+              description: "ballast_stage_seconds on the leaders shows which stage is slow."
+              runbook: "docs/guide/trouble.md#ballastwritesslow"

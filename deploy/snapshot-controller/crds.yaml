@@ -1,10 +1,12 @@
 # kubectl create -f deploy/snapshot-controller/crds.yaml        (docs/guide/install.md)
-# The snapshot API, version 1, only for a cluster that has none. `create` fails where it exists, whereas `apply` would
-# overwrite what a distribution manages. Deleting these definitions deletes every VolumeSnapshot of every driver.
+# The snapshot API, version 1, only for a cluster that has none. `create` fails where it exists,
+# whereas `apply` would overwrite what a distribution manages. Deleting these definitions deletes
+# every VolumeSnapshot of every driver.
 #
-# The API belongs to Kubernetes, which approved it in the pull requests named below. Its own definitions, with a description
-# of each field and with group snapshots, are in client/config/crd of github.com/kubernetes-csi/external-snapshotter; they can
-# be applied instead of these, or over them. deploy/check compares the fields here with the API's Go types.
+# The API belongs to Kubernetes, which approved it in the pull requests named below. Its own
+# definitions, with a description of each field and with group snapshots, are in client/config/crd
+# of github.com/kubernetes-csi/external-snapshotter; they can be applied instead of these, or over
+# them. deploy/check compares the fields here with the API's Go types.
 apiVersion: apiextensions.k8s.io/v1
 kind: CustomResourceDefinition
 metadata:
@@ -118,7 +120,8 @@ spec:
             spec:
               type: object
               required: [driver, deletionPolicy, source, volumeSnapshotRef]
-              # The provisioner relies on the mode to keep a raw device from being restored as a file system.
+              # The provisioner relies on the mode to keep a raw device from being restored as a
+              # file system.
               x-kubernetes-validations:
                 - rule: >-
                     !has(oldSelf.sourceVolumeMode) ||

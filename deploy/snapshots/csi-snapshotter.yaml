@@ -1,5 +1,6 @@
-# The sidecar that turns VolumeSnapshots into calls, beside a ballast-csi of its own. The driver's controller has no state,
-# so this needs no change to deploy/kubernetes/csi-controller.yaml, which goes on serving restores and clones.
+# The sidecar that turns VolumeSnapshots into calls, beside a ballast-csi of its own. The driver's
+# controller has no state, so this needs no change to deploy/kubernetes/csi-controller.yaml, which
+# keeps serving restores and clones.
 apiVersion: v1
 kind: ServiceAccount
 metadata:

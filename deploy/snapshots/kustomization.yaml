@@ -1,6 +1,7 @@
 # kubectl apply -k deploy/snapshots        (docs/guide/install.md)
-# Adds VolumeSnapshots to an installation. The cluster needs the snapshot API first: its distribution's, or
-# deploy/snapshot-controller. Nothing here changes an object of deploy/kubernetes.
+# Adds VolumeSnapshots to an installation. The cluster needs the snapshot API first: its
+# distribution's, or deploy/snapshot-controller. Nothing here changes an object of
+# deploy/kubernetes.
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -53,7 +53,8 @@ kind: ClusterRole
 metadata:
   name: ballast-csi-restorer
 rules:
-  # The source of a claim. A finalizer guards it until the volume is made; the list finds finalizers that were left.
+  # The source of a claim. A finalizer guards it until the volume is made; the list finds finalizers
+  # that were left.
   - apiGroups: [snapshot.storage.k8s.io]
     resources: [volumesnapshots]
     verbs: [get, list, watch, update]

@@ -1,4 +1,4 @@
-# A snapshot has no parameters: the driver refuses any by its name.
+# Snapshots have no parameters, and the driver rejects any.
 apiVersion: snapshot.storage.k8s.io/v1
 kind: VolumeSnapshotClass
 metadata:
