@@ -8,8 +8,8 @@
 #   benches/run.sh --many 2000 [...]         creation, memory and restart with many volumes
 #
 # `benches/run.sh --help` lists all options. Needs root for the peers' packages. Takes about
-# 8 works x 5 targets x 5 rounds x (seconds + 2), and some minutes more to set up: a quarter of
-# an hour on a quiet machine.
+# 9 works x 6 targets x 5 rounds x (seconds + 2), and some minutes more to set up: about
+# 25 minutes on a quiet machine.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/.."
 if [[ " $* " != *" --help "* ]]; then

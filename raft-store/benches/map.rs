@@ -1,7 +1,7 @@
 //! Costs of the extent map: `cargo bench -p ballast-raft-store --bench map`. Uses no disk: pages
 //! stay in memory and their bytes are counted. Times are the thread's CPU time, so other load
 //! affects them only through the caches. Figures in us are too short for that and use wall time.
-//! Results: docs/decisions/0002-extent-map.md.
+//! Results: docs/internals/extent-map.md.
 
 #![allow(clippy::disallowed_methods, reason = "measures the real machine, is never simulated")]
 

@@ -2,7 +2,7 @@
 //!
 //! This is the only list of features and their levels. Code that writes a format unknown to older
 //! versions checks the cluster's level first ([`Level::has`]); nothing else compares versions. Once
-//! a version with [`Level::NEWEST`] has been released, a new feature needs a higher level.
+//! a version with [`Level::NEWEST`] has been released, new features share the next level.
 
 use std::fmt;
 

@@ -153,7 +153,7 @@ fn the_manifest_checker_names_invalid_fields() {
         (daemon, "hostNetwork:", "hostNetwrok:", "hostNetwrok"),
         (daemon, "hostNetwork:", "hostnetwork:", "hostnetwork"),
         (daemon, "readOnlyRootFilesystem", "readOnlyRootFileSystem", "readOnlyRootFileSystem"),
-        (daemon, "memory: 2Gi", "memory: 2Gb", "quantities"),
+        (daemon, "memory: 3Gi", "memory: 3Gb", "quantities"),
         (daemon, "minReadySeconds: 60", "minReadySeconds: soon", "minReadySeconds"),
         (daemon, "hostNetwork: true", "hostNetwork: true\n      hostNetwork: true", "already"),
         (daemon, "kind: DaemonSet", "kind: DemonSet", "DemonSet"),

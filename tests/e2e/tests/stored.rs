@@ -4,7 +4,7 @@
 //! left it: overwritten and trimmed until the cleaner had moved blocks, started twice, one volume
 //! grown, one leased. Archives are never regenerated; each new format level adds its own.
 //!
-//! - `v1-*`: commit 45525cc, the first of disk format 1.
+//! - `v1-*`: release 0.0.1, the first of disk format 1.
 //! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB at a 512-byte
 //!   boundary of `two`, is one entry of 257 blocks that no checkpoint covers.
 //! - `level5-killed`: at feature level 5, with snapshots, one of them leased, one of a deleted

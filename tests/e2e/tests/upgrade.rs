@@ -17,9 +17,9 @@ const LOAD: [&str; 3] = ["--expect-zeroes", "--span-mib", "64"];
 /// Writes between two steps.
 const BETWEEN: u64 = 100;
 
-/// `ballastd` of commit 45525cc.
+/// `ballastd` of release 0.0.1.
 fn old_program(scratch: &Scratch) -> PathBuf {
-    let stored = "ballastd of commit 45525cc is stored for x86_64 only: run this test there";
+    let stored = "ballastd of release 0.0.1 is stored for x86_64 only: run this test there";
     assert_eq!(std::env::consts::ARCH, "x86_64", "{stored}");
     let packed = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/stored/ballastd-45525cc-x86_64.xz");
     let path = scratch.path().join("ballastd-45525cc");

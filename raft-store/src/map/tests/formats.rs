@@ -286,7 +286,7 @@ fn a_page_that_is_replaced_while_it_is_read() {
     });
 }
 
-/// Checks the memory per mapped MiB that docs/decisions/0002-extent-map.md states.
+/// Checks the memory per mapped MiB that docs/internals/extent-map.md states.
 #[test]
 fn memory_of_a_range() {
     assert_eq!(size_of::<directory::Range>() + size_of::<Option<Box<u8>>>(), 72);
