@@ -3,15 +3,14 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use ballast_block::limits::UNIX_PATH_BYTES_MAX;
+use ballast_attach::address::{Address, parse_address, parse_socket};
+use ballast_attach::protocols::Nbd;
+use ballast_attach::servers::NBD_PORT;
 use clap::{Parser, ValueEnum};
-
 use tracing_subscriber::EnvFilter;
 
-use crate::NODE_TOPOLOGY_KEY;
-use crate::context::Address;
 use crate::limits::TOPOLOGY_VALUE_BYTES_MAX;
-use crate::names::{is_topology_key, is_topology_value};
+use crate::names::{NODE_TOPOLOGY_KEY, is_topology_key, is_topology_value};
 
 /// The CSI driver of Ballast.
 #[derive(Clone, Debug, Parser)]
@@ -54,7 +53,7 @@ pub struct Cli {
     #[arg(long, value_name = "PATH", value_parser = parse_socket)]
     pub nbd_socket: Option<Address>,
     /// The port on which the cluster's nodes serve NBD, told to the nodes that stage.
-    #[arg(long, value_name = "PORT", default_value_t = crate::servers::NBD_PORT,
+    #[arg(long, value_name = "PORT", default_value_t = NBD_PORT,
           value_parser = clap::value_parser!(u16).range(1..))]
     pub nbd_port: u16,
     /// Whether volumes that have no device yet are attached by NVMe/TCP.
@@ -81,17 +80,6 @@ pub enum Mode {
     Node,
     /// Both.
     All,
-}
-
-/// How volumes become block devices.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum Nbd {
-    /// The kernel's client where it has one, else fuse.
-    Auto,
-    /// The kernel's NBD client.
-    Kernel,
-    /// A file system in user space and a loop device: for development.
-    Fuse,
 }
 
 /// Whether NVMe/TCP is used.
@@ -175,29 +163,12 @@ fn parse_level(text: &str) -> Result<String, String> {
     }
 }
 
-/// Parses an NBD address from a command line.
-///
-/// # Errors
-/// A hint at the expected form.
-pub fn parse_address(text: &str) -> Result<Address, String> {
-    Address::parse(text).map_err(|()| "use HOST:PORT".to_owned())
-}
-
 fn parse_node_address(text: &str) -> Result<(u32, Address), &'static str> {
     let parse =
         |(id, address): (&str, &str)| Some((id.parse().ok()?, Address::parse(address).ok()?));
     text.split_once('=')
         .and_then(parse)
         .ok_or("use ID=HOST:PORT, with the id that `ballastctl node list` shows")
-}
-
-/// Parses the path of a storage node's Unix socket from a command line.
-///
-/// # Errors
-/// A hint at the expected form.
-pub fn parse_socket(text: &str) -> Result<Address, String> {
-    Address::of_socket(text)
-        .ok_or_else(|| format!("use an absolute path of up to {UNIX_PATH_BYTES_MAX} bytes"))
 }
 
 #[cfg(test)]
@@ -238,14 +209,6 @@ mod tests {
             let option = wrong.split(' ').next().expect("a word");
             assert!(error.contains(option), "{wrong}: {error}");
         }
-    }
-
-    #[test]
-    fn a_socket_is_a_path_that_the_kernel_and_a_record_can_hold() {
-        let longest = format!("/{}", "s".repeat(UNIX_PATH_BYTES_MAX - 1));
-        assert_eq!(parse_socket(&longest).unwrap().socket(), Some(longest.as_ref()));
-        assert!(parse_socket(&format!("{longest}s")).is_err() && parse_socket("/a\nb").is_err());
-        assert_eq!(parse_address("unix:10809").unwrap().socket(), None);
     }
 
     #[test]

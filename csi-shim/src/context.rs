@@ -4,11 +4,10 @@
 //! driver read it: keys may be added, never changed.
 
 use std::collections::BTreeMap;
-use std::fmt;
-use std::path::Path;
 
 use ballast_api::v1::LeaseMode;
-use ballast_block::limits::UNIX_PATH_BYTES_MAX;
+use ballast_attach::address::{Address, parse_addresses};
+use ballast_attach::names::{export_name, is_label};
 
 use crate::error::Refusal;
 
@@ -62,7 +61,7 @@ impl PublishContext {
         let (epoch, mode, read_only) = (text(EPOCH)?, text(MODE)?, text(READ_ONLY)?);
         let addresses = map.get(ADDRESSES).map(String::as_str).unwrap_or_default();
         let volume = text(VOLUME)?;
-        if !crate::names::is_label(volume) {
+        if !is_label(volume) {
             return Err(wrong(VOLUME, volume));
         }
         Ok(PublishContext {
@@ -77,72 +76,6 @@ impl PublishContext {
     /// The name of the NBD export, which opens only under this lease.
     pub fn export(&self) -> String {
         export_name(&self.volume, self.read_only, self.epoch)
-    }
-}
-
-/// The name of a volume's NBD export under a lease.
-pub fn export_name(volume: &str, read_only: bool, epoch: u64) -> String {
-    let access = if read_only { "ro," } else { "" };
-    format!("{volume}@{access}lease={epoch}")
-}
-
-/// Parses a comma-separated list of addresses.
-///
-/// # Errors
-/// The first entry that is not an address.
-pub fn parse_addresses(text: &str) -> Result<Vec<Address>, String> {
-    let words = text.split(',').map(str::trim).filter(|word| !word.is_empty());
-    words.map(|word| Address::parse(word).map_err(|()| word.to_owned())).collect()
-}
-
-/// What the text of a Unix socket's address begins with, before the path.
-const UNIX: &str = "unix:";
-
-/// A host and TCP port to connect to, or a Unix socket of this host.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Address(String);
-
-impl Address {
-    /// `HOST:PORT`.
-    ///
-    /// # Errors
-    /// For anything else.
-    #[allow(clippy::result_unit_err, reason = "the caller has the words for it")]
-    pub fn parse(text: &str) -> Result<Address, ()> {
-        let (host, port) = text.rsplit_once(':').ok_or(())?;
-        let port: u16 = port.parse().map_err(|_| ())?;
-        let plain = |c: char| c.is_ascii_alphanumeric() || "[]:.-_%".contains(c);
-        let valid = port != 0 && !host.is_empty() && host.chars().all(plain);
-        if valid { Ok(Address(text.to_owned())) } else { Err(()) }
-    }
-
-    /// The Unix socket at `path`, which must be absolute and fit on one line of a record.
-    pub fn of_socket(path: &str) -> Option<Address> {
-        let fits = path.len() <= UNIX_PATH_BYTES_MAX && !path.contains(char::is_control);
-        (path.starts_with('/') && fits).then(|| Address(format!("{UNIX}{path}")))
-    }
-
-    /// Reads back [`Address::as_str`] of either kind. Only for this host's own records: the cluster
-    /// must not be able to name a socket here.
-    pub fn parse_server(text: &str) -> Option<Address> {
-        Address::parse(text).ok().or_else(|| Address::of_socket(text.strip_prefix(UNIX)?))
-    }
-
-    /// The path, if this is a Unix socket.
-    pub fn socket(&self) -> Option<&Path> {
-        // A TCP host may be named `unix`.
-        self.0.strip_prefix(UNIX).map(Path::new).filter(|path| path.is_absolute())
-    }
-
-    /// As text.
-    pub fn as_str(&self) -> &str {
-        &self.0
-    }
-}
-
-impl fmt::Display for Address {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&self.0)
     }
 }
 

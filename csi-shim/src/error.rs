@@ -5,11 +5,13 @@
 
 use std::path::PathBuf;
 
+use ballast_attach::cluster::ClusterError;
+use ballast_attach::error::AttachError;
+use ballast_attach::host::HostError;
 use thiserror::Error;
 use tonic::{Code, Status};
 
-use crate::host::HostError;
-use crate::limits::NODE_ID_BYTES_MAX;
+use crate::limits::{FIELD_BYTES_MAX, NODE_ID_BYTES_MAX};
 
 /// Why a call is refused.
 #[derive(Debug, Error)]
@@ -217,9 +219,6 @@ pub enum Refusal {
         /// What differs.
         difference: String,
     },
-    /// No such volume.
-    #[error("there is no volume {0:?}: see `ballastctl volume list`")]
-    VolumeUnknown(String),
     /// No such host.
     #[error(
         "there is no node {0:?} in the cluster: see `ballastctl node list`, or let hosts without \
@@ -234,33 +233,15 @@ pub enum Refusal {
         /// The longest name.
         max: usize,
     },
-    /// The volume is still being created.
-    #[error("volume {name:?} is still being created: {waits_for}")]
-    VolumeNotReady {
-        /// Its name.
-        name: String,
-        /// What has to happen first.
-        waits_for: String,
-    },
     /// A page token that this driver did not give.
     #[error("starting_token {0:?} is none of this driver: list again from the beginning")]
     TokenInvalid(String),
     /// Another call for the same volume runs.
     #[error("another call for volume {0:?} is running: try again when it has ended")]
     CallRunning(String),
-    /// The host was granted a lease while this call was unpublishing it.
-    #[error(
-        "the leases of volume {0:?} changed while this call ran: call again if it is still wanted"
-    )]
-    LeasesChanged(String),
-    /// The cluster's reply lacks a required field.
-    #[error(
-        "the cluster's answer has no {0}: ballast-csi and ballastd do not fit; use one version"
-    )]
-    AnswerIncomplete(&'static str),
-    /// The cluster refused, or could not be asked.
-    #[error("{}", .0.message())]
-    Cluster(Box<Status>),
+    /// A request to the cluster failed.
+    #[error(transparent)]
+    Cluster(#[from] ClusterError),
 }
 
 impl Refusal {
@@ -278,8 +259,8 @@ impl Refusal {
     }
 
     /// Explains the cluster's UNIMPLEMENTED, which an orchestrator would blame on the driver.
-    pub fn or_nodes_old(self) -> Refusal {
-        if self.code() == Code::Unimplemented { Refusal::NodesOld } else { self }
+    pub fn or_nodes_old(error: ClusterError) -> Refusal {
+        if error.is(Code::Unimplemented) { Refusal::NodesOld } else { error.into() }
     }
 
     /// The code that the specification names.
@@ -302,8 +283,7 @@ impl Refusal {
             Refusal::VolumeDiffers { .. }
             | Refusal::StagedDiffers(_)
             | Refusal::PublishedDiffers { .. } => Code::AlreadyExists,
-            Refusal::VolumeUnknown(_)
-            | Refusal::SnapshotUnknown(_)
+            Refusal::SnapshotUnknown(_)
             | Refusal::HostUnknown(_)
             | Refusal::HostImpossible { .. }
             | Refusal::NotAt { .. } => Code::NotFound,
@@ -317,14 +297,11 @@ impl Refusal {
             | Refusal::FileSystemDead { .. }
             | Refusal::CheckFailed { .. }
             | Refusal::ContentUnusable { .. } => Code::FailedPrecondition,
-            Refusal::VolumeNotReady { .. }
-            | Refusal::DeviceHeld { .. }
-            | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
+            Refusal::DeviceHeld { .. } | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
             Refusal::TokenInvalid(_)
             | Refusal::CallRunning(_)
-            | Refusal::SnapshotCallRunning(_)
-            | Refusal::LeasesChanged(_) => Code::Aborted,
-            Refusal::AnswerIncomplete(_) | Refusal::CallBroken(_) => Code::Internal,
+            | Refusal::SnapshotCallRunning(_) => Code::Aborted,
+            Refusal::CallBroken(_) => Code::Internal,
             Refusal::Host(error) => match **error {
                 HostError::Slow { .. } => Code::Unavailable,
                 HostError::LeaseOver(_) => Code::FailedPrecondition,
@@ -332,14 +309,27 @@ impl Refusal {
                 _ => Code::Internal,
             },
             Refusal::SpaceLacks { seen, .. } => seen.code(),
-            Refusal::Cluster(status) => status.code(),
+            Refusal::Cluster(error) => code_of(error),
         }
     }
 }
 
-impl From<Status> for Refusal {
-    fn from(status: Status) -> Self {
-        Refusal::Cluster(Box::new(status))
+fn code_of(error: &ClusterError) -> Code {
+    match error {
+        ClusterError::VolumeUnknown(_) => Code::NotFound,
+        ClusterError::VolumeNotReady { .. } => Code::Unavailable,
+        ClusterError::LeasesChanged(_) => Code::Aborted,
+        ClusterError::AnswerIncomplete(_) => Code::Internal,
+        ClusterError::Refused(status) => status.code(),
+    }
+}
+
+impl From<AttachError> for Refusal {
+    fn from(error: AttachError) -> Self {
+        match error {
+            AttachError::Host(error) => error.into(),
+            AttachError::Cluster(error) => error.into(),
+        }
     }
 }
 
@@ -354,9 +344,6 @@ impl From<Refusal> for Status {
         Status::new(refusal.code(), refusal.to_string())
     }
 }
-
-/// The specification's limit on ids and names other than node ids, in bytes.
-const FIELD_BYTES_MAX: usize = 128;
 
 /// A required name of a host.
 ///

@@ -1,8 +1,10 @@
 //! The Identity service: who the driver is, what it can do, whether it is ready.
 
+use ballast_attach::cluster::Cluster;
 use tonic::{Request, Response, Status};
 
-use crate::cluster::Cluster;
+use crate::limits::PROBE_TIME;
+use crate::names::DRIVER_NAME;
 use crate::v1::identity_server::Identity;
 use crate::v1::plugin_capability::{Service, Type, VolumeExpansion, service, volume_expansion};
 use crate::v1::{
@@ -45,7 +47,7 @@ impl Identity for IdentityService {
         _: Request<GetPluginInfoRequest>,
     ) -> Result<Response<GetPluginInfoResponse>, Status> {
         Ok(Response::new(GetPluginInfoResponse {
-            name: crate::DRIVER_NAME.to_owned(),
+            name: DRIVER_NAME.to_owned(),
             vendor_version: env!("CARGO_PKG_VERSION").to_owned(),
             manifest: Default::default(),
         }))
@@ -71,6 +73,3 @@ impl Identity for IdentityService {
         Ok(Response::new(ProbeResponse { ready: Some(true) }))
     }
 }
-
-/// Well within the second that liveness probes wait by default.
-const PROBE_TIME: std::time::Duration = std::time::Duration::from_millis(800);

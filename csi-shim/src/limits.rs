@@ -1,95 +1,7 @@
-//! The driver's limits, mostly for the kernel's NBD client, each with its unit and reason. Volume
-//! and protocol limits belong to the storage nodes (`ballast_block::limits`).
+//! The limits of the CSI services, each with its unit and reason. Those of devices are in
+//! `ballast_attach::limits`.
 
 use std::time::Duration;
-
-/// Seconds without a connection after which requests fail: longer than any repair that a pod should
-/// survive, short enough that a host which lost its cluster for good can be emptied.
-pub const DEAD_CONNECTION_SECONDS: u64 = 600;
-
-/// Seconds without a reply after which the kernel drops one of several connections and resends on
-/// another: longer than a volume's failover. A single-connection device has no such timeout while
-/// it has a server, since that would disconnect a merely slow one; [`SILENCE_TIME`] applies
-/// instead. Without a server it has the timeout, or requests in flight would never fail.
-pub const REQUEST_SECONDS: u64 = 10;
-
-/// Connections of a device on kernels before 5.10, where a lost connection can be an I/O error
-/// unless there are others.
-pub const CONNECTIONS_BEFORE: u16 = 4;
-
-/// How often the kernel tries to resend a lost connection's requests on a new one, and so the delay
-/// that this may add to a failover. With a slow server, each check logs one kernel message per
-/// request.
-pub const ASK_AGAIN_TIME: Duration = Duration::from_secs(5);
-
-/// How long a device's requests may all go unanswered before its server is probed: a little longer
-/// than an election.
-pub const SILENCE_TIME: Duration = Duration::from_secs(3);
-
-/// How often this host probes each of its servers for a greeting. A probe costs the server a
-/// connection but no disk I/O.
-pub const GREETING_TIME: Duration = Duration::from_secs(3);
-
-/// How often devices are polled between notifications; a poll reads two small files per device.
-/// Also the pause between searches for a server, which weighs the stall for the device's users
-/// against the connection that each attempt costs a server.
-pub const LOOK_TIME: Duration = Duration::from_secs(1);
-
-/// Seconds between keepalive probes on an idle connection.
-pub const PROBE_SECONDS: u32 = 5;
-
-/// Unacknowledged TCP retransmissions after which a connection counts as lost: about ten seconds,
-/// with exponential backoff.
-pub const RESENT_MAX: u32 = 5;
-
-/// The socket send timeout: longer than a server holds writes for lack of space (four minutes by
-/// default). Linux can deadlock with a request half sent, and this timeout breaks the deadlock.
-pub const SEND_SECONDS: i64 = 300;
-
-/// The send buffer of a Unix socket, in bytes; Linux doubles it. It holds a device's full queue of
-/// 128 writes of 256 KiB, because no request times out while the kernel is blocked in a send. Only
-/// what the server has not read takes memory.
-pub const SOCKET_BUFFER_BYTES: usize = 32 << 20;
-
-/// The request timeout, in seconds, with which the kernel is made to drop a connection that this
-/// process can't end: the shortest there is, since the server has failed its probes already.
-pub const DROP_SECONDS: u64 = 1;
-
-/// How long all servers together may take to open the export of a new device: two handshakes that
-/// get no answer, and an election.
-pub const OPEN_TIME: Duration = Duration::from_secs(20);
-
-/// How long the kernel may take to set up, grow or release a device: twice the time that a resent
-/// request takes.
-pub const DEVICE_TIME: Duration = Duration::from_secs(20);
-
-/// How long a healthy server may take to read a block: a little longer than an election.
-pub const ANSWER_TIME: Duration = Duration::from_secs(3);
-
-/// How long to wait for an idle moment in which to resize a device. The caller retries on failure.
-pub const QUIET_TIME: Duration = Duration::from_secs(10);
-
-/// How long the kernel's sending and receiving sides take to notice a closed connection.
-pub const NOTICE_TIME: Duration = Duration::from_millis(100);
-
-/// How long a device must be idle before its multiple connections are restored.
-pub const UNUSED_TIME: Duration = Duration::from_secs(5);
-
-/// Minimum time between changes to a device's connections, except repairs: each may pause I/O.
-pub const CHANGE_TIME: Duration = Duration::from_secs(60);
-
-/// Time limit for one search for a server, unless servers hang: enough for about twenty attempts
-/// when the kernel does not accept a connection.
-pub const REPAIR_TIME: Duration = Duration::from_secs(2);
-
-/// How many devices the watcher repairs concurrently. One node's failure may disconnect them all. A
-/// repair mostly waits for the network, but adds an entry to its volume's log, so more at once
-/// would put a burst of load on the remaining nodes.
-pub const REPAIRS_AT_ONCE: usize = 8;
-
-/// How long a repair counts against `REPAIRS_AT_ONCE`. A successful one is faster, and one that
-/// waits for a silent server puts no load on the others.
-pub const TURN_TIME: Duration = Duration::from_secs(1);
 
 /// Bytes of a device that a file system may leave unused: ext4 omits a last group too small for its
 /// own tables, which take up to 6 MiB. A larger gap means that the device has grown.
@@ -108,31 +20,54 @@ pub const TOPOLOGY_VALUE_BYTES_MAX: usize = 63;
 /// The longest prefix of a topology segment's key: a DNS name.
 pub const TOPOLOGY_PREFIX_BYTES_MAX: usize = 253;
 
-/// How long to wait for the cluster to confirm that a volume unknown to a server is deleted: a
-/// little longer than an election. Without an answer the device keeps waiting.
-pub const DELETED_TIME: Duration = Duration::from_secs(5);
+/// The specification's limit on ids and names other than node ids, in bytes.
+pub const FIELD_BYTES_MAX: usize = 128;
 
-/// How long a mapped device may be open before it counts as in use: udev opens it after each
-/// change.
-pub const GLANCE_TIME: Duration = Duration::from_secs(3);
+/// Well within the second that liveness probes wait by default.
+pub const PROBE_TIME: Duration = Duration::from_millis(800);
 
-/// Timeout for queries that a command can do without. A node waits a second for a silent peer.
-pub const ASIDE_TIME: Duration = Duration::from_secs(4);
+/// How long calls that run at SIGTERM may take to end.
+pub const LAST_CALLS: Duration = Duration::from_secs(15);
 
-/// The size at which a keeper truncates its log: some hours of logging without a server.
-pub const KEEPER_LOG_BYTES_MAX: u64 = 4 << 20;
+/// Further time for work whose caller has gone. Work still running then ends as if killed.
+pub const LAST_WORK: Duration = Duration::from_secs(5);
 
-/// How long a server may take to answer the first message of NVMe/TCP. The kernel connects one path
-/// at a time for the whole host, and would wait ten seconds for a server that has stopped.
-pub const NVME_PROBE_TIME: Duration = Duration::from_secs(2);
+/// How long making a file system may take: little is written to a blank volume.
+pub const MAKE_TIME: Duration = Duration::from_secs(120);
 
-/// How often the NVMe paths of staged volumes are checked. The cluster is asked about volumes
-/// with a path that is dead or missing.
-pub const NVME_KEEP_TIME: Duration = Duration::from_secs(5);
+/// How long a check may take: it replays a journal, and walks everything only after errors.
+pub const CHECK_TIME: Duration = Duration::from_secs(900);
 
-/// Such checks after which it is asked about all volumes, which may have gained a replica: a
-/// minute.
-pub const NVME_WHOLE_ROUNDS: u64 = 12;
+/// Timeout for inspecting the journal, which includes listing its transactions.
+pub const JOURNAL_TIME: Duration = Duration::from_secs(60);
 
-/// How long an NVMe device may take to show a new size or its disk before it is scanned again.
-pub const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
+/// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
+/// system that takes longer keeps its size.
+pub const WHOLE_CHECK_TIME: Duration = Duration::from_secs(60);
+
+/// Growing a file system writes a little metadata per group.
+pub const GROW_TIME: Duration = Duration::from_secs(300);
+
+/// A bind mount is taken away without writing anything.
+pub const UNMOUNT_TIME: Duration = Duration::from_secs(20);
+
+/// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
+/// call timeout. The next call continues waiting.
+pub const WRITE_BACK_TIME: Duration = Duration::from_secs(60);
+
+/// How long I/O may stall before the servers are probed, and how long the probe waits: longer than
+/// an election or a restart.
+pub const SILENCE: Duration = Duration::from_secs(20);
+
+/// How long a program may keep an unpublished file system busy: ample time for a resize that
+/// outlived its killed driver.
+pub const UNUSED_TIME: Duration = Duration::from_secs(10);
+
+/// Timeout for reading the root directory. A silent server does not prove the file system dead.
+pub const ROOT_READ_TIME: Duration = Duration::from_secs(5);
+
+/// A file system whose server is gone must not hold the kubelet's housekeeping.
+pub const STATS_TIME: Duration = Duration::from_secs(5);
+
+/// A separate timeout for the query: a tool that waited for space has used up the call's deadline.
+pub const SPACE_QUERY_TIME: Duration = Duration::from_secs(3);

@@ -2,11 +2,10 @@
 
 use std::process::ExitCode;
 
-use clap::Parser;
-
+use ballast_attach::{link, logging};
 use ballast_csi_shim::cli::Cli;
-use ballast_csi_shim::link;
 use ballast_csi_shim::serve;
+use clap::Parser;
 
 fn main() -> ExitCode {
     let mut words = std::env::args_os();
@@ -14,7 +13,7 @@ fn main() -> ExitCode {
         return link::main(words);
     }
     let cli = Cli::parse();
-    serve::start_logging(&cli.log_level);
+    logging::start(&cli.log_level);
     match serve::run(cli) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {

@@ -1,13 +1,21 @@
-//! From a CSI name (any text of up to 128 bytes) to a Ballast name (a DNS label of up to 63).
+//! The driver's own names, and the mapping from a CSI name (any text of up to 128 bytes) to a
+//! Ballast name (a DNS label of up to 63).
 //!
-//! Deterministic, so that a repeated CreateVolume finds its volume. A valid name is kept; any other
-//! becomes a readable prefix plus a hash of the whole. Names that look already mapped are mapped
-//! too, so that a kept name never collides with a mapped one.
+//! The mapping is deterministic, so that a repeated CreateVolume finds its volume. A valid name is
+//! kept; any other becomes a readable prefix plus a hash of the whole. Names that look already
+//! mapped are mapped too, so that a kept name never collides with a mapped one.
 
+use ballast_attach::names::is_label;
 use ballast_block::limits::NAME_BYTES_MAX;
 use uuid::Uuid;
 
 use crate::limits::{TOPOLOGY_PREFIX_BYTES_MAX, TOPOLOGY_VALUE_BYTES_MAX};
+
+/// The driver's name: volumes and nodes in Kubernetes carry it, so it never changes.
+pub const DRIVER_NAME: &str = "csi.ballast.storage";
+
+/// The topology key under which every node reports its host name.
+pub const NODE_TOPOLOGY_KEY: &str = "topology.csi.ballast.storage/node";
 
 /// Separates the readable prefix from the hash.
 const MARK: &str = "-x";
@@ -67,22 +75,6 @@ fn is_word(text: &str, inner: &str) -> bool {
     text.starts_with(plain)
         && text.ends_with(plain)
         && text.chars().all(|c| plain(c) || inner.contains(c))
-}
-
-/// Whether a text can be a volume's or snapshot's id: a UUID in its usual form, and nothing else.
-pub fn is_volume_id(text: &str) -> bool {
-    Uuid::try_parse(text).is_ok_and(|id| id.hyphenated().to_string() == text)
-}
-
-/// Whether a text is a DNS label.
-pub fn is_label(name: &str) -> bool {
-    let inner = |c: u8| c.is_ascii_lowercase() || c.is_ascii_digit() || c == b'-';
-    let edge = |c: Option<&u8>| c.is_some_and(|c| inner(*c) && *c != b'-');
-    let bytes = name.as_bytes();
-    bytes.len() <= NAME_BYTES_MAX
-        && edge(bytes.first())
-        && edge(bytes.last())
-        && bytes.iter().all(|c| inner(*c))
 }
 
 fn is_mapped(name: &str) -> bool {
@@ -162,14 +154,5 @@ mod tests {
         // The published value of an empty input and of "a".
         assert_eq!(fnv(b""), 0x6c62272e07bb014262b821756295c58d);
         assert_eq!(fnv(b"a"), 0xd228cb696f1a8caf78912b704e4a8964);
-    }
-
-    #[test]
-    fn only_the_usual_form_of_a_uuid_is_an_id() {
-        assert!(is_volume_id("7e0ec0a1-47d5-4f0e-9a4b-7b4b1d1f8a55"));
-        for text in ["", "demo", "7E0EC0A1-47d5-4f0e-9a4b-7b4b1d1f8a55", "fake-vol-id"] {
-            assert!(!is_volume_id(text), "{text}");
-        }
-        assert!(!is_volume_id("7e0ec0a147d54f0e9a4b7b4b1d1f8a55"));
     }
 }

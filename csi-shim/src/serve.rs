@@ -1,37 +1,30 @@
 //! The process: its socket, its services, its end.
 
 use std::collections::BTreeSet;
-use std::io::{self, IsTerminal};
+use std::io;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
 use ballast_api::EndpointError;
+use ballast_attach::attacher::nvme::NvmeAttacher;
+use ballast_attach::cluster::Cluster;
+use ballast_attach::host::HostError;
+use ballast_attach::protocols::{Attachers, Nbd};
 use thiserror::Error;
 use tokio::net::UnixListener;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::transport::Server;
-use tracing_subscriber::EnvFilter;
 
-use crate::attach::{self, IsDeleted};
-use crate::cli::{Cli, HostRule, Nbd, Nvme};
-use crate::cluster::Cluster;
+use crate::cli::{Cli, HostRule, Nvme};
 use crate::controller::{ControllerService, Hosts};
-use crate::host::HostError;
 use crate::identity::IdentityService;
-use crate::limits::DELETED_TIME;
+use crate::limits::{LAST_CALLS, LAST_WORK};
 use crate::node::{Host, NodeService};
 use crate::v1::controller_server::ControllerServer;
 use crate::v1::identity_server::IdentityServer;
 use crate::v1::node_server::NodeServer;
-
-/// How long calls that run at SIGTERM may take to end.
-const LAST_CALLS: Duration = Duration::from_secs(15);
-
-/// Further time for work whose caller has gone. Work still running then ends as if killed.
-const LAST_WORK: Duration = Duration::from_secs(5);
 
 /// Why the process can't run.
 #[derive(Debug, Error)]
@@ -76,19 +69,6 @@ impl ServeError {
             _ => 1,
         }
     }
-}
-
-/// Starts logging, to standard error. Only the first call of a process has an effect.
-pub fn start_logging(level: &str) {
-    let filter = EnvFilter::builder().parse_lossy(level);
-    // An error means that something logs already.
-    let _ = tracing_subscriber::fmt()
-        .with_env_filter(filter)
-        .with_writer(io::stderr)
-        // The logger would report a full disk to the same stderr, and panic when that fails too.
-        .log_internal_errors(false)
-        .with_ansi(io::stderr().is_terminal())
-        .try_init();
 }
 
 /// Serves until SIGTERM or SIGINT.
@@ -149,34 +129,19 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
     // Resolve symlinks, so that paths match those the kernel reports.
     let folder = cli.state_dir.canonicalize().map_err(state)?;
     let program = std::env::current_exe().map_err(state)?;
-    let is_deleted = is_deleted(cluster.clone());
+    let is_deleted = cluster.clone().is_deleted();
     let (connections, socket) = (cli.nbd_connections, cli.nbd_socket.clone());
-    let attacher = attach::choose(cli.nbd, connections, socket, &folder, &program, is_deleted)?;
-    tracing::info!(attacher = attacher.name(), "volumes become block devices");
+    let nbd = cli.nbd.attacher(connections, socket, &folder, &program, is_deleted)?;
+    tracing::info!(attacher = nbd.name(), "volumes become block devices");
+    let nvme = NvmeAttacher::new(&node_id, cli.nvme_address.iter().cloned().collect());
+    let attachers = Attachers::new(nbd, nvme, cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse);
     let host = Host {
         node_id,
         segments: cli.segments(),
         max_volumes: cli.max_volumes,
         addresses: cli.nbd_address.clone(),
-        may_use_nvme: cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse,
-        nvme_addresses: cli.nvme_address.iter().cloned().collect(),
     };
-    Ok(NodeService::new(host, cluster, attacher, &folder)?)
-}
-
-/// Builds the callback that asks the cluster, from any thread, whether a volume is deleted.
-pub(crate) fn is_deleted(cluster: Cluster) -> IsDeleted {
-    let runtime = tokio::runtime::Handle::current();
-    Box::new(move |volume_id| {
-        let (asking, volume_id) = (cluster.within(DELETED_TIME), volume_id.to_owned());
-        let (answer, answered) = std::sync::mpsc::channel();
-        runtime.spawn(async move {
-            // Can't fail: the caller is blocked on the receiver.
-            let _ = answer.send(matches!(asking.find(&volume_id).await, Ok(None)));
-        });
-        // The sender is dropped unused if the process is shutting down.
-        answered.recv().unwrap_or(false)
-    })
+    Ok(NodeService::new(host, cluster, attachers, &folder)?)
 }
 
 fn check_node_id(cli: &Cli) -> Result<Option<String>, ServeError> {

@@ -7,11 +7,11 @@
 use std::collections::BTreeMap;
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::Asking;
 use ballast_block::BLOCK_SIZE;
 use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
 use super::ControllerService;
-use crate::cluster::Asking;
 use crate::error::Refusal;
 use crate::modes::{self, Use};
 use crate::parameters::Parameters;

@@ -1,16 +1,17 @@
 //! CreateVolume: an empty volume, or a clone of a snapshot or of another volume.
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::{Asking, ClusterError};
+use ballast_attach::steps::{self, Step};
 
 use super::ControllerService;
 use super::source::Source;
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
+use crate::modes;
+use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::parameters::{self, Parameters, Placement};
 use crate::size::{Wanted, to_wire};
-use crate::steps::{self, Step};
 use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, TopologyRequirement, Volume};
-use crate::{NODE_TOPOLOGY_KEY, modes, names};
 
 impl ControllerService {
     /// Finds the volume, or has the cluster make it and waits until it can be used.
@@ -53,7 +54,7 @@ impl ControllerService {
                 };
                 let volume = asking.ask(create).await.map_err(Refusal::or_nodes_old)?.volume;
                 steps::reached(Step::VolumeCreated);
-                volume.ok_or(Refusal::AnswerIncomplete("volume"))?
+                volume.ok_or(ClusterError::AnswerIncomplete("volume"))?
             }
         };
         let volume = asking.ready(volume).await?;
@@ -70,7 +71,7 @@ impl ControllerService {
         // This daemon's view may be stale.
         let id = volume.id;
         let (volume, replicas) = match asking.volume_now(&id).await {
-            Err(Refusal::VolumeUnknown(_)) => return Ok(None),
+            Err(ClusterError::VolumeUnknown(_)) => return Ok(None),
             now => now?,
         };
         if !is_stranded(&volume, &replicas) {

@@ -1,13 +1,13 @@
 //! ControllerExpandVolume.
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::Asking;
+use ballast_attach::steps::{self, Step};
 
 use super::ControllerService;
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
 use crate::modes;
 use crate::size::{Wanted, to_wire};
-use crate::steps::{self, Step};
 use crate::v1::{ControllerExpandVolumeRequest, ControllerExpandVolumeResponse};
 
 impl ControllerService {

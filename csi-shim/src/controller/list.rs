@@ -4,11 +4,11 @@
 //! good when volumes come and go between pages.
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::Asking;
 use tonic::Code;
 
 use super::ControllerService;
 use super::create::to_csi;
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
 use crate::v1::{
     ControllerGetVolumeResponse, ListVolumesRequest, ListVolumesResponse,
@@ -37,7 +37,7 @@ impl ControllerService {
                 async move { client.list_volumes(page).await }
             };
             let page = match asking.ask(list).await {
-                Err(refusal) if refusal.code() == Code::InvalidArgument => {
+                Err(error) if error.is(Code::InvalidArgument) => {
                     return Err(Refusal::TokenInvalid(token));
                 }
                 page => page?,

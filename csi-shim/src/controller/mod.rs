@@ -7,18 +7,19 @@ mod capacity;
 mod create;
 mod expand;
 mod list;
-pub(crate) mod publish;
+mod publish;
 mod snapshots;
 mod source;
 
 use std::collections::BTreeSet;
 
+use ballast_attach::cluster::{Asking, Cluster, ClusterError};
+use ballast_attach::steps::{self, Step};
 use tonic::{Request, Response, Status};
 
-use crate::cluster::{Asking, Cluster};
+use crate::answer::answer;
 use crate::error::{Refusal, required};
 use crate::locks::Locks;
-use crate::steps::{self, Step};
 use crate::v1::controller_server::Controller;
 use crate::v1::controller_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
@@ -88,7 +89,7 @@ impl ControllerService {
         let id = required("volume_id", id)?;
         let _held = self.locks.hold(id)?;
         match asking.volume(id).await {
-            Err(Refusal::VolumeUnknown(_)) => {}
+            Err(ClusterError::VolumeUnknown(_)) => {}
             found => {
                 found?;
                 let request = ballast_api::v1::DeleteVolumeRequest { volume: id.to_owned() };
@@ -138,24 +139,6 @@ impl ControllerService {
             Err(refusal) => refusal.to_string(),
         };
         Ok(ValidateVolumeCapabilitiesResponse { confirmed: None, message })
-    }
-}
-
-/// Logs a call's result and converts it to a gRPC response.
-pub(crate) fn answer<T>(
-    call: &'static str,
-    about: &str,
-    result: Result<T, Refusal>,
-) -> Result<Response<T>, Status> {
-    match result {
-        Ok(answer) => {
-            tracing::info!(call, about, "done");
-            Ok(Response::new(answer))
-        }
-        Err(refusal) => {
-            tracing::warn!(call, about, code = ?refusal.code(), %refusal, "refused");
-            Err(refusal.into())
-        }
     }
 }
 

@@ -4,14 +4,15 @@
 //! ready, and treats "not there" as an error. Only ids match, never names.
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::{Asking, ClusterError};
+use ballast_attach::names::is_volume_id;
+use ballast_attach::steps::{self, Step};
 use tonic::Code;
 
 use super::ControllerService;
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
 use crate::locks::Held;
 use crate::size::to_wire;
-use crate::steps::{self, Step};
 use crate::v1::{
     CreateSnapshotRequest, CreateSnapshotResponse, DeleteSnapshotResponse, GetSnapshotResponse,
     ListSnapshotsRequest, ListSnapshotsResponse, Snapshot, list_snapshots_response,
@@ -37,8 +38,8 @@ impl ControllerService {
         let name = names::volume_name(required("name", &request.name)?);
         let volume = required("source_volume_id", &request.source_volume_id)?;
         parameters::check_for_snapshot(&request.parameters)?;
-        if !names::is_volume_id(volume) {
-            return Err(Refusal::VolumeUnknown(volume.to_owned()));
+        if !is_volume_id(volume) {
+            return Err(ClusterError::VolumeUnknown(volume.to_owned()).into());
         }
         let _held = self.hold_snapshot(&name)?;
         let request = api::CreateSnapshotRequest { volume: volume.to_owned(), name: name.clone() };
@@ -48,7 +49,9 @@ impl ControllerService {
         };
         let created = asking.ask(create).await.map_err(Refusal::or_nodes_old);
         let snapshot = created
-            .and_then(|answer| answer.snapshot.ok_or(Refusal::AnswerIncomplete("snapshot")))
+            .and_then(|answer| {
+                Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?)
+            })
             .map_err(|refusal| undecided_unless_refused(name, refusal))?;
         steps::reached(Step::SnapshotCreated);
         Ok(CreateSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
@@ -61,7 +64,7 @@ impl ControllerService {
         id: &str,
     ) -> Result<DeleteSnapshotResponse, Refusal> {
         let id = required("snapshot_id", id)?;
-        if names::is_volume_id(id) {
+        if is_volume_id(id) {
             let _held = self.hold_snapshot(id)?;
             let request = api::DeleteSnapshotRequest { snapshot: id.to_owned(), force: false };
             let delete = |client: Client| {
@@ -81,6 +84,28 @@ impl ControllerService {
     }
 }
 
+/// A snapshot by its id, ready or not. Sees every earlier commit.
+///
+/// # Errors
+/// NOT_FOUND, also for a deleted snapshot and for a name.
+pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Refusal> {
+    let unknown = || Refusal::SnapshotUnknown(id.to_owned());
+    if !is_volume_id(id) {
+        return Err(unknown());
+    }
+    let request =
+        api::GetSnapshotRequest { snapshot: id.to_owned(), fresh: true, with_space: false };
+    let get = |client: Client| {
+        let request = request.clone();
+        async move { client.get_snapshot(request).await }
+    };
+    match asking.ask(get).await {
+        Ok(answer) => Ok(answer.snapshot.ok_or(ClusterError::AnswerIncomplete("snapshot"))?),
+        Err(error) if error.is(Code::NotFound) => Err(unknown()),
+        Err(error) => Err(Refusal::or_nodes_old(error)),
+    }
+}
+
 /// After a final code the orchestrator forgets the snapshot, and one that is still taken would stay
 /// for ever. So every failure that leaves the outcome open asks for a retry.
 fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
@@ -92,7 +117,7 @@ fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
 
 /// One snapshot, ready or not.
 pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse, Refusal> {
-    let snapshot = asking.snapshot(required("snapshot_id", id)?).await?;
+    let snapshot = find(asking, required("snapshot_id", id)?).await?;
     Ok(GetSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
 }
 
@@ -104,12 +129,12 @@ pub(super) async fn list(
     let wanted = usize::try_from(request.max_entries)
         .map_err(|_| Refusal::EntriesInvalid(request.max_entries))?;
     let volume = request.source_volume_id.as_str();
-    if !volume.is_empty() && !names::is_volume_id(volume) {
+    if !volume.is_empty() && !is_volume_id(volume) {
         return Ok(ListSnapshotsResponse::default());
     }
     let found = match request.snapshot_id.as_str() {
         "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
-        id => asking.snapshot(id).await.map(|snapshot| (vec![snapshot], String::new())),
+        id => find(asking, id).await.map(|snapshot| (vec![snapshot], String::new())),
     };
     let (snapshots, next_token) = match found {
         Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
@@ -141,7 +166,7 @@ async fn pages(
             async move { client.list_snapshots(page).await }
         };
         let page = match asking.ask(list).await {
-            Err(refusal) if refusal.code() == Code::InvalidArgument => {
+            Err(error) if error.is(Code::InvalidArgument) => {
                 return Err(Refusal::TokenInvalid(token));
             }
             page => page.map_err(Refusal::or_nodes_old)?,

@@ -3,8 +3,9 @@
 use std::fmt;
 
 use ballast_api::v1 as api;
+use ballast_attach::cluster::Asking;
 
-use crate::cluster::Asking;
+use super::snapshots;
 use crate::error::{Refusal, required};
 use crate::v1::VolumeContentSource;
 use crate::v1::volume_content_source::{SnapshotSource, Type, VolumeSource};
@@ -41,7 +42,7 @@ impl Source {
     /// The source's size in bytes; NOT_FOUND if there is no such source.
     pub(super) async fn size(&self, asking: &Asking) -> Result<u64, Refusal> {
         Ok(match self {
-            Source::Snapshot(id) => asking.snapshot(id).await?.size_bytes,
+            Source::Snapshot(id) => snapshots::find(asking, id).await?.size_bytes,
             Source::Volume(id) => asking.volume_now(id).await?.0.size_bytes,
         })
     }

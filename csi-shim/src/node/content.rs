@@ -6,23 +6,17 @@
 //! its successor is formatting.
 
 use std::path::Path;
-use std::time::Duration;
 
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::Asking;
+use ballast_attach::host::{HostError, disks, tools};
+use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
 use super::journal;
 use super::record::Record;
-use crate::cluster::Asking;
 use crate::error::Refusal;
-use crate::host::{HostError, disks, tools};
-use crate::steps::{self, Step};
-
-/// How long making a file system may take: little is written to a blank volume.
-const MAKE_TIME: Duration = Duration::from_secs(120);
-
-/// How long a check may take: it replays a journal, and walks everything only after errors.
-const CHECK_TIME: Duration = Duration::from_secs(900);
+use crate::limits::{CHECK_TIME, MAKE_TIME};
 
 /// Ensures that the device holds the record's type of file system.
 ///
@@ -126,7 +120,7 @@ fn set(
         let request = request.clone();
         async move { client.set_volume_content(request).await }
     };
-    Handle::current().block_on(asking.ask(set))
+    Ok(Handle::current().block_on(asking.ask(set))?)
 }
 
 /// Runs mkfs. A blank volume reads as zeroes and needs no zeroing; one that an interrupted attempt

@@ -5,21 +5,16 @@
 //! get the same dead mount. The driver mounts it afresh once no pod uses it.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
 
+use ballast_attach::cluster::Asking;
+use ballast_attach::host::mounts::Mount;
+use ballast_attach::host::{HostError, mounts, within};
 use nix::errno::Errno;
 
 use super::Worker;
 use super::record::Record;
-use super::unstage::SILENCE;
-use crate::attach::{Attacher, State};
-use crate::cluster::Asking;
 use crate::error::Refusal;
-use crate::host::mounts::Mount;
-use crate::host::{HostError, mounts, within};
-
-/// Timeout for reading the root directory. A silent server does not prove the file system dead.
-const LOOK_TIME: Duration = Duration::from_secs(5);
+use crate::limits::{ROOT_READ_TIME, SILENCE};
 
 /// Superblock options of a file system that has stopped accepting writes. Newer kernels use the
 /// last two.
@@ -34,9 +29,10 @@ impl Worker {
         record: &Record,
         target: Option<&Path>,
     ) -> Result<(), Refusal> {
-        if self.has_vanished(record)? && self.is_published(record)?.is_none() {
+        let attacher = self.attacher(record);
+        if attacher.has_vanished(&record.attachment())? && self.is_published(record)?.is_none() {
             tracing::warn!(volume = record.volume_id, "its disk had vanished: attached anew");
-            let record = self.readdressed(asking, record)?;
+            let record = record.with_plan(attacher.readdress(asking, record.plan())?);
             self.let_go(&record)?;
             return self.bring(asking, &record);
         }
@@ -60,7 +56,7 @@ impl Worker {
         // The mount is missing if an earlier call stopped halfway. The orchestrator still considers
         // the volume staged.
         if staged.is_some() {
-            if !self.attacher(record).answers(&record.attachment(), SILENCE) {
+            if !attacher.answers(&record.attachment(), SILENCE) {
                 let what = format!("an answer from the servers of volume {}", record.volume_id);
                 return Err(HostError::Slow { what, after: SILENCE }.into());
             }
@@ -69,11 +65,6 @@ impl Worker {
             self.let_go(record)?;
         }
         self.bring(asking, record)
-    }
-
-    fn has_vanished(&self, record: &Record) -> Result<bool, HostError> {
-        let has_disk = |state| matches!(state, State::Attached(_));
-        Ok(record.is_nvme() && !has_disk(self.nvme.state(&record.attachment())?))
     }
 }
 
@@ -89,7 +80,7 @@ fn is_dead(record: &Record, mounted: &Mount) -> bool {
             .and_then(|entries| entries.into_iter().try_for_each(|it| it.map(drop)))
     };
     let looked: Result<std::io::Result<()>, HostError> =
-        within("reading its root", LOOK_TIME, look);
+        within("reading its root", ROOT_READ_TIME, look);
     let failed = looked.ok().and_then(Result::err).and_then(|error| error.raw_os_error());
     failed == Some(Errno::EIO as i32)
 }

@@ -1,20 +1,16 @@
 //! NodeExpandVolume: the device first, then the file system on it, both while mounted.
 
-use std::time::Duration;
-
+use ballast_attach::cluster::Asking;
+use ballast_attach::host::mounts;
+use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
 use super::{Worker, fill, known_id, place};
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
-use crate::host::mounts;
+use crate::limits::GROW_TIME;
 use crate::modes;
 use crate::size::{Wanted, to_wire};
-use crate::steps::{self, Step};
 use crate::v1::{NodeExpandVolumeRequest, NodeExpandVolumeResponse};
-
-/// Growing a file system writes a little metadata per group.
-pub const GROW_TIME: Duration = Duration::from_secs(300);
 
 impl Worker {
     /// Grows the device and its file system to the volume's size in the cluster.

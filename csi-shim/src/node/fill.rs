@@ -7,18 +7,13 @@
 //! keeps its size.
 
 use std::path::Path;
-use std::time::Duration;
+
+use ballast_attach::host::{HostError, disks, mounts, superblock, tools};
 
 use super::content::unusable;
-use super::expand::GROW_TIME;
 use super::record::Record;
 use crate::error::Refusal;
-use crate::host::{HostError, disks, mounts, superblock, tools};
-use crate::limits::UNFILLED_BYTES;
-
-/// Time limit for the full check that an offline resize needs, since a pod is waiting. A file
-/// system that takes longer keeps its size.
-const WHOLE_CHECK_TIME: Duration = Duration::from_secs(60);
+use crate::limits::{GROW_TIME, UNFILLED_BYTES, WHOLE_CHECK_TIME};
 
 /// Grows the staged file system if necessary. `mount` remounts it after an offline resize.
 ///

@@ -4,12 +4,10 @@
 //! A read-only device can't replay the journal, so the mount would lack those writes.
 
 use std::path::Path;
-use std::time::Duration;
 
-use crate::host::{HostError, disks, tools};
+use ballast_attach::host::{HostError, disks, tools};
 
-/// Timeout for inspecting the journal, which includes listing its transactions.
-const LOOK_TIME: Duration = Duration::from_secs(60);
+use crate::limits::JOURNAL_TIME;
 
 /// Whether the journal of an unmounted file system holds unapplied changes.
 ///
@@ -23,10 +21,11 @@ pub fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError>
         ))
     };
     if fs_type == "xfs" {
-        let said = tools::must("xfs_logprint", &["-t", &device.display().to_string()], LOOK_TIME)?;
+        let said =
+            tools::must("xfs_logprint", &["-t", &device.display().to_string()], JOURNAL_TIME)?;
         return xfs_log_is_dirty(&said).ok_or_else(|| unknown("xfs_logprint does not say"));
     }
-    let block = disks::read_block(device, 0, LOOK_TIME)?;
+    let block = disks::read_block(device, 0, JOURNAL_TIME)?;
     ext4_needs_recovery(&block).ok_or_else(|| unknown("it has no superblock of ext4"))
 }
 

@@ -9,7 +9,6 @@ mod dead;
 mod expand;
 mod fill;
 mod journal;
-mod paths;
 mod publish;
 mod record;
 mod space;
@@ -21,22 +20,22 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use ballast_attach::address::Address;
+use ballast_attach::attacher::Attacher;
+use ballast_attach::cluster::{Asking, Cluster, ClusterError};
+use ballast_attach::host::{HostError, mounts};
+use ballast_attach::names::is_volume_id;
+use ballast_attach::protocols::Attachers;
 use tonic::{Request, Response, Status};
 
-use crate::NODE_TOPOLOGY_KEY;
-use crate::attach::Attacher;
-use crate::attach::nvme::NvmeAttacher;
-use crate::cluster::{Asking, Cluster};
-use crate::context::Address;
-use crate::controller::answer;
+use crate::answer::answer;
 use crate::error::{Refusal, required};
-use crate::host::{HostError, mounts};
 use crate::locks::{Held, Locks};
-use crate::names;
+use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::v1::node_server::Node;
 use crate::v1::node_service_capability::{Rpc, Type, rpc};
 use crate::v1::*;
-use record::Records;
+use record::{Record, Records};
 
 /// The advertised capabilities. Each has a working call and a test for it.
 pub const CAPABILITIES: [rpc::Type; 4] = [
@@ -57,10 +56,6 @@ pub struct Host {
     pub max_volumes: u32,
     /// NBD addresses to try first.
     pub addresses: Vec<Address>,
-    /// Whether new volumes are attached by NVMe where that is possible.
-    pub may_use_nvme: bool,
-    /// NVMe addresses by node id, in place of those that the nodes report.
-    pub nvme_addresses: BTreeMap<u32, Address>,
 }
 
 /// The service.
@@ -72,8 +67,7 @@ pub struct NodeService {
 /// What the threads of the calls share.
 struct Worker {
     host: Host,
-    nbd: Box<dyn Attacher>,
-    nvme: NvmeAttacher,
+    attachers: Arc<Attachers>,
     records: Records,
     locks: Locks,
 }
@@ -86,15 +80,14 @@ impl NodeService {
     pub fn new(
         host: Host,
         cluster: Cluster,
-        nbd: Box<dyn Attacher>,
+        attachers: Attachers,
         state: &Path,
     ) -> Result<NodeService, HostError> {
         let records = Records::open(state)?;
-        let (locks, nvme) = (Locks::default(), NvmeAttacher::new(&host.node_id));
-        let worker = Arc::new(Worker { host, nbd, nvme, records, locks });
-        let (kept, asked) = (Arc::downgrade(&worker), cluster.clone());
-        let runtime = tokio::runtime::Handle::current();
-        std::thread::spawn(move || paths::keep(&kept, &asked, &runtime));
+        let (attachers, recorded) = (Arc::new(attachers), records.clone());
+        let plans = move || recorded.all().iter().map(Record::plan).collect();
+        attachers.start_upkeep(cluster.clone(), plans);
+        let worker = Arc::new(Worker { host, attachers, records, locks: Locks::default() });
         Ok(NodeService { cluster, worker })
     }
 
@@ -124,13 +117,18 @@ impl Worker {
     fn hold(&self, volume_id: &str) -> Result<Held, Refusal> {
         self.locks.hold(required("volume_id", volume_id)?)
     }
+
+    /// The attacher of a staged volume.
+    fn attacher(&self, record: &Record) -> &dyn Attacher {
+        self.attachers.of(record.protocol)
+    }
 }
 
 /// Checks that an id is a UUID, and so a safe file name. Any other id is an unknown volume.
 fn known_id(volume_id: &str) -> Result<&str, Refusal> {
-    match names::is_volume_id(volume_id) {
+    match is_volume_id(volume_id) {
         true => Ok(volume_id),
-        false => Err(Refusal::VolumeUnknown(volume_id.to_owned())),
+        false => Err(ClusterError::VolumeUnknown(volume_id.to_owned()).into()),
     }
 }
 

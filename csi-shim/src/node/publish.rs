@@ -1,24 +1,22 @@
 //! NodePublishVolume and NodeUnpublishVolume: a staged volume where a pod sees it.
 
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+
+use ballast_attach::cluster::Asking;
+use ballast_attach::host::mounts::Mount;
+use ballast_attach::host::{HostError, files, mounts};
+use ballast_attach::names::is_volume_id;
+use ballast_attach::steps::{self, Step};
 
 use super::record::{Published, Record};
 use super::{Worker, known_id, path};
-use crate::cluster::Asking;
 use crate::error::{Refusal, required};
-use crate::host::mounts::Mount;
-use crate::host::{HostError, files, mounts};
+use crate::limits::UNMOUNT_TIME;
 use crate::modes::{self, Use};
-use crate::names;
-use crate::steps::{self, Step};
 use crate::v1::{
     NodePublishVolumeRequest, NodePublishVolumeResponse, NodeUnpublishVolumeRequest,
     NodeUnpublishVolumeResponse,
 };
-
-/// A bind mount is taken away without writing anything.
-const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 
 impl Worker {
     /// Binds the staged volume to the target path.
@@ -145,7 +143,7 @@ impl Worker {
         steps::reached(Step::Unbound);
         files::remove_target(&target)?;
         steps::reached(Step::TargetRemoved);
-        if names::is_volume_id(id)
+        if is_volume_id(id)
             && let Some(mut record) = self.records.read(id)?
         {
             let before = record.published.len();

@@ -7,26 +7,47 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use ballast_nvme_tcp::names::Subsystem;
+use ballast_attach::address::{Address, parse_addresses};
+use ballast_attach::attacher::{Attachment, DRIVER, Plan, Protocol};
+use ballast_attach::host::{HostError, files, mounts};
 use serde::{Deserialize, Serialize};
 
-use crate::attach::Attachment;
-use crate::context::{self, Address};
-use crate::host::{HostError, files, mounts};
+use crate::context;
 use crate::modes::Access;
 
-/// The version of a record whose volume is attached by NBD.
-const VERSION: u32 = 1;
+/// The protocol is stored as the record's version, with the same layout for both. Drivers without
+/// NVMe refuse version 2, or they would attach the volume a second time.
+mod version {
+    use ballast_attach::attacher::Protocol;
+    use serde::de::Error;
+    use serde::{Deserialize, Deserializer, Serializer};
 
-/// The same layout for NVMe. Older drivers refuse it, or they would attach the volume a second
-/// time.
-const VERSION_NVME: u32 = 2;
+    const NBD: u32 = 1;
+    const NVME: u32 = 2;
+
+    pub fn serialize<S: Serializer>(protocol: &Protocol, to: S) -> Result<S::Ok, S::Error> {
+        to.serialize_u32(match protocol {
+            Protocol::Nbd => NBD,
+            Protocol::Nvme => NVME,
+        })
+    }
+
+    pub fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Protocol, D::Error> {
+        match u32::deserialize(from)? {
+            NBD => Ok(Protocol::Nbd),
+            NVME => Ok(Protocol::Nvme),
+            other => Err(D::Error::custom(format!("version {other} is unknown"))),
+        }
+    }
+}
 
 /// A staged volume.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Record {
-    version: u32,
+    /// How it is attached.
+    #[serde(rename = "version", with = "version")]
+    pub protocol: Protocol,
     /// The volume's id.
     pub volume_id: String,
     /// Its NBD export or NVMe subsystem, which names the lease.
@@ -79,19 +100,18 @@ pub struct Staging<'a> {
 }
 
 impl Record {
-    /// The record for a volume that is about to be staged.
+    /// The record for a volume that is about to be staged, by the NBD export that its lease offers.
     pub fn new(staging: Staging<'_>) -> Record {
         let flags = match staging.access {
             Access::Block => Vec::new(),
             Access::Mount { flags, .. } => flags.clone(),
         };
-        let addresses: Vec<&str> = staging.addresses.iter().map(Address::as_str).collect();
         Record {
-            version: VERSION,
+            protocol: Protocol::Nbd,
             volume_id: staging.volume_id.to_owned(),
             export: staging.context.export(),
             epoch: staging.context.epoch,
-            addresses: addresses.join(","),
+            addresses: joined(&staging.addresses),
             read_only: staging.context.read_only,
             single_publisher: staging.context.mode
                 == ballast_api::v1::LeaseMode::SingleNodePublisher,
@@ -103,25 +123,24 @@ impl Record {
         }
     }
 
-    /// The same staging by NVMe, through these addresses.
-    pub fn by_nvme(&self, addresses: &[Address]) -> Option<Record> {
-        let export = Subsystem::of_lease(&self.volume_id, self.epoch)?.to_string();
-        let addresses = addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(",");
-        Some(Record { version: VERSION_NVME, export, addresses, ..self.clone() })
+    /// The same staging, attached as `plan` says. The plan is for the same volume and lease.
+    pub fn with_plan(&self, plan: Plan) -> Record {
+        let Attachment { export, addresses, .. } = plan.attachment;
+        Record { protocol: plan.protocol, export, addresses: joined(&addresses), ..self.clone() }
     }
 
-    /// Whether the volume is attached by NVMe rather than NBD.
-    pub fn is_nvme(&self) -> bool {
-        self.version == VERSION_NVME
+    /// How the volume is attached.
+    pub fn plan(&self) -> Plan {
+        Plan { protocol: self.protocol, epoch: self.epoch, attachment: self.attachment() }
     }
 
     /// What the attacher needs.
     pub fn attachment(&self) -> Attachment {
         Attachment {
-            owner: crate::attach::DRIVER.to_owned(),
+            owner: DRIVER.to_owned(),
             volume_id: self.volume_id.clone(),
             export: self.export.clone(),
-            addresses: context::parse_addresses(&self.addresses).unwrap_or_default(),
+            addresses: parse_addresses(&self.addresses).unwrap_or_default(),
             read_only: self.read_only,
         }
     }
@@ -131,6 +150,10 @@ impl Record {
         (&self.staging, self.block, &self.fs_type, &self.flags, self.read_only)
             == (&other.staging, other.block, &other.fs_type, &other.flags, other.read_only)
     }
+}
+
+fn joined(addresses: &[Address]) -> String {
+    addresses.iter().map(Address::as_str).collect::<Vec<_>>().join(",")
 }
 
 /// The folder of records.
@@ -162,10 +185,7 @@ impl Records {
         };
         let record: Result<Record, _> = serde_json::from_slice(&bytes);
         match record {
-            Ok(mut record)
-                if matches!(record.version, VERSION | VERSION_NVME)
-                    && record.volume_id == volume_id =>
-            {
+            Ok(mut record) if record.volume_id == volume_id => {
                 // An older version wrote paths as they were given.
                 record.staging = mounts::resolve(&record.staging);
                 for published in &mut record.published {
@@ -225,7 +245,7 @@ mod tests {
             epoch: 3,
             mode: ballast_api::v1::LeaseMode::SingleNodePublisher,
             read_only: false,
-            addresses: context::parse_addresses("127.0.0.1:1").unwrap(),
+            addresses: parse_addresses("127.0.0.1:1").unwrap(),
         };
         let access =
             Access::Mount { fs_type: "ext4".to_owned(), flags: vec!["noatime".to_owned()] };
@@ -258,6 +278,25 @@ mod tests {
         records.remove(ID).unwrap();
         assert_eq!(fs::read_dir(&records.folder).unwrap().count(), 0);
         fs::remove_dir_all(folder).unwrap();
+    }
+
+    #[test]
+    fn the_protocol_is_stored_as_the_version() {
+        let stored = |version: u32| {
+            format!(
+                r#"{{"version":{version},"volume_id":"{ID}","export":"db-0@lease=3","epoch":3,{}{}"#,
+                r#""addresses":"127.0.0.1:1","read_only":false,"single_publisher":true,"#,
+                r#""block":false,"fs_type":"ext4","flags":["noatime"],"staging":"/staging","#,
+            ) + r#""published":[]}"#
+        };
+        for (version, protocol) in [(1, Protocol::Nbd), (2, Protocol::Nvme)] {
+            let record = record().with_plan(Plan { protocol, ..record().plan() });
+            assert_eq!(serde_json::to_string(&record).unwrap(), stored(version));
+            assert_eq!(serde_json::from_str::<Record>(&stored(version)).unwrap(), record);
+        }
+        for unknown in [0, 3] {
+            assert!(serde_json::from_str::<Record>(&stored(unknown)).is_err(), "{unknown}");
+        }
     }
 
     #[test]

@@ -1,17 +1,13 @@
 //! Names the full pool when a tool fails on a volume that is out of space, since the tool itself
 //! sees only I/O errors or a hang. Extends the message and never changes the refusal's code.
 
-use std::time::Duration;
-
 use ballast_api::{Client, v1 as api};
+use ballast_attach::cluster::Asking;
+use ballast_attach::host::HostError;
 use tokio::runtime::Handle;
 
-use crate::cluster::Asking;
 use crate::error::Refusal;
-use crate::host::HostError;
-
-/// A separate timeout for the query: a tool that waited for space has used up the call's deadline.
-const ASK_TIME: Duration = Duration::from_secs(3);
+use crate::limits::SPACE_QUERY_TIME;
 
 /// Adds the cluster's explanation to `refusal` if the volume is known to be out of space.
 pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {
@@ -24,7 +20,7 @@ pub fn explain(asking: &Asking, id: &str, refusal: Refusal) -> Refusal {
     if !is_of_a_tool {
         return refusal;
     }
-    match Handle::current().block_on(ask(&asking.anew(ASK_TIME), id)) {
+    match Handle::current().block_on(ask(&asking.anew(SPACE_QUERY_TIME), id)) {
         Some(pools) => {
             Refusal::SpaceLacks { volume: id.to_owned(), pools, seen: Box::new(refusal) }
         }

@@ -5,19 +5,18 @@
 
 use std::path::Path;
 
+use ballast_attach::attacher::State;
+use ballast_attach::cluster::{Asking, ClusterError};
+use ballast_attach::host::{HostError, files, mounts, release};
+use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
 use super::record::{Record, Staging};
 use super::{Worker, content, fill, known_id, path, space};
-use crate::attach::State;
-use crate::cluster::Asking;
 use crate::context::PublishContext;
 use crate::error::{Refusal, required};
-use crate::host::disks::Pin;
-use crate::host::{HostError, files, mounts, release};
 use crate::modes::{self, Access, FILE_SYSTEMS};
 use crate::parameters;
-use crate::steps::{self, Step};
 use crate::v1::{NodeStageVolumeRequest, NodeStageVolumeResponse};
 
 impl Worker {
@@ -41,7 +40,7 @@ impl Worker {
             return Err(Refusal::AddressMissing);
         }
         let (access, staging) = (&wanted.access, staging.as_path());
-        let record = Record::new(Staging {
+        let offered = Record::new(Staging {
             volume_id: id,
             context: &context,
             addresses,
@@ -50,22 +49,22 @@ impl Worker {
             staging,
         });
         let _held = self.hold(id)?;
-        let by_nbd = record.clone();
-        let chosen = self.choose(asking, record).or_else(|refusal| {
-            self.undo_earlier(&by_nbd, &refusal)?;
+        let recorded = || Ok(self.records.read(id)?.as_ref().map(Record::plan));
+        let chosen = self.attachers.choose(asking, &offered.plan(), recorded);
+        let chosen = chosen.map_err(Refusal::from).or_else(|refusal| {
+            self.undo_earlier(&offered, &refusal)?;
             Err(refusal)
         });
-        let mut record = self.begin(chosen?)?;
+        let mut record = self.begin(offered.with_plan(chosen?))?;
         steps::reached(Step::RecordWritten);
         let mut done = match self.is_used(&record)? {
             true => self.revive(asking, &record, None).and_then(|()| self.resume_fill(&record)),
             false => self.bring(asking, &record),
         };
         if let Err(Refusal::Host(why)) = &done
-            && matches!(**why, HostError::SectorsTooSmall)
+            && let Some(plan) = self.attachers.fall_back(offered.plan(), why)
         {
-            tracing::info!(volume = id, %why, "attached by NBD");
-            record = self.begin(by_nbd)?;
+            record = self.begin(offered.with_plan(plan))?;
             done = self.bring(asking, &record);
         }
         if let Err(refusal) = done {
@@ -92,17 +91,12 @@ impl Worker {
 
     fn attach_and_mount(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
         let device = self.attacher(record).attach(&record.attachment())?;
-        let _pin = self.pin(record, &device)?;
+        let _pin = self.attacher(record).pin(&record.attachment(), &device)?;
         steps::reached(Step::Attached);
         match record.block {
             true => content::ensure_raw(asking, record),
             false => self.mount(asking, record, &device),
         }
-    }
-
-    /// Tools go by the device's name, which an NVMe disk gives up when its lease ends.
-    fn pin(&self, record: &Record, device: &Path) -> Result<Option<Pin>, HostError> {
-        record.is_nvme().then(|| self.nvme.pin(&record.attachment(), device)).transpose()
     }
 
     /// Like [`Worker::undo`], for what an earlier call staged at the `wanted` path, under that
@@ -165,7 +159,7 @@ impl Worker {
                     "what was staged in another way, and is mounted nowhere, gives way"
                 );
                 self.take_down(&before)?;
-            } else if before.epoch < record.epoch || before.is_nvme() != record.is_nvme() {
+            } else if before.epoch < record.epoch || before.protocol != record.protocol {
                 // The old attachment is fenced, or is gone, as after a restart of the host.
                 self.refuse_in_use(&before)?;
                 self.take_down(&before)?;
@@ -204,7 +198,7 @@ impl Worker {
             return Ok(());
         }
         let device = self.device(record)?;
-        let _pin = self.pin(record, &device)?;
+        let _pin = self.attacher(record).pin(&record.attachment(), &device)?;
         fill::fill(record, &device, || mount_staged(record, &device))
     }
 
@@ -243,7 +237,7 @@ fn explain(asking: &Asking, record: &Record, refusal: Refusal) -> Refusal {
         return refusal;
     }
     match Handle::current().block_on(asking.volume_now(&record.volume_id)) {
-        Err(gone @ Refusal::VolumeUnknown(_)) => gone,
+        Err(gone @ ClusterError::VolumeUnknown(_)) => gone.into(),
         Ok((volume, _)) if volume.leases.iter().all(|lease| lease.epoch != record.epoch) => {
             let over = format!("lease {} has ended meanwhile ({refusal})", record.epoch);
             HostError::LeaseOver(over).into()

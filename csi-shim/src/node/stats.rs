@@ -2,20 +2,17 @@
 
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
-use std::time::Duration;
 
+use ballast_attach::host::{HostError, disks, mounts, within};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::record::Record;
 use super::{Worker, known_id, place};
 use crate::error::{Refusal, required};
-use crate::host::{HostError, disks, mounts, within};
+use crate::limits::STATS_TIME;
 use crate::size::to_wire;
 use crate::v1::volume_usage::Unit;
 use crate::v1::{NodeGetVolumeStatsRequest, NodeGetVolumeStatsResponse, VolumeUsage};
-
-/// A file system whose server is gone must not hold the kubelet's housekeeping.
-const STATS_TIME: Duration = Duration::from_secs(5);
 
 impl Worker {
     /// Bytes and inodes of a file system, or the size of a device.

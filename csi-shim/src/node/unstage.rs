@@ -1,28 +1,17 @@
 //! NodeUnstageVolume: unmount and detach, also when no server answers any more.
 
 use std::path::PathBuf;
-use std::time::Duration;
+
+use ballast_attach::host::release::{self, Patience, Release};
+use ballast_attach::host::{HostError, mounts};
+use ballast_attach::names::is_volume_id;
+use ballast_attach::steps::{self, Step};
 
 use super::record::Record;
 use super::{Worker, known_id, path};
 use crate::error::{Refusal, required};
-use crate::host::release::{self, Patience, Release};
-use crate::host::{HostError, mounts};
-use crate::names;
-use crate::steps::{self, Step};
+use crate::limits::{SILENCE, UNUSED_TIME, WRITE_BACK_TIME};
 use crate::v1::{NodeUnstageVolumeRequest, NodeUnstageVolumeResponse};
-
-/// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
-/// call timeout. The next call continues waiting.
-const WRITE_BACK_TIME: Duration = Duration::from_secs(60);
-
-/// How long I/O may stall before the servers are probed, and how long the probe waits: longer than
-/// an election or a restart.
-pub(super) const SILENCE: Duration = Duration::from_secs(20);
-
-/// How long a program may keep an unpublished file system busy: ample time for a resize that
-/// outlived its killed driver.
-const UNUSED_TIME: Duration = Duration::from_secs(10);
 
 impl Worker {
     /// Undoes NodeStageVolume. Succeeds if there is nothing to undo.
@@ -33,7 +22,7 @@ impl Worker {
         let id = required("volume_id", &request.volume_id)?;
         let staging = path("staging_target_path", &request.staging_target_path)?;
         let _held = self.hold(id)?;
-        if !names::is_volume_id(id) {
+        if !is_volume_id(id) {
             return Ok(NodeUnstageVolumeResponse {});
         }
         match self.records.read(known_id(id)?)? {
@@ -104,11 +93,11 @@ impl Worker {
             Release::Stalled => {}
         }
         // A read may have to wait for its turn behind the writes of an unmount, which a full pool
-        // holds for minutes. An NVMe path that stays open meanwhile has a node that answers.
+        // holds for minutes. The kernel may know all the same that a server is alive.
         let before = release::completed(&devices()?);
         if self.attacher(record).answers(&attachment, SILENCE)
             || release::completed(&devices()?) != before
-            || record.is_nvme() && self.nvme.has_open_path(&attachment)
+            || self.attacher(record).has_live_server(&attachment)
         {
             return Err(self.held(record));
         }

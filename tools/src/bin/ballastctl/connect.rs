@@ -3,8 +3,8 @@
 //! Everything in them is an id, a number or a checked name or address, so nothing needs quoting.
 
 use ballast_api::{Client, v1};
-use ballast_csi_shim::context::Address;
-use ballast_csi_shim::servers;
+use ballast_attach::address::Address;
+use ballast_attach::servers;
 use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
 use serde::Serialize;
 

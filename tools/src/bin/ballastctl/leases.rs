@@ -3,8 +3,9 @@
 use std::time::Instant;
 
 use ballast_api::{Client, v1};
-use ballast_csi_shim::context::{Address, export_name};
-use ballast_csi_shim::servers;
+use ballast_attach::address::Address;
+use ballast_attach::names::export_name;
+use ballast_attach::servers;
 use serde::Serialize;
 use tonic::{Code, Status};
 

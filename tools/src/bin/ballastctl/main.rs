@@ -31,7 +31,7 @@ use crate::cli::Cli;
 use crate::run::Failure;
 
 fn main() -> ExitCode {
-    if let Some(ended) = ballast_csi_shim::map::run_as_helper() {
+    if let Some(ended) = ballast_attach::map::run_as_helper() {
         return ended;
     }
     let cli = Cli::parse();

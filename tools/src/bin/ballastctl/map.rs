@@ -1,14 +1,14 @@
 //! `ballastctl volume map`, `unmap` and `mapped`: their command lines and output.
 //!
-//! The CSI driver's code does the work (`ballast_csi_shim::map`).
+//! `ballast_attach::map` does the work, with the same devices as the CSI driver's.
 
 use std::io::Write;
 use std::path::PathBuf;
 
+use ballast_attach::address::{Address, parse_address, parse_socket};
+use ballast_attach::map::{self, Condition, Made, MapError, Mappings, Wanted};
+use ballast_attach::protocols::Nbd;
 use ballast_block::show::show_size;
-use ballast_csi_shim::cli::{Nbd, parse_address, parse_socket};
-use ballast_csi_shim::context::Address;
-use ballast_csi_shim::map::{self, Condition, Made, MapError, Mappings, Wanted};
 use clap::{Args, Subcommand};
 use serde::Serialize;
 

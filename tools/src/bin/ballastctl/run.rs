@@ -94,7 +94,7 @@ pub enum Failure {
     Unavailable(String),
     /// A volume was not mapped, or not unmapped.
     #[error(transparent)]
-    Map(#[from] ballast_csi_shim::map::MapError),
+    Map(#[from] ballast_attach::map::MapError),
     /// The async runtime could not be started.
     #[error("runtime can't be started ({0}); free some memory or file descriptors")]
     Runtime(#[source] std::io::Error),

@@ -1,0 +1,512 @@
+//! The kernel's NBD client, configured over netlink.
+//!
+//! This process does the handshake and passes the socket to the kernel, which does not need it
+//! again until the connection is lost. Requests then wait (`DEAD_CONNECTION_SECONDS`) while the
+//! watcher (`watch`) connects the device to another server. Each device's `backend` attribute in
+//! /sys identifies what is attached.
+
+mod crew;
+mod given_up;
+mod grow;
+mod kept;
+mod local;
+mod silence;
+mod sockets;
+mod sysfs;
+mod watch;
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use nix::errno::Errno;
+
+use super::{Attacher, Attachment, State};
+use crate::address::Address;
+use crate::cluster::IsDeleted;
+use crate::host::netlink::{self, Family, attribute};
+use crate::host::{HostError, disks, files, poll, tools, within};
+use crate::limits::{
+    ANSWER_TIME, ASK_AGAIN_TIME, CONNECTIONS_BEFORE, DEAD_CONNECTION_SECONDS, DEVICE_TIME,
+    NOTICE_TIME, OPEN_TIME, QUIET_TIME, REQUEST_SECONDS,
+};
+use crate::route::Route;
+use crate::steps::{self, Step};
+use given_up::{GivenUp, disconnect_of};
+use kept::{Ends, Keeper, Kept};
+use sockets::{NotOpen, Opened};
+use sysfs::{backend, devices, path_of};
+
+// From <linux/nbd-netlink.h>.
+const FAMILY: &str = "nbd"; // NBD_GENL_FAMILY_NAME
+const NOTICES: &str = "nbd_mc_group"; // NBD_GENL_MCAST_GROUP_NAME
+const CONNECT: u8 = 1; // NBD_CMD_CONNECT
+const DISCONNECT: u8 = 2; // NBD_CMD_DISCONNECT
+const RECONFIGURE: u8 = 3; // NBD_CMD_RECONFIGURE
+const LINK_DEAD: u8 = 4; // NBD_CMD_LINK_DEAD
+const INDEX: u16 = 1; // NBD_ATTR_INDEX
+const SIZE_BYTES: u16 = 2; // NBD_ATTR_SIZE_BYTES
+const BLOCK_SIZE_BYTES: u16 = 3; // NBD_ATTR_BLOCK_SIZE_BYTES
+const TIMEOUT: u16 = 4; // NBD_ATTR_TIMEOUT
+const SERVER_FLAGS: u16 = 5; // NBD_ATTR_SERVER_FLAGS
+const SOCKETS: u16 = 7; // NBD_ATTR_SOCKETS
+const DEAD_CONNECTION_TIMEOUT: u16 = 8; // NBD_ATTR_DEAD_CONN_TIMEOUT
+const BACKEND: u16 = 10; // NBD_ATTR_BACKEND_IDENTIFIER
+const SOCKET_ITEM: u16 = 1; // NBD_SOCK_ITEM
+const SOCKET_FD: u16 = 1; // NBD_SOCK_FD
+
+const BLOCK: u64 = 4096;
+
+/// Attaches volumes as devices of the kernel's NBD client.
+pub struct KernelAttacher {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    /// The owner whose devices are watched.
+    owner: String,
+    /// State that must survive a restart of this process.
+    keeper: Keeper,
+    /// The devices that this process has touched since it started.
+    held: Mutex<BTreeMap<u32, Arc<Mutex<Streams>>>>,
+    given_up: GivenUp,
+    /// How many connections each device should have.
+    connections: u16,
+    /// The Unix socket of this host's storage node.
+    socket: Option<Address>,
+    is_deleted: IsDeleted,
+}
+
+/// The sockets that this process gave the kernel for a device, kept for hanging up. Empty if the
+/// device was connected before a restart. Their lock is held through every change to the device:
+/// concurrent changes would break each other's connections.
+type Streams = Vec<OwnedFd>;
+
+/// Whether this kernel has the client.
+pub fn is_there() -> bool {
+    Path::new("/sys/module/nbd").exists() && Family::open(FAMILY).is_ok()
+}
+
+impl KernelAttacher {
+    /// Keeps its files below `folder` and watches the devices of `owner` until the process exits.
+    /// `connections` is per device; `None` picks a number that suits this kernel. `socket` is that
+    /// of this host's storage node.
+    ///
+    /// # Errors
+    /// When the kernel has no NBD client.
+    pub fn new(
+        owner: &str,
+        folder: &Path,
+        connections: Option<u16>,
+        socket: Option<Address>,
+        is_deleted: IsDeleted,
+    ) -> Result<KernelAttacher, HostError> {
+        let suiting = || if sysfs::waits_on_one_connection() { 1 } else { CONNECTIONS_BEFORE };
+        let connections = connections.unwrap_or_else(suiting);
+        let folder = folder.join("attach");
+        files::make_folder(&folder)?;
+        let none = |error: Errno| {
+            HostError::Unexpected(format!(
+                "the kernel's NBD client is not there ({error}): `modprobe nbd`, or use --nbd fuse"
+            ))
+        };
+        let notices =
+            Family::open(FAMILY).and_then(|family| family.listen(NOTICES)).map_err(none)?;
+        let (held, keeper) = (Mutex::default(), Keeper::new(folder));
+        let given_up = GivenUp::in_earlier_lives(owner, &keeper);
+        let owner = owner.to_owned();
+        let shared =
+            Arc::new(Shared { owner, keeper, held, given_up, connections, socket, is_deleted });
+        let watcher = Arc::clone(&shared);
+        std::thread::spawn(move || watch::watch(&watcher, &notices));
+        Ok(KernelAttacher { shared })
+    }
+
+    /// An attacher without a watcher, for finding and detaching devices that another process
+    /// watches.
+    pub fn unwatching(owner: &str, folder: &Path) -> KernelAttacher {
+        let shared = Shared {
+            owner: owner.to_owned(),
+            keeper: Keeper::new(folder.join("attach")),
+            held: Mutex::default(),
+            given_up: GivenUp::default(),
+            connections: 1,
+            socket: None,
+            is_deleted: Box::new(|_| false),
+        };
+        KernelAttacher { shared: Arc::new(shared) }
+    }
+}
+
+/// Disconnects a device: pending and future requests fail.
+fn disconnect(index: u32) -> Result<(), HostError> {
+    let mut family = Family::open(FAMILY).map_err(refused("be asked"))?;
+    match family.ask(DISCONNECT, &attribute(INDEX, &index.to_le_bytes())) {
+        // Disconnected already.
+        Ok(_) | Err(Errno::EINVAL | Errno::ENODEV) => Ok(()),
+        Err(error) => Err(refused("disconnect")(error)),
+    }
+}
+
+fn number(kind: u16, value: u64) -> Vec<u8> {
+    attribute(kind, &value.to_le_bytes())
+}
+
+fn refused(what: &str) -> impl FnOnce(Errno) -> HostError {
+    let what = what.to_owned();
+    move |error| {
+        HostError::Unexpected(format!("the kernel's NBD client refuses to {what} ({error})"))
+    }
+}
+
+impl Shared {
+    fn connect(&self, attachment: &Attachment) -> Result<u32, HostError> {
+        let connections = self.connections.min(sysfs::processors());
+        let waits = connections == 1 && sysfs::waits_on_one_connection();
+        let route = self.route(waits, &attachment.addresses).own_first();
+        let opened = sockets::open(attachment, &route, connections, OPEN_TIME)?;
+        let backend = format!("{}\0", backend(attachment));
+        let request = [
+            number(SIZE_BYTES, opened.size()),
+            number(BLOCK_SIZE_BYTES, BLOCK),
+            number(TIMEOUT, if waits { 0 } else { REQUEST_SECONDS }),
+            number(DEAD_CONNECTION_TIMEOUT, DEAD_CONNECTION_SECONDS),
+            number(SERVER_FLAGS, u64::from(opened.flags())),
+            attribute(BACKEND, backend.as_bytes()),
+            opened.attributes(),
+        ]
+        .concat();
+        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
+        self.keeper.begin(&attachment.volume_id, &kept)?;
+        self.given_up.let_go(&attachment.volume_id);
+        steps::reached(Step::ConnectionKept);
+        let mut family = Family::open(FAMILY).map_err(refused("be asked"))?;
+        let answer = family.ask(CONNECT, &request).map_err(refused("connect"))?;
+        steps::reached(Step::KernelConnected);
+        let index = netlink::find(&answer, INDEX).and_then(|index| index.try_into().ok());
+        let index = index.map(u32::from_le_bytes);
+        let index = index.ok_or_else(|| refused("name its device")(Errno::EPROTO))?;
+        *locked(&self.device(index)) = opened.into_streams().map_err(unknown)?;
+        Ok(index)
+    }
+
+    /// A device's servers. Only a device that `waits` may use the socket: `local` says why.
+    fn route(&self, waits: bool, addresses: &[Address]) -> Route {
+        Route::new(self.socket.as_ref().filter(|_| waits), addresses)
+    }
+
+    fn device(&self, index: u32) -> Arc<Mutex<Streams>> {
+        Arc::clone(locked(&self.held).entry(index).or_default())
+    }
+
+    /// Shuts down a device's connections. The kernel resends unanswered requests on the next ones.
+    fn hang_up(&self, streams: &mut Streams, index: u32, volume_id: &str) {
+        if !streams.is_empty() {
+            sockets::hang_up(streams);
+            // A closed Unix socket stays, to show that the kernel has none from a former life.
+            streams.retain(local::is_local);
+            return;
+        }
+        for Ends { near, far } in self.keeper.read(volume_id).ends {
+            // Other connections of this host may have the same local address and port.
+            let far = far.iter().flat_map(|far| ["and", "dst", far]);
+            let which: Vec<&str> = ["src", near.as_str()].into_iter().chain(far).collect();
+            let ended =
+                tools::must("ss", &[&["--kill", "--tcp"], &which[..]].concat(), DEVICE_TIME);
+            if let Err(error) = ended {
+                tracing::warn!(%error, index, "a connection of a former life can't be ended");
+            }
+        }
+    }
+
+    /// Hangs up, even while a repair holds the device's lock.
+    fn cut(&self, index: u32, volume_id: &str) {
+        let held = self.device(index);
+        match held.try_lock() {
+            Ok(mut streams) => self.hang_up(&mut streams, index, volume_id),
+            // The repair holds the sockets, so find them by their recorded endpoints.
+            Err(_) => self.hang_up(&mut Streams::new(), index, volume_id),
+        }
+    }
+
+    /// Replaces a device's connections and updates its size to the volume's. If reconnecting can
+    /// never succeed, because the lease has ended or the volume is deleted, abandons the device so
+    /// that its users get errors at once, not after the kernel's timeout.
+    fn reconnect(
+        &self,
+        streams: &mut Streams,
+        index: u32,
+        attachment: &Attachment,
+        route: &Route,
+        connections: u16,
+        time: Duration,
+    ) -> Result<(), HostError> {
+        // From here on, requests in flight wait for a server and fail if none is found in time.
+        time_out(index, &backend(attachment), true);
+        self.hang_up(streams, index, &attachment.volume_id);
+        let server = self.keeper.read(&attachment.volume_id).server;
+        let is_inherited = streams.is_empty() && server.is_some_and(|it| it.socket().is_some());
+        if is_inherited && !self.drop_inherited(streams, index, attachment)? {
+            time_out(index, &backend(attachment), false);
+            return Ok(());
+        }
+        let mut may_be_deleted = true;
+        // Sockets before size: resizing waits for requests in flight, which wait for a connection.
+        // The kernel uses a new socket only to replace one it knows is dead, reports success either
+        // way, and may close the new one if it notices the loss again. So the test is whether the
+        // device answers, and a socket that failed is not offered again.
+        let connected = poll(time, || {
+            if self.keeper.has_ended(&attachment.volume_id) {
+                return Some(Err(HostError::Unexpected("it is being taken away".to_owned())));
+            }
+            std::thread::sleep(NOTICE_TIME);
+            let opened = match sockets::open(attachment, route, connections, Duration::ZERO) {
+                Ok(opened) => opened,
+                Err(over @ NotOpen::LeaseOver(_)) => return Some(Err(over.into())),
+                Err(NotOpen::NoVolume(error)) if std::mem::take(&mut may_be_deleted) => {
+                    let deleted = (self.is_deleted)(&attachment.volume_id);
+                    return deleted.then(|| Err(HostError::VolumeDeleted(error.to_string())));
+                }
+                Err(NotOpen::NoVolume(_) | NotOpen::Yet(_)) => return None,
+            };
+            match self.hand_over(index, attachment, &opened) {
+                Ok(true) => return Some(Ok(opened)),
+                Ok(false) => opened.hang_up(),
+                Err(error) => return Some(Err(error)),
+            }
+            None
+        });
+        let opened = match connected {
+            Some(Ok(opened)) => opened,
+            Some(Err(over @ (HostError::LeaseOver(_) | HostError::VolumeDeleted(_)))) => {
+                tracing::error!(index, error = %over, "given up: every request fails from now on");
+                self.given_up.add(&self.keeper, attachment, index)?;
+                return Err(over);
+            }
+            Some(Err(error)) => return Err(error),
+            None => {
+                let what = format!("the new connection of {}", path_of(index).display());
+                return Err(HostError::Slow { what, after: time });
+            }
+        };
+        streams.clear();
+        // Setting an unchanged size would only stall requests.
+        if disks::size(&path_of(index))? != opened.size()
+            && !tell_size(index, attachment, opened.size()).map_err(refused("take a new size"))?
+        {
+            tracing::warn!(index, "in use all the time: keeps its size until it is asked to grow");
+        }
+        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
+        self.keeper.write(&attachment.volume_id, &kept)?;
+        *streams = opened.into_streams().map_err(unknown)?;
+        Ok(())
+    }
+
+    /// Offers connections to the kernel and returns whether the device works with them. Records
+    /// their endpoints first.
+    fn hand_over(
+        &self,
+        index: u32,
+        attachment: &Attachment,
+        opened: &Opened,
+    ) -> Result<bool, HostError> {
+        let before = self.keeper.read(&attachment.volume_id);
+        let mut kept = before.clone();
+        kept.ends.extend(of_opened(opened)?.ends);
+        if opened.local().is_some() {
+            kept.server = opened.server().cloned();
+        }
+        self.keeper.write(&attachment.volume_id, &kept)?;
+        let are_used = || match opened.local() {
+            Some(socket) => local::is_used(index, attachment, socket),
+            None => poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some(),
+        };
+        // The test read queues behind all the requests that waited for a server.
+        let answers = || can_be_read(&path_of(index), 0, ANSWER_TIME) || are_used();
+        // Clear the timeout first: a socket added while one is set keeps it as its send timeout.
+        let none = if waits(index) { number(TIMEOUT, 0) } else { Vec::new() };
+        let taken = reconfigure(index, attachment, [none, opened.attributes()].concat());
+        sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
+        let works = taken.is_ok() && answers();
+        if !works {
+            time_out(index, &backend(attachment), true);
+            self.keeper.write(&attachment.volume_id, &before)?;
+        }
+        Ok(works)
+    }
+}
+
+/// The record to store for these connections.
+fn of_opened(opened: &Opened) -> Result<Kept, HostError> {
+    let (ends, server) = (opened.ends().map_err(unknown)?, opened.server().cloned());
+    Ok(Kept { ends, server, ..Kept::default() })
+}
+
+fn unknown(error: std::io::Error) -> HostError {
+    HostError::Unexpected(error.to_string())
+}
+
+fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Turns the request timeout of a single-connection device on or off. It must be on while there is
+/// no server, or the requests that were in flight would neither be resent nor fail.
+fn time_out(index: u32, backend: &str, has_one: bool) {
+    if !waits(index) {
+        return;
+    }
+    let seconds = number(TIMEOUT, if has_one { REQUEST_SECONDS } else { 0 });
+    if let Err(error) = reconfigure_as(index, backend, seconds) {
+        tracing::warn!(%error, index, has_one, "the kernel takes no time-out");
+    }
+    sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
+}
+
+/// Whether a device waits for a slow server instead of timing out.
+fn waits(index: u32) -> bool {
+    sysfs::queues(index) == 1 && sysfs::waits_on_one_connection()
+}
+
+/// Resizes a device while no request is in flight; returns false if it was never idle. The kernel
+/// waits for requests in flight and meanwhile accepts no command for any NBD device on this host,
+/// so one write stalled by a full pool would keep every device from reconnecting.
+fn tell_size(index: u32, attachment: &Attachment, size: u64) -> Result<bool, Errno> {
+    tell(index, attachment, number(SIZE_BYTES, size))
+}
+
+/// Like `tell_size`, for any attribute that changes a device's limits.
+fn tell(index: u32, attachment: &Attachment, what: Vec<u8>) -> Result<bool, Errno> {
+    if poll(QUIET_TIME, || sysfs::quiet_at(index)).is_none() {
+        return Ok(false);
+    }
+    // A request may start just now and its server may die, so it needs a timeout.
+    let of_device = backend(attachment);
+    time_out(index, &of_device, true);
+    let told = reconfigure(index, attachment, what);
+    time_out(index, &of_device, false);
+    told.map(|_| true)
+}
+
+fn reconfigure(index: u32, attachment: &Attachment, what: Vec<u8>) -> Result<Vec<u8>, Errno> {
+    reconfigure_as(index, &backend(attachment), what)
+}
+
+fn reconfigure_as(index: u32, backend: &str, what: Vec<u8>) -> Result<Vec<u8>, Errno> {
+    let backend = format!("{backend}\0");
+    let device = [attribute(INDEX, &index.to_le_bytes()), attribute(BACKEND, backend.as_bytes())];
+    Family::open(FAMILY)?.ask(RECONFIGURE, &[device.concat(), what].concat())
+}
+
+fn can_be_read(device: &Path, offset: u64, time: Duration) -> bool {
+    let device = device.to_owned();
+    let read = move || disks::read_past_caches(&device, offset);
+    within("reading the device", time, read).unwrap_or(false)
+}
+
+impl Attacher for KernelAttacher {
+    fn name(&self) -> &'static str {
+        "kernel"
+    }
+
+    fn state(&self, attachment: &Attachment) -> Result<State, HostError> {
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
+        let found = devices().into_iter().find(|(_, backend)| backend.starts_with(&of_volume));
+        Ok(match found {
+            None => State::None,
+            Some((index, it)) if it == backend(attachment) => State::Attached(path_of(index)),
+            Some(_) => State::Broken,
+        })
+    }
+
+    fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
+        let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
+        Ok(found.map(|(index, _)| path_of(index)).collect())
+    }
+
+    fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError> {
+        match self.state(attachment)? {
+            State::Attached(device) if can_be_read(&device, 0, DEVICE_TIME) => {
+                // The process that connected the device may have died before this step.
+                sysfs::look_after_requests(&device, ASK_AGAIN_TIME);
+                return Ok(device);
+            }
+            State::None => {}
+            _ => self.detach(attachment)?,
+        }
+        let index = self.shared.connect(attachment)?;
+        let device = path_of(index);
+        sysfs::look_after_requests(&device, ASK_AGAIN_TIME);
+        // The node in /dev and its size come a moment later.
+        let there = || can_be_read(&device, 0, ANSWER_TIME).then_some(());
+        poll(DEVICE_TIME, there).ok_or_else(|| HostError::Slow {
+            what: format!("the device {}", device.display()),
+            after: DEVICE_TIME,
+        })?;
+        let sector = u64::from(super::sector(&device)?);
+        if sector != BLOCK {
+            let held = self.shared.device(index);
+            let _held = locked(&held);
+            let told = tell(index, attachment, number(BLOCK_SIZE_BYTES, sector));
+            if !told.map_err(refused("take smaller sectors"))? {
+                let what = format!("a quiet moment of {}", device.display());
+                return Err(HostError::Slow { what, after: QUIET_TIME });
+            }
+        }
+        Ok(device)
+    }
+
+    fn grow(&self, attachment: &Attachment, at_least: u64) -> Result<u64, HostError> {
+        let of_device = backend(attachment);
+        let device = devices().into_iter().find(|(_, backend)| *backend == of_device);
+        let missing = || HostError::Unexpected(format!("{} is not attached", attachment.export));
+        let (index, _) = device.ok_or_else(missing)?;
+        self.shared.grow(index, attachment, at_least)
+    }
+
+    fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
+        match self.state(attachment) {
+            Ok(State::Attached(device)) => can_be_read(&device, 0, time),
+            _ => false,
+        }
+    }
+
+    fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
+        self.shared.keeper.end(&attachment.volume_id);
+        let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
+        let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
+        let found: Vec<(u32, String)> = found.collect();
+        for (index, backend) in &found {
+            // The kernel queues its disconnect request behind the current send, which may hang
+            // forever.
+            if sysfs::quiet_at(*index).is_none() {
+                self.shared.cut(*index, &attachment.volume_id);
+            }
+            disconnect_of(backend, *index)?;
+        }
+        // A repair in progress may miss the abort and reconnect: wait for it, then disconnect
+        // again.
+        for (index, backend) in &found {
+            let held = self.shared.device(*index);
+            let mut streams = locked(&held);
+            disconnect_of(backend, *index)?;
+            streams.clear();
+        }
+        Ok(())
+    }
+
+    fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
+        self.abort(attachment)?;
+        self.shared.given_up.let_go(&attachment.volume_id);
+        steps::reached(Step::KernelDisconnected);
+        let gone = || matches!(self.state(attachment), Ok(State::None)).then_some(());
+        poll(DEVICE_TIME, gone).ok_or_else(|| HostError::Slow {
+            what: format!("the disconnection of {}", attachment.export),
+            after: DEVICE_TIME,
+        })?;
+        self.shared.keeper.remove(&attachment.volume_id)
+    }
+}

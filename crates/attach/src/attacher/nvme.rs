@@ -1,0 +1,336 @@
+//! The kernel's NVMe/TCP initiator, with one path to each node that has a replica.
+//!
+//! The kernel reconnects and fails over by itself, so a device needs this process only when its
+//! replicas move or its lease ends (`upkeep`). Keeps no files.
+
+mod fabrics;
+mod sysfs;
+mod upkeep;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use ballast_nvme_tcp::names::{Subsystem, host_nqn};
+use tokio::runtime::Handle;
+
+use self::sysfs::Controller;
+use self::upkeep::Upkeep;
+use super::{Attacher, Attachment, Plan, Protocol, State};
+use crate::address::Address;
+use crate::cluster::{Asking, Cluster};
+use crate::error::AttachError;
+use crate::host::disks::{self, Pin};
+use crate::host::{HostError, poll, within};
+use crate::limits::{DEVICE_TIME, NVME_RESCAN_TIME, OPEN_TIME};
+
+/// Attaches volumes as NVMe namespaces.
+pub struct NvmeAttacher {
+    /// The name that this host holds its leases under.
+    host: String,
+    /// Addresses by node id, in place of those that the nodes report.
+    instead: BTreeMap<u32, Address>,
+    /// A lock for each volume whose paths are being changed. A path that was added after its volume
+    /// was detached would reconnect for ever, and hide the disk of the next lease.
+    changing: Mutex<BTreeMap<String, Arc<Mutex<()>>>>,
+    upkeep: Mutex<Upkeep>,
+}
+
+/// Why this host's kernel can't attach by NVMe, if it can't.
+pub(crate) fn obstacle() -> Option<&'static str> {
+    if !Path::new("/sys/module/nvme_tcp").exists() || fabrics::open().is_err() {
+        return Some("the kernel's module nvme-tcp is not loaded");
+    }
+    (!sysfs::has_multipath()).then_some("the kernel's nvme_core.multipath is off")
+}
+
+/// How many paths a subsystem has.
+#[derive(Clone, Copy, Debug, Default)]
+struct PathCount {
+    /// In any state.
+    all: usize,
+    /// Those that are connected.
+    live: usize,
+}
+
+/// The servers that were silent in one round over all volumes, and are not waited for again.
+#[derive(Default)]
+struct Probes {
+    silent: BTreeSet<SocketAddr>,
+}
+
+impl Probes {
+    fn answering(&mut self, mut servers: Vec<SocketAddr>) -> Vec<SocketAddr> {
+        servers.retain(|server| !self.silent.contains(server));
+        let answering = fabrics::answering(&servers);
+        self.silent.extend(servers.into_iter().filter(|server| !answering.contains(server)));
+        answering
+    }
+}
+
+/// Whether `count` of `addresses` answer as NVMe/TCP targets. Asks twice, because the protocol that
+/// is chosen by this stays for as long as the volume is staged.
+pub(crate) fn do_answer(addresses: &[Address], count: usize) -> bool {
+    (0..2).any(|_| fabrics::answering(&resolve(addresses)).len() >= count)
+}
+
+/// The same attachment by NVMe, through these addresses. Unchanged if its lease names no subsystem.
+pub(crate) fn plan(other: &Plan, addresses: Vec<Address>) -> Plan {
+    let Some(subsystem) = Subsystem::of_lease(&other.attachment.volume_id, other.epoch) else {
+        return other.clone();
+    };
+    let export = subsystem.to_string();
+    let attachment = Attachment { export, addresses, ..other.attachment.clone() };
+    Plan { protocol: Protocol::Nvme, epoch: other.epoch, attachment }
+}
+
+fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
+    addresses.iter().filter_map(fabrics::resolve).collect()
+}
+
+fn subsystem_of(attachment: &Attachment) -> Result<Subsystem, HostError> {
+    let invalid = || HostError::Unexpected(format!("{:?} is no subsystem", attachment.export));
+    Subsystem::parse(&attachment.export).ok_or_else(invalid)
+}
+
+/// Deletes controllers side by side, and waits briefly: one whose server is silent takes a minute.
+fn delete(controllers: Vec<Controller>) {
+    let all = move || {
+        std::thread::scope(|scope| {
+            controllers.iter().for_each(|it| _ = scope.spawn(|| it.delete()))
+        });
+    };
+    let _ = within("deleting paths", NVME_RESCAN_TIME, all);
+}
+
+impl NvmeAttacher {
+    /// For the host that holds its leases under this name. `instead` has addresses by node id that
+    /// replace those which the nodes report.
+    pub fn new(host: &str, instead: BTreeMap<u32, Address>) -> Self {
+        Self {
+            host: host.to_owned(),
+            instead,
+            changing: Mutex::default(),
+            upkeep: Mutex::default(),
+        }
+    }
+
+    fn change<T>(&self, volume_id: &str, change: impl FnOnce() -> T) -> T {
+        let lock = {
+            let mut all = self.changing.lock().unwrap_or_else(PoisonError::into_inner);
+            all.retain(|_, lock| Arc::strong_count(lock) > 1);
+            Arc::clone(all.entry(volume_id.to_owned()).or_default())
+        };
+        let _held = lock.lock().unwrap_or_else(PoisonError::into_inner);
+        change()
+    }
+
+    /// This host's paths to a volume, under any lease.
+    fn of_volume(&self, volume_id: &str) -> Vec<Controller> {
+        let mut all = sysfs::controllers(&host_nqn(&self.host));
+        all.retain(|it| it.subsystem.volume.to_string() == volume_id);
+        all
+    }
+
+    /// Its paths under the attachment's lease.
+    fn of_lease(&self, attachment: &Attachment) -> Vec<Controller> {
+        let mut all = self.of_volume(&attachment.volume_id);
+        all.retain(|it| it.subsystem.to_string() == attachment.export && !it.is_leaving());
+        all
+    }
+
+    /// Whether this host has a path under the attachment's lease.
+    pub(crate) fn has_paths_of(&self, attachment: &Attachment) -> bool {
+        !self.of_lease(attachment).is_empty()
+    }
+
+    fn has_paths(&self, volume_id: &str) -> bool {
+        !self.of_volume(volume_id).is_empty()
+    }
+
+    /// Whether a path under the attachment's lease is connected.
+    fn has_live_path(&self, attachment: &Attachment) -> bool {
+        self.of_lease(attachment).iter().any(Controller::is_live)
+    }
+
+    /// The paths of each subsystem that has any.
+    fn count_paths(&self) -> BTreeMap<String, PathCount> {
+        let mut counts = BTreeMap::<_, PathCount>::new();
+        for controller in sysfs::controllers(&host_nqn(&self.host)) {
+            let count = counts.entry(controller.subsystem.to_string()).or_default();
+            count.all += 1;
+            count.live += usize::from(controller.is_live());
+        }
+        counts
+    }
+
+    /// Adds the missing paths to the attachment's addresses. If those `are_all`, removes the dead
+    /// paths to others, provided that one lives: without any path, the kernel fails all I/O.
+    fn repair(&self, attachment: &Attachment, are_all: bool, probes: &mut Probes) {
+        let wanted = resolve(&attachment.addresses);
+        let there = self.of_lease(attachment);
+        let is_missing = |server: &SocketAddr| there.iter().all(|it| it.address != Some(*server));
+        let missing = probes.answering(wanted.iter().copied().filter(is_missing).collect());
+        self.change(&attachment.volume_id, || {
+            let Some(known) = self.of_lease(attachment).pop() else { return };
+            self.connect(known.subsystem, &missing);
+            let mut stale = self.of_lease(attachment);
+            let is_sure = are_all && wanted.len() == attachment.addresses.len();
+            if is_sure && stale.iter().any(Controller::is_live) {
+                stale.retain(|it| {
+                    !it.is_live() && it.address.is_some_and(|at| !wanted.contains(&at))
+                });
+                delete(stale);
+            }
+        });
+    }
+
+    /// Removes the paths of a lease that has ended, so that the device's users get errors. Before
+    /// Linux 6.10 the kernel would try them for ever.
+    fn abandon(&self, attachment: &Attachment) {
+        self.change(&attachment.volume_id, || delete(self.of_lease(attachment)));
+    }
+
+    /// Returns how many paths were made.
+    fn connect(&self, subsystem: Subsystem, servers: &[SocketAddr]) -> usize {
+        let connect = |server: &&SocketAddr| {
+            let connected = fabrics::connect(subsystem, &self.host, **server);
+            connected
+                .inspect_err(|error| tracing::warn!(%subsystem, %server, %error, "no path"))
+                .is_ok()
+        };
+        servers.iter().filter(connect).count()
+    }
+
+    /// Waits for `look`, and has the paths scanned again whenever that takes a while.
+    fn scan_until<T>(
+        &self,
+        attachment: &Attachment,
+        time: Duration,
+        look: impl Fn() -> Option<T>,
+    ) -> Option<T> {
+        let end = Instant::now() + time;
+        loop {
+            let found = poll(NVME_RESCAN_TIME, &look);
+            if found.is_some() || Instant::now() >= end {
+                return found;
+            }
+            self.of_lease(attachment).iter().for_each(Controller::rescan);
+        }
+    }
+
+    fn disk(&self, attachment: &Attachment) -> Option<PathBuf> {
+        self.state(attachment).ok().and_then(|state| match state {
+            State::Attached(disk) => Some(disk),
+            State::None | State::Broken => None,
+        })
+    }
+}
+
+impl Attacher for NvmeAttacher {
+    fn name(&self) -> &'static str {
+        "nvme"
+    }
+
+    fn state(&self, attachment: &Attachment) -> Result<State, HostError> {
+        if !self.has_paths(&attachment.volume_id) {
+            return Ok(State::None);
+        }
+        let disk = self.of_lease(attachment).first().and_then(|it| sysfs::disk(it.subsystem));
+        Ok(disk.map_or(State::Broken, State::Attached))
+    }
+
+    fn devices(&self, attachment: &Attachment) -> Result<Vec<PathBuf>, HostError> {
+        let all = self.of_volume(&attachment.volume_id);
+        let mut disks: Vec<_> = all.iter().filter_map(|it| sysfs::disk(it.subsystem)).collect();
+        disks.sort();
+        disks.dedup();
+        Ok(disks)
+    }
+
+    fn attach(&self, attachment: &Attachment) -> Result<PathBuf, HostError> {
+        let subsystem = subsystem_of(attachment)?;
+        if self.state(attachment)? == State::Broken {
+            self.detach(attachment)?;
+        }
+        if !self.has_paths(&attachment.volume_id) {
+            // The first path opens, so it goes to the best server.
+            let servers = fabrics::answering(&resolve(&attachment.addresses));
+            if self.change(&attachment.volume_id, || self.connect(subsystem, &servers)) == 0 {
+                let problem = "its log says why, or check `listen.nvme` and the firewall";
+                return Err(HostError::Unexpected(format!(
+                    "no node takes a path to {subsystem}: {problem}"
+                )));
+            }
+        }
+        // The disk appears when a path is open, and its node in /dev a moment later.
+        let look = || self.disk(attachment).filter(|disk| disk.exists());
+        let what = format!("waiting for an open path to {subsystem}");
+        let disk = self.scan_until(attachment, OPEN_TIME, look);
+        let disk = disk.ok_or(HostError::Slow { what, after: OPEN_TIME })?;
+        if super::sector(&disk)? != ballast_block::BLOCK_SIZE as u32 {
+            return Err(HostError::SectorsTooSmall);
+        }
+        Ok(disk)
+    }
+
+    fn grow(&self, attachment: &Attachment, at_least: u64) -> Result<u64, HostError> {
+        let size = || disks::size(&self.disk(attachment)?).ok().filter(|&size| size >= at_least);
+        let what = format!("waiting for the new size of {}", attachment.export);
+        self.scan_until(attachment, DEVICE_TIME, size)
+            .ok_or(HostError::Slow { what, after: DEVICE_TIME })
+    }
+
+    fn answers(&self, attachment: &Attachment, time: Duration) -> bool {
+        self.disk(attachment).is_some_and(|disk| disks::read_block(&disk, 0, time).is_ok())
+    }
+
+    fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
+        self.change(&attachment.volume_id, || {
+            // The open path goes last, or each deletion would open the next one.
+            let all = self.of_volume(&attachment.volume_id);
+            let (open, standby) = all.into_iter().partition(Controller::is_open);
+            delete(standby);
+            delete(open);
+        });
+        Ok(())
+    }
+
+    fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
+        self.abort(attachment)?;
+        let gone = || (!self.has_paths(&attachment.volume_id)).then_some(());
+        let what = format!("the disconnection of {}", attachment.export);
+        poll(DEVICE_TIME, gone).ok_or(HostError::Slow { what, after: DEVICE_TIME })
+    }
+
+    /// A disk loses its name when its lease ends.
+    fn pin(&self, attachment: &Attachment, device: &Path) -> Result<Option<Pin>, HostError> {
+        let pin = Pin::on(device)?;
+        let gone = || HostError::Unexpected(format!("the disk of {} is gone", attachment.export));
+        self.disk(attachment).filter(|it| it == device).map(|_| Some(pin)).ok_or_else(gone)
+    }
+
+    /// A path stays open only while its node answers.
+    fn has_live_server(&self, attachment: &Attachment) -> bool {
+        self.of_lease(attachment).iter().any(Controller::is_open)
+    }
+
+    /// A disk vanishes with its last path.
+    fn has_vanished(&self, attachment: &Attachment) -> Result<bool, HostError> {
+        Ok(!matches!(self.state(attachment)?, State::Attached(_)))
+    }
+
+    fn readdress(&self, asking: &Asking, old: Plan) -> Result<Plan, AttachError> {
+        let runtime = Handle::current();
+        let nodes = runtime.block_on(asking.nodes())?;
+        let servers = runtime.block_on(self.servers(asking, &old, &nodes))?;
+        Ok(plan(&old, servers.addresses))
+    }
+
+    fn keep_paths(&self, cluster: &Cluster, runtime: &Handle, plans: &dyn Fn() -> Vec<Plan>) {
+        let mut upkeep = self.upkeep.lock().unwrap_or_else(PoisonError::into_inner);
+        upkeep.run_round(self, cluster, runtime, plans);
+    }
+}

@@ -1,0 +1,59 @@
+//! Connects a path through `/dev/nvme-fabrics`, and finds out beforehand whether its server
+//! answers.
+
+use std::fs::{File, OpenOptions};
+use std::io::{self, Read, Write};
+use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+
+use ballast_nvme_tcp::host::{Habits, HostQueue};
+use ballast_nvme_tcp::names::{OPTIONS, Subsystem, host_id, host_nqn};
+use ballast_nvme_tcp::wire::IC_BYTES;
+use nix::errno::Errno;
+
+use crate::address::Address;
+use crate::limits::NVME_PROBE_TIME;
+
+pub fn open() -> io::Result<File> {
+    OpenOptions::new().read(true).write(true).open("/dev/nvme-fabrics")
+}
+
+/// Adds a path. Succeeds if it is there already.
+pub fn connect(subsystem: Subsystem, host: &str, server: SocketAddr) -> io::Result<()> {
+    let options: String = OPTIONS.iter().map(|(name, value)| format!(",{name}={value}")).collect();
+    let request = format!(
+        "transport=tcp,traddr={},trsvcid={},nqn={subsystem},hostnqn={},hostid={}{options},disable_sqflow",
+        server.ip(),
+        server.port(),
+        host_nqn(host),
+        host_id(host),
+    );
+    match open()?.write_all(request.as_bytes()) {
+        Err(error) if error.raw_os_error() == Some(Errno::EALREADY as i32) => Ok(()),
+        connected => connected,
+    }
+}
+
+/// The kernel takes no names.
+pub fn resolve(address: &Address) -> Option<SocketAddr> {
+    address.as_str().to_socket_addrs().ok()?.next()
+}
+
+/// Those of `servers` that answer as NVMe/TCP targets, in the same order.
+pub fn answering(servers: &[SocketAddr]) -> Vec<SocketAddr> {
+    std::thread::scope(|scope| {
+        let ask = |&server| scope.spawn(move || greet(server).ok().map(|()| server));
+        let asked: Vec<_> = servers.iter().map(ask).collect();
+        asked.into_iter().filter_map(|thread| thread.join().ok()?).collect()
+    })
+}
+
+fn greet(server: SocketAddr) -> io::Result<()> {
+    let mut stream = TcpStream::connect_timeout(&server, NVME_PROBE_TIME)?;
+    stream.set_read_timeout(Some(NVME_PROBE_TIME))?;
+    let mut queue = HostQueue::new(Habits::default());
+    stream.write_all(&queue.output)?;
+    queue.input.resize(IC_BYTES, 0);
+    stream.read_exact(&mut queue.input)?;
+    queue.next_completion().map_err(io::Error::other)?;
+    if queue.is_initialized() { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }
+}

@@ -1,0 +1,130 @@
+//! Keeps the NVMe paths of attached volumes in line with their replicas and leases.
+//!
+//! Works from the caller's records, so paths that somebody else has made stay.
+
+use std::collections::BTreeMap;
+
+use ballast_api::v1 as api;
+use tokio::runtime::Handle;
+
+use super::super::{Attachment, Plan};
+use super::{NvmeAttacher, Probes};
+use crate::address::Address;
+use crate::cluster::{Asking, Cluster, ClusterError};
+use crate::error::AttachError;
+use crate::host::HostError;
+use crate::limits::{NVME_WHOLE_ROUNDS, UPKEEP_TIME};
+use crate::servers;
+
+/// Where a volume is served by NVMe.
+pub(crate) struct Servers {
+    /// Of the replicas that answer and serve NVMe, the best first.
+    pub(crate) addresses: Vec<Address>,
+    /// How many paths the volume has when all nodes answer.
+    pub(crate) replicas: usize,
+}
+
+impl NvmeAttacher {
+    /// Asks the cluster, because the addresses that came with a lease can be months old.
+    pub(crate) async fn servers(
+        &self,
+        asking: &Asking,
+        plan: &Plan,
+        nodes: &[api::Node],
+    ) -> Result<Servers, AttachError> {
+        let (volume, replicas) = asking.volume_now(&plan.attachment.volume_id).await?;
+        if volume.leases.iter().all(|lease| lease.epoch != plan.epoch) {
+            return Err(
+                HostError::LeaseOver(format!("lease {} is not in force", plan.epoch)).into()
+            );
+        }
+        let (host, instead) = (&self.host, &self.instead);
+        let addresses =
+            servers::nvme_addresses(host, volume.leader_node, &replicas, nodes, instead);
+        let has_replica =
+            |node: &&api::Node| replicas.iter().any(|replica| replica.node == node.id);
+        Ok(Servers { addresses, replicas: nodes.iter().filter(has_replica).count() })
+    }
+
+    /// Removes the volume's paths if its lease is over. Otherwise returns its servers, if the
+    /// cluster names them.
+    fn check_lease(
+        &self,
+        asking: &Asking,
+        runtime: &Handle,
+        plan: &Plan,
+        nodes: &[api::Node],
+    ) -> Option<Servers> {
+        let refusal = match runtime.block_on(self.servers(asking, plan, nodes)) {
+            Ok(servers) => return Some(servers),
+            Err(refusal) => refusal,
+        };
+        let is_over = match &refusal {
+            AttachError::Host(HostError::LeaseOver(_)) => true,
+            // Another cluster would not know the volume either, while its own still serves it.
+            // No path is open during a failover, but a deletion ends even the standbys.
+            AttachError::Cluster(ClusterError::VolumeUnknown(_)) => {
+                !self.has_live_path(&plan.attachment)
+            }
+            _ => false,
+        };
+        let volume = &plan.attachment.volume_id;
+        if is_over {
+            tracing::error!(volume, %refusal, "given up: every request fails from now on");
+            self.abandon(&plan.attachment);
+        } else {
+            tracing::debug!(volume, %refusal, "paths not checked");
+        }
+        None
+    }
+}
+
+/// What one round of upkeep leaves to the next.
+#[derive(Default)]
+pub(super) struct Upkeep {
+    /// How many rounds have begun.
+    rounds: u64,
+    /// How many paths each subsystem should have, as the cluster last said.
+    wanted: BTreeMap<String, usize>,
+}
+
+impl Upkeep {
+    /// Asks the cluster about the volumes with a dead or missing path, and now and then about all.
+    pub(super) fn run_round(
+        &mut self,
+        nvme: &NvmeAttacher,
+        cluster: &Cluster,
+        runtime: &Handle,
+        plans: &dyn Fn() -> Vec<Plan>,
+    ) {
+        let counts = nvme.count_paths();
+        let asks_about_all = self.rounds.is_multiple_of(NVME_WHOLE_ROUNDS);
+        self.rounds += 1;
+        self.wanted.retain(|subsystem, _| counts.contains_key(subsystem) && !asks_about_all);
+        let mut plans = if counts.is_empty() { Vec::new() } else { plans() };
+        plans.retain(|plan| {
+            let export = &plan.attachment.export;
+            counts
+                .get(export)
+                .is_some_and(|it| it.live < it.all || self.wanted.get(export) != Some(&it.all))
+        });
+        if plans.is_empty() {
+            return;
+        }
+        let asking = || cluster.within(UPKEEP_TIME);
+        let nodes = runtime.block_on(asking().nodes());
+        let unasked =
+            |refusal: &ClusterError| tracing::warn!(%refusal, "paths and leases not checked");
+        let Ok(nodes) = nodes.inspect_err(unasked) else { return };
+        // All leases first: pods hang until theirs is checked, and connecting can be slow.
+        let check = |plan| Some((nvme.check_lease(&asking(), runtime, &plan, &nodes)?, plan));
+        let in_force: Vec<_> = plans.into_iter().filter_map(check).collect();
+        let mut probes = Probes::default();
+        for (Servers { addresses, replicas }, plan) in in_force {
+            let are_all = addresses.len() >= replicas;
+            let attachment = Attachment { addresses, ..plan.attachment };
+            nvme.repair(&attachment, are_all, &mut probes);
+            self.wanted.insert(attachment.export, replicas);
+        }
+    }
+}

@@ -1,0 +1,240 @@
+//! Requests to the cluster, bounded by the deadline of the CSI call or command that makes them.
+//!
+//! Any daemon will do: the client tries the next when one does not answer. If none can answer (an
+//! election, a restart), it retries them all until the deadline is near, since the caller would
+//! only try again later.
+
+mod error;
+pub mod leases;
+
+use std::future::Future;
+use std::time::Duration;
+
+use ballast_api::{Client, EndpointError, timeout_of, v1 as api};
+use tokio::time::Instant;
+use tonic::{Code, Request, Status};
+
+use crate::limits::{
+    DAEMON_LAG, DAEMON_PAUSE, DEADLINE_MARGIN, DEFAULT_DEADLINE, DELETED_TIME, VOLUME_POLL_TIME,
+};
+use crate::names;
+pub use error::ClusterError;
+
+/// Asks the cluster whether the volume with this id is deleted; `false` if unknown. A server that
+/// does not know a volume is no proof: it may have just started.
+pub type IsDeleted = Box<dyn Fn(&str) -> bool + Send + Sync>;
+
+/// The daemons of a cluster.
+#[derive(Clone)]
+pub struct Cluster {
+    client: Client,
+}
+
+/// A cluster client bound to one call's deadline.
+#[derive(Clone)]
+pub struct Asking {
+    client: Client,
+    deadline: Instant,
+}
+
+impl Cluster {
+    /// Connects when first used.
+    ///
+    /// # Errors
+    /// [`EndpointError`] when there is no address, or one can't be used.
+    pub fn new<S: AsRef<str>>(urls: &[S]) -> Result<Cluster, EndpointError> {
+        Ok(Cluster { client: Client::new(urls)? })
+    }
+
+    /// A client bound to this request's deadline.
+    pub fn asked_by<T>(&self, request: &Request<T>) -> Asking {
+        let asking = self.within(timeout_of(request).unwrap_or(DEFAULT_DEADLINE));
+        // For the nodes' logs: `CreateVolumeRequest` and the like.
+        let call = std::any::type_name::<T>().rsplit("::").next().unwrap_or_default();
+        Asking { client: asking.client.with_reason(call), ..asking }
+    }
+
+    /// A client whose deadline is just short of `time` from now.
+    pub fn within(&self, time: Duration) -> Asking {
+        let time = time.checked_sub(DEADLINE_MARGIN).unwrap_or(time / 2);
+        Asking { client: self.client.clone(), deadline: Instant::now() + time }
+    }
+
+    /// Builds the callback that asks the cluster, from any thread, whether a volume is deleted.
+    /// Call it inside the runtime.
+    pub fn is_deleted(self) -> IsDeleted {
+        let runtime = tokio::runtime::Handle::current();
+        Box::new(move |volume_id| {
+            let (asking, volume_id) = (self.within(DELETED_TIME), volume_id.to_owned());
+            let (answer, answered) = std::sync::mpsc::channel();
+            runtime.spawn(async move {
+                // Can't fail: the caller is blocked on the receiver.
+                let _ = answer.send(matches!(asking.find(&volume_id).await, Ok(None)));
+            });
+            // The sender is dropped unused if the process is shutting down.
+            answered.recv().unwrap_or(false)
+        })
+    }
+}
+
+impl Asking {
+    /// The same client with a deadline `time` from now, regardless of the call's own.
+    pub fn anew(&self, time: Duration) -> Asking {
+        Asking { client: self.client.clone(), deadline: Instant::now() + time }
+    }
+
+    /// Asks until there is an answer or no time is left.
+    ///
+    /// # Errors
+    /// The cluster's refusal; UNAVAILABLE when no daemon could answer in time.
+    pub async fn ask<A, F>(&self, call: impl Fn(Client) -> F) -> Result<A, ClusterError>
+    where
+        F: Future<Output = Result<A, Status>>,
+    {
+        loop {
+            let left = self.deadline.saturating_duration_since(Instant::now());
+            let end = Instant::now() + left.max(DAEMON_PAUSE);
+            match call(self.client.clone().with_deadline(end.into_std())).await {
+                Err(status) if status.code() == Code::Unavailable && left > 2 * DAEMON_PAUSE => {
+                    tracing::debug!(message = status.message(), "no daemon can answer yet");
+                    tokio::time::sleep(DAEMON_PAUSE).await;
+                }
+                answer => return answer.map_err(ClusterError::from),
+            }
+        }
+    }
+
+    /// Pauses before a retry so that concurrent changes can settle. Returns false if time is short.
+    pub async fn pause(&self) -> bool {
+        let is_time = self.deadline.saturating_duration_since(Instant::now()) > 2 * DAEMON_PAUSE;
+        if is_time {
+            tokio::time::sleep(DAEMON_PAUSE).await;
+        }
+        is_time
+    }
+
+    /// All nodes.
+    ///
+    /// # Errors
+    /// As [`Asking::ask`].
+    pub async fn nodes(&self) -> Result<Vec<api::Node>, ClusterError> {
+        let list =
+            |client: Client| async move { client.list_nodes(api::ListNodesRequest {}).await };
+        Ok(self.ask(list).await?.nodes)
+    }
+
+    /// A volume by its id, with its replicas.
+    ///
+    /// # Errors
+    /// [`ClusterError::VolumeUnknown`], also for a volume being deleted and for a name.
+    pub async fn volume(&self, id: &str) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+        if !names::is_volume_id(id) {
+            return Err(ClusterError::VolumeUnknown(id.to_owned()));
+        }
+        let found = self.find(id).await?;
+        found.ok_or_else(|| ClusterError::VolumeUnknown(id.to_owned()))
+    }
+
+    /// Like [`Asking::volume`], but sees every earlier commit. For callers that act on the result.
+    ///
+    /// # Errors
+    /// As [`Asking::volume`].
+    pub async fn volume_now(
+        &self,
+        id: &str,
+    ) -> Result<(api::Volume, Vec<api::Replica>), ClusterError> {
+        let unknown = || ClusterError::VolumeUnknown(id.to_owned());
+        if !names::is_volume_id(id) {
+            return Err(unknown());
+        }
+        self.get(id, true).await?.ok_or_else(unknown)
+    }
+
+    /// Fetches a volume that should have grown to `required` bytes. Gives a lagging daemon time to
+    /// catch up, because an orchestrator treats "too small" as final.
+    ///
+    /// # Errors
+    /// As [`Asking::volume`].
+    pub async fn grown(&self, id: &str, required: u64) -> Result<api::Volume, ClusterError> {
+        let end = self.deadline.min(Instant::now() + DAEMON_LAG);
+        loop {
+            let volume = self.volume(id).await?.0;
+            if volume.size_bytes >= required || end <= Instant::now() + VOLUME_POLL_TIME {
+                return Ok(volume);
+            }
+            tokio::time::sleep(VOLUME_POLL_TIME).await;
+        }
+    }
+
+    /// A volume by its name or id, if there is one.
+    ///
+    /// # Errors
+    /// When the cluster can't tell.
+    pub async fn find(
+        &self,
+        volume: &str,
+    ) -> Result<Option<(api::Volume, Vec<api::Replica>)>, ClusterError> {
+        self.get(volume, false).await
+    }
+
+    async fn get(
+        &self,
+        volume: &str,
+        fresh: bool,
+    ) -> Result<Option<(api::Volume, Vec<api::Replica>)>, ClusterError> {
+        let request = api::GetVolumeRequest { volume: volume.to_owned(), fresh };
+        let answer = self.ask(|client| get_volume(client, request.clone())).await;
+        let answer = match answer {
+            Err(error) if error.is(Code::NotFound) => return Ok(None),
+            answer => answer?,
+        };
+        let volume = answer.volume.ok_or(ClusterError::AnswerIncomplete("volume"))?;
+        let there = volume.phase() != api::VolumePhase::Deleting;
+        Ok(there.then_some((volume, answer.replicas)))
+    }
+
+    /// Waits until a volume can be used.
+    ///
+    /// # Errors
+    /// [`ClusterError::VolumeNotReady`]; [`ClusterError::VolumeUnknown`] if it is being deleted.
+    pub async fn ready(&self, volume: api::Volume) -> Result<api::Volume, ClusterError> {
+        let mut volume = volume;
+        while volume.phase() == api::VolumePhase::Creating {
+            if self.deadline <= Instant::now() + VOLUME_POLL_TIME {
+                let waits_for = self.missing(&volume).await;
+                return Err(ClusterError::VolumeNotReady { name: volume.name, waits_for });
+            }
+            tokio::time::sleep(VOLUME_POLL_TIME).await;
+            volume = self.volume(&volume.id).await?.0;
+        }
+        Ok(volume)
+    }
+
+    /// A human-readable reason why a volume is still being created.
+    async fn missing(&self, volume: &api::Volume) -> String {
+        let list = |client: Client| async move { client.list_nodes(Default::default()).await };
+        let (nodes, replicas) = match (self.ask(list).await, self.volume(&volume.id).await) {
+            (Ok(answer), Ok((_, replicas))) => (answer.nodes, replicas),
+            _ => return "try again".to_owned(),
+        };
+        let waits = |node: &&api::Node| {
+            let is_down = node.liveness() == api::NodeLiveness::Down;
+            let made = |it: &api::Replica| it.state() != api::ReplicaState::Creating;
+            is_down && replicas.iter().any(|it| it.node == node.id && !made(it))
+        };
+        let away: Vec<&str> = nodes.iter().filter(waits).map(|node| node.name.as_str()).collect();
+        match away.is_empty() {
+            true => "try again".to_owned(),
+            false => {
+                format!("it waits for its replica on {}, which does not answer", away.join(", "))
+            }
+        }
+    }
+}
+
+async fn get_volume(
+    client: Client,
+    request: api::GetVolumeRequest,
+) -> Result<api::GetVolumeResponse, Status> {
+    client.get_volume(request).await
+}

@@ -1,0 +1,269 @@
+//! The link's connection to an NBD server, re-established whenever it is lost.
+
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};
+use tokio::sync::mpsc;
+use tokio::task::JoinSet;
+use tokio::time::Instant;
+
+use crate::address::Address;
+use crate::limits::{GREETING_TIME, LINK_OPEN_TIME, LINK_PAUSE};
+use crate::nbd::{self, ConnectError, Export, Meaning, REPLY_BYTES, Stream};
+use crate::route::Route;
+
+/// What happened.
+pub enum Event {
+    /// The export is open; unanswered requests must be resent.
+    Opened {
+        /// Bytes of the volume, as of now.
+        size: u64,
+    },
+    /// An answer.
+    Reply {
+        /// Identifies the request.
+        cookie: u64,
+        /// The NBD error number; 0 on success.
+        error: u32,
+        /// What was read.
+        data: Vec<u8>,
+    },
+    /// No server will ever open the export again: its lease is over.
+    Refused,
+}
+
+enum FromTask {
+    Opened(Export),
+    Reply { cookie: u64, error: u32, data: Vec<u8> },
+    Lost(String),
+    Silent(Address),
+    Refused(String),
+}
+
+/// The connection.
+pub struct Upstream {
+    export: String,
+    volume_id: Option<String>,
+    route: Route,
+    /// Tasks of the present connection, or of the search for the next; ended when dropped.
+    tasks: JoinSet<()>,
+    events: mpsc::UnboundedReceiver<FromTask>,
+    requests: Option<mpsc::UnboundedSender<Bytes>>,
+    lost_at: Option<Instant>,
+    refused: bool,
+}
+
+impl Upstream {
+    /// Does not connect yet.
+    pub fn new(export: &str, volume_id: Option<&str>, route: Route) -> Upstream {
+        Upstream {
+            export: export.to_owned(),
+            volume_id: volume_id.map(str::to_owned),
+            route,
+            tasks: JoinSet::new(),
+            events: mpsc::unbounded_channel().1,
+            requests: None,
+            lost_at: None,
+            refused: false,
+        }
+    }
+
+    /// Connects for the first time and returns the size.
+    ///
+    /// # Errors
+    /// The last server's error, when none opens the export in time or one refuses permanently.
+    pub async fn first(&mut self) -> Result<u64, ConnectError> {
+        let start = Instant::now();
+        loop {
+            let route = self.route.clone();
+            let mut round = route.round();
+            while let Some(address) = round.next() {
+                match nbd::connect_holding(address, &self.export, self.volume_id.as_deref()).await {
+                    Ok(export) => {
+                        let size = export.size;
+                        tracing::info!(server = %address, size, "opened");
+                        self.open(export);
+                        return Ok(size);
+                    }
+                    Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
+                        return Err(error);
+                    }
+                    Err(error) if start.elapsed() > LINK_OPEN_TIME => return Err(error),
+                    Err(error) => {
+                        tracing::warn!(%error, "trying the next server");
+                        round.failed(&error);
+                    }
+                }
+            }
+            tokio::time::sleep(LINK_PAUSE).await;
+        }
+    }
+
+    /// When the connection was lost; `None` while connected.
+    pub fn lost_at(&self) -> Option<Instant> {
+        self.lost_at
+    }
+
+    /// Whether the lease has ended, so that reconnecting is impossible.
+    pub fn refused_for_good(&self) -> bool {
+        self.refused
+    }
+
+    /// Sends a request if connected. Otherwise the caller resends it after reconnecting.
+    pub fn send(&self, request: Bytes) {
+        if let Some(requests) = &self.requests {
+            // If the writer task has failed, the reader task reports the lost connection.
+            let _ = requests.send(request);
+        }
+    }
+
+    /// Opens the export anew.
+    pub fn reopen(&mut self) {
+        if self.requests.is_some() {
+            tracing::info!("opening the export anew");
+            self.search();
+        }
+    }
+
+    /// Waits for the next event. Cancel-safe.
+    pub async fn next(&mut self) -> Event {
+        loop {
+            let Some(event) = self.events.recv().await else {
+                return std::future::pending().await;
+            };
+            match event {
+                FromTask::Reply { cookie, error, data } => {
+                    return Event::Reply { cookie, error, data };
+                }
+                // A server also closes the connection when it stops, or when its attachment is
+                // replaced or loses its lease. The next handshake shows which.
+                FromTask::Lost(reason) => {
+                    tracing::warn!(reason, "connection lost: looking for a server");
+                    self.search();
+                }
+                FromTask::Silent(server) => {
+                    tracing::warn!("the server does not greet: looking for another");
+                    self.route.put_last(&server);
+                    self.search();
+                }
+                FromTask::Opened(export) => {
+                    let size = export.size;
+                    tracing::info!(server = %export.address, size, "connected");
+                    self.open(export);
+                    return Event::Opened { size };
+                }
+                FromTask::Refused(reason) => {
+                    tracing::error!(reason, "the lease is over: every request fails from now on");
+                    self.refused = true;
+                    return Event::Refused;
+                }
+            }
+        }
+    }
+
+    fn open(&mut self, export: Export) {
+        // The server that answered comes first next time.
+        self.route.begin_at(&export.address);
+        self.tasks = JoinSet::new();
+        let (sender, events) = mpsc::unbounded_channel();
+        let (requests, to_send) = mpsc::unbounded_channel();
+        let (reader, writer) = tokio::io::split(export.stream);
+        self.tasks.spawn(write_all(writer, to_send));
+        self.tasks.spawn(watch(export.address, sender.clone()));
+        self.tasks.spawn(read_all(reader, sender));
+        (self.events, self.requests, self.lost_at) = (events, Some(requests), None);
+    }
+
+    fn search(&mut self) {
+        self.requests = None;
+        self.lost_at = Some(Instant::now());
+        self.tasks = JoinSet::new();
+        let (sender, events) = mpsc::unbounded_channel();
+        self.events = events;
+        self.tasks.spawn(find(
+            self.export.clone(),
+            self.volume_id.clone(),
+            self.route.clone(),
+            sender,
+        ));
+    }
+}
+
+async fn find(
+    export: String,
+    volume_id: Option<String>,
+    route: Route,
+    events: mpsc::UnboundedSender<FromTask>,
+) {
+    let mut warned_of = BTreeSet::new();
+    loop {
+        let mut round = route.round();
+        while let Some(address) = round.next() {
+            let event = match nbd::connect_holding(address, &export, volume_id.as_deref()).await {
+                Ok(export) => FromTask::Opened(export),
+                Err(error @ ConnectError::Refused { meaning: Meaning::LeaseOver, .. }) => {
+                    FromTask::Refused(error.to_string())
+                }
+                Err(error @ ConnectError::OtherVolume { .. }) if warned_of.insert(address) => {
+                    tracing::warn!(%error, "trying the next server");
+                    continue;
+                }
+                Err(error) => {
+                    tracing::debug!(%error, "not this server");
+                    round.failed(&error);
+                    continue;
+                }
+            };
+            // If the receiver is gone, the search has been cancelled.
+            let _ = events.send(event);
+            return;
+        }
+        tokio::time::sleep(LINK_PAUSE).await;
+    }
+}
+
+/// Probes the server periodically: one that hangs or loses power does not close its connections.
+async fn watch(server: Address, events: mpsc::UnboundedSender<FromTask>) {
+    loop {
+        tokio::time::sleep(GREETING_TIME).await;
+        if !nbd::lives(&server).await {
+            // Without a receiver the connection has ended anyway.
+            let _ = events.send(FromTask::Silent(server));
+            return;
+        }
+    }
+}
+
+async fn write_all(mut writer: WriteHalf<Stream>, mut requests: mpsc::UnboundedReceiver<Bytes>) {
+    while let Some(request) = requests.recv().await {
+        if writer.write_all(&request).await.is_err() {
+            return;
+        }
+    }
+}
+
+async fn read_all(mut reader: ReadHalf<Stream>, events: mpsc::UnboundedSender<FromTask>) {
+    loop {
+        let event = match read_reply(&mut reader).await {
+            Ok(reply) => reply,
+            Err(error) => FromTask::Lost(error.to_string()),
+        };
+        let last = matches!(event, FromTask::Lost(_));
+        if events.send(event).is_err() || last {
+            return;
+        }
+    }
+}
+
+async fn read_reply(reader: &mut ReadHalf<Stream>) -> std::io::Result<FromTask> {
+    let mut header = [0; REPLY_BYTES];
+    reader.read_exact(&mut header).await?;
+    let Some((error, cookie)) = nbd::parse_reply(&header) else {
+        return Err(std::io::Error::other("the server's reply can't be read"));
+    };
+    let length = if error == 0 { cookie as u32 } else { 0 };
+    let mut data = vec![0; length as usize];
+    reader.read_exact(&mut data).await?;
+    Ok(FromTask::Reply { cookie, error, data })
+}

@@ -1,0 +1,163 @@
+//! The keeper: the process that creates a mapping's device and watches it, as the CSI driver does
+//! for its own devices.
+//!
+//! It is never on the write path. Without it the device keeps working, but the kernel's client
+//! can't fail over to another server.
+
+use std::fs::{self, File};
+use std::io::{BufRead, BufReader, Write};
+use std::os::fd::RawFd;
+use std::path::{Path, PathBuf};
+use std::process::{Command, ExitCode, Stdio};
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::record::Record;
+use super::{MapError, device, warn};
+use crate::address::Address;
+use crate::attacher::Attacher;
+use crate::attacher::fuse::FuseAttacher;
+use crate::attacher::kernel::KernelAttacher;
+use crate::cluster::{Cluster, IsDeleted};
+use crate::host::{HostError, files, poll, processes};
+use crate::limits::{DEVICE_TIME, KEEPER_LOG_BYTES_MAX, LOOK_TIME};
+use crate::logging;
+
+/// The subcommand that runs this program as a keeper. Its argument is the mapping's folder.
+pub(super) const SUBCOMMAND: &str = "keep-mapped";
+
+/// The line that a keeper prints once the device exists. Any other line is an error message.
+const READY: &str = "ready";
+
+const LOG: &str = "keeper.log";
+
+/// This program, which keepers and links run.
+pub(super) fn program() -> Result<PathBuf, HostError> {
+    std::env::current_exe().map_err(HostError::file(Path::new("/proc/self/exe"), "read"))
+}
+
+/// The keeper of this folder, and any of its children that have not called exec yet.
+pub(super) fn find(folder: &Path) -> Vec<Pid> {
+    processes::running(SUBCOMMAND, folder).into_iter().map(|(pid, _)| pid).collect()
+}
+
+/// Whether a keeper exists and is not stopped.
+pub(super) fn runs(folder: &Path) -> bool {
+    find(folder).into_iter().any(|pid| !processes::is_stopped(pid))
+}
+
+/// Starts a keeper and waits for its status line. Every step before that line has a timeout.
+pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
+    let (program, path) = (program()?, folder.join(LOG));
+    let log = File::options().create(true).append(true).open(&path);
+    // The device matters more than its log.
+    let log = log.map_err(HostError::file(&path, "made")).inspect_err(warn);
+    let log = log.map_or_else(|_| Stdio::null(), Stdio::from);
+    let mut command = Command::new(&program);
+    // Run it in /, or it would keep the caller's file system from being unmounted.
+    command.arg(SUBCOMMAND).arg(folder).current_dir("/");
+    command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(log);
+    let mut child = command.spawn().map_err(HostError::file(&program, "run"))?;
+    let said = BufReader::new(child.stdout.take().expect("it is piped")).lines().next();
+    let why = match said {
+        Some(Ok(line)) if line == READY => return Ok(()),
+        Some(Ok(line)) => line,
+        _ => "its keeper was killed".to_owned(),
+    };
+    Err(MapError::NotAttached { volume: volume.to_owned(), why })
+}
+
+/// Kills the keeper, if there is one. It has nothing to clean up.
+pub(super) fn end(folder: &Path) -> Result<(), HostError> {
+    let gone = poll(DEVICE_TIME, || {
+        let keepers = find(folder);
+        for pid in &keepers {
+            // It may have ended by now.
+            let _ = kill(*pid, Signal::SIGKILL);
+        }
+        keepers.is_empty().then_some(())
+    });
+    let what = format!("the keeper of {}", folder.display());
+    gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })
+}
+
+/// Kills the keeper and removes its log.
+pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
+    end(folder)?;
+    files::remove_target(&folder.join(LOG)).unwrap_or_else(|error| warn(&error));
+    Ok(())
+}
+
+/// The keeper's entry point. Returns only if startup fails.
+pub(super) fn main(folder: &Path) -> ExitCode {
+    leave_caller();
+    logging::start("info");
+    if let Err(error) = run(folder.to_owned()) {
+        tracing::error!(%error, "no device");
+        say(&error.to_string());
+    }
+    ExitCode::FAILURE
+}
+
+/// A keeper outlives its caller's terminal, and must not hold a pipe or lock of the script that
+/// called.
+fn leave_caller() {
+    // Fails only for a process group leader, which is already independent of its caller.
+    let _ = nix::unistd::setsid();
+    let open = fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open: Vec<RawFd> = open.filter_map(|it| it.file_name().to_str()?.parse().ok()).collect();
+    for inherited in open.into_iter().filter(|descriptor| *descriptor > 2) {
+        // One descriptor belonged to the directory listing and is already closed.
+        let _ = nix::unistd::close(inherited);
+    }
+}
+
+fn say(line: &str) {
+    // The parent may have been interrupted.
+    let _ = writeln!(std::io::stdout(), "{line}");
+}
+
+fn run(folder: PathBuf) -> Result<(), MapError> {
+    let missing = || HostError::Unexpected(format!("{} holds no mapping", folder.display()));
+    let record = Record::read(&folder)?.ok_or_else(missing)?;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = runtime.map_err(|error| HostError::Unexpected(error.to_string()))?;
+    runtime.block_on(async {
+        let is_deleted = Cluster::new(&record.endpoints)?.is_deleted();
+        let kept = tokio::task::spawn_blocking(move || keep(&folder, &record, is_deleted)).await;
+        kept.map_err(|error| HostError::Unexpected(error.to_string()))?
+    })
+}
+
+fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
+    let socket = record.socket.as_deref().and_then(Address::parse_server);
+    let attacher: Box<dyn Attacher> = match record.kernel {
+        true => Box::new(KernelAttacher::new(&record.holder, folder, None, socket, is_deleted)?),
+        false => Box::new(FuseAttacher::new(folder, &program()?).with_socket(socket)),
+    };
+    let attachment = record.attachment();
+    // `attach` replaces an unresponsive device, so skip it for a device that may be mounted.
+    let device = match device::working(folder, record)? {
+        Some(device) => device,
+        None if record.whole => {
+            return Err(HostError::Unexpected("it has just ended".to_owned()).into());
+        }
+        None => attacher.attach(&attachment)?,
+    };
+    say(READY);
+    loop {
+        if let Ok(Some(Record { size_bytes, .. })) = Record::read(folder)
+            && device::size(&device).is_some_and(|size| size < size_bytes)
+            && let Err(error) = attacher.grow(&attachment, size_bytes)
+        {
+            tracing::warn!(%error, size_bytes, "has not grown yet");
+        }
+        let log = folder.join(LOG);
+        if log.metadata().is_ok_and(|log| log.len() > KEEPER_LOG_BYTES_MAX) {
+            // The device matters more than its log.
+            let _ = File::create(log);
+        }
+        std::thread::sleep(LOOK_TIME);
+    }
+}

@@ -1,0 +1,358 @@
+//! Mappings: volumes as block devices of a host without an orchestrator, for
+//! `ballastctl volume map`.
+//!
+//! A mapping is a record, a lease, and a device with its keeper, created in this order and removed
+//! in reverse. This module never formats or mounts, and never touches another owner's lease or
+//! device. Calls block their thread, which suits a command that does nothing else.
+//! `docs/guide/plain-host.md` is the page for users.
+
+mod device;
+mod error;
+mod keeper;
+mod lease;
+mod record;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::ExitCode;
+use std::time::Duration;
+
+use ballast_api::v1 as api;
+
+use crate::address::Address;
+use crate::cluster::{Asking, Cluster, ClusterError};
+use crate::host::{HostError, mounts, poll};
+use crate::limits::ASIDE_TIME;
+use crate::protocols::Nbd;
+use crate::{link, names};
+pub use error::MapError;
+use record::{Locked, Record};
+
+/// Runs this process as a keeper or a link, if it was started as one. A program that maps calls
+/// this before all else.
+pub fn run_as_helper() -> Option<ExitCode> {
+    let mut words = std::env::args_os().skip(1);
+    match words.next()?.to_str()? {
+        keeper::SUBCOMMAND => Some(keeper::main(Path::new(&words.next()?))),
+        link::SUBCOMMAND => Some(link::main(words)),
+        _ => None,
+    }
+}
+
+/// Warns the user of a fault that does not stop the command.
+fn warn(fault: &impl std::fmt::Display) {
+    // A closed stderr must not stop the command either.
+    let _ = writeln!(std::io::stderr(), "warning: {fault}");
+}
+
+/// What to map.
+#[derive(Debug)]
+pub struct Wanted<'a> {
+    /// The volume's name or id.
+    pub volume: &'a str,
+    /// For reading only, beside other readers.
+    pub read_only: bool,
+    /// How it becomes a device.
+    pub nbd: Nbd,
+    /// NBD addresses; if empty, the cluster supplies them.
+    pub addresses: &'a [Address],
+    /// The Unix socket of this host's storage node, to try before them.
+    pub socket: Option<&'a Address>,
+}
+
+/// The state of a mapping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Condition {
+    /// The mapping is complete.
+    Mapped,
+    /// The device exists, but its keeper is missing or stopped.
+    NoKeeper,
+    /// The device is there and fenced.
+    LeaseEnded,
+    /// There is no device that works: the host was restarted, or a process was killed.
+    Down,
+}
+
+/// A volume that is mapped, or was.
+#[derive(Debug)]
+pub struct Mapping {
+    /// Its name.
+    pub volume: String,
+    /// Its id.
+    pub volume_id: String,
+    /// Its device, working or broken.
+    pub device: Option<PathBuf>,
+    /// Bytes of the device.
+    pub size_bytes: Option<u64>,
+    /// For reading only.
+    pub read_only: bool,
+    /// By the kernel's NBD client, not by a link.
+    pub kernel: bool,
+    /// The host of its lease.
+    pub holder: String,
+    /// The epoch of its lease.
+    pub epoch: u64,
+    /// The servers that it can fail over to.
+    pub addresses: Vec<String>,
+    /// Its state.
+    pub condition: Condition,
+}
+
+/// The result of [`Mappings::map`].
+#[derive(Debug)]
+pub struct Made {
+    /// The mapping.
+    pub mapping: Mapping,
+    /// The volume could survive a node failure, but this host reaches no second node.
+    pub lacks_spare: bool,
+}
+
+/// The mappings of this host.
+#[derive(Debug)]
+pub struct Mappings {
+    state: PathBuf,
+    /// The timeout for each wait separately, so that a step that timed out can still be undone.
+    time: Duration,
+}
+
+impl Mappings {
+    /// The mappings recorded in the `state` folder.
+    ///
+    /// # Errors
+    /// [`MapError::NotRoot`].
+    pub fn new(state: &Path, time: Duration) -> Result<Mappings, MapError> {
+        if !nix::unistd::geteuid().is_root() {
+            return Err(MapError::NotRoot);
+        }
+        // Resolve symlinks, so that paths match those the kernel reports.
+        let state = std::path::absolute(state).map_err(HostError::file(state, "found"))?;
+        Ok(Mappings { state: mounts::resolve(&state), time })
+    }
+
+    /// Maps a volume of the cluster at these endpoints, or completes the mapping that it has.
+    ///
+    /// # Errors
+    /// [`MapError`]. A device that worked before still does.
+    pub async fn map(&self, endpoints: &[String], wanted: &Wanted<'_>) -> Result<Made, MapError> {
+        let asking = Cluster::new(endpoints)?.within(self.time);
+        let found = asking.find(wanted.volume).await?.filter(|(it, _)| names::is_label(&it.name));
+        let (volume, _) = found.ok_or_else(|| MapError::NoVolume(wanted.volume.to_owned()))?;
+        let volume = asking.ready(volume).await?;
+        let locked = Locked::new(&self.state, &volume.name, self.time)?;
+        let folder = &locked.folder;
+        let (volume, replicas) = asking.anew(self.time).volume_now(&volume.id).await?;
+        let record = match self.resume(folder, endpoints, &volume, wanted).await? {
+            Some(record) => record,
+            None => {
+                self.make(folder, &asking.anew(self.time), endpoints, &volume.id, wanted).await?
+            }
+        };
+        let lacks_spare = lease::reached(&record).await < 2 && replicas.len() > 1;
+        Ok(Made { mapping: describe(folder, record)?, lacks_spare })
+    }
+
+    /// Resumes an existing mapping, or removes the remains of a broken one.
+    async fn resume(
+        &self,
+        folder: &Path,
+        endpoints: &[String],
+        volume: &api::Volume,
+        wanted: &Wanted<'_>,
+    ) -> Result<Option<Record>, MapError> {
+        let Some(mut record) = Record::read(folder)? else { return Ok(None) };
+        let differs = |how| Err(MapError::Differs { volume: volume.name.clone(), how });
+        let device = match device::working(folder, &record)? {
+            Some(_) if record.volume_id != volume.id => {
+                return differs("from another cluster, or from before it was deleted");
+            }
+            Some(device) if lease::is_in_force(&record, volume) => device,
+            _ => {
+                device::remove(folder, &record, self.time)
+                    .map_err(|why| MapError::Dead(why.into()))?;
+                self.forget(folder, &record, endpoints).await?;
+                return Ok(None);
+            }
+        };
+        match (record.read_only, wanted.read_only, record.kernel, wanted.nbd) {
+            (true, false, ..) => return differs("for reading only"),
+            (false, true, ..) => return differs("for writing"),
+            (.., false, Nbd::Kernel) => return differs("through FUSE"),
+            (.., true, Nbd::Fuse) => return differs("by the kernel's NBD client"),
+            _ => {}
+        }
+        if !keeper::runs(folder) {
+            // A stopped keeper may resume, and two would break each other's connections.
+            keeper::end(folder)?;
+            keeper::start(folder, &record.volume)?;
+        }
+        if record.size_bytes < volume.size_bytes {
+            record.size_bytes = volume.size_bytes;
+            record.write(folder)?;
+        }
+        let grown = poll(self.time, || device::size(&device).filter(|it| *it >= volume.size_bytes));
+        let what = format!("the growth of {}", device.display());
+        grown.ok_or(HostError::Slow { what, after: self.time })?;
+        Ok(Some(record))
+    }
+
+    /// Creates a mapping, rolling back on failure.
+    async fn make(
+        &self,
+        folder: &Path,
+        asking: &Asking,
+        endpoints: &[String],
+        volume_id: &str,
+        wanted: &Wanted<'_>,
+    ) -> Result<Record, MapError> {
+        let (volume, replicas) = asking.volume_now(volume_id).await?;
+        lease::refuse_leased(&volume, wanted.read_only)?;
+        let addresses = match wanted.addresses {
+            [] => lease::addresses(asking, &volume, &replicas).await?,
+            given => given.to_vec(),
+        };
+        let mut record = Record {
+            volume: volume.name,
+            volume_id: volume.id,
+            cluster_id: Some(lease::cluster_id(&asking.anew(self.time)).await?),
+            holder: lease::new_holder()?,
+            epoch: 0,
+            read_only: wanted.read_only,
+            kernel: device::is_by_kernel(wanted.nbd)?,
+            size_bytes: volume.size_bytes,
+            endpoints: endpoints.to_vec(),
+            addresses: addresses.iter().map(Address::to_string).collect(),
+            socket: wanted.socket.map(Address::to_string),
+            whole: false,
+        };
+        let Err(why) = bring(folder, &asking.anew(self.time), &mut record).await else {
+            return Ok(record);
+        };
+        let undone = async {
+            device::remove_by_force(folder, &record)?;
+            self.forget(folder, &record, &[]).await
+        };
+        Err(match undone.await {
+            Ok(()) => why,
+            Err(left) => MapError::NotUndone { why: why.into(), left: left.into() },
+        })
+    }
+
+    /// Removes the mapping of a volume (by name or id) or device, and returns whether there was
+    /// one. `force` discards writes that have not reached a node. `endpoints` are tried in addition
+    /// to the recorded ones.
+    ///
+    /// # Errors
+    /// [`MapError`]. A repeated call continues where this one stopped.
+    pub async fn unmap(
+        &self,
+        endpoints: &[String],
+        what: &str,
+        force: bool,
+    ) -> Result<bool, MapError> {
+        let Some(name) = self.name_of(what)? else { return Ok(false) };
+        let locked = Locked::new(&self.state, &name, self.time)?;
+        let Some(record) = Record::read(&locked.folder)? else { return Ok(false) };
+        match force {
+            true => device::remove_by_force(&locked.folder, &record)?,
+            false => device::remove(&locked.folder, &record, self.time)?,
+        }
+        self.forget(&locked.folder, &record, endpoints).await?;
+        Ok(true)
+    }
+
+    fn name_of(&self, what: &str) -> Result<Option<String>, MapError> {
+        if names::is_label(what) && !names::is_volume_id(what) {
+            return Ok(self.state.join(what).exists().then(|| what.to_owned()));
+        }
+        let all = record::all(&self.state)?;
+        if names::is_volume_id(what) {
+            return Ok(all
+                .into_iter()
+                .find(|(_, it)| it.volume_id == what)
+                .map(|(_, it)| it.volume));
+        }
+        let (wanted, mut without_device) = (mounts::resolve(Path::new(what)), Vec::new());
+        for (folder, record) in all {
+            match device::any(&folder, &record)? {
+                Some(device) if device == wanted => return Ok(Some(record.volume)),
+                Some(_) => {}
+                None => without_device.push(record.volume),
+            }
+        }
+        Err(MapError::NoMapping { what: what.to_owned(), without_device })
+    }
+
+    /// Ends a mapping that has no device any more.
+    async fn forget(
+        &self,
+        folder: &Path,
+        record: &Record,
+        endpoints: &[String],
+    ) -> Result<(), MapError> {
+        lease::give_back(folder, record, endpoints, self.time).await?;
+        // The lease is released. A leftover record is listed as down; the next command removes it.
+        Record::remove(folder).unwrap_or_else(|error| warn(&error));
+        Ok(())
+    }
+
+    /// All mappings, sorted by name. Uses local state alone if the cluster does not answer soon.
+    ///
+    /// # Errors
+    /// When the folder can't be read.
+    pub async fn list(&self) -> Result<Vec<Mapping>, MapError> {
+        let (mut all, mut silent) = (Vec::new(), Vec::new());
+        for (folder, record) in record::all(&self.state)? {
+            let mut mapping = describe(&folder, record.clone())?;
+            if mapping.condition != Condition::Down
+                && !silent.contains(&record.endpoints)
+                && let Ok(cluster) = Cluster::new(&record.endpoints).inspect_err(warn)
+            {
+                let asking = cluster.within(ASIDE_TIME);
+                match asking.volume_now(&record.volume_id).await {
+                    Ok((volume, _)) if lease::is_in_force(&record, &volume) => {}
+                    Err(ClusterError::VolumeUnknown(_))
+                        if lease::is_foreign(&asking, &record).await.unwrap_or(true) => {}
+                    Ok(_) | Err(ClusterError::VolumeUnknown(_)) => {
+                        mapping.condition = Condition::LeaseEnded
+                    }
+                    Err(_) => silent.push(record.endpoints),
+                }
+            }
+            all.push(mapping);
+        }
+        Ok(all)
+    }
+}
+
+async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<(), MapError> {
+    record.write(folder)?;
+    record.epoch = lease::take(asking, record).await?;
+    record.write(folder)?;
+    keeper::start(folder, &record.volume)?;
+    Record { whole: true, ..record.clone() }.write(folder)?;
+    record.whole = true;
+    Ok(())
+}
+
+fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
+    let condition = match device::working(folder, &record)? {
+        None => Condition::Down,
+        Some(_) if !keeper::runs(folder) => Condition::NoKeeper,
+        Some(_) => Condition::Mapped,
+    };
+    let device = device::any(folder, &record)?;
+    let size_bytes = device.as_deref().and_then(device::size);
+    let Record { volume, volume_id, holder, epoch, read_only, kernel, addresses, .. } = record;
+    Ok(Mapping {
+        volume,
+        volume_id,
+        device,
+        size_bytes,
+        read_only,
+        kernel,
+        holder,
+        epoch,
+        addresses,
+        condition,
+    })
+}

@@ -1,0 +1,447 @@
+//! The client's side of NBD: the handshake, and the layout of requests and replies.
+//!
+//! Fixed newstyle with `INFO` and `GO`, simple replies: all that a block device needs, and what the
+//! kernel's client understands. See `docs/reference/nbd.md` for the servers' side.
+
+use std::io::ErrorKind;
+use std::os::fd::AsFd;
+use std::time::Duration;
+
+use thiserror::Error;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::{TcpStream, UnixStream};
+
+use crate::address::Address;
+use crate::limits::{ANSWER_TIME, HANDSHAKE_TIME, OPTION_REPLY_BYTES_MAX};
+use crate::names::is_volume_id;
+
+const GREETING: u64 = 0x4e42_444d_4147_4943;
+const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
+const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
+const REQUEST_MAGIC: u32 = 0x2560_9513;
+const REPLY_MAGIC: u32 = 0x6744_6698;
+
+const FIXED_NEWSTYLE: u16 = 1;
+const NO_ZEROES: u16 = 2;
+const OPTION_ABORT: u32 = 2;
+const OPTION_INFO: u32 = 6;
+const OPTION_GO: u32 = 7;
+const REPLY_ACK: u32 = 1;
+const REPLY_INFO: u32 = 3;
+const REPLY_ERROR: u32 = 1 << 31;
+const ERROR_POLICY: u32 = REPLY_ERROR + 2;
+const ERROR_INVALID: u32 = REPLY_ERROR + 3;
+const ERROR_UNKNOWN: u32 = REPLY_ERROR + 6;
+/// Part of a server's error message when an export's lease has ended.
+const LEASE_OVER: &str = "is not in force";
+const INFO_EXPORT: u16 = 0;
+const INFO_DESCRIPTION: u16 = 2;
+
+/// Bytes of a simple reply's header.
+pub const REPLY_BYTES: usize = 16;
+
+/// The export is read-only.
+pub const FLAG_READ_ONLY: u16 = 1 << 1;
+/// Several connections may share the export.
+pub const FLAG_MULTI_CONN: u16 = 1 << 8;
+
+/// Why there is no connection.
+#[derive(Debug, Error)]
+pub enum ConnectError {
+    /// The network, or a server that went away.
+    #[error("{0}: {1}")]
+    Io(Address, #[source] std::io::Error),
+    /// No answer in time.
+    #[error(
+        "{0} did not open the export within {secs} s: it hangs, or the volume has no leader",
+        secs = HANDSHAKE_TIME.as_secs()
+    )]
+    Silent(Address),
+    /// The server violated the NBD protocol.
+    #[error("{0} is no NBD server of the kind that is needed: {1}")]
+    Protocol(Address, &'static str),
+    /// The server has a different volume of this name.
+    #[error(
+        "{address} is not used: it serves another volume of this name ({found}, not {wanted}), so \
+         it is of another cluster or the volume was made anew"
+    )]
+    OtherVolume {
+        /// The server.
+        address: Address,
+        /// The id of its volume.
+        found: String,
+        /// The expected id.
+        wanted: String,
+    },
+    /// The server does not open the export.
+    #[error("{address} refuses the export {export:?}: {message}")]
+    Refused {
+        /// The server.
+        address: Address,
+        /// The requested export.
+        export: String,
+        /// The server's error message.
+        message: String,
+        /// The kind of refusal.
+        meaning: Meaning,
+    },
+}
+
+/// What a refusal means.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Meaning {
+    /// The lease has ended, so a retry can never succeed.
+    LeaseOver,
+    /// The server knows no volume of this name, perhaps because it has just started.
+    NoVolume,
+    /// The server can't parse the export name.
+    Unclear,
+    /// A retry or another server may succeed.
+    NotNow,
+}
+
+/// A TCP or Unix socket.
+pub trait Socket: AsyncRead + AsyncWrite + AsFd + std::fmt::Debug + Send + Unpin {}
+
+impl Socket for TcpStream {}
+impl Socket for UnixStream {}
+
+/// A connection to a server.
+pub type Stream = Box<dyn Socket>;
+
+/// An open export.
+#[derive(Debug)]
+pub struct Export {
+    /// The connection, past its handshake.
+    pub stream: Stream,
+    /// The server.
+    pub address: Address,
+    /// Bytes of the volume.
+    pub size: u64,
+    /// Transmission flags.
+    pub flags: u16,
+    /// Bytes that the client sent during the handshake.
+    pub sent: u64,
+}
+
+/// Opens an export at one server, unless the server reports an id other than `volume_id`.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn connect(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
+    let silent = || ConnectError::Silent(address.clone());
+    tokio::time::timeout(HANDSHAKE_TIME, handshake(address, export, volume_id))
+        .await
+        .map_err(|_| silent())?
+}
+
+/// Like [`connect`], for a client that resends unanswered requests after losing a session. The
+/// server then withholds transient errors, such as a full pool, which a file system would mistake
+/// for a broken disk.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn connect_holding(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
+    let joint = if export.contains('@') { ',' } else { '@' };
+    match connect(address, &format!("{export}{joint}hold"), volume_id).await {
+        // Older storage nodes do not support `hold`.
+        Err(ConnectError::Refused { meaning: Meaning::Unclear, .. }) => {
+            connect(address, export, volume_id).await
+        }
+        opened => opened,
+    }
+}
+
+/// Asks a server whether an export is the volume of this id, and opens nothing.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn identify(
+    address: &Address,
+    export: &str,
+    volume_id: &str,
+) -> Result<(), ConnectError> {
+    let asked = async {
+        let (mut stream, flags) = greeting(address).await?;
+        let hello = [&flags.to_be_bytes()[..], &question(OPTION_INFO, export)].concat();
+        ask(&mut stream, &hello, address, export, Some(volume_id)).await?;
+        // The server has answered, so a failed abort does not matter.
+        let _ = stream.write_all(&option(OPTION_ABORT, &[])).await;
+        Ok(())
+    };
+    let asked = tokio::time::timeout(ANSWER_TIME, asked).await;
+    asked.map_err(|_| ConnectError::Silent(address.clone()))?
+}
+
+/// Whether a server is alive: it greets in time, or hangs up because it has too many clients.
+pub async fn lives(address: &Address) -> bool {
+    greet(address, ANSWER_TIME).await.map_or_else(|error| error.is_closed_door(), |()| true)
+}
+
+/// Waits up to `time` for a server's greeting, then aborts the handshake.
+///
+/// # Errors
+/// [`ConnectError`].
+pub async fn greet(address: &Address, time: Duration) -> Result<(), ConnectError> {
+    let greeted = async {
+        let (mut stream, flags) = greeting(address).await?;
+        let hello = [&flags.to_be_bytes()[..], &option(OPTION_ABORT, &[])].concat();
+        // The server is alive, so a failed abort does not matter.
+        let _ = stream.write_all(&hello).await;
+        Ok(())
+    };
+    let greeted = tokio::time::timeout(time, greeted).await;
+    greeted.map_err(|_| ConnectError::Silent(address.clone()))?
+}
+
+impl ConnectError {
+    /// Whether the server closed the connection, as a live one does when it has too many clients.
+    pub fn is_closed_door(&self) -> bool {
+        matches!(self, ConnectError::Io(_, error) if error.kind() == ErrorKind::UnexpectedEof)
+    }
+}
+
+async fn dial(address: &Address) -> std::io::Result<Stream> {
+    if let Some(path) = address.socket() {
+        return Ok(Box::new(UnixStream::connect(path).await?));
+    }
+    let stream = TcpStream::connect(address.as_str()).await?;
+    stream.set_nodelay(true)?;
+    Ok(Box::new(stream))
+}
+
+/// Connects, and returns the flags to answer the server's greeting with.
+async fn greeting(address: &Address) -> Result<(Stream, u32), ConnectError> {
+    let failed = |error| ConnectError::Io(address.clone(), error);
+    let wrong = |what| ConnectError::Protocol(address.clone(), what);
+    let mut stream = dial(address).await.map_err(failed)?;
+    if stream.read_u64().await.map_err(failed)? != GREETING
+        || stream.read_u64().await.map_err(failed)? != OPTION_MAGIC
+    {
+        return Err(wrong("its greeting is another"));
+    }
+    let offered = stream.read_u16().await.map_err(failed)?;
+    if offered & FIXED_NEWSTYLE == 0 {
+        return Err(wrong("it does not speak fixed newstyle"));
+    }
+    Ok((stream, u32::from(offered & (FIXED_NEWSTYLE | NO_ZEROES))))
+}
+
+fn option(kind: u32, data: &[u8]) -> Vec<u8> {
+    let length = data.len() as u32;
+    [&OPTION_MAGIC.to_be_bytes()[..], &kind.to_be_bytes(), &length.to_be_bytes(), data].concat()
+}
+
+/// `INFO` or `GO`. Both ask for the description, which is the volume's id.
+fn question(kind: u32, export: &str) -> Vec<u8> {
+    let mut data = (export.len() as u32).to_be_bytes().to_vec();
+    data.extend(export.as_bytes());
+    data.extend(1u16.to_be_bytes());
+    data.extend(INFO_DESCRIPTION.to_be_bytes());
+    option(kind, &data)
+}
+
+async fn handshake(
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<Export, ConnectError> {
+    let (mut stream, flags) = greeting(address).await?;
+    let (mut hello, mut sent) = (flags.to_be_bytes().to_vec(), 0);
+    // Check the id with INFO first: on the wrong volume, GO would fence its rightful user.
+    if volume_id.is_some() {
+        hello.extend(question(OPTION_INFO, export));
+        ask(&mut stream, &hello, address, export, volume_id).await?;
+        sent = hello.len();
+    }
+    hello.extend(question(OPTION_GO, export));
+    let (size, flags) = ask(&mut stream, &hello[sent..], address, export, volume_id).await?;
+    Ok(Export { stream, address: address.clone(), size, flags, sent: hello.len() as u64 })
+}
+
+/// Sends `INFO` or `GO`, and returns the export's size and flags.
+async fn ask(
+    stream: &mut Stream,
+    question: &[u8],
+    address: &Address,
+    export: &str,
+    volume_id: Option<&str>,
+) -> Result<(u64, u16), ConnectError> {
+    let failed = |error| ConnectError::Io(address.clone(), error);
+    let wrong = |what| ConnectError::Protocol(address.clone(), what);
+    stream.write_all(question).await.map_err(failed)?;
+    let mut found = None;
+    loop {
+        if stream.read_u64().await.map_err(failed)? != OPTION_REPLY_MAGIC {
+            return Err(wrong("its answer can't be read"));
+        }
+        let _option = stream.read_u32().await.map_err(failed)?;
+        let kind = stream.read_u32().await.map_err(failed)?;
+        let length = stream.read_u32().await.map_err(failed)?;
+        if length > OPTION_REPLY_BYTES_MAX {
+            return Err(wrong("its answer is too long"));
+        }
+        let mut data = vec![0; length as usize];
+        stream.read_exact(&mut data).await.map_err(failed)?;
+        match (kind, found) {
+            (REPLY_INFO, _) => match (parse_volume_id(&data), volume_id) {
+                (Some(found), Some(wanted)) if found != wanted => {
+                    let (found, wanted) = (found.to_owned(), wanted.to_owned());
+                    return Err(ConnectError::OtherVolume {
+                        address: address.clone(),
+                        found,
+                        wanted,
+                    });
+                }
+                _ => found = parse_export(&data).or(found),
+            },
+            (REPLY_ACK, Some(found)) => return Ok(found),
+            (kind, _) if kind & REPLY_ERROR != 0 => {
+                let message = String::from_utf8_lossy(&data).into_owned();
+                let meaning = meaning(kind, &message);
+                let (address, export) = (address.clone(), export.to_owned());
+                return Err(ConnectError::Refused { address, export, message, meaning });
+            }
+            _ => return Err(wrong("it answers with something else")),
+        }
+    }
+}
+
+fn meaning(kind: u32, message: &str) -> Meaning {
+    match kind {
+        ERROR_UNKNOWN => Meaning::NoVolume,
+        ERROR_INVALID => Meaning::Unclear,
+        // NBD has one code for all policy errors. This one is permanent, since epochs only grow.
+        ERROR_POLICY if message.contains(LEASE_OVER) => Meaning::LeaseOver,
+        _ => Meaning::NotNow,
+    }
+}
+
+/// The volume id in a description reply. Older storage nodes send none.
+fn parse_volume_id(data: &[u8]) -> Option<&str> {
+    let text = data.strip_prefix(&INFO_DESCRIPTION.to_be_bytes())?;
+    std::str::from_utf8(text).ok().filter(|text| is_volume_id(text))
+}
+
+fn parse_export(data: &[u8]) -> Option<(u64, u16)> {
+    let (kind, rest) = data.split_first_chunk::<2>()?;
+    let (size, rest) = rest.split_first_chunk::<8>()?;
+    let (flags, _) = rest.split_first_chunk::<2>()?;
+    (u16::from_be_bytes(*kind) == INFO_EXPORT)
+        .then(|| (u64::from_be_bytes(*size), u16::from_be_bytes(*flags)))
+}
+
+/// What can be asked of an export.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[repr(u16)]
+pub enum Command {
+    /// Reads a range.
+    Read = 0,
+    /// Writes the data that follows the header.
+    Write = 1,
+    /// Ends the connection; has no reply.
+    Disconnect = 2,
+    /// Makes earlier writes durable.
+    Flush = 3,
+    /// Zeroes a range, which takes no space.
+    WriteZeroes = 6,
+}
+
+/// A request's header.
+pub fn request(command: Command, cookie: u64, offset: u64, length: u32) -> [u8; 28] {
+    let mut bytes = [0; 28];
+    bytes[0..4].copy_from_slice(&REQUEST_MAGIC.to_be_bytes());
+    bytes[6..8].copy_from_slice(&(command as u16).to_be_bytes());
+    bytes[8..16].copy_from_slice(&cookie.to_be_bytes());
+    bytes[16..24].copy_from_slice(&offset.to_be_bytes());
+    bytes[24..28].copy_from_slice(&length.to_be_bytes());
+    bytes
+}
+
+/// Error number and cookie of a simple reply; `None` if the magic is wrong.
+pub fn parse_reply(header: &[u8; REPLY_BYTES]) -> Option<(u32, u64)> {
+    let (magic, rest) = header.split_first_chunk::<4>()?;
+    let (error, rest) = rest.split_first_chunk::<4>()?;
+    let (cookie, _) = rest.split_first_chunk::<8>()?;
+    (u32::from_be_bytes(*magic) == REPLY_MAGIC)
+        .then(|| (u32::from_be_bytes(*error), u64::from_be_bytes(*cookie)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn layouts_are_those_of_the_protocol() {
+        let header = request(Command::Write, 0x0102_0304_0506_0708, 0x1000, 0x200);
+        let expected = [
+            0x25, 0x60, 0x95, 0x13, 0, 0, 0, 1, 1, 2, 3, 4, 5, 6, 7, 8, 0, 0, 0, 0, 0, 0, 0x10, 0,
+            0, 0, 2, 0,
+        ];
+        assert_eq!(header, expected);
+        let mut reply = [0; REPLY_BYTES];
+        reply[0..4].copy_from_slice(&[0x67, 0x44, 0x66, 0x98]);
+        reply[7] = 5;
+        reply[15] = 9;
+        assert_eq!(parse_reply(&reply), Some((5, 9)));
+        reply[0] = 0;
+        assert_eq!(parse_reply(&reply), None);
+        let mut info = vec![0, 0];
+        info.extend(7u64.to_be_bytes());
+        info.extend(3u16.to_be_bytes());
+        assert_eq!(parse_export(&info), Some((7, 3)));
+        assert_eq!(parse_export(&info[..11]), None);
+    }
+
+    /// Serves one client, and returns its options and how many bytes it sent.
+    async fn serve(listener: tokio::net::TcpListener, id: Option<&str>) -> (Vec<u32>, u64) {
+        let mut stream = listener.accept().await.unwrap().0;
+        stream.write_all(b"NBDMAGICIHAVEOPT\0\x03").await.unwrap();
+        stream.read_u32().await.unwrap();
+        let (mut options, mut bytes) = (Vec::new(), 4);
+        while stream.read_u64().await.is_ok() {
+            let option = stream.read_u32().await.unwrap();
+            let mut data = vec![0; stream.read_u32().await.unwrap() as usize];
+            stream.read_exact(&mut data).await.unwrap();
+            assert!(data.ends_with(&[0, 1, 0, 2]), "the description is asked for");
+            options.push(option);
+            bytes += 16 + data.len() as u64;
+            let reply = |kind: u32, data: &[u8]| {
+                let head = [option, kind, data.len() as u32].map(u32::to_be_bytes).concat();
+                [&OPTION_REPLY_MAGIC.to_be_bytes()[..], &head, data].concat()
+            };
+            let told = id.map(|id| reply(REPLY_INFO, format!("\0\x02{id}").as_bytes()));
+            let all =
+                [reply(REPLY_INFO, &[0; 12]), told.unwrap_or_default(), reply(REPLY_ACK, &[])];
+            stream.write_all(&all.concat()).await.unwrap();
+        }
+        (options, bytes)
+    }
+
+    #[tokio::test]
+    async fn another_volume_is_never_opened_and_one_without_an_id_is() {
+        let own = "11111111-1111-4111-8111-111111111111";
+        let other = "22222222-2222-4222-8222-222222222222";
+        for told in [None, Some(""), Some(own), Some(other)] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let address = Address::parse(&listener.local_addr().unwrap().to_string()).unwrap();
+            let server = tokio::spawn(serve(listener, told));
+            let sent = connect_holding(&address, "db@lease=1", Some(own)).await.map(|it| it.sent);
+            let (options, bytes) = server.await.unwrap();
+            if told == Some(other) {
+                assert!(matches!(sent, Err(ConnectError::OtherVolume { .. })), "{sent:?}");
+                assert_eq!(options, [OPTION_INFO]);
+            } else {
+                assert_eq!((options, bytes), (vec![OPTION_INFO, OPTION_GO], sent.unwrap()));
+            }
+        }
+    }
+}

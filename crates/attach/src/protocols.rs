@@ -1,0 +1,151 @@
+//! Chooses NVMe or NBD for a volume, and holds a host's attacher for each.
+//!
+//! Never changes the protocol of a volume that has a device: a second one would fence it.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use clap::ValueEnum;
+use tokio::runtime::Handle;
+
+use crate::address::Address;
+use crate::attacher::fuse::FuseAttacher;
+use crate::attacher::kernel::{self, KernelAttacher};
+use crate::attacher::nvme::{self, NvmeAttacher};
+use crate::attacher::{Attacher, DRIVER, Plan, Protocol};
+use crate::cluster::{Asking, Cluster, IsDeleted};
+use crate::error::AttachError;
+use crate::host::HostError;
+use crate::limits::UPKEEP_TIME;
+use crate::servers;
+
+/// How volumes become block devices.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Nbd {
+    /// The kernel's client where it has one, else fuse.
+    Auto,
+    /// The kernel's NBD client.
+    Kernel,
+    /// A file system in user space and a loop device: for development.
+    Fuse,
+}
+
+impl Nbd {
+    /// Creates the CSI driver's attacher of this kind. `connections` overrides the number of
+    /// connections per kernel device, and `socket` is that of this host's storage node.
+    ///
+    /// # Errors
+    /// When the host does not support that attacher.
+    pub fn attacher(
+        self,
+        connections: Option<u16>,
+        socket: Option<Address>,
+        folder: &Path,
+        program: &Path,
+        is_deleted: IsDeleted,
+    ) -> Result<Box<dyn Attacher>, HostError> {
+        let kernel = |socket| KernelAttacher::new(DRIVER, folder, connections, socket, is_deleted);
+        match self {
+            Nbd::Kernel => Ok(Box::new(kernel(socket)?)),
+            Nbd::Auto if kernel::is_there() => Ok(Box::new(kernel(socket)?)),
+            Nbd::Auto | Nbd::Fuse => {
+                tracing::warn!(
+                    "volumes are attached by processes of this host (fuse): for development only"
+                );
+                Ok(Box::new(FuseAttacher::new(folder, program).with_socket(socket)))
+            }
+        }
+    }
+}
+
+/// A host's attachers, one for each protocol.
+pub struct Attachers {
+    nbd: Box<dyn Attacher>,
+    nvme: NvmeAttacher,
+    /// Whether new devices use NVMe where that is possible. Those that use it already always do.
+    may_use_nvme: bool,
+}
+
+impl Attachers {
+    /// Unless `may_use_nvme` is set, `nvme` serves only the devices that exist already.
+    pub fn new(nbd: Box<dyn Attacher>, nvme: NvmeAttacher, may_use_nvme: bool) -> Attachers {
+        Attachers { nbd, nvme, may_use_nvme }
+    }
+
+    /// The attacher of a protocol.
+    pub fn of(&self, protocol: Protocol) -> &dyn Attacher {
+        match protocol {
+            Protocol::Nbd => &*self.nbd,
+            Protocol::Nvme => &self.nvme,
+        }
+    }
+
+    /// Turns the plan that a lease `offered`, which is by NBD, into one by NVMe if the volume has
+    /// paths already, or has no device and can have paths to a majority of its replicas. `recorded`
+    /// reads the volume's last plan. Blocks: call it on a blocking thread of the runtime.
+    ///
+    /// # Errors
+    /// When the host or the cluster can't be queried, or the lease has ended.
+    pub fn choose(
+        &self,
+        asking: &Asking,
+        offered: &Plan,
+        recorded: impl FnOnce() -> Result<Option<Plan>, HostError>,
+    ) -> Result<Plan, AttachError> {
+        let by_nvme = |addresses| nvme::plan(offered, addresses);
+        if self.nvme.has_paths_of(&by_nvme(Vec::new()).attachment) {
+            // It may be in use, and must be found attached even while the cluster is silent.
+            let before = recorded()?.filter(|plan| plan.protocol == Protocol::Nvme);
+            return Ok(by_nvme(before.map(|it| it.attachment.addresses).unwrap_or_default()));
+        }
+        if !self.may_use_nvme || !self.nbd.devices(&offered.attachment)?.is_empty() {
+            return Ok(offered.clone());
+        }
+        let why = match nvme::obstacle() {
+            Some(obstacle) => obstacle,
+            None => {
+                let runtime = Handle::current();
+                let nodes = runtime.block_on(asking.nodes())?;
+                let found = runtime.block_on(self.nvme.servers(asking, offered, &nodes))?;
+                if nodes.iter().any(servers::lacks_nvme) {
+                    "not all nodes have `listen.nvme`"
+                } else if nvme::do_answer(&found.addresses, found.replicas / 2 + 1) {
+                    return Ok(by_nvme(found.addresses));
+                } else {
+                    "too few replicas answer on their NVMe port: check the firewall"
+                }
+            }
+        };
+        tracing::info!(volume = offered.attachment.volume_id, why, "attached by NBD");
+        Ok(offered.clone())
+    }
+
+    /// The plan to try after the chosen one failed with `why`, if another protocol can succeed. The
+    /// caller first detaches the failed plan's device and records the new plan.
+    pub fn fall_back(&self, offered: Plan, why: &HostError) -> Option<Plan> {
+        if !matches!(why, HostError::SectorsTooSmall) {
+            return None;
+        }
+        tracing::info!(volume = offered.attachment.volume_id, %why, "attached by NBD");
+        Some(offered)
+    }
+
+    /// Starts a thread that keeps up the paths of the recorded `plans`, until the attachers are
+    /// dropped. Call it inside the runtime.
+    pub fn start_upkeep(
+        self: &Arc<Self>,
+        cluster: Cluster,
+        plans: impl Fn() -> Vec<Plan> + Send + 'static,
+    ) {
+        let (attachers, runtime) = (Arc::downgrade(self), Handle::current());
+        std::thread::spawn(move || {
+            loop {
+                std::thread::sleep(UPKEEP_TIME);
+                let Some(attachers) = attachers.upgrade() else { return };
+                for protocol in [Protocol::Nbd, Protocol::Nvme] {
+                    attachers.of(protocol).keep_paths(&cluster, &runtime, &plans);
+                }
+            }
+        });
+    }
+}
