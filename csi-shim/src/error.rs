@@ -70,7 +70,8 @@ pub enum Refusal {
     FlagInvalid(String),
     /// Neither the publish context nor the command line gives an NBD address.
     #[error(
-        "no NBD address is known: the cluster's nodes tell none, so give this node --nbd-address"
+        "no NBD address is known: the cluster's nodes report none, so give this \
+                 node --nbd-address"
     )]
     AddressMissing,
     /// The volume is staged in another way.
@@ -125,7 +126,7 @@ pub enum Refusal {
     /// The file system shut down after an I/O error, and a pod still uses it.
     #[error(
         "the file system of volume {volume:?} has shut itself down on this node after an error, and a pod has \
-         it at {target:?}: when that pod is deleted, the volume is checked and mounted anew"
+         it at {target:?}: when that pod is deleted, the volume is checked and mounted again"
     )]
     FileSystemDead {
         /// The volume.
@@ -155,9 +156,9 @@ pub enum Refusal {
         /// Why.
         problem: String,
     },
-    /// `e2fsck` gave up.
+    /// `e2fsck` can't repair the file system by itself.
     #[error(
-        "volume {volume:?} can't be mounted: its file system has errors that need a person \
+        "volume {volume:?} can't be mounted: its file system has errors that need manual repair \
          ({said}): run e2fsck on it"
     )]
     CheckFailed {
@@ -167,7 +168,10 @@ pub enum Refusal {
         said: String,
     },
     /// A tool failed or hung while the volume's pools were out of space.
-    #[error("volume {volume:?} lacks room: {pools}. Make room first, it may be why: {seen}")]
+    #[error(
+        "volume {volume:?} lacks space: {pools}. Free some first, since that may \
+                 have caused this: {seen}"
+    )]
     SpaceLacks {
         /// The volume.
         volume: String,
@@ -234,7 +238,7 @@ pub enum Refusal {
         max: usize,
     },
     /// A page token that this driver did not give.
-    #[error("starting_token {0:?} is none of this driver: list again from the beginning")]
+    #[error("starting_token {0:?} did not come from this driver: list again from the beginning")]
     TokenInvalid(String),
     /// Another call for the same volume runs.
     #[error("another call for volume {0:?} is running: try again when it has ended")]

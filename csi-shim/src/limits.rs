@@ -23,7 +23,7 @@ pub const TOPOLOGY_PREFIX_BYTES_MAX: usize = 253;
 /// The specification's limit on ids and names other than node ids, in bytes.
 pub const FIELD_BYTES_MAX: usize = 128;
 
-/// Well within the second that liveness probes wait by default.
+/// How long Probe waits for a daemon: well within the second that liveness probes wait by default.
 pub const PROBE_TIME: Duration = Duration::from_millis(800);
 
 /// How long calls that run at SIGTERM may take to end.
@@ -45,10 +45,10 @@ pub const JOURNAL_TIME: Duration = Duration::from_secs(60);
 /// system that takes longer keeps its size.
 pub const WHOLE_CHECK_TIME: Duration = Duration::from_secs(60);
 
-/// Growing a file system writes a little metadata per group.
+/// How long growing a file system may take: it writes a little metadata per group.
 pub const GROW_TIME: Duration = Duration::from_secs(300);
 
-/// A bind mount is taken away without writing anything.
+/// How long removing a bind mount may take: nothing is written.
 pub const UNMOUNT_TIME: Duration = Duration::from_secs(20);
 
 /// How long one call waits for write-back to responsive servers: less than the kubelet's two-minute
@@ -66,8 +66,9 @@ pub const UNUSED_TIME: Duration = Duration::from_secs(10);
 /// Timeout for reading the root directory. A silent server does not prove the file system dead.
 pub const ROOT_READ_TIME: Duration = Duration::from_secs(5);
 
-/// A file system whose server is gone must not hold the kubelet's housekeeping.
+/// Timeout for statvfs: a file system whose server is gone must not hold up the kubelet.
 pub const STATS_TIME: Duration = Duration::from_secs(5);
 
-/// A separate timeout for the query: a tool that waited for space has used up the call's deadline.
+/// Timeout for asking which pool is full: a tool that waited for space has used up the call's
+/// deadline.
 pub const SPACE_QUERY_TIME: Duration = Duration::from_secs(3);

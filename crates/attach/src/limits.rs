@@ -33,7 +33,7 @@ pub const GREETING_TIME: Duration = Duration::from_secs(3);
 /// How often devices are polled between notifications; a poll reads two small files per device.
 /// Also the pause between searches for a server, which weighs the stall for the device's users
 /// against the connection that each attempt costs a server.
-pub const LOOK_TIME: Duration = Duration::from_secs(1);
+pub const POLL_TIME: Duration = Duration::from_secs(1);
 
 /// Seconds between keepalive probes on an idle connection.
 pub const PROBE_SECONDS: u32 = 5;
@@ -102,8 +102,8 @@ pub const GLANCE_TIME: Duration = Duration::from_secs(3);
 /// Timeout for queries that a command can do without. A node waits a second for a silent peer.
 pub const ASIDE_TIME: Duration = Duration::from_secs(4);
 
-/// The size at which a keeper truncates its log: some hours of logging without a server.
-pub const KEEPER_LOG_BYTES_MAX: u64 = 4 << 20;
+/// The size at which a supervisor truncates its log: some hours of logging without a server.
+pub const SUPERVISOR_LOG_BYTES_MAX: u64 = 4 << 20;
 
 /// How long a server may take to answer the first message of NVMe/TCP. The kernel connects one path
 /// at a time for the whole host, and would wait ten seconds for a server that has stopped.
@@ -120,10 +120,10 @@ pub const NVME_WHOLE_ROUNDS: u64 = 12;
 /// How long an NVMe device may take to show a new size or its disk before it is scanned again.
 pub const NVME_RESCAN_TIME: Duration = Duration::from_secs(2);
 
-/// For callers that set no deadline: longer than any sidecar's own by default.
+/// The deadline of a CSI call that has none: longer than any sidecar's own by default.
 pub const DEFAULT_DEADLINE: Duration = Duration::from_secs(60);
 
-/// Reserved from the deadline, so that the caller gets our reply and not just a timeout.
+/// Reserved from a deadline, so that the caller gets our reply and not just a timeout.
 pub const DEADLINE_MARGIN: Duration = Duration::from_millis(300);
 
 /// Pause before retrying the daemons: about as long as an election.
@@ -132,7 +132,7 @@ pub const DAEMON_PAUSE: Duration = Duration::from_millis(250);
 /// Polling interval for a volume that is being created or grown.
 pub const VOLUME_POLL_TIME: Duration = Duration::from_millis(100);
 
-/// How far one daemon's view may lag behind another's.
+/// How far one daemon's copy of the cluster state may lag behind another's.
 pub const DAEMON_LAG: Duration = Duration::from_secs(2);
 
 /// How long to wait for a new link to find a server; longer than the link's own timeout.
@@ -144,23 +144,23 @@ pub const LINK_TIME: Duration = Duration::from_secs(15);
 /// How often to signal a link again until it has grown; longer than finding a server takes.
 pub const LINK_SIGNAL_TIME: Duration = Duration::from_secs(3);
 
-/// The most requests in flight. At this limit the link stops reading from the kernel.
+/// The most requests that a link has in flight. At this limit it stops reading from the kernel.
 pub const LINK_REQUESTS_MAX: usize = 128;
 
-/// Between two rounds over all servers.
+/// A link's pause between two rounds over all servers.
 pub const LINK_PAUSE: Duration = Duration::from_millis(300);
 
-/// How long the first connection may take: the caller waits for it.
+/// How long a link's first connection may take: the caller waits for it.
 pub const LINK_OPEN_TIME: Duration = Duration::from_secs(20);
 
-/// Limit on an option reply. The longest hold a human-readable message.
+/// Limit on an NBD option reply. The longest hold a human-readable message.
 pub const OPTION_REPLY_BYTES_MAX: u32 = 64 << 10;
 
 /// How long one server may take to accept a connection and finish the handshake: longer than a
 /// leader election, but short enough to move on to the next server.
 pub const HANDSHAKE_TIME: Duration = Duration::from_secs(5);
 
-/// Receive timeout. The kernel replies at once, but a notification may never come.
+/// Netlink's receive timeout. The kernel replies at once, but a notification may never come.
 pub const NETLINK_TIME: Duration = Duration::from_secs(20);
 
 /// How long a killed program may take to end.
@@ -175,10 +175,10 @@ pub const MOUNT_TIME: Duration = Duration::from_secs(120);
 /// The kernel's limit on symlinks in a path.
 pub const SYMLINKS_MAX: u32 = 40;
 
-/// Polling interval.
+/// How often a device is polled until the kernel has released it.
 pub const RELEASE_POLL_TIME: Duration = Duration::from_millis(20);
 
-/// How long an open may take. Where the kernel reads partitions first, it waits for a server.
+/// How long an exclusive open may take. A kernel that reads partitions first waits for a server.
 pub const CLAIM_TIME: Duration = Duration::from_secs(20);
 
 /// The longest pause between two attempts of `host::poll`.
@@ -190,5 +190,5 @@ pub const TOOL_TIME: Duration = Duration::from_secs(20);
 /// How long the kernel may take to release a device.
 pub const RELEASE_TIME: Duration = Duration::from_secs(10);
 
-/// How long reading the first block may take: a leader may have to be elected first.
+/// How long reading a superblock may take: a leader may have to be elected first.
 pub const SUPERBLOCK_TIME: Duration = Duration::from_secs(20);

@@ -58,12 +58,12 @@ pub enum ConnectError {
     )]
     Silent(Address),
     /// The server violated the NBD protocol.
-    #[error("{0} is no NBD server of the kind that is needed: {1}")]
+    #[error("{0} is not a compatible NBD server: {1}")]
     Protocol(Address, &'static str),
     /// The server has a different volume of this name.
     #[error(
         "{address} is not used: it serves another volume of this name ({found}, not {wanted}), so \
-         it is of another cluster or the volume was made anew"
+         it belongs to another cluster or the volume was recreated"
     )]
     OtherVolume {
         /// The server.

@@ -51,7 +51,7 @@ macro_rules! steps {
         }
 
         impl Step {
-            /// All of them, in the order in which a volume's life comes to them.
+            /// All of them, in the order in which a volume reaches them.
             pub const ALL: &[(Call, Step)] = &[$($((Call::$call, Step::$step),)*)*];
         }
     };
@@ -134,7 +134,7 @@ steps! {
         /// The target is gone.
         TargetRemoved,
         /// The record does not name it.
-        TargetForgotten,;
+        TargetUnlisted,;
     Unstage:
         /// The file system is unmounted.
         Unmounted,
@@ -189,7 +189,7 @@ pub fn reached(step: Step) {
     drop(to_come);
     // `raise` signals this thread, so it stops right here; the other threads stop with it.
     if let Err(error) = raise(Signal::SIGSTOP) {
-        tracing::error!(%error, ?step, "the process does not stop for its test");
+        tracing::error!(%error, ?step, "cannot stop the process for its test");
     }
 }
 

@@ -68,7 +68,7 @@ impl ControllerService {
         if !is_stranded(&volume, &replicas) {
             return Ok(Some(volume));
         }
-        // This daemon's view may be stale.
+        // This daemon's copy of the cluster state may be stale.
         let id = volume.id;
         let (volume, replicas) = match asking.volume_now(&id).await {
             Err(ClusterError::VolumeUnknown(_)) => return Ok(None),
@@ -77,7 +77,11 @@ impl ControllerService {
         if !is_stranded(&volume, &replicas) {
             return Ok(Some(volume));
         }
-        tracing::warn!(volume = name, id, "was never ready, and lacks a disk for good: made anew");
+        tracing::warn!(
+            volume = name,
+            id,
+            "the volume lost a replica's disk before it was ready: creating it again"
+        );
         self.delete(asking, &id).await?;
         Ok(None)
     }
@@ -108,10 +112,10 @@ fn same(
     parameters: &Parameters,
     source: Option<&Source>,
 ) -> Result<api::Volume, Refusal> {
-    let origin = Source::of(&volume);
-    let source = (origin.as_ref() != source).then(|| {
+    let actual = Source::of(&volume);
+    let source = (actual.as_ref() != source).then(|| {
         let name = |it: Option<&Source>| it.map_or("none".to_owned(), Source::to_string);
-        format!("its source is {}, and {} is wanted", name(origin.as_ref()), name(source))
+        format!("its source is {}, and {} is wanted", name(actual.as_ref()), name(source))
     });
     let replicas = (volume.replicas != parameters.replicas).then(|| {
         format!("it has {} replicas, and {} are wanted", volume.replicas, parameters.replicas)

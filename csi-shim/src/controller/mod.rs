@@ -262,7 +262,7 @@ impl Controller for ControllerService {
     ) -> Result<Response<DeleteSnapshotResponse>, Status> {
         let about = request.get_ref().snapshot_id.clone();
         self.work("DeleteSnapshot", request, about, |it, asking, request| async move {
-            it.forget_snapshot(&asking, &request.snapshot_id).await
+            it.remove_snapshot(&asking, &request.snapshot_id).await
         })
         .await
     }

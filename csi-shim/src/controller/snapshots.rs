@@ -58,7 +58,7 @@ impl ControllerService {
     }
 
     /// Deletes a snapshot, if there is one. The cluster keeps what its clones still read.
-    pub(super) async fn forget_snapshot(
+    pub(super) async fn remove_snapshot(
         &self,
         asking: &Asking,
         id: &str,
@@ -106,7 +106,7 @@ pub(super) async fn find(asking: &Asking, id: &str) -> Result<api::Snapshot, Ref
     }
 }
 
-/// After a final code the orchestrator forgets the snapshot, and one that is still taken would stay
+/// After a final code the orchestrator drops the snapshot, and one that is still taken would stay
 /// for ever. So every failure that leaves the outcome open asks for a retry.
 fn undecided_unless_refused(name: String, refusal: Refusal) -> Refusal {
     match NOTHING_RECORDED.contains(&refusal.code()) {

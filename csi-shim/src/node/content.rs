@@ -65,7 +65,7 @@ fn why_nothing(asking: &Asking, record: &Record) -> Result<&'static str, Refusal
         }
         true => {
             "it was written to, and no file system is found on it: it is not formatted, \
-             since that would destroy what may be there; look at it with blkid and the file \
+             since that would destroy what may be there; inspect it with blkid and the file \
              system's own tools, or delete the volume"
         }
     })
@@ -145,7 +145,11 @@ fn check_ext4(record: &Record, device: &Path) -> Result<(), Refusal> {
         0 => Ok(()),
         // e2fsck corrected errors automatically.
         1 | 2 => {
-            tracing::warn!(volume = record.volume_id, said = ended.output.trim(), "corrected");
+            tracing::warn!(
+                volume = record.volume_id,
+                said = ended.output.trim(),
+                "e2fsck corrected errors in the file system"
+            );
             Ok(())
         }
         _ => {

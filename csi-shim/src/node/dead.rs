@@ -31,7 +31,10 @@ impl Worker {
     ) -> Result<(), Refusal> {
         let attacher = self.attacher(record);
         if attacher.has_vanished(&record.attachment())? && self.is_published(record)?.is_none() {
-            tracing::warn!(volume = record.volume_id, "its disk had vanished: attached anew");
+            tracing::warn!(
+                volume = record.volume_id,
+                "the volume's device has vanished: attaching it again"
+            );
             let record = record.with_plan(attacher.readdress(asking, record.plan())?);
             self.let_go(&record)?;
             return self.bring(asking, &record);
@@ -61,7 +64,10 @@ impl Worker {
                 return Err(HostError::Slow { what, after: SILENCE }.into());
             }
             let volume = &record.volume_id;
-            tracing::warn!(volume, "its file system had shut itself down: mounted anew");
+            tracing::warn!(
+                volume,
+                "the volume's file system has shut down after an error: mounting it again"
+            );
             self.let_go(record)?;
         }
         self.bring(asking, record)
@@ -75,12 +81,12 @@ fn is_dead(record: &Record, mounted: &Mount) -> bool {
         return true;
     }
     let root: PathBuf = record.staging.clone();
-    let look = move || {
+    let list = move || {
         std::fs::read_dir(root)
             .and_then(|entries| entries.into_iter().try_for_each(|it| it.map(drop)))
     };
-    let looked: Result<std::io::Result<()>, HostError> =
-        within("reading its root", ROOT_READ_TIME, look);
-    let failed = looked.ok().and_then(Result::err).and_then(|error| error.raw_os_error());
+    let listed: Result<std::io::Result<()>, HostError> =
+        within("reading its root", ROOT_READ_TIME, list);
+    let failed = listed.ok().and_then(Result::err).and_then(|error| error.raw_os_error());
     failed == Some(Errno::EIO as i32)
 }

@@ -29,10 +29,10 @@ pub fn fill(
         return Ok(());
     }
     let Err(error) = grow_mounted(record, device) else {
-        tracing::info!(volume, "its file system takes up what the volume has grown by");
+        tracing::info!(volume, "grew the file system to the volume's size");
         return Ok(());
     };
-    tracing::warn!(volume, %error, "its file system can't grow while it is mounted");
+    tracing::warn!(volume, %error, "cannot grow the file system while it is mounted");
     if record.fs_type != "ext4" {
         return Ok(());
     }
@@ -66,11 +66,14 @@ fn grow_unmounted(record: &Record, device: &Path) -> Result<(), Refusal> {
     }
     let name = device.display().to_string();
     match tools::must("resize2fs", &[&name], GROW_TIME) {
-        Ok(_) => tracing::info!(volume, "its file system has grown before it is mounted"),
+        Ok(_) => tracing::info!(volume, "grew the file system while it was unmounted"),
         // It may be half done: the next call checks first.
         Err(slow @ HostError::Slow { .. }) => return Err(slow.into()),
         Err(error) => {
-            tracing::warn!(volume, %error, "its file system stays smaller than the volume");
+            tracing::warn!(
+                volume, %error,
+                "cannot grow the file system: it stays smaller than the volume"
+            );
             is_whole(record, device)?;
         }
     }
@@ -86,7 +89,7 @@ fn is_whole(record: &Record, device: &Path) -> Result<bool, Refusal> {
             let said = tools::failed("e2fsck", &ended);
             Err(unusable(
                 record,
-                &format!("a whole check found errors that need a person ({said})"),
+                &format!("a full check found errors that need manual repair ({said})"),
             ))
         }
         Err(HostError::Slow { .. }) => Ok(false),

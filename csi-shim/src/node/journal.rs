@@ -16,7 +16,7 @@ use crate::limits::JOURNAL_TIME;
 pub fn must_be_replayed(fs_type: &str, device: &Path) -> Result<bool, HostError> {
     let unknown = |said: &str| {
         HostError::Unexpected(format!(
-            "what is in the journal on {} can't be told: {said}",
+            "cannot tell whether the journal on {} is clean: {said}",
             device.display()
         ))
     };

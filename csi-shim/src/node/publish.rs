@@ -152,9 +152,12 @@ impl Worker {
                 // Pods must be removable on a full disk too. A recorded target that is not mounted
                 // is ignored.
                 if let Err(error) = self.records.write(&record) {
-                    tracing::warn!(volume = id, %error, "a target stays in the volume's record");
+                    tracing::warn!(
+                        volume = id, %error,
+                        "cannot remove the target from the volume's record; continuing"
+                    );
                 }
-                steps::reached(Step::TargetForgotten);
+                steps::reached(Step::TargetUnlisted);
             }
         }
         Ok(NodeUnpublishVolumeResponse {})

@@ -194,8 +194,8 @@ impl Records {
                 Ok(Some(record))
             }
             _ => Err(HostError::Unexpected(format!(
-                "{path:?} is no record that this version understands: unmount the volume by hand \
-                 and remove the file"
+                "{path:?} is not a record that this version understands: unmount the volume by \
+                 hand and remove the file"
             ))),
         }
     }

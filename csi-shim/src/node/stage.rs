@@ -156,7 +156,7 @@ impl Worker {
                 let volume = &record.volume_id;
                 tracing::warn!(
                     volume,
-                    "what was staged in another way, and is mounted nowhere, gives way"
+                    "replacing an earlier staging that has other settings and is not mounted"
                 );
                 self.take_down(&before)?;
             } else if before.epoch < record.epoch || before.protocol != record.protocol {
@@ -177,7 +177,10 @@ impl Worker {
                 return Ok(());
             }
             // A mount of a vanished device. Given the path, that was this volume's previous one.
-            tracing::warn!(path = %record.staging.display(), "a dead mount is taken away");
+            tracing::warn!(
+                path = %record.staging.display(),
+                "removing a mount whose device is gone"
+            );
             mounts::unmount_lazily(&record.staging)?;
         }
         if release::is_held(device)? {

@@ -168,7 +168,7 @@ fn a_volume_is_verified() {
     {
         let run = ballastctl(&node.url(), line);
         assert_eq!(run.code, 1);
-        assert!(run.err.starts_with("error: volume \"bad\" is not well"), "{}", run.err);
+        assert!(run.err.starts_with("error: volume \"bad\" is damaged"), "{}", run.err);
         assert_golden(golden, &run.out);
     }
 }

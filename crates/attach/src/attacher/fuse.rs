@@ -192,8 +192,8 @@ impl Attacher for FuseAttacher {
                 steps::reached(Step::LinkTold);
             }
             let owned = file.clone();
-            let look = move || std::fs::metadata(owned).map_or(0, |file| file.len());
-            within("the file's size", LINK_TIME, look).ok().filter(|size| *size >= at_least)
+            let length = move || std::fs::metadata(owned).map_or(0, |file| file.len());
+            within("the file's size", LINK_TIME, length).ok().filter(|size| *size >= at_least)
         });
         let size = grown.ok_or_else(|| HostError::Slow {
             what: format!("the growth of {}", device.display()),
@@ -213,7 +213,11 @@ impl Attacher for FuseAttacher {
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
         for (pid, _) in self.links(attachment) {
-            tracing::warn!(pid = pid.as_raw(), export = attachment.export, "ending the link");
+            tracing::warn!(
+                pid = pid.as_raw(),
+                export = attachment.export,
+                "killing the link process"
+            );
             // The link may have exited meanwhile.
             let _ = kill(pid, Signal::SIGKILL);
         }
@@ -228,7 +232,7 @@ impl Attacher for FuseAttacher {
         let (folder, file) = (self.folder_of(attachment), self.file_of(attachment));
         if let Err(error) = disks::remove_loops(&file) {
             // Requests to a dead server keep the device busy. Failing them releases it.
-            tracing::warn!(%error, "the loop device does not go: its requests will fail");
+            tracing::warn!(%error, "cannot remove the loop device: failing its requests");
             self.abort(attachment)?;
             disks::remove_loops(&file)?;
         }

@@ -5,11 +5,11 @@
 //! watcher (`watch`) connects the device to another server. Each device's `backend` attribute in
 //! /sys identifies what is attached.
 
+mod abandoned;
 mod crew;
-mod given_up;
 mod grow;
-mod kept;
 mod local;
+mod record;
 mod silence;
 mod sockets;
 mod sysfs;
@@ -34,8 +34,8 @@ use crate::limits::{
 };
 use crate::route::Route;
 use crate::steps::{self, Step};
-use given_up::{GivenUp, disconnect_of};
-use kept::{Ends, Keeper, Kept};
+use abandoned::{Abandoned, disconnect_of};
+use record::{Ends, Record, Records};
 use sockets::{NotOpen, Opened};
 use sysfs::{backend, devices, path_of};
 
@@ -68,10 +68,10 @@ struct Shared {
     /// The owner whose devices are watched.
     owner: String,
     /// State that must survive a restart of this process.
-    keeper: Keeper,
+    records: Records,
     /// The devices that this process has touched since it started.
     held: Mutex<BTreeMap<u32, Arc<Mutex<Streams>>>>,
-    given_up: GivenUp,
+    abandoned: Abandoned,
     /// How many connections each device should have.
     connections: u16,
     /// The Unix socket of this host's storage node.
@@ -109,16 +109,17 @@ impl KernelAttacher {
         files::make_folder(&folder)?;
         let none = |error: Errno| {
             HostError::Unexpected(format!(
-                "the kernel's NBD client is not there ({error}): `modprobe nbd`, or use --nbd fuse"
+                "the kernel's NBD client is not loaded ({error}): run `modprobe nbd`, or \
+                 use --nbd fuse"
             ))
         };
         let notices =
             Family::open(FAMILY).and_then(|family| family.listen(NOTICES)).map_err(none)?;
-        let (held, keeper) = (Mutex::default(), Keeper::new(folder));
-        let given_up = GivenUp::in_earlier_lives(owner, &keeper);
+        let (held, records) = (Mutex::default(), Records::new(folder));
+        let abandoned = Abandoned::before_restart(owner, &records);
         let owner = owner.to_owned();
         let shared =
-            Arc::new(Shared { owner, keeper, held, given_up, connections, socket, is_deleted });
+            Arc::new(Shared { owner, records, held, abandoned, connections, socket, is_deleted });
         let watcher = Arc::clone(&shared);
         std::thread::spawn(move || watch::watch(&watcher, &notices));
         Ok(KernelAttacher { shared })
@@ -129,9 +130,9 @@ impl KernelAttacher {
     pub fn unwatching(owner: &str, folder: &Path) -> KernelAttacher {
         let shared = Shared {
             owner: owner.to_owned(),
-            keeper: Keeper::new(folder.join("attach")),
+            records: Records::new(folder.join("attach")),
             held: Mutex::default(),
-            given_up: GivenUp::default(),
+            abandoned: Abandoned::default(),
             connections: 1,
             socket: None,
             is_deleted: Box::new(|_| false),
@@ -178,9 +179,9 @@ impl Shared {
             opened.attributes(),
         ]
         .concat();
-        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
-        self.keeper.begin(&attachment.volume_id, &kept)?;
-        self.given_up.let_go(&attachment.volume_id);
+        let record = Record { addresses: route.without_socket(), ..of_opened(&opened)? };
+        self.records.begin(&attachment.volume_id, &record)?;
+        self.abandoned.unpin(&attachment.volume_id);
         steps::reached(Step::ConnectionKept);
         let mut family = Family::open(FAMILY).map_err(refused("be asked"))?;
         let answer = family.ask(CONNECT, &request).map_err(refused("connect"))?;
@@ -205,18 +206,21 @@ impl Shared {
     fn hang_up(&self, streams: &mut Streams, index: u32, volume_id: &str) {
         if !streams.is_empty() {
             sockets::hang_up(streams);
-            // A closed Unix socket stays, to show that the kernel has none from a former life.
+            // A closed Unix socket stays, to show that the kernel has none from before a restart.
             streams.retain(local::is_local);
             return;
         }
-        for Ends { near, far } in self.keeper.read(volume_id).ends {
+        for Ends { near, far } in self.records.read(volume_id).ends {
             // Other connections of this host may have the same local address and port.
             let far = far.iter().flat_map(|far| ["and", "dst", far]);
             let which: Vec<&str> = ["src", near.as_str()].into_iter().chain(far).collect();
             let ended =
                 tools::must("ss", &[&["--kill", "--tcp"], &which[..]].concat(), DEVICE_TIME);
             if let Err(error) = ended {
-                tracing::warn!(%error, index, "a connection of a former life can't be ended");
+                tracing::warn!(
+                    %error, index,
+                    "cannot close a connection from before this process's restart"
+                );
             }
         }
     }
@@ -246,7 +250,7 @@ impl Shared {
         // From here on, requests in flight wait for a server and fail if none is found in time.
         time_out(index, &backend(attachment), true);
         self.hang_up(streams, index, &attachment.volume_id);
-        let server = self.keeper.read(&attachment.volume_id).server;
+        let server = self.records.read(&attachment.volume_id).server;
         let is_inherited = streams.is_empty() && server.is_some_and(|it| it.socket().is_some());
         if is_inherited && !self.drop_inherited(streams, index, attachment)? {
             time_out(index, &backend(attachment), false);
@@ -258,8 +262,8 @@ impl Shared {
         // way, and may close the new one if it notices the loss again. So the test is whether the
         // device answers, and a socket that failed is not offered again.
         let connected = poll(time, || {
-            if self.keeper.has_ended(&attachment.volume_id) {
-                return Some(Err(HostError::Unexpected("it is being taken away".to_owned())));
+            if self.records.has_ended(&attachment.volume_id) {
+                return Some(Err(HostError::Unexpected("the device is being detached".to_owned())));
             }
             std::thread::sleep(NOTICE_TIME);
             let opened = match sockets::open(attachment, route, connections, Duration::ZERO) {
@@ -281,8 +285,12 @@ impl Shared {
         let opened = match connected {
             Some(Ok(opened)) => opened,
             Some(Err(over @ (HostError::LeaseOver(_) | HostError::VolumeDeleted(_)))) => {
-                tracing::error!(index, error = %over, "given up: every request fails from now on");
-                self.given_up.add(&self.keeper, attachment, index)?;
+                tracing::error!(
+                    index, error = %over,
+                    "abandoning the device: every request fails from now on; detach the volume \
+                     and attach it again"
+                );
+                self.abandoned.add(&self.records, attachment, index)?;
                 return Err(over);
             }
             Some(Err(error)) => return Err(error),
@@ -296,10 +304,13 @@ impl Shared {
         if disks::size(&path_of(index))? != opened.size()
             && !tell_size(index, attachment, opened.size()).map_err(refused("take a new size"))?
         {
-            tracing::warn!(index, "in use all the time: keeps its size until it is asked to grow");
+            tracing::warn!(
+                index,
+                "the device was never idle, so it keeps its size until it is asked to grow"
+            );
         }
-        let kept = Kept { addresses: route.without_socket(), ..of_opened(&opened)? };
-        self.keeper.write(&attachment.volume_id, &kept)?;
+        let record = Record { addresses: route.without_socket(), ..of_opened(&opened)? };
+        self.records.write(&attachment.volume_id, &record)?;
         *streams = opened.into_streams().map_err(unknown)?;
         Ok(())
     }
@@ -312,13 +323,13 @@ impl Shared {
         attachment: &Attachment,
         opened: &Opened,
     ) -> Result<bool, HostError> {
-        let before = self.keeper.read(&attachment.volume_id);
-        let mut kept = before.clone();
-        kept.ends.extend(of_opened(opened)?.ends);
+        let before = self.records.read(&attachment.volume_id);
+        let mut record = before.clone();
+        record.ends.extend(of_opened(opened)?.ends);
         if opened.local().is_some() {
-            kept.server = opened.server().cloned();
+            record.server = opened.server().cloned();
         }
-        self.keeper.write(&attachment.volume_id, &kept)?;
+        self.records.write(&attachment.volume_id, &record)?;
         let are_used = || match opened.local() {
             Some(socket) => local::is_used(index, attachment, socket),
             None => poll(ASK_AGAIN_TIME, || opened.are_used().then_some(())).is_some(),
@@ -328,20 +339,20 @@ impl Shared {
         // Clear the timeout first: a socket added while one is set keeps it as its send timeout.
         let none = if waits(index) { number(TIMEOUT, 0) } else { Vec::new() };
         let taken = reconfigure(index, attachment, [none, opened.attributes()].concat());
-        sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
+        sysfs::check_requests_every(&path_of(index), ASK_AGAIN_TIME);
         let works = taken.is_ok() && answers();
         if !works {
             time_out(index, &backend(attachment), true);
-            self.keeper.write(&attachment.volume_id, &before)?;
+            self.records.write(&attachment.volume_id, &before)?;
         }
         Ok(works)
     }
 }
 
 /// The record to store for these connections.
-fn of_opened(opened: &Opened) -> Result<Kept, HostError> {
+fn of_opened(opened: &Opened) -> Result<Record, HostError> {
     let (ends, server) = (opened.ends().map_err(unknown)?, opened.server().cloned());
-    Ok(Kept { ends, server, ..Kept::default() })
+    Ok(Record { ends, server, ..Record::default() })
 }
 
 fn unknown(error: std::io::Error) -> HostError {
@@ -360,9 +371,9 @@ fn time_out(index: u32, backend: &str, has_one: bool) {
     }
     let seconds = number(TIMEOUT, if has_one { REQUEST_SECONDS } else { 0 });
     if let Err(error) = reconfigure_as(index, backend, seconds) {
-        tracing::warn!(%error, index, has_one, "the kernel takes no time-out");
+        tracing::warn!(%error, index, has_one, "cannot set the device's request timeout");
     }
-    sysfs::look_after_requests(&path_of(index), ASK_AGAIN_TIME);
+    sysfs::check_requests_every(&path_of(index), ASK_AGAIN_TIME);
 }
 
 /// Whether a device waits for a slow server instead of timing out.
@@ -431,7 +442,7 @@ impl Attacher for KernelAttacher {
         match self.state(attachment)? {
             State::Attached(device) if can_be_read(&device, 0, DEVICE_TIME) => {
                 // The process that connected the device may have died before this step.
-                sysfs::look_after_requests(&device, ASK_AGAIN_TIME);
+                sysfs::check_requests_every(&device, ASK_AGAIN_TIME);
                 return Ok(device);
             }
             State::None => {}
@@ -439,7 +450,7 @@ impl Attacher for KernelAttacher {
         }
         let index = self.shared.connect(attachment)?;
         let device = path_of(index);
-        sysfs::look_after_requests(&device, ASK_AGAIN_TIME);
+        sysfs::check_requests_every(&device, ASK_AGAIN_TIME);
         // The node in /dev and its size come a moment later.
         let there = || can_be_read(&device, 0, ANSWER_TIME).then_some(());
         poll(DEVICE_TIME, there).ok_or_else(|| HostError::Slow {
@@ -475,7 +486,7 @@ impl Attacher for KernelAttacher {
     }
 
     fn abort(&self, attachment: &Attachment) -> Result<(), HostError> {
-        self.shared.keeper.end(&attachment.volume_id);
+        self.shared.records.end(&attachment.volume_id);
         let of_volume = sysfs::of_volume(&attachment.owner, &attachment.volume_id);
         let found = devices().into_iter().filter(|(_, backend)| backend.starts_with(&of_volume));
         let found: Vec<(u32, String)> = found.collect();
@@ -500,13 +511,13 @@ impl Attacher for KernelAttacher {
 
     fn detach(&self, attachment: &Attachment) -> Result<(), HostError> {
         self.abort(attachment)?;
-        self.shared.given_up.let_go(&attachment.volume_id);
+        self.shared.abandoned.unpin(&attachment.volume_id);
         steps::reached(Step::KernelDisconnected);
         let gone = || matches!(self.state(attachment), Ok(State::None)).then_some(());
         poll(DEVICE_TIME, gone).ok_or_else(|| HostError::Slow {
             what: format!("the disconnection of {}", attachment.export),
             after: DEVICE_TIME,
         })?;
-        self.shared.keeper.remove(&attachment.volume_id)
+        self.shared.records.remove(&attachment.volume_id)
     }
 }

@@ -91,7 +91,12 @@ fn resolve(addresses: &[Address]) -> Vec<SocketAddr> {
 }
 
 fn subsystem_of(attachment: &Attachment) -> Result<Subsystem, HostError> {
-    let invalid = || HostError::Unexpected(format!("{:?} is no subsystem", attachment.export));
+    let invalid = || {
+        HostError::Unexpected(format!(
+            "{:?} is not the name of an NVMe subsystem",
+            attachment.export
+        ))
+    };
     Subsystem::parse(&attachment.export).ok_or_else(invalid)
 }
 
@@ -197,23 +202,24 @@ impl NvmeAttacher {
     fn connect(&self, subsystem: Subsystem, servers: &[SocketAddr]) -> usize {
         let connect = |server: &&SocketAddr| {
             let connected = fabrics::connect(subsystem, &self.host, **server);
-            connected
-                .inspect_err(|error| tracing::warn!(%subsystem, %server, %error, "no path"))
-                .is_ok()
+            if let Err(error) = &connected {
+                tracing::warn!(%subsystem, %server, %error, "cannot connect an NVMe path");
+            }
+            connected.is_ok()
         };
         servers.iter().filter(connect).count()
     }
 
-    /// Waits for `look`, and has the paths scanned again whenever that takes a while.
+    /// Waits for `check`, and has the paths scanned again whenever that takes a while.
     fn scan_until<T>(
         &self,
         attachment: &Attachment,
         time: Duration,
-        look: impl Fn() -> Option<T>,
+        check: impl Fn() -> Option<T>,
     ) -> Option<T> {
         let end = Instant::now() + time;
         loop {
-            let found = poll(NVME_RESCAN_TIME, &look);
+            let found = poll(NVME_RESCAN_TIME, &check);
             if found.is_some() || Instant::now() >= end {
                 return found;
             }
@@ -259,16 +265,16 @@ impl Attacher for NvmeAttacher {
             // The first path opens, so it goes to the best server.
             let servers = fabrics::answering(&resolve(&attachment.addresses));
             if self.change(&attachment.volume_id, || self.connect(subsystem, &servers)) == 0 {
-                let problem = "its log says why, or check `listen.nvme` and the firewall";
+                let problem = "see the nodes' logs, and check `listen.nvme` and the firewall";
                 return Err(HostError::Unexpected(format!(
-                    "no node takes a path to {subsystem}: {problem}"
+                    "no node accepts an NVMe path to {subsystem}: {problem}"
                 )));
             }
         }
         // The disk appears when a path is open, and its node in /dev a moment later.
-        let look = || self.disk(attachment).filter(|disk| disk.exists());
+        let check = || self.disk(attachment).filter(|disk| disk.exists());
         let what = format!("waiting for an open path to {subsystem}");
-        let disk = self.scan_until(attachment, OPEN_TIME, look);
+        let disk = self.scan_until(attachment, OPEN_TIME, check);
         let disk = disk.ok_or(HostError::Slow { what, after: OPEN_TIME })?;
         if super::sector(&disk)? != ballast_block::BLOCK_SIZE as u32 {
             return Err(HostError::SectorsTooSmall);

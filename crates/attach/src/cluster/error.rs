@@ -24,7 +24,8 @@ pub enum ClusterError {
     LeasesChanged(String),
     /// The cluster's reply lacks a required field.
     #[error(
-        "the cluster's answer has no {0}: ballast-csi and ballastd do not fit; use one version"
+        "the cluster's answer has no {0}: this program and ballastd are \
+                 incompatible; use one version"
     )]
     AnswerIncomplete(&'static str),
     /// The cluster refused, or could not be asked.

@@ -79,7 +79,10 @@ pub enum HostError {
     #[error("{0}; the cluster says that the volume is deleted: unpublish it")]
     VolumeDeleted(String),
     /// The volume holds a file system for smaller sectors than an NVMe namespace has.
-    #[error("its file system has blocks or sectors below 4,096 bytes, which only NBD serves")]
+    #[error(
+        "the volume's file system has blocks or sectors below 4,096 bytes, which \
+                 only NBD serves"
+    )]
     SectorsTooSmall,
     /// Any other failure, such as an unexpected reply from the kernel.
     #[error("{0}")]
@@ -119,13 +122,13 @@ pub fn within<T: Send + 'static>(
     wait.recv_timeout(time).map_err(slow)
 }
 
-/// Calls `look` until it returns `Some` or `time` has passed. Most waits last a few milliseconds,
+/// Calls `check` until it returns `Some` or `time` has passed. Most waits last a few milliseconds,
 /// so polling starts at that rate and backs off to fifty times a second (`POLL_PAUSE_MAX`).
-pub fn poll<T>(time: Duration, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+pub fn poll<T>(time: Duration, mut check: impl FnMut() -> Option<T>) -> Option<T> {
     let start = std::time::Instant::now();
     let mut pause = Duration::from_millis(1);
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = check() {
             return Some(found);
         }
         if start.elapsed() >= time {

@@ -63,7 +63,9 @@ pub fn wait(
                 }
                 Err(RecvTimeoutError::Timeout) => {}
                 Err(RecvTimeoutError::Disconnected) => {
-                    return Err(HostError::Unexpected("an unmount broke off".to_owned()));
+                    return Err(HostError::Unexpected(
+                        "the thread of an unmount ended without a result: try again".to_owned(),
+                    ));
                 }
             }
         } else {

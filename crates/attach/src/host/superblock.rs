@@ -11,7 +11,7 @@ use crate::limits::SUPERBLOCK_TIME;
 /// The superblock fields that the driver needs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Superblock {
-    /// Bytes that it takes up.
+    /// Bytes that it occupies.
     pub bytes: u64,
     /// Its smallest unit of I/O. It can't be mounted from a device with larger sectors.
     pub sector: u32,

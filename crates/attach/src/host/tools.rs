@@ -60,7 +60,11 @@ fn end(program: &str, mut child: Child) {
     // It may have ended by itself.
     let _ = child.kill();
     if poll(KILL_TIME, || child.try_wait().ok().flatten()).is_none() {
-        tracing::warn!(program, pid = child.id(), "killed, and held by the kernel still");
+        tracing::warn!(
+            program,
+            pid = child.id(),
+            "a killed program is still blocked in the kernel"
+        );
         // Reap it in the background.
         std::thread::spawn(move || child.wait());
     }

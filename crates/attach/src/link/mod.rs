@@ -166,13 +166,13 @@ impl Link {
         let mut buffer = vec![0; fuse::REQUEST_BYTES];
         while !self.ended {
             let out_of_patience = self.upstream.lost_at().map(|lost| lost + self.patience);
-            let give_up = !self.waiting.is_empty() && out_of_patience.is_some();
+            let may_fail = !self.waiting.is_empty() && out_of_patience.is_some();
             tokio::select! {
                 biased;
                 event = self.upstream.next() => self.event(event),
                 _ = grown.recv() => self.upstream.reopen(),
                 () = tokio::time::sleep_until(out_of_patience.unwrap_or_else(Instant::now)),
-                    if give_up => self.fail_all(),
+                    if may_fail => self.fail_all(),
                 ready = self.device.ready(Interest::READABLE | Interest::ERROR), if self.waiting.len() < LINK_REQUESTS_MAX => {
                     let mut ready = ready?;
                     match ready.try_io(|device| device.get_ref().read(&mut buffer)) {
@@ -281,7 +281,10 @@ impl Link {
     }
 
     fn fail_all(&mut self) {
-        tracing::error!(requests = self.waiting.len(), "no server for too long: I/O errors");
+        tracing::error!(
+            requests = self.waiting.len(),
+            "no server serves the volume: failing its requests with I/O errors"
+        );
         for waiting in std::mem::take(&mut self.waiting).into_values() {
             self.reply(waiting.unique, Err(Errno::EIO));
         }

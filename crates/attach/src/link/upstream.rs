@@ -121,7 +121,7 @@ impl Upstream {
     /// Opens the export anew.
     pub fn reopen(&mut self) {
         if self.requests.is_some() {
-            tracing::info!("opening the export anew");
+            tracing::info!("reopening the export");
             self.search();
         }
     }
@@ -143,7 +143,7 @@ impl Upstream {
                     self.search();
                 }
                 FromTask::Silent(server) => {
-                    tracing::warn!("the server does not greet: looking for another");
+                    tracing::warn!("the server sends no greeting: looking for another");
                     self.route.put_last(&server);
                     self.search();
                 }

@@ -10,7 +10,7 @@ use nix::fcntl::OFlag;
 use nix::unistd::Pid;
 
 use super::record::Record;
-use super::{MapError, keeper, warn};
+use super::{MapError, supervisor, warn};
 use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::{self, KernelAttacher};
 use crate::attacher::{Attacher, State};
@@ -35,7 +35,7 @@ pub(super) fn is_by_kernel(nbd: Nbd) -> Result<bool, MapError> {
 fn attacher(folder: &Path, record: &Record) -> Result<Box<dyn Attacher>, HostError> {
     Ok(match record.kernel {
         true => Box::new(KernelAttacher::unwatching(&record.holder, folder)),
-        false => Box::new(FuseAttacher::new(folder, &keeper::program()?)),
+        false => Box::new(FuseAttacher::new(folder, &supervisor::program()?)),
     })
 }
 
@@ -60,8 +60,8 @@ pub(super) fn size(device: &Path) -> Option<u64> {
     (sectors > 0).then_some(sectors * 512)
 }
 
-/// Removes the device and its keeper, provided that the device is unused and its dirty data reaches
-/// a node within `time`.
+/// Removes the device and its supervisor, provided that the device is unused and its dirty data
+/// reaches a node within `time`.
 pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(), MapError> {
     let Some(device) = any(folder, record)? else { return remove_by_force(folder, record) };
     refuse_used(record, &device, || user_or_claim(folder, &device))?;
@@ -70,14 +70,15 @@ pub(super) fn remove(folder: &Path, record: &Record, time: Duration) -> Result<(
     note_whole(folder, record, false);
     // Writing the record may have been slow, so check again.
     settle(folder, record, &device, time).inspect_err(|_| note_whole(folder, record, true))?;
-    keeper::stop(folder)?;
+    supervisor::stop(folder)?;
     if record.kernel {
         attacher(folder, record)?.abort(&record.attachment())?;
         drop(claimed);
     } else {
         drop(claimed);
         // /proc may not show every user, so the link keeps serving until the device is gone.
-        match FuseAttacher::new(folder, &keeper::program()?).remove_device(&record.attachment()) {
+        match FuseAttacher::new(folder, &supervisor::program()?).remove_device(&record.attachment())
+        {
             Err(HostError::Slow { .. }) => {
                 let user =
                     "by a process that can't be seen; it goes when that closes it".to_owned();
@@ -115,8 +116,8 @@ fn settle(folder: &Path, record: &Record, device: &Path, time: Duration) -> Resu
 /// Fails all requests, which unblocks their callers, and removes the device once it is unused.
 pub(super) fn remove_by_force(folder: &Path, record: &Record) -> Result<(), MapError> {
     note_whole(folder, record, false);
-    // First the keeper, which would connect the device again.
-    keeper::stop(folder)?;
+    // First the supervisor, which would connect the device again.
+    supervisor::stop(folder)?;
     let before = any(folder, record)?;
     attacher(folder, record)?.abort(&record.attachment())?;
     if let Some(device) = before.filter(|_| !record.kernel) {
@@ -193,9 +194,9 @@ fn user(folder: &Path, device: &Path) -> Result<Option<String>, HostError> {
     if let Some(mount) = mounts::all()?.iter().find(|mount| Some(mount.device) == numbers) {
         return Ok(Some(format!("mounted at {}", mount.target.display())));
     }
-    let (open, keepers) = (processes::having_open(device), keeper::find(folder));
+    let (open, supervisors) = (processes::having_open(device), supervisor::find(folder));
     if let Some((pid, name)) =
-        open.iter().find(|(pid, _)| *pid != Pid::this() && !keepers.contains(pid))
+        open.iter().find(|(pid, _)| *pid != Pid::this() && !supervisors.contains(pid))
     {
         return Ok(Some(format!("open in process {pid}, {name:?}")));
     }

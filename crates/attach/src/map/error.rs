@@ -20,7 +20,7 @@ pub enum MapError {
     )]
     NoModule(HostError),
     #[error(
-        "this host has no /dev/fuse, which does in place of the kernel's NBD client: run \
+        "this host has no /dev/fuse, which it needs without the kernel's NBD client: run \
          `modprobe nbd` and use --nbd kernel, or run `modprobe fuse`"
     )]
     NoFuse,
@@ -45,11 +45,11 @@ pub enum MapError {
         .device.display()
     )]
     InUse { volume: String, device: PathBuf, user: String },
-    #[error("the device does not work any more, and can't be taken away yet: {0}")]
+    #[error("the device does not work any more, and can't be removed yet: {0}")]
     Dead(Box<MapError>),
     #[error(
         "what was written to volume {0:?} has not reached a node yet: see `ballastctl status` and \
-         try again, or give it up with `ballastctl volume unmap {0} --force`"
+         try again, or discard it with `ballastctl volume unmap {0} --force`"
     )]
     Unwritten(String),
     #[error(
@@ -69,7 +69,7 @@ pub enum MapError {
         by_name(.without_device)
     )]
     NoMapping { what: String, without_device: Vec<String> },
-    #[error("{why}; and not all was undone: {left}")]
+    #[error("{why}; the cleanup failed too: {left}")]
     NotUndone { why: Box<MapError>, left: Box<MapError> },
     #[error(
         "{0:?} is not the record of a mapping ({1}): use the ballastctl that wrote it, or remove it \

@@ -1,16 +1,16 @@
 //! Mappings: volumes as block devices of a host without an orchestrator, for
 //! `ballastctl volume map`.
 //!
-//! A mapping is a record, a lease, and a device with its keeper, created in this order and removed
-//! in reverse. This module never formats or mounts, and never touches another owner's lease or
-//! device. Calls block their thread, which suits a command that does nothing else.
+//! A mapping is a record, a lease, and a device with its supervisor, created in this order and
+//! removed in reverse. This module never formats or mounts, and never touches another owner's lease
+//! or device. Calls block their thread, which suits a command that does nothing else.
 //! `docs/guide/plain-host.md` is the page for users.
 
 mod device;
 mod error;
-mod keeper;
 mod lease;
 mod record;
+mod supervisor;
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -28,12 +28,12 @@ use crate::{link, names};
 pub use error::MapError;
 use record::{Locked, Record};
 
-/// Runs this process as a keeper or a link, if it was started as one. A program that maps calls
+/// Runs this process as a supervisor or a link, if it was started as one. A program that maps calls
 /// this before all else.
 pub fn run_as_helper() -> Option<ExitCode> {
     let mut words = std::env::args_os().skip(1);
     match words.next()?.to_str()? {
-        keeper::SUBCOMMAND => Some(keeper::main(Path::new(&words.next()?))),
+        supervisor::SUBCOMMAND => Some(supervisor::main(Path::new(&words.next()?))),
         link::SUBCOMMAND => Some(link::main(words)),
         _ => None,
     }
@@ -65,8 +65,8 @@ pub struct Wanted<'a> {
 pub enum Condition {
     /// The mapping is complete.
     Mapped,
-    /// The device exists, but its keeper is missing or stopped.
-    NoKeeper,
+    /// The device exists, but its supervisor is missing or stopped.
+    NoSupervisor,
     /// The device is there and fenced.
     LeaseEnded,
     /// There is no device that works: the host was restarted, or a process was killed.
@@ -169,7 +169,7 @@ impl Mappings {
             _ => {
                 device::remove(folder, &record, self.time)
                     .map_err(|why| MapError::Dead(why.into()))?;
-                self.forget(folder, &record, endpoints).await?;
+                self.end_lease(folder, &record, endpoints).await?;
                 return Ok(None);
             }
         };
@@ -180,10 +180,10 @@ impl Mappings {
             (.., true, Nbd::Fuse) => return differs("by the kernel's NBD client"),
             _ => {}
         }
-        if !keeper::runs(folder) {
-            // A stopped keeper may resume, and two would break each other's connections.
-            keeper::end(folder)?;
-            keeper::start(folder, &record.volume)?;
+        if !supervisor::runs(folder) {
+            // A stopped supervisor may resume, and two would break each other's connections.
+            supervisor::end(folder)?;
+            supervisor::start(folder, &record.volume)?;
         }
         if record.size_bytes < volume.size_bytes {
             record.size_bytes = volume.size_bytes;
@@ -229,7 +229,7 @@ impl Mappings {
         };
         let undone = async {
             device::remove_by_force(folder, &record)?;
-            self.forget(folder, &record, &[]).await
+            self.end_lease(folder, &record, &[]).await
         };
         Err(match undone.await {
             Ok(()) => why,
@@ -256,7 +256,7 @@ impl Mappings {
             true => device::remove_by_force(&locked.folder, &record)?,
             false => device::remove(&locked.folder, &record, self.time)?,
         }
-        self.forget(&locked.folder, &record, endpoints).await?;
+        self.end_lease(&locked.folder, &record, endpoints).await?;
         Ok(true)
     }
 
@@ -282,8 +282,8 @@ impl Mappings {
         Err(MapError::NoMapping { what: what.to_owned(), without_device })
     }
 
-    /// Ends a mapping that has no device any more.
-    async fn forget(
+    /// Releases the lease of a mapping that has no device any more, and deletes its record.
+    async fn end_lease(
         &self,
         folder: &Path,
         record: &Record,
@@ -328,7 +328,7 @@ async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<()
     record.write(folder)?;
     record.epoch = lease::take(asking, record).await?;
     record.write(folder)?;
-    keeper::start(folder, &record.volume)?;
+    supervisor::start(folder, &record.volume)?;
     Record { whole: true, ..record.clone() }.write(folder)?;
     record.whole = true;
     Ok(())
@@ -337,7 +337,7 @@ async fn bring(folder: &Path, asking: &Asking, record: &mut Record) -> Result<()
 fn describe(folder: &Path, record: Record) -> Result<Mapping, HostError> {
     let condition = match device::working(folder, &record)? {
         None => Condition::Down,
-        Some(_) if !keeper::runs(folder) => Condition::NoKeeper,
+        Some(_) if !supervisor::runs(folder) => Condition::NoSupervisor,
         Some(_) => Condition::Mapped,
     };
     let device = device::any(folder, &record)?;

@@ -33,7 +33,7 @@ pub(super) struct Record {
     pub read_only: bool,
     /// By the kernel's NBD client, not by a link.
     pub kernel: bool,
-    /// The size that the keeper grows the device to.
+    /// The size that the supervisor grows the device to.
     pub size_bytes: u64,
     pub endpoints: Vec<String>,
     pub addresses: Vec<String>,

@@ -177,7 +177,7 @@ pub enum VolumeCommand {
         #[arg(long)]
         node: String,
     },
-    /// Read a volume from the disks of all its replicas, mend what is damaged, and compare them
+    /// Read a volume from the disks of all its replicas, repair what is damaged, and compare them
     #[command(after_help = VERIFY_HELP)]
     Verify {
         /// Name or id
@@ -227,8 +227,8 @@ Examples:
 
 const VERIFY_HELP: &str = "\
 Hosts go on meanwhile. On a terminal it shows how far it is; --timeout is for each piece of about a
-second. Exit code 1 when something is wrong that was not mended, or a replica could not be read and
-compared whole.
+second. Exit code 1 when something is wrong that was not repaired, or a replica could not be read
+and compared whole.
 
 Example:
   ballastctl volume verify db";
@@ -326,7 +326,7 @@ pub struct CreateVolume {
     /// Start with what this volume holds now, by name or id
     #[arg(long, value_name = "VOLUME")]
     pub from_volume: Option<String>,
-    /// Nodes, by name or number, that are to have a copy if there is room there
+    /// Nodes, by name or number, that are to have a copy if there is space there
     #[arg(long, value_name = "NODE[,NODE...]", value_delimiter = ',')]
     pub prefer: Vec<String>,
     /// Wait until it can be used

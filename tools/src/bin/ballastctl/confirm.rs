@@ -46,7 +46,7 @@ pub fn confirm_replace(node: &str) -> io::Result<Answer> {
         return Ok(Answer::Nobody);
     }
     let mut output = io::stderr();
-    write!(output, "The pool of {node} will never serve again. Type {node} to give it up: ")?;
+    write!(output, "The pool of {node} will never serve again. Type {node} to abandon it: ")?;
     typed(node, &mut io::stdin().lock(), &mut output)
 }
 

@@ -12,8 +12,8 @@ use ballast_api::{Client, v1};
 use tonic::{Code, Status};
 
 use crate::cli::CreateVolume;
+use crate::record::Created;
 use crate::run::Failure;
-use crate::view::Created;
 
 /// Polling interval while a volume is being created.
 const WAIT_STEP: Duration = Duration::from_millis(200);

@@ -13,13 +13,13 @@ mod kinds;
 mod leases;
 mod map;
 mod names;
+mod record;
 mod render;
 mod run;
 mod snapshots;
 mod table;
 mod time;
 mod verify;
-mod view;
 
 use std::io::{self, Write};
 use std::process::ExitCode;

@@ -179,7 +179,7 @@ impl From<map::Mapping> for Mapping {
             read_only: it.read_only,
             state: match it.condition {
                 Condition::Mapped => "mapped",
-                Condition::NoKeeper => "no-keeper",
+                Condition::NoSupervisor => "no-keeper",
                 Condition::LeaseEnded => "lease-ended",
                 Condition::Down => "down",
             },

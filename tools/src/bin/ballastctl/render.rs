@@ -5,12 +5,12 @@ use serde::Serialize;
 
 use crate::leases::lease_table;
 use crate::names::{natural_key, node_name, some_names};
-use crate::table::{fields, table};
-use crate::time::show_time;
-use crate::view::{
+use crate::record::{
     Created, Deleted, LeaderMoved, Level, NodeDetail, Nodes, OneVolume, Pool, PoolReplaced, Pools,
     Reason, Replica, Status, Volume, VolumeDetail, Volumes, Writer,
 };
+use crate::table::{fields, table};
+use crate::time::show_time;
 
 /// Up to this many reasons of one kind are listed individually.
 const REASONS_ALIKE: usize = 3;
@@ -159,7 +159,7 @@ impl Answer for PoolReplaced {
 
 impl Answer for Nodes {
     fn text(&self) -> String {
-        let row = |it: &crate::view::Node| {
+        let row = |it: &crate::record::Node| {
             [
                 it.id.to_string(),
                 it.name.clone(),

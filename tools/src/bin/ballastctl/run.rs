@@ -14,7 +14,7 @@ use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
-use crate::{create, find, leases, names, verify, view};
+use crate::{create, find, leases, names, record, verify};
 
 /// Why a command failed.
 #[derive(Debug, Error)]
@@ -29,7 +29,10 @@ pub enum Failure {
     #[error("{0} (--endpoint or BALLAST_ENDPOINT)")]
     Endpoint(#[from] EndpointError),
     /// A response lacks a required field.
-    #[error("the node's answer has no {0}: ballastctl and ballastd do not fit; use one version")]
+    #[error(
+        "the node's answer has no {0}: ballastctl and ballastd are incompatible; \
+                 use one version"
+    )]
     AnswerIncomplete(&'static str),
     /// Deleting a volume needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not deleted: there is no terminal to ask on; give --yes")]
@@ -50,10 +53,10 @@ pub enum Failure {
     )]
     NoRollback,
     /// Replacing a pool needs confirmation, but there is no terminal.
-    #[error("the pool of {0} was not given up: there is no terminal to ask on; give --yes")]
+    #[error("the pool of {0} was not abandoned: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
     /// The user did not confirm replacing the pool.
-    #[error("the pool of {0} was not given up: the node's name was not typed")]
+    #[error("the pool of {0} was not abandoned: the node's name was not typed")]
     PoolNotConfirmed(String),
     /// Forcing a lease needs confirmation, but there is no terminal.
     #[error("volume {0:?} was not taken by force: there is no terminal to ask on; give --yes")]
@@ -67,7 +70,7 @@ pub enum Failure {
     /// `--wait` took too long.
     #[error(
         "volume {name:?} was created and is not ready after {} s: it waits for {missing}; see \
-         `ballastctl status`, or wait longer with --timeout: the same command goes on with it",
+         `ballastctl status`, or wait longer with --timeout: the same command resumes the wait",
         .waited.as_secs()
     )]
     NotReadyInTime {
@@ -79,7 +82,7 @@ pub enum Failure {
         missing: String,
     },
     /// A volume was verified, and something is wrong with it.
-    #[error("volume {volume:?} is not well, or not all of it could be verified: see the answer")]
+    #[error("volume {volume:?} is damaged, or not all of it could be verified: see the output")]
     NotWell {
         /// The volume.
         volume: String,
@@ -153,17 +156,18 @@ async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Fa
         Command::Lease(command) => leases::lease(cli, client, command).await,
         Command::Node(NodeCommand::List) => {
             let nodes = client.list_nodes(v1::ListNodesRequest {}).await?.nodes;
-            Ok(show(cli, &view::Nodes { nodes: all(nodes) }))
+            Ok(show(cli, &record::Nodes { nodes: all(nodes) }))
         }
         Command::Node(NodeCommand::Show { node }) => {
             let answer = client.get_node(v1::GetNodeRequest { node: node.clone() }).await?;
             let node = answer.node.ok_or(Failure::AnswerIncomplete("node"))?.into();
-            Ok(show_named(cli, client, &view::NodeDetail { node, pools: all(answer.pools) }).await)
+            Ok(show_named(cli, client, &record::NodeDetail { node, pools: all(answer.pools) })
+                .await)
         }
         Command::Pool(PoolCommand::List { node }) => {
             let node = node.clone().unwrap_or_default();
             let pools = client.list_pools(v1::ListPoolsRequest { node }).await?.pools;
-            Ok(show_named(cli, client, &view::Pools { pools: all(pools) }).await)
+            Ok(show_named(cli, client, &record::Pools { pools: all(pools) }).await)
         }
         Command::Pool(PoolCommand::Replace { node, pool, force, reason, .. }) => {
             let request = v1::ReplacePoolRequest {
@@ -175,20 +179,20 @@ async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Fa
             let it = client.replace_pool(request).await?;
             let (pool, node, replacement) = (it.pool_id, it.node, it.replacement);
             let (shard, without_number) = (it.shard, it.without_number);
-            let replaced = view::PoolReplaced { pool, node, shard, replacement, without_number };
+            let replaced = record::PoolReplaced { pool, node, shard, replacement, without_number };
             Ok(show_named(cli, client, &replaced).await)
         }
         Command::Cluster(ClusterCommand::Level { raise }) => {
             let it = client.cluster_level(v1::ClusterLevelRequest { raise: *raise }).await?;
             let next = Some(it.next).filter(|&next| next != 0);
-            Ok(show(cli, &view::Level { level: it.level, next, in_the_way: it.in_the_way }))
+            Ok(show(cli, &record::Level { level: it.level, next, in_the_way: it.in_the_way }))
         }
         Command::Completions { shell } => Ok(completions(*shell)),
         Command::Status { exit_code, detail } => {
             let status = client.get_status(v1::GetStatusRequest {}).await?;
             let health = status.health();
             let answer =
-                show_named(cli, client, &view::Status { detail: *detail, ..status.into() }).await;
+                show_named(cli, client, &record::Status { detail: *detail, ..status.into() }).await;
             match health {
                 v1::ClusterHealth::Degraded if *exit_code => Err(Failure::Degraded(answer)),
                 v1::ClusterHealth::Unavailable if *exit_code => Err(Failure::Unavailable(answer)),
@@ -211,13 +215,13 @@ async fn volume(
         }
         VolumeCommand::List => {
             let volumes = client.all_volumes().await?;
-            Ok(show_named(cli, client, &view::Volumes { volumes: all(volumes) }).await)
+            Ok(show_named(cli, client, &record::Volumes { volumes: all(volumes) }).await)
         }
         VolumeCommand::Show { volume } => {
             let request = v1::GetVolumeRequest { volume: volume.clone(), fresh: false };
             let answer = client.get_volume(request).await?;
             let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
-            let detail = view::VolumeDetail::new(volume, answer.replicas, answer.writers);
+            let detail = record::VolumeDetail::new(volume, answer.replicas, answer.writers);
             Ok(show_named(cli, client, &detail).await)
         }
         VolumeCommand::Delete { volume, .. } => {
@@ -227,18 +231,18 @@ async fn volume(
             if !deleted {
                 Named::Volume(volume).warn_of_deletion(client).await;
             }
-            Ok(show(cli, &view::Deleted { deleted, snapshots, clones }))
+            Ok(show(cli, &record::Deleted { deleted, snapshots, clones }))
         }
         VolumeCommand::Resize { volume, size } => {
             let request = v1::ResizeVolumeRequest { volume: volume.clone(), size_bytes: *size };
             let volume = client.resize_volume(request).await?.volume;
             let volume = volume.ok_or(Failure::AnswerIncomplete("volume"))?.into();
-            Ok(show_named(cli, client, &view::OneVolume { volume }).await)
+            Ok(show_named(cli, client, &record::OneVolume { volume }).await)
         }
         VolumeCommand::MoveLeader { volume, node } => {
             let request = v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone() };
             let leader_node = client.move_leader(request).await?.leader_node;
-            Ok(show_named(cli, client, &view::LeaderMoved { leader_node }).await)
+            Ok(show_named(cli, client, &record::LeaderMoved { leader_node }).await)
         }
         VolumeCommand::Verify { volume } => verify::volume(cli, client, volume).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
@@ -296,7 +300,7 @@ pub fn show(cli: &Cli, answer: &impl Answer) -> String {
     }
 }
 
-/// Converts each item to its view type.
+/// Converts each item to its record type.
 pub fn all<A, B: From<A>>(items: Vec<A>) -> Vec<B> {
     items.into_iter().map(B::from).collect()
 }

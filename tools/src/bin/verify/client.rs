@@ -23,7 +23,7 @@ const REPLY_ERROR: u32 = 1 << 31;
 const INFO_EXPORT: u16 = 0;
 const FLAG_READ_ONLY: u16 = 1 << 1;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How long a read blocks before the receiver checks whether to give up.
+/// How long a read blocks before the receiver checks whether to stop waiting.
 pub const TICK: Duration = Duration::from_millis(250);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Longest accepted option reply, in bytes.
@@ -180,10 +180,10 @@ impl Receiver {
     /// Returns the next reply's cookie and errno (0 for success).
     ///
     /// # Errors
-    /// When the connection ends or breaks, or `give_up`, polled every [`TICK`], returns true.
-    pub fn reply(&mut self, give_up: &dyn Fn() -> bool) -> io::Result<(u64, u32)> {
+    /// When the connection ends or breaks, or `should_stop`, polled every [`TICK`], returns true.
+    pub fn reply(&mut self, should_stop: &dyn Fn() -> bool) -> io::Result<(u64, u32)> {
         let mut header = [0; 16];
-        self.fill(&mut header, give_up)?;
+        self.fill(&mut header, should_stop)?;
         let word = |at: usize| u32::from_be_bytes(header[at..at + 4].try_into().expect("4 bytes"));
         if word(0) != REPLY_MAGIC {
             return Err(invalid(format!("reply magic {:#x}", word(0))));
@@ -195,14 +195,18 @@ impl Receiver {
     ///
     /// # Errors
     /// As [`Receiver::reply`].
-    pub fn fill(&mut self, mut buffer: &mut [u8], give_up: &dyn Fn() -> bool) -> io::Result<()> {
+    pub fn fill(
+        &mut self,
+        mut buffer: &mut [u8],
+        should_stop: &dyn Fn() -> bool,
+    ) -> io::Result<()> {
         while !buffer.is_empty() {
             match self.stream.read(buffer) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
                 Ok(n) => buffer = &mut buffer[n..],
                 Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
                 Err(e) if e.kind() == io::ErrorKind::WouldBlock => {
-                    if give_up() {
+                    if should_stop() {
                         return Err(io::ErrorKind::TimedOut.into());
                     }
                 }

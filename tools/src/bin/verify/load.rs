@@ -208,7 +208,7 @@ impl Load {
     }
 
     fn receive_one(&self, receiver: &mut Receiver, buffer: &mut [u8]) -> io::Result<()> {
-        let (cookie, error) = receiver.reply(&|| self.gives_up())?;
+        let (cookie, error) = receiver.reply(&|| self.should_stop())?;
         let request = self.state().in_flight.get(&cookie).cloned();
         let Some(request) = request else {
             self.state().journal.violation(format!("protocol: an answer to nothing, {cookie}"));
@@ -218,7 +218,7 @@ impl Load {
         let mut found = Vec::new();
         if request.command == Command::Read && error == 0 {
             let data = &mut buffer[..blocks.len() * BLOCK];
-            receiver.fill(data, &|| self.gives_up())?;
+            receiver.fill(data, &|| self.should_stop())?;
             let seed = self.settings.seed;
             let each = blocks.clone().zip(data.chunks_exact(BLOCK));
             found.extend(each.map(|(b, data)| pattern::recognise(data, seed, b as u64)));
@@ -231,7 +231,7 @@ impl Load {
     }
 
     /// Whether an answer is overdue, or none is to come.
-    fn gives_up(&self) -> bool {
+    fn should_stop(&self) -> bool {
         let state = self.state();
         let finished = state.stop && state.in_flight.is_empty();
         let overdue = |request: &Request| request.sent.elapsed() > self.settings.patience;

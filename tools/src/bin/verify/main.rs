@@ -67,7 +67,7 @@ struct Arguments {
     /// A write refused for lack of space is not a failure (and must not be there later).
     #[arg(long)]
     allow_no_space: bool,
-    /// Seconds without a connection, or without an answer, after which to give up.
+    /// Seconds without a connection, or without an answer, after which to stop.
     #[arg(long, default_value_t = 60)]
     patience: u64,
     /// In the end read everything through each address, not just one.

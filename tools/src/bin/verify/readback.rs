@@ -84,13 +84,13 @@ impl<'a> Reader<'a> {
         )?;
         let start = Instant::now();
         let patience = self.load.settings.patience;
-        let gives_up = move || start.elapsed() > patience;
-        let (answered, error) = self.receiver.reply(&gives_up)?;
+        let should_stop = move || start.elapsed() > patience;
+        let (answered, error) = self.receiver.reply(&should_stop)?;
         if answered != cookie || error != 0 {
             return Err(io::Error::other(format!("read of blocks {blocks:?}: error {error}")));
         }
         self.buffer.resize(length, 0);
-        self.receiver.fill(&mut self.buffer, &gives_up)?;
+        self.receiver.fill(&mut self.buffer, &should_stop)?;
         let seed = self.load.settings.seed;
         let each = blocks.zip(self.buffer.chunks_exact(BLOCK));
         Ok(each.map(|(block, data)| pattern::recognise(data, seed, block as u64)).collect())

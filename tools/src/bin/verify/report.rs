@@ -42,7 +42,7 @@ impl Reporter {
         self.line("lost", json!({ "uri": uri, "reason": reason }));
     }
 
-    /// The tool gives up.
+    /// The tool stops waiting.
     pub fn failed(&self, reason: &str) {
         self.line("failed", json!({ "reason": reason }));
     }

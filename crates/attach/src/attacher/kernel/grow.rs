@@ -1,8 +1,9 @@
 //! Grows a device that is in use.
 //!
 //! The kernel accepts a new size without a new connection, and the server's sessions accept
-//! requests up to the volume's new end (`docs/reference/nbd.md`, "Size"). So connections stay up, and a
-//! writer waits only while the kernel drains requests in flight. The fallback is to reconnect.
+//! requests up to the volume's new end (`docs/reference/nbd.md`, "Size"). So connections stay up,
+//! and a writer waits only while the kernel drains requests in flight. The fallback is to
+//! reconnect.
 
 use super::super::Attachment;
 use super::sockets::{is_lost, size_at};
@@ -43,10 +44,10 @@ impl Shared {
         let mut streams = locked(&held);
         if disks::size(&device)? < at_least {
             match self.grow_in_place(&streams, index, attachment, at_least) {
-                Grown::Done => tracing::info!(index, at_least, "has grown"),
+                Grown::Done => tracing::info!(index, at_least, "the device has grown"),
                 Grown::NotYet => return Err(slow()),
                 Grown::Not(why) => {
-                    tracing::info!(index, why, "grows with new connections");
+                    tracing::info!(index, why, "reconnecting the device to grow it");
                     let connections = if attachment.read_only { sysfs::queues(index) } else { 1 };
                     let route = self.route(waits(index), &attachment.addresses).own_first();
                     self.reconnect(
@@ -72,7 +73,7 @@ impl Shared {
         at_least: u64,
     ) -> Grown {
         // Ask the device's own server: once a server reports a size, all its sessions accept it.
-        let Some(server) = self.keeper.read(&attachment.volume_id).server else {
+        let Some(server) = self.records.read(&attachment.volume_id).server else {
             return Grown::Not("its server is not known".to_owned());
         };
         let mut volume = size_at(&server, &attachment.export, &attachment.volume_id);

@@ -77,7 +77,7 @@ impl Shared {
     pub(super) fn has_inherited(&self, index: u32) -> bool {
         let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
         let (owner, read_only) = (self.owner.clone(), export.contains("@ro"));
-        let addresses = self.keeper.read(&volume_id).addresses;
+        let addresses = self.records.read(&volume_id).addresses;
         let attachment = Attachment { owner, read_only, addresses, volume_id, export };
         has_connection(index, &attachment, Vec::new()).unwrap_or(false)
     }
@@ -96,7 +96,7 @@ impl Shared {
         let mut read = None;
         let dropped = poll(DEVICE_TIME, || {
             match has_connection(index, attachment, number(TIMEOUT, DROP_SECONDS)) {
-                Ok(true) if !self.keeper.has_ended(&attachment.volume_id) => {}
+                Ok(true) if !self.records.has_ended(&attachment.volume_id) => {}
                 Ok(_) => return Some(Ok(true)),
                 Err(error) => return Some(Err(error)),
             }
@@ -112,8 +112,16 @@ impl Shared {
             Some(Ok(true)) => streams.push(closed().map_err(unknown)?),
             Some(Ok(false)) => return Ok(false),
             // The search goes on: a new session makes a server that runs close the old one.
-            Some(Err(error)) => tracing::warn!(%error, index, "an old connection can't be ended"),
-            None => tracing::warn!(index, "an old connection has not ended yet"),
+            Some(Err(error)) => {
+                tracing::warn!(
+                    %error, index,
+                    "cannot close a Unix connection from before this process's restart"
+                )
+            }
+            None => tracing::warn!(
+                index,
+                "a Unix connection from before this process's restart is still open"
+            ),
         }
         Ok(true)
     }

@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use super::crew::at_once;
-use super::kept::{Ends, Kept};
+use super::record::{Ends, Record};
 use super::sysfs::{self, ours, path_of, queues};
 use super::{Shared, Streams, can_be_read, local, sockets};
 use crate::address::Address;
@@ -75,7 +75,7 @@ impl Shared {
         let mut servers = BTreeMap::<_, Vec<u32>>::new();
         for index in devices {
             let server = ours(&self.owner, *index)
-                .and_then(|(volume_id, _)| self.keeper.read(&volume_id).server);
+                .and_then(|(volume_id, _)| self.records.read(&volume_id).server);
             server.into_iter().for_each(|it| servers.entry(it).or_default().push(*index));
         }
         servers
@@ -84,13 +84,13 @@ impl Shared {
     /// Whether a device's server is dead, or can't reach the volume: it does not open the export
     /// any more.
     pub(super) fn has_no_server(&self, volume_id: &str, export: &str) -> bool {
-        let Some(server) = self.keeper.read(volume_id).server else { return false };
+        let Some(server) = self.records.read(volume_id).server else { return false };
         if !sockets::greets(&server) {
             return true;
         }
         let opened = sockets::size_at(&server, export, volume_id);
         let Err(error) = opened else { return false };
-        tracing::info!(export, %error, "no answers any more");
+        tracing::info!(export, %error, "the device's server does not answer");
         !error.is_closed_door()
     }
 
@@ -105,7 +105,7 @@ impl Shared {
         }
         // The test read queues behind writes, so also check whether the connections still exist.
         let has_all = || {
-            let Kept { server, ends, .. } = self.keeper.read(volume_id);
+            let Record { server, ends, .. } = self.records.read(volume_id);
             if server.is_some_and(|it| it.socket().is_some()) {
                 return self.has_inherited(index);
             }
@@ -123,7 +123,7 @@ impl Shared {
             // `ss` failed, so the state is unknown.
             Err(_) => false,
         };
-        let ends = self.keeper.read(volume_id).ends;
+        let ends = self.records.read(volume_id).ends;
         streams.iter().any(sockets::is_lost) || !ends.is_empty() && ends.iter().all(is_gone)
     }
 }

@@ -15,7 +15,7 @@ use nix::sys::time::{TimeVal, TimeValLike};
 use tokio::io::AsyncWriteExt;
 
 use super::super::Attachment;
-use super::kept::Ends;
+use super::record::Ends;
 use super::silence::bytes_sent;
 use super::{SOCKET_FD, SOCKET_ITEM, SOCKETS, local};
 use crate::address::Address;

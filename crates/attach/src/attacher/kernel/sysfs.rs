@@ -71,7 +71,7 @@ pub(super) fn completed_beside_others(index: u32) -> Option<u64> {
 }
 
 /// Sets how often the kernel checks unanswered requests on a device that has no timeout.
-pub(super) fn look_after_requests(device: &Path, every: Duration) {
+pub(super) fn check_requests_every(device: &Path, every: Duration) {
     /// The default for devices without a timeout; any other value is a real timeout.
     const WITHOUT: &str = "30000";
     let name = device.file_name().unwrap_or_default();
@@ -81,7 +81,10 @@ pub(super) fn look_after_requests(device: &Path, every: Duration) {
         _ => Ok(()),
     });
     if let Err(error) = done {
-        tracing::warn!(%error, ?path, "a lost connection may hold up requests for half a minute");
+        tracing::warn!(
+            %error, ?path,
+            "cannot set the device's io_timeout, so a failover may delay requests by 30 s"
+        );
     }
 }
 

@@ -15,7 +15,7 @@ use super::sysfs::{self, devices, ours, queues, quiet_at};
 use super::{INDEX, LINK_DEAD, Shared, Streams, time_out, waits};
 use crate::host::HostError;
 use crate::host::netlink::{self, Notices};
-use crate::limits::{CHANGE_TIME, LOOK_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
+use crate::limits::{CHANGE_TIME, POLL_TIME, REPAIR_TIME, REPAIRS_AT_ONCE, TURN_TIME, UNUSED_TIME};
 use crate::route::Route;
 
 /// What to do about a device, in order of increasing urgency.
@@ -26,7 +26,7 @@ enum ToDo {
     /// Probe its server: the device or the server has been silent for a while.
     Ask,
     /// Check whether it has lost its connections.
-    Look,
+    Check,
     /// Reconnect it: its connections are lost.
     Repair,
 }
@@ -47,13 +47,13 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
     let mut crew = Crew::<Option<(String, ToDo)>>::new(REPAIRS_AT_ONCE, TURN_TIME);
     let silent = listen_for_silence(Arc::clone(shared));
     catch_up(Arc::clone(shared));
-    let (mut narrow, mut looked) = (BTreeMap::new(), Instant::now());
+    let (mut narrow, mut polled) = (BTreeMap::new(), Instant::now());
     let mut suspects = shared.own_devices();
     loop {
         let mut note = |device, what: ToDo| {
             to_do.entry(device).and_modify(|noted| *noted = what.max(*noted)).or_insert(what);
         };
-        suspects.into_iter().for_each(|device| note(device, ToDo::Look));
+        suspects.into_iter().for_each(|device| note(device, ToDo::Check));
         let unattended = silent.try_iter().filter(|(index, _)| !crew.has(*index));
         unattended.for_each(|device| note(device, ToDo::Ask));
         for (index, left) in crew.ended() {
@@ -62,8 +62,8 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
                 left.unwrap_or_else(|| Some((shared.own_devices().remove(&index)?, ToDo::Repair)));
             left.into_iter().for_each(|(backend, what)| note((index, backend), what));
         }
-        if looked.elapsed() >= UNUSED_TIME {
-            looked = Instant::now();
+        if polled.elapsed() >= UNUSED_TIME {
+            polled = Instant::now();
             for (index, backend) in shared.own_devices() {
                 if !crew.has(index) && shared.is_to_widen(index, &mut narrow) {
                     note((index, backend), ToDo::Widen);
@@ -88,8 +88,8 @@ pub(super) fn watch(shared: &Arc<Shared>, notices: &Notices) {
 fn catch_up(shared: Arc<Shared>) {
     std::thread::spawn(move || {
         loop {
-            std::thread::sleep(LOOK_TIME);
-            shared.keeper.catch_up();
+            std::thread::sleep(POLL_TIME);
+            shared.records.catch_up();
         }
     });
 }
@@ -100,7 +100,7 @@ fn listen_for_silence(shared: Arc<Shared>) -> Receiver<(u32, String)> {
     std::thread::spawn(move || {
         let mut silences = Silences::new();
         loop {
-            std::thread::sleep(LOOK_TIME);
+            std::thread::sleep(POLL_TIME);
             let all = shared.own_devices();
             for index in silences.among(&shared, &all) {
                 if tell.send((index, all[&index].clone())).is_err() {
@@ -121,7 +121,7 @@ impl Shared {
 
     /// Waits a moment for the kernel to name devices that have lost a connection.
     fn next_suspects(&self, notices: &Notices) -> BTreeMap<u32, String> {
-        match notices.next(LOOK_TIME) {
+        match notices.next(POLL_TIME) {
             Ok(notices) => {
                 let dead = notices.iter().filter(|(command, _)| *command == LINK_DEAD);
                 let index = |attributes| netlink::find(attributes, INDEX)?.try_into().ok();
@@ -146,12 +146,12 @@ impl Shared {
         };
         let (volume_id, export) = ours(&self.owner, index)?;
         let is_another = sysfs::backend_of(index).as_deref() != Some(backend);
-        if is_another || self.given_up.has(&volume_id) || self.keeper.has_ended(&volume_id) {
+        if is_another || self.abandoned.has(&volume_id) || self.records.has_ended(&volume_id) {
             return None;
         }
         let is_well = match what {
             ToDo::Widen => return self.widen(&mut streams, index, &volume_id),
-            ToDo::Look => !self.is_lost(index, &volume_id, &streams),
+            ToDo::Check => !self.is_lost(index, &volume_id, &streams),
             ToDo::Ask => {
                 !self.is_cut_off(&volume_id, &streams) && !self.has_no_server(&volume_id, &export)
             }
@@ -162,9 +162,9 @@ impl Shared {
             time_out(index, backend, false);
             return None;
         }
-        let kept = self.keeper.read(&volume_id);
-        let mut route = self.route(waits(index), &kept.addresses);
-        if let Some(previous) = &kept.server {
+        let record = self.records.read(&volume_id);
+        let mut route = self.route(waits(index), &record.addresses);
+        if let Some(previous) = &record.server {
             route.put_last(previous);
         }
         (!self.repair(&mut streams, index, 1, &route)).then_some(ToDo::Repair)
@@ -202,20 +202,20 @@ impl Shared {
     /// what is left to do.
     fn widen(&self, streams: &mut Streams, index: u32, volume_id: &str) -> Option<ToDo> {
         quiet_at(index)?;
-        let route = self.route(waits(index), &self.keeper.read(volume_id).addresses);
+        let route = self.route(waits(index), &self.records.read(volume_id).addresses);
         (!self.repair(streams, index, queues(index), &route)).then_some(ToDo::Repair)
     }
 
     /// Whether a device fell back to one connection and has been idle for a while.
     fn is_to_widen(&self, index: u32, narrow: &mut BTreeMap<u32, Narrow>) -> bool {
         let Some((volume_id, export)) = ours(&self.owner, index) else { return false };
-        if self.given_up.has(&volume_id) || self.keeper.has_ended(&volume_id) {
+        if self.abandoned.has(&volume_id) || self.records.has_ended(&volume_id) {
             return false;
         }
         let held = self.device(index);
         let Ok(streams) = held.try_lock() else { return false };
         let has = match streams.len() {
-            0 => self.keeper.read(&volume_id).ends.len(),
+            0 => self.records.read(&volume_id).ends.len(),
             known => known,
         };
         let wants = queues(index).min(self.connections);

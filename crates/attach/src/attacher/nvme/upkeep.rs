@@ -70,10 +70,14 @@ impl NvmeAttacher {
         };
         let volume = &plan.attachment.volume_id;
         if is_over {
-            tracing::error!(volume, %refusal, "given up: every request fails from now on");
+            tracing::error!(
+                volume, %refusal,
+                "abandoning the device: every request fails from now on; detach the volume and \
+                 attach it again"
+            );
             self.abandon(&plan.attachment);
         } else {
-            tracing::debug!(volume, %refusal, "paths not checked");
+            tracing::debug!(volume, %refusal, "cannot check the volume's NVMe paths");
         }
         None
     }
@@ -113,8 +117,9 @@ impl Upkeep {
         }
         let asking = || cluster.within(UPKEEP_TIME);
         let nodes = runtime.block_on(asking().nodes());
-        let unasked =
-            |refusal: &ClusterError| tracing::warn!(%refusal, "paths and leases not checked");
+        let unasked = |refusal: &ClusterError| {
+            tracing::warn!(%refusal, "cannot ask the cluster about NVMe paths; will retry");
+        };
         let Ok(nodes) = nodes.inspect_err(unasked) else { return };
         // All leases first: pods hang until theirs is checked, and connecting can be slow.
         let check = |plan| Some((nvme.check_lease(&asking(), runtime, &plan, &nodes)?, plan));

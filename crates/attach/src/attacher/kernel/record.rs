@@ -14,15 +14,15 @@ use crate::names::is_volume_id;
 /// Written before the kernel is configured, so it covers every connection the kernel has, provided
 /// that the disk accepts writes.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Kept {
+pub(super) struct Record {
     /// Where the volume is served over TCP.
     pub(super) addresses: Vec<Address>,
     /// Endpoints of the TCP connections that the device has or may have.
     pub(super) ends: Vec<Ends>,
     /// The server of those connections, if known. Older drivers read a Unix socket as unknown.
     pub(super) server: Option<Address>,
-    /// The device's number and the host's boot id, if the device was abandoned (`given_up`).
-    pub(super) given_up: Option<(u32, String)>,
+    /// The device's number and the host's boot id, if the device was abandoned (`abandoned`).
+    pub(super) abandoned: Option<(u32, String)>,
 }
 
 /// A connection's local and remote endpoints. Older drivers did not record the remote one.
@@ -47,18 +47,18 @@ impl Ends {
 }
 
 /// Stores the records.
-pub(super) struct Keeper {
+pub(super) struct Records {
     folder: PathBuf,
     /// Volumes being detached. Jobs still running for them may no longer write records.
     ended: Mutex<BTreeSet<String>>,
     /// Records that could not be written to disk, by volume. Changed only while `ended` is locked.
-    unwritten: Mutex<BTreeMap<String, Kept>>,
+    unwritten: Mutex<BTreeMap<String, Record>>,
 }
 
-impl Keeper {
+impl Records {
     /// Stores records in `folder`, which must exist.
-    pub(super) fn new(folder: PathBuf) -> Keeper {
-        Keeper { folder, ended: Mutex::default(), unwritten: Mutex::default() }
+    pub(super) fn new(folder: PathBuf) -> Records {
+        Records { folder, ended: Mutex::default(), unwritten: Mutex::default() }
     }
 
     /// The ids of the volumes that have a record on disk.
@@ -69,22 +69,22 @@ impl Keeper {
     }
 
     /// A volume's record; empty if it has none.
-    pub(super) fn read(&self, volume_id: &str) -> Kept {
-        if let Some(kept) = locked(&self.unwritten).get(volume_id) {
-            return kept.clone();
+    pub(super) fn read(&self, volume_id: &str) -> Record {
+        if let Some(record) = locked(&self.unwritten).get(volume_id) {
+            return record.clone();
         }
         let path = self.folder.join(volume_id);
-        Kept::parse(&std::fs::read_to_string(path).unwrap_or_default())
+        Record::parse(&std::fs::read_to_string(path).unwrap_or_default())
     }
 
     /// Writes the record of a device that is about to be created.
     ///
     /// # Errors
     /// When the file can't be written.
-    pub(super) fn begin(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
+    pub(super) fn begin(&self, volume_id: &str, record: &Record) -> Result<(), HostError> {
         let mut ended = locked(&self.ended);
         ended.remove(volume_id);
-        self.store(volume_id, kept)
+        self.store(volume_id, record)
     }
 
     /// Updates the record of an existing device. The device must be able to reconnect even if the
@@ -92,22 +92,26 @@ impl Keeper {
     ///
     /// # Errors
     /// When the device is being detached.
-    pub(super) fn write(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
+    pub(super) fn write(&self, volume_id: &str, record: &Record) -> Result<(), HostError> {
         let ended = locked(&self.ended);
         if ended.contains(volume_id) {
-            let what = format!("the device of volume {volume_id} is being taken away");
+            let what = format!("the device of volume {volume_id} is being detached");
             return Err(HostError::Unexpected(what));
         }
-        if let Err(error) = self.store(volume_id, kept)
-            && locked(&self.unwritten).insert(volume_id.to_owned(), kept.clone()).is_none()
+        if let Err(error) = self.store(volume_id, record)
+            && locked(&self.unwritten).insert(volume_id.to_owned(), record.clone()).is_none()
         {
-            tracing::warn!(%error, volume_id, "kept in memory until the disk takes it");
+            tracing::warn!(
+                %error, volume_id,
+                "cannot write the device's record; keeping it in memory until the disk accepts \
+                 writes"
+            );
         }
         Ok(())
     }
 
-    fn store(&self, volume_id: &str, kept: &Kept) -> Result<(), HostError> {
-        files::write_atomically(&self.folder.join(volume_id), kept.text().as_bytes())?;
+    fn store(&self, volume_id: &str, record: &Record) -> Result<(), HostError> {
+        files::write_atomically(&self.folder.join(volume_id), record.text().as_bytes())?;
         locked(&self.unwritten).remove(volume_id);
         Ok(())
     }
@@ -116,9 +120,9 @@ impl Keeper {
     pub(super) fn catch_up(&self) {
         let ended = locked(&self.ended);
         let unwritten = locked(&self.unwritten).clone();
-        for (volume_id, kept) in unwritten.iter().filter(|(id, _)| !ended.contains(*id)) {
+        for (volume_id, record) in unwritten.iter().filter(|(id, _)| !ended.contains(*id)) {
             // The first failure is in the log.
-            let _ = self.store(volume_id, kept);
+            let _ = self.store(volume_id, record);
         }
     }
 
@@ -132,7 +136,7 @@ impl Keeper {
         locked(&self.ended).contains(volume_id)
     }
 
-    /// Forgets a device that is gone.
+    /// Deletes the record of a device that is gone.
     ///
     /// # Errors
     /// When the file can't be removed.
@@ -145,25 +149,26 @@ impl Keeper {
     }
 }
 
-impl Kept {
+impl Record {
     fn text(&self) -> String {
         let addresses: Vec<&str> = self.addresses.iter().map(Address::as_str).collect();
         let server = self.server.as_ref().map_or("", Address::as_str);
         let ends: Vec<String> = self.ends.iter().map(Ends::text).collect();
-        let given_up = self.given_up.as_ref().map(|(index, boot)| format!("{index} {boot}"));
-        let given_up = given_up.unwrap_or_default();
-        format!("{}\n{}\n{server}\n{given_up}\n", addresses.join(","), ends.join(","))
+        let abandoned = self.abandoned.as_ref().map(|(index, boot)| format!("{index} {boot}"));
+        let abandoned = abandoned.unwrap_or_default();
+        format!("{}\n{}\n{server}\n{abandoned}\n", addresses.join(","), ends.join(","))
     }
 
-    fn parse(text: &str) -> Kept {
+    fn parse(text: &str) -> Record {
         let mut lines = text.lines();
         let mut line = || lines.next().unwrap_or_default();
         let addresses = parse_addresses(line()).unwrap_or_default();
         let ends = line().split(',').filter(|ends| !ends.is_empty()).map(Ends::parse).collect();
         let server = Address::parse_server(line());
-        let given_up = line().split_once(' ');
-        let given_up = given_up.and_then(|(index, boot)| Some((index.parse().ok()?, boot.into())));
-        Kept { addresses, ends, server, given_up }
+        let abandoned = line().split_once(' ');
+        let abandoned =
+            abandoned.and_then(|(index, boot)| Some((index.parse().ok()?, boot.into())));
+        Record { addresses, ends, server, abandoned }
     }
 }
 
@@ -177,39 +182,40 @@ mod tests {
         let ends = vec![Ends::parse("10.0.0.9:4000>10.0.0.2:10809"), Ends::parse("[fd00::9]:4001")];
         assert_eq!(ends[0].far.as_deref(), Some("10.0.0.2:10809"));
         let server = addresses.last().cloned();
-        let given_up = Some((7, "a boot".to_owned()));
-        let kept = Kept { addresses, ends, server, given_up };
-        assert_eq!(Kept::parse(&kept.text()), kept);
-        let none = Kept { given_up: None, ..kept.clone() };
-        assert_eq!(Kept::parse(&none.text()), none);
-        let earlier = |lines| kept.text().lines().take(lines).collect::<Vec<&str>>().join("\n");
-        assert_eq!(Kept::parse(&earlier(3)), none);
-        assert_eq!(Kept::parse(&earlier(2)), Kept { server: None, ..none });
-        assert_eq!(Kept::parse(""), Kept::default());
+        let abandoned = Some((7, "a boot".to_owned()));
+        let record = Record { addresses, ends, server, abandoned };
+        assert_eq!(Record::parse(&record.text()), record);
+        let none = Record { abandoned: None, ..record.clone() };
+        assert_eq!(Record::parse(&none.text()), none);
+        let earlier = |lines| record.text().lines().take(lines).collect::<Vec<&str>>().join("\n");
+        assert_eq!(Record::parse(&earlier(3)), none);
+        assert_eq!(Record::parse(&earlier(2)), Record { server: None, ..none });
+        assert_eq!(Record::parse(""), Record::default());
     }
 
     #[test]
     fn a_socket_is_recorded_as_the_server() {
         let addresses = parse_addresses("10.0.0.1:10809").unwrap();
-        let kept = Kept { addresses, server: Address::of_socket("/run/a,b c"), ..Kept::default() };
-        assert_eq!(kept.text(), "10.0.0.1:10809\n\nunix:/run/a,b c\n\n");
-        assert_eq!(Kept::parse(&kept.text()), kept);
+        let record =
+            Record { addresses, server: Address::of_socket("/run/a,b c"), ..Record::default() };
+        assert_eq!(record.text(), "10.0.0.1:10809\n\nunix:/run/a,b c\n\n");
+        assert_eq!(Record::parse(&record.text()), record);
     }
 
     #[test]
     fn a_disk_that_takes_no_writes_stops_no_repair() {
-        let folder = std::env::temp_dir().join(format!("ballast-kept-{}", std::process::id()));
-        let keeper = Keeper::new(folder.clone());
-        let kept = Kept { ends: vec![Ends::parse("127.0.0.1:4000")], ..Kept::default() };
-        keeper.begin("v", &kept).expect_err("a new device needs its file");
-        keeper.write("v", &kept).unwrap();
-        assert_eq!(keeper.read("v"), kept);
+        let folder = std::env::temp_dir().join(format!("ballast-record-{}", std::process::id()));
+        let records = Records::new(folder.clone());
+        let record = Record { ends: vec![Ends::parse("127.0.0.1:4000")], ..Record::default() };
+        records.begin("v", &record).expect_err("a new device needs its file");
+        records.write("v", &record).unwrap();
+        assert_eq!(records.read("v"), record);
         files::make_folder(&folder).unwrap();
-        keeper.catch_up();
-        let in_a_later_life = Keeper::new(folder.clone()).read("v");
+        records.catch_up();
+        let after_restart = Records::new(folder.clone()).read("v");
         std::fs::remove_dir_all(folder).unwrap();
-        assert_eq!(in_a_later_life, kept);
-        keeper.end("v");
-        keeper.write("v", &kept).expect_err("it is being taken away");
+        assert_eq!(after_restart, record);
+        records.end("v");
+        records.write("v", &record).expect_err("the device is being detached");
     }
 }

@@ -291,7 +291,7 @@ impl From<v1::VolumeOrigin> for Source {
 }
 
 impl VolumeDetail {
-    /// Builds the view from a node's response about an existing volume.
+    /// Builds the record from a node's response about an existing volume.
     pub fn new(volume: v1::Volume, replicas: Vec<v1::Replica>, writers: Vec<v1::Writer>) -> Self {
         let volume = Volume::from(volume);
         let writer = |it: v1::Writer| {

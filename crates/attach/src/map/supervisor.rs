@@ -1,5 +1,5 @@
-//! The keeper: the process that creates a mapping's device and watches it, as the CSI driver does
-//! for its own devices.
+//! The supervisor: the process that creates a mapping's device and watches it, as the CSI driver
+//! does for its own devices.
 //!
 //! It is never on the write path. Without it the device keeps working, but the kernel's client
 //! can't fail over to another server.
@@ -21,33 +21,34 @@ use crate::attacher::fuse::FuseAttacher;
 use crate::attacher::kernel::KernelAttacher;
 use crate::cluster::{Cluster, IsDeleted};
 use crate::host::{HostError, files, poll, processes};
-use crate::limits::{DEVICE_TIME, KEEPER_LOG_BYTES_MAX, LOOK_TIME};
+use crate::limits::{DEVICE_TIME, POLL_TIME, SUPERVISOR_LOG_BYTES_MAX};
 use crate::logging;
 
-/// The subcommand that runs this program as a keeper. Its argument is the mapping's folder.
+/// The subcommand that runs this program as a supervisor. Its argument is the mapping's folder.
 pub(super) const SUBCOMMAND: &str = "keep-mapped";
 
-/// The line that a keeper prints once the device exists. Any other line is an error message.
+/// The line that a supervisor prints once the device exists. Any other line is an error message.
 const READY: &str = "ready";
 
+/// Users know the log by this name, and running supervisors write to it.
 const LOG: &str = "keeper.log";
 
-/// This program, which keepers and links run.
+/// This program, which supervisors and links run.
 pub(super) fn program() -> Result<PathBuf, HostError> {
     std::env::current_exe().map_err(HostError::file(Path::new("/proc/self/exe"), "read"))
 }
 
-/// The keeper of this folder, and any of its children that have not called exec yet.
+/// The supervisor of this folder, and any of its children that have not called exec yet.
 pub(super) fn find(folder: &Path) -> Vec<Pid> {
     processes::running(SUBCOMMAND, folder).into_iter().map(|(pid, _)| pid).collect()
 }
 
-/// Whether a keeper exists and is not stopped.
+/// Whether a supervisor exists and is not stopped.
 pub(super) fn runs(folder: &Path) -> bool {
     find(folder).into_iter().any(|pid| !processes::is_stopped(pid))
 }
 
-/// Starts a keeper and waits for its status line. Every step before that line has a timeout.
+/// Starts a supervisor and waits for its status line. Every step before that line has a timeout.
 pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     let (program, path) = (program()?, folder.join(LOG));
     let log = File::options().create(true).append(true).open(&path);
@@ -63,44 +64,44 @@ pub(super) fn start(folder: &Path, volume: &str) -> Result<(), MapError> {
     let why = match said {
         Some(Ok(line)) if line == READY => return Ok(()),
         Some(Ok(line)) => line,
-        _ => "its keeper was killed".to_owned(),
+        _ => "its supervisor was killed".to_owned(),
     };
     Err(MapError::NotAttached { volume: volume.to_owned(), why })
 }
 
-/// Kills the keeper, if there is one. It has nothing to clean up.
+/// Kills the supervisor, if there is one. It has nothing to clean up.
 pub(super) fn end(folder: &Path) -> Result<(), HostError> {
     let gone = poll(DEVICE_TIME, || {
-        let keepers = find(folder);
-        for pid in &keepers {
+        let supervisors = find(folder);
+        for pid in &supervisors {
             // It may have ended by now.
             let _ = kill(*pid, Signal::SIGKILL);
         }
-        keepers.is_empty().then_some(())
+        supervisors.is_empty().then_some(())
     });
-    let what = format!("the keeper of {}", folder.display());
+    let what = format!("the supervisor of {}", folder.display());
     gone.ok_or(HostError::Slow { what, after: DEVICE_TIME })
 }
 
-/// Kills the keeper and removes its log.
+/// Kills the supervisor and removes its log.
 pub(super) fn stop(folder: &Path) -> Result<(), HostError> {
     end(folder)?;
     files::remove_target(&folder.join(LOG)).unwrap_or_else(|error| warn(&error));
     Ok(())
 }
 
-/// The keeper's entry point. Returns only if startup fails.
+/// The supervisor's entry point. Returns only if startup fails.
 pub(super) fn main(folder: &Path) -> ExitCode {
     leave_caller();
     logging::start("info");
     if let Err(error) = run(folder.to_owned()) {
-        tracing::error!(%error, "no device");
+        tracing::error!(%error, "cannot attach the volume");
         say(&error.to_string());
     }
     ExitCode::FAILURE
 }
 
-/// A keeper outlives its caller's terminal, and must not hold a pipe or lock of the script that
+/// A supervisor outlives its caller's terminal, and must not hold a pipe or lock of the script that
 /// called.
 fn leave_caller() {
     // Fails only for a process group leader, which is already independent of its caller.
@@ -125,12 +126,13 @@ fn run(folder: PathBuf) -> Result<(), MapError> {
     let runtime = runtime.map_err(|error| HostError::Unexpected(error.to_string()))?;
     runtime.block_on(async {
         let is_deleted = Cluster::new(&record.endpoints)?.is_deleted();
-        let kept = tokio::task::spawn_blocking(move || keep(&folder, &record, is_deleted)).await;
-        kept.map_err(|error| HostError::Unexpected(error.to_string()))?
+        let ended =
+            tokio::task::spawn_blocking(move || supervise(&folder, &record, is_deleted)).await;
+        ended.map_err(|error| HostError::Unexpected(error.to_string()))?
     })
 }
 
-fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
+fn supervise(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), MapError> {
     let socket = record.socket.as_deref().and_then(Address::parse_server);
     let attacher: Box<dyn Attacher> = match record.kernel {
         true => Box::new(KernelAttacher::new(&record.holder, folder, None, socket, is_deleted)?),
@@ -141,7 +143,7 @@ fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), Map
     let device = match device::working(folder, record)? {
         Some(device) => device,
         None if record.whole => {
-            return Err(HostError::Unexpected("it has just ended".to_owned()).into());
+            return Err(HostError::Unexpected("the device has just disappeared".to_owned()).into());
         }
         None => attacher.attach(&attachment)?,
     };
@@ -151,13 +153,13 @@ fn keep(folder: &Path, record: &Record, is_deleted: IsDeleted) -> Result<(), Map
             && device::size(&device).is_some_and(|size| size < size_bytes)
             && let Err(error) = attacher.grow(&attachment, size_bytes)
         {
-            tracing::warn!(%error, size_bytes, "has not grown yet");
+            tracing::warn!(%error, size_bytes, "cannot grow the device yet; will retry");
         }
         let log = folder.join(LOG);
-        if log.metadata().is_ok_and(|log| log.len() > KEEPER_LOG_BYTES_MAX) {
+        if log.metadata().is_ok_and(|log| log.len() > SUPERVISOR_LOG_BYTES_MAX) {
             // The device matters more than its log.
             let _ = File::create(log);
         }
-        std::thread::sleep(LOOK_TIME);
+        std::thread::sleep(POLL_TIME);
     }
 }

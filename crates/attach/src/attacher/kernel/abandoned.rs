@@ -12,7 +12,7 @@ use std::fs::File;
 use std::sync::{Arc, Mutex};
 
 use super::super::Attachment;
-use super::kept::{Keeper, Kept};
+use super::record::{Record, Records};
 use super::sysfs::{self, path_of};
 use super::{disconnect, locked};
 use crate::host::{HostError, within};
@@ -20,43 +20,59 @@ use crate::limits::ANSWER_TIME;
 
 /// Abandoned devices by volume id. The pin is `None` if there is no device node to open.
 #[derive(Default)]
-pub(super) struct GivenUp(Mutex<BTreeMap<String, Option<Pin>>>);
+pub(super) struct Abandoned(Mutex<BTreeMap<String, Option<Pin>>>);
 
-impl GivenUp {
+impl Abandoned {
     /// Pins the devices that earlier processes abandoned since boot, unless they have been reused.
-    pub(super) fn in_earlier_lives(owner: &str, keeper: &Keeper) -> GivenUp {
-        let given_up = GivenUp::default();
-        for volume_id in keeper.volumes() {
-            let Some((index, boot)) = keeper.read(&volume_id).given_up else { continue };
+    pub(super) fn before_restart(owner: &str, records: &Records) -> Abandoned {
+        let abandoned = Abandoned::default();
+        for volume_id in records.volumes() {
+            let Some((index, boot)) = records.read(&volume_id).abandoned else { continue };
             if boot != this_boot() {
                 continue;
             }
             let pin = match Pin::new(index) {
                 Ok(pin) => pin,
                 Err(error) => {
-                    tracing::info!(index, volume_id, %error, "was given up, and is gone");
+                    tracing::info!(
+                        index, volume_id, %error,
+                        "an abandoned device no longer exists"
+                    );
                     continue;
                 }
             };
             let of_volume = sysfs::of_volume(owner, &volume_id);
             match sysfs::backend_of(index) {
                 Some(backend) if !backend.starts_with(&of_volume) => {
-                    tracing::error!(index, volume_id, backend, "was given up, and is another's");
+                    tracing::error!(
+                        index,
+                        volume_id,
+                        backend,
+                        "an abandoned device now belongs to another volume: stop whatever still \
+                         uses its path"
+                    );
                     continue;
                 }
                 // The earlier process may have died before disconnecting it.
                 Some(backend) => {
                     if let Err(error) = disconnect_of(&backend, index) {
-                        tracing::error!(index, volume_id, %error, "not given up");
+                        tracing::error!(
+                            index, volume_id, %error,
+                            "cannot disconnect an abandoned device"
+                        );
                         continue;
                     }
                 }
                 None => {}
             }
-            tracing::info!(index, volume_id, "was given up: kept until it is unstaged");
-            locked(&given_up.0).insert(volume_id, Some(pin));
+            tracing::info!(
+                index,
+                volume_id,
+                "holding an abandoned device open until its volume is detached"
+            );
+            locked(&abandoned.0).insert(volume_id, Some(pin));
         }
-        given_up
+        abandoned
     }
 
     /// Whether this volume's device is abandoned.
@@ -71,7 +87,7 @@ impl GivenUp {
     /// When the kernel refuses, or the device is being detached.
     pub(super) fn add(
         &self,
-        keeper: &Keeper,
+        records: &Records,
         attachment: &Attachment,
         index: u32,
     ) -> Result<(), HostError> {
@@ -80,19 +96,24 @@ impl GivenUp {
         if !is_its_own() {
             return Ok(());
         }
-        let kept = keeper.read(volume_id);
-        keeper.write(volume_id, &Kept { given_up: Some((index, this_boot())), ..kept })?;
+        let record = records.read(volume_id);
+        records.write(volume_id, &Record { abandoned: Some((index, this_boot())), ..record })?;
         let pin = Pin::new(index);
-        let pin = pin.inspect_err(|error| tracing::warn!(index, %error, "not held open")).ok();
+        if let Err(error) = &pin {
+            tracing::warn!(
+                index, %error,
+                "cannot hold the abandoned device open, so another volume may get its number"
+            );
+        }
         if is_its_own() {
             disconnect_of(&backend, index)?;
-            locked(&self.0).insert(volume_id.to_owned(), pin);
+            locked(&self.0).insert(volume_id.to_owned(), pin.ok());
         }
         Ok(())
     }
 
     /// Unpins a volume's device, which must no longer be in use.
-    pub(super) fn let_go(&self, volume_id: &str) {
+    pub(super) fn unpin(&self, volume_id: &str) {
         drop(locked(&self.0).remove(volume_id));
     }
 }
@@ -136,7 +157,9 @@ impl Pin {
         };
         match within(&format!("opening {}", path.display()), ANSWER_TIME, open) {
             Ok(opened) => opened.map_err(HostError::file(&path, "opened"))?,
-            Err(error) => tracing::warn!(index, %error, "goes on"),
+            Err(error) => {
+                tracing::warn!(index, %error, "opening the abandoned device timed out; continuing")
+            }
         }
         Ok(Pin { file })
     }
