@@ -71,7 +71,7 @@ pub enum Refusal {
     /// Neither the publish context nor the command line gives an NBD address.
     #[error(
         "no NBD address is known: the cluster's nodes report none, so give this \
-                 node --nbd-address"
+         node --nbd-address"
     )]
     AddressMissing,
     /// The volume is staged in another way.
@@ -170,7 +170,7 @@ pub enum Refusal {
     /// A tool failed or hung while the volume's pools were out of space.
     #[error(
         "volume {volume:?} lacks space: {pools}. Free some first, since that may \
-                 have caused this: {seen}"
+         have caused this: {seen}"
     )]
     SpaceLacks {
         /// The volume.

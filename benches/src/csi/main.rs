@@ -132,7 +132,12 @@ fn start_driver(cluster: &Cluster) -> DriverProcess {
     let (endpoint, servers) = (format!("unix://{}", text("csi.sock")), servers.join(","));
     let mut command = vec![&*program, "--mode", "all", "--node-id", HOST, "--nbd", "fuse"];
     command.extend(["--endpoint", &endpoint, "--ballast", &daemons, "--state-dir", &state]);
-    command.extend(["--nbd-address", &servers, "--log-level", "warn,ballast_csi_shim=debug"]);
+    command.extend([
+        "--nbd-address",
+        &servers,
+        "--log-level",
+        "warn,ballast_csi_shim=debug,ballast_attach=debug",
+    ]);
     let process = Running::start(&folder.join("driver.log"), &command, false);
     let socket = folder.join("csi.sock");
     until_true("the driver's socket", 20, || {

@@ -7,7 +7,6 @@ use tokio::runtime::Handle;
 
 use super::{Worker, fill, known_id, place};
 use crate::error::{Refusal, required};
-use crate::limits::GROW_TIME;
 use crate::modes;
 use crate::size::{Wanted, to_wire};
 use crate::v1::{NodeExpandVolumeRequest, NodeExpandVolumeResponse};

@@ -104,7 +104,7 @@ impl Worker {
         tracing::error!(
             volume = record.volume_id,
             "no server answers: abandoning the device, so data that this host has \
-                 not written yet is lost"
+             not written yet is lost"
         );
         self.attacher(record).abort(&attachment)?;
         let patience = Patience { silence: SILENCE, time: SILENCE };

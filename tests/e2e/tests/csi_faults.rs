@@ -249,7 +249,7 @@ fn a_check_that_fails_without_space_names_the_pools() {
         assert!(refusal.message().contains("e2fsck"), "{refusal}");
         refusal.message().to_owned()
     };
-    assert!(!refused().contains("lacks room"), "there is room yet");
+    assert!(!refused().contains("lacks space"), "there is room yet");
 
     let fill = ["qemu-io", "-f", "raw", "-c", "write -P 0x77 16M 200M", &uri];
     let _writer = Running::start(&csi.cluster.scratch.path().join("fill.log"), &fill, false);

@@ -485,7 +485,9 @@ fn the_image_has_the_programs_that_the_node_plugin_starts() {
     let recipe = read("deploy/Containerfile");
     let installed = recipe.split("--no-install-recommends").nth(1).expect("what is installed");
     let installed: Vec<&str> = installed.lines().next().unwrap_or_default().split(' ').collect();
-    let source = sources_below(&repository().join("csi-shim/src"));
+    let source = ["csi-shim/src", "crates/attach/src"]
+        .map(|it| sources_below(&repository().join(it)))
+        .concat();
     let calls = ["tools::must(\"", "tools::run(\""].map(|call| source.split(call).skip(1));
     let named = calls.into_iter().flatten().filter_map(|after| after.split('"').next());
     let made = TOOLS.map(|(tool, _)| tool).into_iter().filter(|tool| tool.starts_with("mkfs."));

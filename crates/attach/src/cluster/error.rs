@@ -25,7 +25,7 @@ pub enum ClusterError {
     /// The cluster's reply lacks a required field.
     #[error(
         "the cluster's answer has no {0}: this program and ballastd are \
-                 incompatible; use one version"
+         incompatible; use one version"
     )]
     AnswerIncomplete(&'static str),
     /// The cluster refused, or could not be asked.

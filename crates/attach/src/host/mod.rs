@@ -81,7 +81,7 @@ pub enum HostError {
     /// The volume holds a file system for smaller sectors than an NVMe namespace has.
     #[error(
         "the volume's file system has blocks or sectors below 4,096 bytes, which \
-                 only NBD serves"
+         only NBD serves"
     )]
     SectorsTooSmall,
     /// Any other failure, such as an unexpected reply from the kernel.

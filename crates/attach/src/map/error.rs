@@ -20,7 +20,7 @@ pub enum MapError {
     )]
     NoModule(HostError),
     #[error(
-        "this host has no /dev/fuse, which it needs without the kernel's NBD client: run \
+        "this host has no /dev/fuse, the substitute for the kernel's NBD client: run \
          `modprobe nbd` and use --nbd kernel, or run `modprobe fuse`"
     )]
     NoFuse,

@@ -13,7 +13,7 @@ use ballast_e2e::{process, slow_link};
 use crate::csi_driver::{Driver, HOST, Used};
 
 /// Seconds that a writer may stall when its server is lost. Covers detection, Linux resending
-/// requests in flight (`csi-shim/src/limits.rs`), and the slowness of emulation.
+/// requests in flight (`crates/attach/src/limits.rs`), and the slowness of emulation.
 const STALL: f64 = 30.0;
 
 /// Matches the kernel's messages for failed disk or file system requests.

@@ -31,7 +31,7 @@ pub enum Failure {
     /// A response lacks a required field.
     #[error(
         "the node's answer has no {0}: ballastctl and ballastd are incompatible; \
-                 use one version"
+         use one version"
     )]
     AnswerIncomplete(&'static str),
     /// Deleting a volume needs confirmation, but there is no terminal.

@@ -21,7 +21,7 @@ pub(super) struct Record {
     pub(super) ends: Vec<Ends>,
     /// The server of those connections, if known. Older drivers read a Unix socket as unknown.
     pub(super) server: Option<Address>,
-    /// The device's number and the host's boot id, if the device was abandoned (`abandoned`).
+    /// The device's number and the host's boot id, if the device was abandoned.
     pub(super) abandoned: Option<(u32, String)>,
 }
 
