@@ -1,6 +1,6 @@
-//! The pool: streams, segments, log, extent map, checkpoints, cleaner, recovery; openraft's storage
-//! traits. A payload is written once, into a log-structured store; the Raft log and the extent map
-//! are two indexes over it.
+//! The pool: streams, segments, log, checkpoints, cleaner, recovery; openraft's storage traits. A
+//! payload is written once, into a log-structured store; the Raft log and the extent map
+//! ([`ballast_extent_map`]) are two indexes over it.
 //!
 //! Steps 5 (append) and 7 (apply, into the map) of a write, and the disk read of a read. Never
 //! decides what an entry means (that is `volume`), never talks to a peer.
@@ -9,8 +9,6 @@ pub mod entry;
 pub mod format;
 pub mod limits;
 pub mod log;
-pub mod map;
-pub mod place;
 pub mod pool;
 pub mod replica;
 pub mod salvage;

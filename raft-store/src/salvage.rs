@@ -10,8 +10,8 @@ use std::rc::Rc;
 
 use ballast_env::Env;
 use ballast_env::overlay::Overlay;
+use ballast_extent_map::{ExtentMap, Gaps};
 
-use crate::map::{ExtentMap, Gaps};
 use crate::pool::shared::Shared;
 use crate::pool::{OpenPoolError, open};
 use crate::replica::LostBlocks;

@@ -10,14 +10,15 @@ use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, GroupId, ReplicaId};
 use ballast_env::disk::{File, OpenMode};
 use ballast_env::{AnyFile, Env};
+use ballast_extent_map::{
+    ExtentMap, FreedSink, PageAddress, PageCache, PageIo, PageIoError, Place,
+};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::entry::{self, Body, WriteData};
 use crate::format::geometry::SUPERBLOCK_OFFSETS;
 use crate::format::vote_slot::{SlotNumber, VoteSlot};
-use crate::map::{ExtentMap, FreedSink, PageAddress, PageCache, PageIo, PageIoError};
-use crate::place::Place;
 use crate::pool::OpenPoolError;
 use crate::replica::record::DescriptorV1;
 use crate::replica::saved::{PoolV1, ReplicaV1, unpack};
@@ -226,7 +227,8 @@ impl<F: File + 'static> Surveyor<F> {
         }
         if group_id != GroupId::CLUSTER {
             // A page begins with its checksum.
-            let pages = crate::map::pages_of(&saved.map).map_err(|e| refused(e.to_owned()))?;
+            let pages =
+                ballast_extent_map::pages_of(&saved.map).map_err(|e| refused(e.to_owned()))?;
             for (at, crc) in pages {
                 let bytes = self.read(at.offset, at.length as usize).await;
                 let whole = bytes.is_some_and(|bytes| crc32(&bytes[4..at.length as usize]) == crc);

@@ -1,7 +1,7 @@
 //! Clones: replicas that read through to a snapshot in another replica of their pool.
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, VolumeId};
-use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::pool::{Base, DropReplicaError, ReplicaDescriptor};
 use ballast_raft_store::replica::{Condition, ReadContent, ReadError, ResyncBase};
 

@@ -12,7 +12,7 @@ use crate::support::pool::{append_as, format, ids, path, payload, reopen};
 use crate::support::{Image, MemoryEnv, run};
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
-use ballast_raft_store::place::Place;
+use ballast_extent_map::Place;
 use ballast_raft_store::stream::{
     Finding, Opened, PayloadState, RecordHead, RecordKind, SpaceClass, StreamId, StreamSet,
 };

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Feature, Level};
 use ballast_env::clock::Clock;
-use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::ReadError;
 use futures_util::FutureExt;
 

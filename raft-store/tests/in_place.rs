@@ -8,7 +8,7 @@ use crate::store::{self, append, blocks, write};
 use crate::support::run;
 use ballast_block::checksum::block_crcs;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
-use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{
     DiffChange, DiffRecord, InstallState, Pin, ReadError, ResyncBase, ResyncError,
 };

@@ -5,9 +5,9 @@ use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::batch::Batch;
-use ballast_raft_store::map::ROOT_BRANCH;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::replica::{
     ClearSuspectError, DamagedBlock, Health, InstallState, ReadError, RepairError, ResyncBase,

@@ -6,7 +6,7 @@ use crate::store::{self, Machine, append, blocks, write};
 use crate::support::pool::path;
 use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, BlockRange, Sequence};
-use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::survey::{Kind, survey};

@@ -9,7 +9,7 @@ use crate::support::{MemoryEnv, run};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
-use ballast_raft_store::map::ROOT_BRANCH;
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{
     DiffChange, DiffRecord, InstallState, Resync, ResyncBase, ResyncError,
 };

@@ -4,9 +4,9 @@ use std::fmt;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, POOL_SEGMENTS_MIN, SEGMENT_BYTES_MIN};
+use ballast_extent_map::{PLACE_BITS, Place};
 
 use crate::limits::{POOL_SEGMENTS_WANTED, SEGMENT_BYTES_MAX};
-use crate::place::{PLACE_BITS, Place};
 
 /// Where the two superblocks start, in bytes.
 pub const SUPERBLOCK_OFFSETS: [u64; 2] = [0, 64 << 10];

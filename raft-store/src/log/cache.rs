@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
-
-use crate::place::Place;
+use ballast_extent_map::Place;
 
 /// A place in one use of its segment. Its bytes never change, so no entry is ever stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

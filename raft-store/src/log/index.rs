@@ -9,9 +9,9 @@ use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_extent_map::Place;
 
 use crate::entry::{Body, Command};
-use crate::place::Place;
 use crate::types::{Entry, EntryPayload, LogId, Vote};
 
 /// A retained entry.

@@ -9,11 +9,11 @@ use std::rc::Rc;
 
 use ballast_block::ReplicaId;
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{FrozenMap, Loss};
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
 
-use crate::map::{FrozenMap, Loss};
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::Snapshots;

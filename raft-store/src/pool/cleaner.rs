@@ -14,6 +14,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BLOCKS_MAX;
 use ballast_block::{BranchId, Payload, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{MapError, Move, Place};
 use bytes::Bytes;
 use prost::Message;
 
@@ -21,8 +22,6 @@ use crate::entry::{self, Body, Command, WriteData};
 use crate::format::batch::{Batch, BatchRecord};
 use crate::format::{SegmentNumber, pool_tag};
 use crate::limits::CLEANER_READ_BYTES;
-use crate::map::{MapError, Move};
-use crate::place::Place;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::DamagedBlock;

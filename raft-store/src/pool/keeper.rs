@@ -244,7 +244,7 @@ impl Shared {
         if victims.is_empty() {
             return Ok(false);
         }
-        let there = |at: crate::map::PageAddress| {
+        let there = |at: ballast_extent_map::PageAddress| {
             let found = geometry.locate(blocks_of(at).0);
             found.is_some_and(|(segment, _)| victims.contains(&segment))
         };

@@ -4,13 +4,12 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
+use ballast_extent_map::{ExtentMap, Place};
 use bytes::Bytes;
 use prost::Message;
 
 use crate::entry::DecodeEntryError;
 use crate::log::index::Slot;
-use crate::map::ExtentMap;
-use crate::place::Place;
 use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering};
 use crate::pool::shared::{Shared, count};

@@ -8,10 +8,9 @@ use std::collections::BTreeMap;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, Feature, ReplicaId};
+use ballast_extent_map::{FreedSink, PageAddress, PageIo, PageIoError, Place};
 use bytes::Bytes;
 
-use crate::map::{FreedSink, PageAddress, PageIo, PageIoError};
-use crate::place::Place;
 use crate::stream::{RecordHead, RecordKind, SpaceClass, StreamId, StreamSet};
 
 /// The disk as maps see it.

@@ -18,10 +18,10 @@
 use std::rc::Rc;
 
 use ballast_block::Sequence;
+use ballast_extent_map::Place;
 use prost::Message;
 
 use crate::log::index::LogIndex;
-use crate::place::Place;
 use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::shared::{Shared, count};

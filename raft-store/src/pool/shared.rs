@@ -9,6 +9,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{GroupId, Payload, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
+use ballast_extent_map::{PageCache, Place};
 use tokio::sync::{Mutex, Notify, watch};
 
 use crate::limits::{
@@ -16,8 +17,6 @@ use crate::limits::{
     SHARED_REST_ONE_IN,
 };
 use crate::log::cache::{PayloadCache, PayloadKey};
-use crate::map::PageCache;
-use crate::place::Place;
 use crate::pool::budget::{Budget, Pressure};
 use crate::pool::map_io::MapIo;
 use crate::pool::orphans::Orphans;

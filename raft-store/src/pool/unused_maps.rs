@@ -6,8 +6,8 @@
 use std::rc::Rc;
 
 use ballast_block::ReplicaId;
+use ballast_extent_map::MapError;
 
-use crate::map::MapError;
 use crate::pool::PoolFailure;
 use crate::pool::shared::Shared;
 use crate::replica::LostBlocks;

@@ -9,8 +9,8 @@ use std::rc::Rc;
 
 use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::RANGE_BLOCKS;
 
-use crate::map::RANGE_BLOCKS;
 use crate::pool::Base;
 use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;

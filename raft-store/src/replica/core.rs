@@ -8,11 +8,11 @@ use std::rc::{Rc, Weak};
 
 use ballast_block::Sequence;
 use ballast_env::clock::Instant;
+use ballast_extent_map::{ExtentMap, Gaps, Loss};
 use bytes::Bytes;
 
 use crate::format::vote_slot::SlotNumber;
 use crate::log::index::{LogIndex, Slot};
-use crate::map::{ExtentMap, Gaps, Loss};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};

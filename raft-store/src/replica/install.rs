@@ -9,9 +9,9 @@ use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{AlignedBuf, BlockRange, ReplicaId};
 use ballast_env::knobs::Knob;
+use ballast_extent_map::MapError;
 
 use crate::entry::INLINE_BYTES_MAX;
-use crate::map::MapError;
 use crate::pool::PoolFailure;
 use crate::replica::condition::MapState;
 use crate::replica::core::{Map, ReplicaInner};

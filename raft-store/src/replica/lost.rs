@@ -14,8 +14,8 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use ballast_block::{BranchId, ReplicaId, Sequence};
+use ballast_extent_map::{ExtentMap, Gaps, Loss, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
 
-use crate::map::{ExtentMap, Gaps, Loss, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
 use crate::pool::shared::{Shared, count};
 use crate::replica::condition::MapState;
 use crate::replica::core::{Map, ReplicaInner};

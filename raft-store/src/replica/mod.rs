@@ -35,6 +35,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, BranchId, GroupId, Payload, ReplicaId, Sequence};
+use ballast_extent_map::RunContent;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
@@ -51,10 +52,9 @@ pub use types::{
     ReadContent, ReadError, ReadPart, RepairError, Restored, ResyncBase, ResyncError,
 };
 
-pub use crate::map::DiffCursor;
+pub use ballast_extent_map::DiffCursor;
 
 use crate::log::Log;
-use crate::map::RunContent;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;

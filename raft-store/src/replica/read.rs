@@ -13,10 +13,9 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, BranchId, Payload, Sequence, SnapshotId};
+use ballast_extent_map::{BlockVersion, MapError, Place, ROOT_BRANCH, Run, RunContent};
 use futures_util::future::{join, join_all};
 
-use crate::map::{BlockVersion, MapError, ROOT_BRANCH, Run, RunContent};
-use crate::place::Place;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadContent, ReadError, ReadPart};

@@ -10,11 +10,11 @@ use ballast_block::BlockRange;
 use ballast_block::buffer::BufferPool;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::VOLUME_BYTES_MAX;
+use ballast_extent_map::{Run, RunContent};
 use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use crate::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX};
-use crate::map::{Run, RunContent};
 use crate::pool::shared::{Reading, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::View;

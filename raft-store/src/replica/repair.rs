@@ -3,11 +3,10 @@
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload};
+use ballast_extent_map::{Move, Place, RunContent};
 use prost::Message;
 
 use crate::log::index::Slot;
-use crate::map::{Move, RunContent};
-use crate::place::Place;
 use crate::pool::PoolFailure;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;

@@ -20,10 +20,10 @@ use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{AlignedBuf, BlockRange, BranchId, Payload, Sequence};
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{ExtentMap, Lacks, ROOT_BRANCH};
 use prost::Message;
 
 use crate::limits::KEEPER_PERIOD_MS;
-use crate::map::{ExtentMap, Lacks, ROOT_BRANCH};
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
 use crate::replica::lost::{LostBlocks, Trims};

@@ -5,8 +5,8 @@
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
+use ballast_extent_map::{Certainty, ROOT_BRANCH, Run, RunContent};
 
-use crate::map::{Certainty, ROOT_BRANCH, Run, RunContent};
 use crate::replica::{ReadContent, Replica};
 
 /// The outcome of salvaging a run of blocks.

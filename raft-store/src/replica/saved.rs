@@ -2,13 +2,13 @@
 //! the segment table (docs/internals/disk-format.md, "Checkpoint body"). Protobuf, with the retained entries
 //! packed: they are many.
 
+use ballast_extent_map::Place;
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use thiserror::Error;
 
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
-use crate::place::Place;
 use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
 use crate::types::{Entry, EntryPayload, LogId};
 

@@ -10,10 +10,9 @@ use std::time::Duration;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{BranchId, Sequence};
+use ballast_extent_map::{DiffRun, Place, ROOT_BRANCH};
 
 use crate::limits::SCRUB_READ_BYTES;
-use crate::map::{DiffRun, ROOT_BRANCH};
-use crate::place::Place;
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::bad_blocks;

@@ -14,8 +14,8 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Sequence, SnapshotId};
+use ballast_extent_map::{ExtentMap, ROOT_BRANCH};
 
-use crate::map::{ExtentMap, ROOT_BRANCH};
 use crate::pool::CheckpointError;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::read::View;

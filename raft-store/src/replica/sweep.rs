@@ -5,9 +5,10 @@
 //! no longer refers to it. A second free could hit reused space, so the sweep runs only while the
 //! replica has a single map and no checkpoint is disposing of others.
 
+use ballast_extent_map::Place;
+
 use crate::format::SegmentNumber;
 use crate::format::batch::BatchRecord;
-use crate::place::Place;
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::{map_failed, owner_of};
 use crate::replica::Replica;

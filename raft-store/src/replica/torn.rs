@@ -5,9 +5,9 @@
 //! next scrub. The list is in memory only; after a second crash, the scrub has to find the blocks.
 
 use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_extent_map::RunContent;
 
 use crate::limits::TORN_BLOCKS_MAX;
-use crate::map::RunContent;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadError, Replica};

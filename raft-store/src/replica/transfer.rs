@@ -5,10 +5,10 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{Payload, Sequence};
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{DiffData, DiffRun, MapError, PinId, ROOT_BRANCH};
 use futures_util::future::join_all;
 
 use crate::limits::VIEW_GROWTH_ONE_IN;
-use crate::map::{DiffData, DiffRun, MapError, PinId, ROOT_BRANCH};
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
@@ -199,7 +199,7 @@ impl ReplicaInner {
         since: Sequence,
         from: DiffCursor,
         max_bytes: usize,
-    ) -> Result<crate::map::DiffPage, ReadError> {
+    ) -> Result<ballast_extent_map::DiffPage, ReadError> {
         self.knows(0, 0)?;
         let id = self.descriptor.replica;
         if !pin.whole {

@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use ballast_block::{BranchId, Payload, ReplicaId, Sequence, SnapshotId};
+use ballast_extent_map::DiffCursor;
 use bytes::Bytes;
 use thiserror::Error;
 
-use crate::map::DiffCursor;
 use crate::pool::{CheckpointError, PoolFailure};
 use crate::types::{LogId, StoredMembership};
 

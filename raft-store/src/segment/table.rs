@@ -8,10 +8,11 @@ use std::rc::Rc;
 
 use super::free::FreeList;
 use super::reserves::Reserves;
+use ballast_extent_map::Place;
+
 use crate::format::record::StreamId;
 use crate::format::segment_header::SegmentUse;
 use crate::format::{PoolGeometry, SegmentNumber};
-use crate::place::Place;
 use crate::segment::SpaceClass;
 
 /// A segment's current use.

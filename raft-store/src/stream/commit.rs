@@ -7,6 +7,7 @@
 use ballast_block::{AlignedBuf, BLOCK_SIZE, Level};
 use ballast_env::disk::File;
 use ballast_env::planted::PlantedBug;
+use ballast_extent_map::Place;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::oneshot;
@@ -23,7 +24,6 @@ use crate::format::superblock::{
     CHECKPOINT_SEGMENTS_MAX, CheckpointBody, INCOMPAT_LEVEL, Lineage, StreamStart, Superblock,
 };
 use crate::limits::RECOVERY_READ_BYTES;
-use crate::place::Place;
 use crate::segment::{FrozenTable, SegmentState, SpaceClass};
 
 /// The store as it was at one moment, between two batches.

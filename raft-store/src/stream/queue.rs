@@ -11,6 +11,7 @@ use ballast_block::buffer::{BufferPool, is_block_aligned};
 use ballast_block::checksum::block_crcs;
 use ballast_block::limits::{ENTRY_BLOCKS_MAX, TRANSFER_BLOCKS_MAX};
 use ballast_block::{AlignedBuf, BLOCK_SIZE, PoolId, ReplicaId};
+use ballast_extent_map::Place;
 use bytes::Bytes;
 
 use super::record::{AppendError, Appended, PoolFailed, StreamPosition};
@@ -23,7 +24,6 @@ use crate::format::{SegmentNumber, pool_tag};
 use crate::limits::{
     BATCH_REPLICAS_MAX, BATCH_WRITE_BYTES_MAX, BATCH_WRITE_PARTS_MAX, RECORD_BODY_BYTES_MAX,
 };
-use crate::place::Place;
 use crate::segment::{SegmentState, SegmentTable, SpaceClass};
 
 /// Called once, when its batch is durable or the pool has failed.

@@ -1,11 +1,11 @@
 //! Types for appending records to a stream and for replaying them.
 
 use ballast_block::ReplicaId;
+use ballast_extent_map::Place;
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::format::record::RecordKind;
-use crate::place::Place;
 use crate::segment::SpaceClass;
 
 /// Number of a batch within its stream, from 1, without gaps. A record is durable when its batch

@@ -14,6 +14,7 @@
 
 use ballast_block::{BLOCK_SIZE, PoolId, ReplicaId};
 use ballast_env::disk::File;
+use ballast_extent_map::Place;
 use bytes::Bytes;
 use thiserror::Error;
 
@@ -27,7 +28,6 @@ use crate::format::segment_header::{SegmentHeader, SegmentUse};
 use crate::format::superblock::StreamStart;
 use crate::format::{PoolGeometry, SegmentNumber, pool_tag};
 use crate::limits::BATCH_WRITE_BYTES_MAX;
-use crate::place::Place;
 
 /// Why recovery can't interpret the stream.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]

@@ -19,6 +19,7 @@ use ballast_env::disk::File;
 use ballast_env::knobs::Knob;
 use ballast_env::spawn::OwnedTask;
 use ballast_env::{AnyFile, Env};
+use ballast_extent_map::Place;
 use bytes::Bytes;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot, watch};
@@ -31,7 +32,6 @@ use crate::format::SegmentNumber;
 use crate::format::record::{RecordHead, StreamId};
 use crate::format::superblock::Superblock;
 use crate::limits::{DISK_WRITE_OVERDUE_MS, DISK_WRITE_OVERDUE_STEP_MS, STREAM_SEAL_IDLE_MS};
-use crate::place::Place;
 use crate::segment::{SegmentPin, SegmentTable, SpaceClass};
 
 /// A block could not be read.

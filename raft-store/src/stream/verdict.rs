@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use ballast_block::ReplicaId;
+use ballast_extent_map::Place;
 
 use super::record::Replayed;
 use crate::format::SegmentNumber;
-use crate::place::Place;
 
 /// Damage found by recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -10,6 +10,7 @@ use std::rc::Rc;
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ReplicaId};
 use ballast_env::disk::File;
+use ballast_extent_map::Place;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
@@ -18,7 +19,6 @@ use super::set::{Shared, StreamSet};
 use crate::format::pool_tag;
 use crate::format::vote_slot::{DecodeVoteSlotError, SlotNumber, SlotState, VoteSlot};
 use crate::limits::RECOVERY_READ_BYTES;
-use crate::place::Place;
 
 /// Pending writes by vote slot. Every slot in the map has a writer task.
 #[derive(Default)]

@@ -14,9 +14,9 @@ use ballast_block::{
     AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, GroupId, NodeId, Payload, ReplicaId, Sequence,
     VolumeId,
 };
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::PoolGeometry;
-use ballast_raft_store::map::ROOT_BRANCH;
 use ballast_raft_store::pool::{
     FormatOptions, OpenPoolError, Pool, PoolExpectation, RecoveryReport, ReplicaDescriptor,
 };

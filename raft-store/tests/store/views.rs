@@ -3,8 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{BLOCK_SIZE, BlockRange, SnapshotId};
+use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::map::ROOT_BRANCH;
 use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ViewChange};
 use ballast_raft_store::types::{Entry, EntryPayload};
 

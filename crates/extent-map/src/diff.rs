@@ -1,0 +1,182 @@
+//! Pinned views, and the diff from an earlier sequence to such a view.
+//!
+//! A pin holds the map's snapshots, too. Its diff then has every version that the view or one of
+//! those snapshots shows (hazard **resync-without-history**).
+
+use ballast_block::{BlockRange, BranchId, Sequence};
+
+use crate::ExtentMap;
+use crate::history::{Window, runs_in};
+use crate::lookup::{Best, Loaded, Missing, View};
+use crate::state::{State, range_of};
+use crate::types::{DiffCursor, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
+use crate::version::{RANGE_BLOCKS, Version};
+
+/// What a pin holds.
+pub(crate) struct Pinned {
+    branch: u32,
+    /// The sequences of its snapshots, ascending, and last that of the view itself.
+    sequences: Vec<u64>,
+}
+
+impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
+    /// Pins the view of `branch` at `sequence`. That must be the branch's newest sequence, so that
+    /// no version of the view has been dropped yet.
+    pub fn pin(&self, branch: BranchId, sequence: Sequence) -> PinId {
+        self.pin_with(branch, sequence, [])
+    }
+
+    /// Like [`Self::pin`], and keeps these snapshots of the branch even if they are deleted.
+    pub fn pin_with(
+        &self,
+        branch: BranchId,
+        sequence: Sequence,
+        snapshots: impl IntoIterator<Item = Sequence>,
+    ) -> PinId {
+        let older = snapshots.into_iter().filter(|snapshot| *snapshot < sequence);
+        let mut sequences: Vec<u64> = older.chain([sequence]).map(|it| it.0).collect();
+        sequences.sort_unstable();
+        sequences.dedup();
+        let state = &mut *self.state.borrow_mut();
+        let id = state.next_id;
+        state.next_id += 1;
+        sequences.iter().for_each(|&sequence| state.branches.pin(branch.0, sequence));
+        state.pins.insert(id, Pinned { branch: branch.0, sequences });
+        PinId(id)
+    }
+
+    /// Releases a view; [`Self::tidy`] frees its space.
+    pub fn unpin(&self, pin: PinId) {
+        let state = &mut *self.state.borrow_mut();
+        let Some(Pinned { branch, sequences }) = state.pins.remove(&pin.0) else { return };
+        for sequence in sequences {
+            state.branches.unpin(branch, sequence);
+            state.view_dropped(branch, sequence);
+        }
+    }
+
+    /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
+    /// `max_blocks`. Applying all runs, in any order, to a map at `since` that knows the pin's
+    /// snapshots yields the pinned view and those snapshots.
+    ///
+    /// # Errors
+    /// [`MapError`].
+    pub async fn diff(
+        &self,
+        pin: PinId,
+        since: Sequence,
+        from: impl Into<DiffCursor>,
+        max_blocks: usize,
+    ) -> Result<DiffPage, MapError> {
+        let (mut runs, mut at, mut blocks) = (Vec::new(), from.into(), 0);
+        loop {
+            let step = self.with_pages(|state, loaded| {
+                let Some(pinned) = state.pins.get(&pin.0) else {
+                    return Ok(Err(MapError::NotPinned(pin)));
+                };
+                if since.0 > 0 && since.0 < state.floor {
+                    return Ok(Err(MapError::DiffTooOld { since, floor: Sequence(state.floor) }));
+                }
+                let step = match pinned.sequences[..] {
+                    [only] => state
+                        .diff_step(
+                            View { branch: pinned.branch, at: only },
+                            since.0,
+                            at.block,
+                            loaded,
+                        )?
+                        .map(|(next, runs)| (next.into(), runs)),
+                    ref views => state.history_step(views, since.0, at, max_blocks, loaded)?,
+                };
+                Ok(Ok(step))
+            });
+            let Some((next, more)) = step.await?? else {
+                return Ok(DiffPage { runs, next: None, partly: None });
+            };
+            blocks += more.iter().map(|run| run.count as usize).sum::<usize>();
+            runs.extend(more);
+            at = next;
+            if blocks >= max_blocks {
+                return Ok(DiffPage { runs, next: Some(at.block), partly: at.partly });
+            }
+        }
+    }
+}
+
+/// Where to continue, and the changes before that; `None` at the end of the map.
+pub(crate) type Step<Next> = Result<Option<(Next, Vec<DiffRun>)>, Vec<Missing>>;
+
+impl State {
+    /// The first range from `from` on that may have changed after `since`.
+    pub(crate) fn next_changed(&self, from: u32, since: u64) -> Option<u32> {
+        self.directory.present(from, u32::MAX).find(|&range| {
+            self.directory.range(range).expect("present").newest > since
+                || self.directory.delta(range).is_some()
+                || self.wide.iter().any(|wide| wide.within(range).is_some())
+        })
+    }
+
+    /// The changes that one view shows in the next range at or after `block` that may have any.
+    pub(crate) fn diff_step(
+        &self,
+        view: View,
+        since: u64,
+        block: u64,
+        loaded: &Loaded,
+    ) -> Step<u64> {
+        let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
+        let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
+        let window = Window { range, first, last: u8::MAX };
+        let mut best = vec![Best::NONE; 256 - usize::from(first)];
+        self.look(
+            view,
+            BlockRange::new(window.block(first), best.len() as u32),
+            loaded,
+            &mut best,
+        )?;
+        let newer =
+            (first..=u8::MAX).zip(best).filter(|(_, it)| it.place != 0 && it.sequence > since);
+        let versions = newer.map(|(block, Best { sequence, place, branch, crc })| Version {
+            sequence,
+            place,
+            branch,
+            crc,
+            block,
+        });
+        let mut runs = runs_in(window, versions.collect());
+        runs.sort_unstable_by_key(|run| run.start);
+        Ok(Some((window.block(u8::MAX) + 1, runs)))
+    }
+
+    /// At most `most` of the versions above `since` that any of `views` shows, from `at` on.
+    fn history_step(
+        &self,
+        views: &[u64],
+        since: u64,
+        at: DiffCursor,
+        most: usize,
+        loaded: &Loaded,
+    ) -> Step<DiffCursor> {
+        let Some(window) = self.next_window(at.block, since, most) else { return Ok(None) };
+        let all = self.versions_in(window, since, loaded)?;
+        let is_wanted = |&(nth, version): &(usize, &Version)| {
+            let next = all.get(nth + 1).filter(|next| next.block == version.block);
+            let view = views.get(views.partition_point(|&view| view < version.sequence));
+            let is_given = window.block(version.block) == at.block
+                && Some(Sequence(version.sequence)) <= at.partly;
+            !is_given && view.is_some_and(|&view| next.is_none_or(|next| view < next.sequence))
+        };
+        let mut wanted: Vec<Version> =
+            all.iter().enumerate().filter(is_wanted).map(|it| *it.1).collect();
+        let next = match wanted.get(most) {
+            None => DiffCursor::from(window.block(window.last) + 1),
+            Some(left_out) => {
+                let given = wanted[..most].last().filter(|last| last.block == left_out.block);
+                let partly = given.map(|last| Sequence(last.sequence));
+                DiffCursor { block: window.block(left_out.block), partly }
+            }
+        };
+        wanted.truncate(most);
+        Ok(Some((next, runs_in(window, wanted))))
+    }
+}

@@ -1,0 +1,502 @@
+//! Merges the changes of one range into its pages, and finds the places that this frees.
+//!
+//! A merge runs in memory without an await, so a look-up sees the range either before or after it.
+//! Moves are applied before pruning, so a pruned version frees the place that it was moved to.
+//!
+//! A *tip* is the newest version of a block in a branch. A branch's tips make up its *head* page;
+//! all other versions are history, in *chunk* pages.
+//!
+//! A merge has five phases:
+//! 1. [`Work::gather`] takes the versions out of the range's pages.
+//! 2. [`Work::apply`] adds the delta's writes and follows its moves.
+//! 3. [`Work::prune`] adds the trims' tombstones and drops the versions that nothing needs.
+//! 4. [`Work::emit`] sorts what is left into pages.
+//! 5. [`State::replace`] puts those into the directory.
+
+use std::collections::BTreeMap;
+
+use crate::delta::{Change, ChangeKind, Delta};
+use crate::directory::{Range, Slot, Slots};
+use crate::label::Label;
+use crate::limits::CHUNK_RECORDS_MAX;
+use crate::lookup::{Loaded, Missing, page_of};
+use crate::page::{Page, PageKind};
+use crate::state::State;
+use crate::types::ROOT_BRANCH;
+use crate::version::{TOMBSTONE, Version};
+
+/// A branch other than the root gets a head page in a range once it has this many blocks there.
+const HEAD_BLOCKS_MIN: usize = 64;
+
+/// This many chunks of one size tier are merged together.
+const TIER_CHUNKS: usize = 8;
+
+/// The `source` of an entry that comes from the delta instead of a page.
+const FRESH: usize = usize::MAX;
+
+/// A version, and the number of the slot that it came from.
+#[derive(Clone, Copy)]
+struct Entry {
+    version: Version,
+    source: usize,
+}
+
+/// A version that stays, and what is known of its end.
+#[derive(Clone, Copy)]
+struct Ended {
+    entry: Entry,
+    label: Label,
+}
+
+impl Entry {
+    /// Whether it came from a history page.
+    fn is_history(&self, slots: &[Slot]) -> bool {
+        slots.get(self.source).is_some_and(|slot| slot.kind == PageKind::Chunk)
+    }
+}
+
+/// What a merge did.
+#[derive(Default)]
+pub(crate) struct Merged {
+    /// Places that no version refers to any more.
+    pub freed: Vec<(u64, u32)>,
+    /// Clean pages that left the cache, in bytes.
+    pub uncached: usize,
+}
+
+/// Which blocks a merge searches for versions that nothing needs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Prune {
+    /// Those that have changed since the last merge.
+    Changed,
+    /// All: a pin or a branch is gone, and history may have died with it.
+    All,
+}
+
+/// Which pages of a range a merge has read.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Gathered {
+    /// The head pages, and history pages only where they are due to be merged.
+    Heads,
+    All,
+}
+
+/// A trim, cut to one range.
+#[derive(Clone, Copy)]
+struct Trim {
+    branch: u32,
+    sequence: u64,
+    /// The first and the last block, counted within the range.
+    start: u8,
+    last: u8,
+}
+
+/// A move names a version that may lie in a history page which was not gathered.
+#[derive(Debug)]
+struct NeedsHistory;
+
+/// What a merge works on.
+struct Work {
+    entries: Vec<Entry>,
+    /// Per slot: whether its page must be rewritten or dropped.
+    changed: Vec<bool>,
+    gathered: Gathered,
+    /// Whether the range has history pages.
+    has_history: bool,
+    freed: Vec<u64>,
+}
+
+impl State {
+    /// Merges what is unmerged in `range`.
+    pub fn merge_range(
+        &mut self,
+        range: u32,
+        prune: Prune,
+        loaded: &Loaded,
+    ) -> Result<Merged, Vec<Missing>> {
+        let wide: Vec<_> = self.wide.iter().filter(|wide| wide.within(range).is_some()).collect();
+        if prune == Prune::Changed && wide.is_empty() && self.directory.delta(range).is_none() {
+            return Ok(Merged::default());
+        }
+        let nothing = Range::default();
+        let entry = self.directory.range(range).unwrap_or(&nothing);
+        let delta = self.directory.delta(range);
+        // A change that is older than the pages, as a resync brings them, lands in their history.
+        let sequences = delta.into_iter().flat_map(|delta| delta.changes());
+        let sequences = sequences.filter(|it| it.kind != ChangeKind::Move).map(|it| it.sequence);
+        let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
+        let needs_history = prune == Prune::All
+            || !self.branches.is_single()
+            || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
+        let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
+        let mut work = Work::gather(range, entry, gathered, loaded)?;
+        let mut before = work.ends();
+        if let Err(NeedsHistory) = work.apply(delta) {
+            work = Work::gather(range, entry, Gathered::All, loaded)?;
+            before = work.ends();
+            work.apply(delta).expect("all history is gathered");
+        }
+        let wide = wide.iter().filter_map(|wide| {
+            let (start, last) = wide.within(range)?;
+            Some(Trim { branch: wide.branch, sequence: wide.sequence, start, last })
+        });
+        let changes = delta.into_iter().flat_map(|delta| delta.changes());
+        let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
+        let narrow = narrow.map(|Change { branch, sequence, start, last, .. }| Trim {
+            branch,
+            sequence,
+            start,
+            last,
+        });
+        let mut trims: Vec<Trim> = wide.chain(narrow).collect();
+        trims.sort_unstable_by_key(|trim| trim.sequence);
+        work.prune(self, &touched(delta, &trims, prune), &trims);
+        let newest = trims.last().map_or(0, |trim| trim.sequence);
+        let newest = newest.max(delta.map_or(0, |delta| delta.newest)).max(entry.newest);
+        let (freed, after) = (std::mem::take(&mut work.freed), work.ends());
+        let slots = work.emit(range, entry.slots());
+        let is_same = |(kept, slot): (&Kept, &Slot)| match kept {
+            Kept::Old(_, label) => *label == slot.label,
+            Kept::Fresh(..) => false,
+        };
+        let is_same =
+            slots.len() == entry.slots().len() && slots.iter().zip(entry.slots()).all(is_same);
+        if is_same && delta.is_none() && trims.is_empty() {
+            // Nothing has died here, so the leaf need not be written again.
+            return Ok(Merged::default());
+        }
+        self.charges.merged(&before, &after);
+        Ok(self.replace(range, slots, newest, freed))
+    }
+
+    /// Puts the new pages of a range in place of the old ones.
+    fn replace(&mut self, range: u32, slots: Vec<Kept>, newest: u64, freed: Vec<u64>) -> Merged {
+        self.take_delta(range);
+        let generation = self.generation;
+        let entry = self.directory.range_mut(range);
+        let mut old: Vec<Option<Slot>> = match std::mem::take(&mut entry.slots) {
+            Slots::None => Vec::new(),
+            Slots::One(slot) => vec![Some(slot)],
+            Slots::Many(slots) => slots.into_iter().map(Some).collect(),
+        };
+        let (mut dirtied, mut cleaned, mut uncached) = (0, 0, 0);
+        let slots = slots.into_iter().map(|kept| match kept {
+            Kept::Old(i, label) => Slot { label, ..old[i].take().expect("each is kept once") },
+            Kept::Fresh(page, label) => {
+                dirtied += page.dirty_bytes();
+                Slot::fresh(page, label)
+            }
+        });
+        entry.slots = Slots::from_vec(slots.collect());
+        entry.newest = newest;
+        entry.merged = generation;
+        for slot in old.into_iter().flatten() {
+            if slot.dirty {
+                cleaned += slot.page.map_or(0, |page| page.dirty_bytes());
+            } else {
+                uncached += slot.page.map_or(0, |page| page.memory());
+                self.superseded.push(slot.at);
+            }
+        }
+        self.dirty_bytes = self.dirty_bytes + dirtied - cleaned;
+        self.clean_bytes -= uncached;
+        self.directory.leaf_mut(range).dirty = true;
+        self.note_history(range);
+        Merged { freed: in_runs(freed), uncached }
+    }
+}
+
+/// The blocks whose versions must be checked for liveness.
+fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
+    let mut touched = [prune == Prune::All; 256];
+    let changes = delta.into_iter().flat_map(|delta| delta.changes());
+    let changes = changes.map(|change| (change.start, change.last));
+    for (start, last) in changes.chain(trims.iter().map(|trim| (trim.start, trim.last))) {
+        touched[usize::from(start)..=usize::from(last)].fill(true);
+    }
+    touched
+}
+
+impl Work {
+    /// Collects the versions of all head pages, and of history chunks if `gathered` asks for them
+    /// or they are due to be merged.
+    fn gather(
+        range: u32,
+        pages: &Range,
+        gathered: Gathered,
+        loaded: &Loaded,
+    ) -> Result<Self, Vec<Missing>> {
+        let (slots, has_history) = (pages.slots(), pages.has_history());
+        let crowded = crowded(slots);
+        let (mut entries, mut missing) = (Vec::new(), Vec::new());
+        for (source, slot) in slots.iter().enumerate() {
+            if gathered == Gathered::Heads && !slot.kind.is_head() && !crowded[source] {
+                continue;
+            }
+            match page_of(slot, loaded) {
+                Some(page) => {
+                    page.for_each(0, 255, |version| entries.push(Entry { version, source }));
+                }
+                None => missing.push(Missing::of(range, slot)),
+            }
+        }
+        if !missing.is_empty() {
+            return Err(missing);
+        }
+        entries.sort_by_key(|entry| entry.version.key());
+        Ok(Self { entries, changed: crowded, gathered, has_history, freed: Vec::new() })
+    }
+
+    /// Whether the range has versions that were not gathered.
+    fn lacks_history(&self) -> bool {
+        self.has_history && self.gathered == Gathered::Heads
+    }
+
+    /// The end of each block of payload that a later version has replaced. If history is lacking,
+    /// an end may be too high, but by as much before a merge as after it.
+    fn ends(&self) -> Vec<u64> {
+        let pairs = self.entries.windows(2).map(|pair| (&pair[0].version, &pair[1].version));
+        let replaced = pairs.filter(|(old, new)| old.is_replaced_by(new) && !old.is_tombstone());
+        replaced.map(|(_, new)| new.sequence).collect()
+    }
+
+    /// Applies writes, marks and moves in the order in which they came.
+    fn apply(&mut self, delta: Option<&Delta>) -> Result<(), NeedsHistory> {
+        let mut added = Vec::new();
+        for change in delta.into_iter().flat_map(|delta| delta.changes()) {
+            match change.kind {
+                ChangeKind::Write | ChangeKind::Mark => {
+                    let versions = (change.start..=change.last).map(|block| change.version(block));
+                    added.extend(versions.map(|version| Entry { version, source: FRESH }));
+                }
+                ChangeKind::Trim => {}
+                ChangeKind::Move => {
+                    if !self.relocate(&change, &mut added) {
+                        if self.lacks_history() {
+                            return Err(NeedsHistory);
+                        }
+                        // The version was pruned before the move arrived, so nothing refers to the
+                        // copy.
+                        self.freed.push(change.places().1);
+                    }
+                }
+            }
+        }
+        self.entries.append(&mut added);
+        self.entries.sort_by_key(|entry| entry.version.key());
+        let Self { entries, changed, freed, .. } = self;
+        // For equal keys the later entry wins. `dedup_by` drops `later`, so copy it over `earlier`.
+        entries.dedup_by(|later, earlier| {
+            let same = later.version.key() == earlier.version.key();
+            if same {
+                let (old, new) = (earlier.version.place, later.version.place);
+                if old != new && old != TOMBSTONE {
+                    freed.push(old);
+                }
+                if let Some(changed) = changed.get_mut(earlier.source) {
+                    *changed = true;
+                }
+                *earlier = *later;
+            }
+            same
+        });
+        Ok(())
+    }
+
+    fn relocate(&mut self, change: &Change<'_>, added: &mut [Entry]) -> bool {
+        let (from, to) = change.places();
+        let key = (change.start, change.branch, change.sequence);
+        let is = |entry: &&mut Entry| entry.version.key() == key && entry.version.place == from;
+        if let Some(entry) = added.iter_mut().rev().find(is) {
+            entry.version.place = to;
+            return true;
+        }
+        let at = self.entries.partition_point(|entry| entry.version.key() < key);
+        let Some(entry) = self.entries[at..].iter_mut().next().filter(is) else { return false };
+        entry.version.place = to;
+        self.changed[entry.source] = true;
+        true
+    }
+
+    /// Adds the tombstones of trims and drops what nothing needs, block by block.
+    fn prune(&mut self, state: &State, touched: &[bool; 256], trims: &[Trim]) {
+        // A tombstone that hides nothing here may still hide a version that was not gathered.
+        let floor = if self.lacks_history() { 0 } else { state.floor };
+        let entries = std::mem::take(&mut self.entries);
+        self.entries.reserve(entries.len());
+        let (mut group, mut kept) = (Vec::new(), Vec::new());
+        for block in entries.chunk_by(|a, b| a.version.block == b.version.block) {
+            let number = block[0].version.block;
+            if !touched[usize::from(number)] {
+                self.entries.extend_from_slice(block);
+                continue;
+            }
+            group.clear();
+            group.extend_from_slice(block);
+            for &Trim { branch, sequence, start, last } in trims {
+                if start <= number && number <= last {
+                    add_tombstone(state, &mut group, branch, sequence);
+                }
+            }
+            let versions: Vec<Version> = group.iter().map(|entry| entry.version).collect();
+            state.branches.judge(&versions, floor, &mut kept);
+            for (entry, &kept) in group.iter().zip(&kept) {
+                if kept {
+                    self.entries.push(*entry);
+                    continue;
+                }
+                if let Some(changed) = self.changed.get_mut(entry.source) {
+                    *changed = true;
+                }
+                if !entry.version.is_tombstone() {
+                    self.freed.push(entry.version.place);
+                }
+            }
+        }
+    }
+
+    /// Sorts what is left into pages: each branch's newest versions into its head, the rest into
+    /// history; pages in which nothing changed stay.
+    fn emit(mut self, range: u32, slots: &[Slot]) -> Vec<Kept> {
+        let head = |branch: u32| {
+            let is = |slot: &Slot| slot.kind.is_head() && slot.branch == branch;
+            slots.iter().position(is)
+        };
+        let (mut tips, mut others) = self.tips(slots);
+        tips.retain(|&branch, tips| {
+            let big = self.gathered == Gathered::All && tips.len() >= HEAD_BLOCKS_MIN;
+            let has_head = branch == ROOT_BRANCH.0 || big || head(branch).is_some();
+            if !has_head {
+                others.extend(tips.iter().map(|&entry| Ended { entry, label: Label::ANY }));
+            }
+            has_head
+        });
+        // When a version moves to another page, its old page must be rewritten too.
+        let entries = others.iter().map(|ended| &ended.entry);
+        for entry in entries.filter(|entry| entry.source != FRESH && !entry.is_history(slots)) {
+            self.changed[entry.source] = true;
+        }
+        let mut kept = Vec::new();
+        for (&branch, tips) in &tips {
+            let own = head(branch);
+            let mut fresh = own.is_none_or(|own| self.changed[own]);
+            for tip in tips.iter().filter(|tip| Some(tip.source) != own) {
+                fresh = true;
+                if tip.source != FRESH {
+                    self.changed[tip.source] = true;
+                }
+            }
+            kept.push(match own {
+                Some(own) if !fresh => Kept::Old(own, Label::ANY),
+                _ => {
+                    let tips: Vec<Version> = tips.iter().map(|tip| tip.version).collect();
+                    Kept::Fresh(Page::head(range, branch, &tips), Label::ANY)
+                }
+            });
+        }
+        self.emit_history(range, slots, &others, &mut kept);
+        kept
+    }
+
+    /// Keeps the history pages that have not changed, and packs the other `versions` into new ones.
+    fn emit_history(&self, range: u32, slots: &[Slot], versions: &[Ended], kept: &mut Vec<Kept>) {
+        let (mut loose, mut labels) = (Vec::new(), vec![None::<Label>; slots.len()]);
+        for &ended in versions {
+            let source = ended.entry.source;
+            match ended.entry.is_history(slots) && !self.changed[source] {
+                true => {
+                    labels[source] = Some(labels[source].unwrap_or(ended.label).and(ended.label))
+                }
+                false => loose.push(ended),
+            }
+        }
+        let chunks = slots.iter().enumerate().filter(|(_, slot)| slot.kind == PageKind::Chunk);
+        let chunks = chunks.filter(|(i, _)| !self.changed[*i]);
+        kept.extend(chunks.map(|(i, slot)| Kept::Old(i, labels[i].unwrap_or(slot.label))));
+        // By end, so that each chunk of a long history has a narrow label.
+        loose.sort_by_key(|ended| ended.label.lowest());
+        for these in loose.chunks(CHUNK_RECORDS_MAX) {
+            let label = these.iter().fold(these[0].label, |all, ended| all.and(ended.label));
+            let mut versions: Vec<Version> = these.iter().map(|it| it.entry.version).collect();
+            versions.sort_unstable_by_key(Version::key);
+            kept.push(Kept::Fresh(Page::chunk(range, &versions), label));
+        }
+    }
+
+    /// The newest version of each block in each branch, and all others.
+    fn tips(&self, slots: &[Slot]) -> (BTreeMap<u32, Vec<Entry>>, Vec<Ended>) {
+        let mut tips: BTreeMap<u32, Vec<Entry>> = BTreeMap::new();
+        let mut others = Vec::new();
+        for (i, &entry) in self.entries.iter().enumerate() {
+            let next = self.entries.get(i + 1).map(|next| next.version);
+            let Some(next) = next.filter(|next| entry.version.is_replaced_by(next)) else {
+                tips.entry(entry.version.branch).or_default().push(entry);
+                continue;
+            };
+            // What replaced a version of a chunk may lie in another chunk, which was not gathered.
+            let label = match self.lacks_history() && entry.is_history(slots) {
+                true => slots[entry.source].label,
+                false => Label::new(next.sequence, next.sequence),
+            };
+            others.push(Ended { entry, label });
+        }
+        (tips, others)
+    }
+}
+
+/// A page of the range after a merge, with its label.
+enum Kept {
+    /// Number of the slot whose page stays as it is.
+    Old(usize, Label),
+    Fresh(Page, Label),
+}
+
+/// Adds a tombstone for a trim where it hides something.
+fn add_tombstone(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u64) {
+    let visible = group.iter().filter(|entry| {
+        let limit = state.branches.limit(branch, sequence, entry.version.branch);
+        limit.is_some_and(|limit| entry.version.sequence <= limit)
+    });
+    let Some(hidden) = visible.max_by_key(|entry| entry.version.sequence) else { return };
+    if hidden.version.is_tombstone() || hidden.version.sequence == sequence {
+        return;
+    }
+    let block = hidden.version.block;
+    let version = Version { sequence, place: TOMBSTONE, branch, crc: 0, block };
+    let at = group.partition_point(|entry| entry.version.key() < version.key());
+    group.insert(at, Entry { version, source: FRESH });
+}
+
+/// Marks the chunks to merge: those in a size tier that has at least [`TIER_CHUNKS`]. Full chunks
+/// are never merged.
+fn crowded(slots: &[Slot]) -> Vec<bool> {
+    const FULL: u32 = 3;
+    let tier = |slot: &Slot| {
+        // About 13, 105 and 735 records: merging `TIER_CHUNKS` chunks of one tier reaches the next.
+        match slot.bytes() {
+            0..282 => 0,
+            282..2032 => 1,
+            2032..14_000 => 2,
+            _ => FULL,
+        }
+    };
+    let chunks = || slots.iter().filter(|slot| slot.kind == PageKind::Chunk);
+    let full =
+        |of: u32| of < FULL && chunks().filter(|slot| tier(slot) == of).count() >= TIER_CHUNKS;
+    let crowded: Vec<u32> = (0..FULL).filter(|&of| full(of)).collect();
+    let is = |slot: &Slot| slot.kind == PageKind::Chunk && crowded.contains(&tier(slot));
+    slots.iter().map(is).collect()
+}
+
+/// Coalesces places into (first, count) runs.
+fn in_runs(mut places: Vec<u64>) -> Vec<(u64, u32)> {
+    places.sort_unstable();
+    let mut runs: Vec<(u64, u32)> = Vec::new();
+    for place in places {
+        match runs.last_mut() {
+            Some((first, count)) if *first + u64::from(*count) == place => *count += 1,
+            _ => runs.push((place, 1)),
+        }
+    }
+    runs
+}

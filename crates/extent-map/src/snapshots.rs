@@ -1,0 +1,150 @@
+//! Branches and snapshots of a volume, and dropping all or part of a map.
+
+use ballast_block::{BranchId, Sequence};
+
+use crate::ExtentMap;
+use crate::charges::Charges;
+use crate::root::Root;
+use crate::state::range_of;
+use crate::types::{FreedSink, Loss, MapError, PageAddress, PageIo, PageSubject, ROOT_BRANCH};
+
+/// The sequences of the snapshots in a root; none if it is damaged.
+pub fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
+    let sequences = |root: Root| root.branches.snapshots().map(|it| Sequence(it.1)).collect();
+    Root::decode(root).map(sequences).unwrap_or_default()
+}
+
+impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
+    /// Keeps the view of `branch` at `sequence` until the snapshot is deleted. The map must not
+    /// have merged a version of a higher sequence yet. Every later root records the snapshot.
+    pub fn add_snapshot(&self, branch: BranchId, sequence: Sequence) {
+        let state = &mut *self.state.borrow_mut();
+        state.branches.add_snapshot(branch.0, sequence.0);
+        if branch == ROOT_BRANCH {
+            state.charges.add_snapshot(sequence.0, 0);
+        }
+    }
+
+    /// Deletes a snapshot and returns whether it existed. [`Self::tidy`] frees its space.
+    pub fn remove_snapshot(&self, branch: BranchId, sequence: Sequence) -> bool {
+        let state = &mut *self.state.borrow_mut();
+        let was = state.branches.remove_snapshot(branch.0, sequence.0);
+        if was {
+            state.view_dropped(branch.0, sequence.0);
+        }
+        if was && branch == ROOT_BRANCH {
+            state.charges.remove_snapshot(sequence.0);
+        }
+        was
+    }
+
+    /// Whether the map has any snapshot.
+    pub fn has_snapshots(&self) -> bool {
+        self.state.borrow().branches.has_snapshots()
+    }
+
+    /// Whether the root branch has a snapshot at `sequence`.
+    pub fn has_snapshot(&self, sequence: Sequence) -> bool {
+        self.state.borrow().branches.is_snapshot(ROOT_BRANCH.0, sequence.0)
+    }
+
+    /// The sequences of the root branch's snapshots, ascending.
+    pub fn snapshots(&self) -> Vec<Sequence> {
+        let state = self.state.borrow();
+        let own = state.branches.snapshots().filter(|(branch, _)| *branch == ROOT_BRANCH.0);
+        own.map(|(_, sequence)| Sequence(sequence)).collect()
+    }
+
+    /// Whether a snapshot of the root branch shows the newest version of a block, given that it was
+    /// written at `sequence`.
+    pub fn is_held(&self, sequence: Sequence) -> bool {
+        self.state.borrow().branches.has_snapshot_in(ROOT_BRANCH.0, sequence.0, u64::MAX)
+    }
+
+    /// The merged blocks that the snapshot at `sequence` needs, and no newer one nor the head.
+    pub fn charged_to(&self, sequence: Sequence) -> u64 {
+        self.state.borrow().charges.of(sequence.0)
+    }
+
+    /// The merged blocks that only snapshots need.
+    pub fn history_blocks(&self) -> u64 {
+        self.state.borrow().charges.sum()
+    }
+
+    /// Whether the MiB of `block` has a page or a change. If not, it was never written.
+    pub fn may_have_versions(&self, block: u64) -> bool {
+        let range = range_of(block);
+        self.state.borrow().directory.next_present(range, range + 1).is_some()
+    }
+
+    /// Creates a writable branch that starts as `parent` at `sequence`, which must be pinned or its
+    /// newest. With [`Self::retire_branch`] of the old head, that is a rollback.
+    pub fn fork(&self, parent: BranchId, sequence: Sequence) -> BranchId {
+        BranchId(self.state.borrow_mut().branches.fork(parent.0, sequence.0))
+    }
+
+    /// Marks `branch` as no longer written or read at its newest state. Only its snapshots and
+    /// forks still keep its versions alive; [`Self::tidy`] frees the rest.
+    pub fn retire_branch(&self, branch: BranchId) {
+        let state = &mut *self.state.borrow_mut();
+        state.branches.retire(branch.0);
+        state.look_for_dead();
+    }
+
+    /// Declares that every replica of the volume has all changes up to `sequence`. Tombstones up to
+    /// it are then kept only where they hide a version, and diffs from an older sequence are
+    /// refused.
+    pub fn forget_tombstones(&self, sequence: Sequence) {
+        let state = &mut *self.state.borrow_mut();
+        state.floor = state.floor.max(sequence.0);
+    }
+
+    /// Gives up the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
+    /// knows which payload the page referred to.
+    pub fn lose(&self, first: u64, at: PageAddress) -> Loss {
+        let (state, range) = (&mut *self.state.borrow_mut(), range_of(first));
+        if !state.has_page_at(range, at) {
+            return Loss::Nothing;
+        }
+        let (uncached, loss) = match state.lose_chunk(range, at) {
+            Some((uncached, end)) => (uncached, Loss::Before(Sequence(end))),
+            None => (state.lose(range), Loss::Everything),
+        };
+        self.cache.subtract(uncached);
+        loss
+    }
+
+    /// Destroys the map of a dropped or replaced replica: reports all its places and pages as
+    /// freed. The map must not be used afterwards or be part of a later checkpoint.
+    ///
+    /// # Errors
+    /// The first [`MapError`], when pages can't be read. The places of those ranges are not
+    /// reported; all other places and all pages are.
+    ///
+    /// # Panics
+    /// Between [`Self::freeze`] and the end of [`Self::write_frozen`]: a bug of the caller.
+    pub async fn wipe(&self) -> Result<(), MapError> {
+        {
+            let state = &mut *self.state.borrow_mut();
+            assert!(!state.freezing, "a frozen map is being written");
+            state.pins.clear();
+            state.branches.let_go();
+            state.charges = Charges::default();
+            state.look_for_dead();
+        }
+        let mut problem = Ok(());
+        while let Err(error) = self.settle().await {
+            let (MapError::DamagedPage { what, .. } | MapError::ReadPage { what, .. }) = error
+            else {
+                return Err(error);
+            };
+            let PageSubject::Blocks(first) = what else { return Err(error) };
+            let uncached = self.state.borrow_mut().forget(range_of(first));
+            self.cache.subtract(uncached);
+            problem = problem.and(Err(error));
+        }
+        let pages = self.state.borrow_mut().give_up_pages();
+        pages.into_iter().for_each(|at| self.io.page_freed(at));
+        problem
+    }
+}

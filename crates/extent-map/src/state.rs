@@ -1,0 +1,481 @@
+//! Everything that a map has in memory, and the changes to it that need no disk.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::rc::Rc;
+
+use crate::branch::Branches;
+use crate::charges::Charges;
+use crate::delta::{ChangeKind, Delta};
+use crate::diff::Pinned;
+use crate::directory::{Directory, Leaf, Slot, Slots, split};
+use crate::label::Label;
+use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
+use crate::page::{Page, PageKind};
+use crate::tidy::Untidy;
+use crate::types::{Move, PageAddress, ROOT_BRANCH};
+use crate::usage::Usage;
+use crate::version::{RANGE_BLOCKS, SEQUENCE_MAX};
+
+/// Bytes that a wide trim counts for in the delta. More than its record, to get it merged sooner,
+/// because every look-up scans all wide trims.
+const WIDE_BYTES: usize = 256;
+
+/// A trim over many ranges. It stays until every range that it touches was merged.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Wide {
+    pub id: u64,
+    pub branch: u32,
+    pub sequence: u64,
+    pub start: u64,
+    pub end: u64,
+    /// The first range into which the trim is not merged yet.
+    pub cursor: u32,
+}
+
+impl Wide {
+    /// The first and last block of `range` that it covers.
+    #[inline]
+    pub fn within(&self, range: u32) -> Option<(u8, u8)> {
+        let first = u64::from(range) * RANGE_BLOCKS;
+        let (start, end) = (self.start.max(first), self.end.min(first + RANGE_BLOCKS));
+        (start < end).then(|| ((start - first) as u8, (end - 1 - first) as u8))
+    }
+}
+
+/// Changes that a checkpoint wrote unmerged.
+#[derive(Clone, Debug)]
+pub(crate) struct ChangesRun {
+    pub generation: u32,
+    pub pages: Vec<(PageAddress, u32)>,
+    pub bytes: usize,
+}
+
+/// The map in memory.
+pub(crate) struct State {
+    pub directory: Directory,
+    pub branches: Branches,
+    pub wide: Vec<Wide>,
+    pub usage: Usage,
+    pub delta_bytes: usize,
+    /// Pages that are not on disk yet: see `Page::dirty_bytes`.
+    pub dirty_bytes: usize,
+    /// Memory of cached pages that are on disk.
+    pub clean_bytes: usize,
+    /// Number of the last freeze.
+    pub generation: u32,
+    /// Ascending by generation; at most 256 apart, so that their low bytes tell them apart.
+    pub runs: Vec<ChangesRun>,
+    /// Records that are neither merged nor replaced, by the low byte of their generation.
+    pub live: Box<[u32; 256]>,
+    /// Ranges with changes since the last freeze; may contain duplicates.
+    pub touched: Vec<u32>,
+    /// Pages of the last root that the next root no longer refers to.
+    pub superseded: Vec<PageAddress>,
+    /// Tombstones up to this sequence are kept only where they hide a version.
+    pub floor: u64,
+    pub pins: BTreeMap<u64, Pinned>,
+    pub next_id: u64,
+    /// Ranges with history chunks.
+    pub history: BTreeSet<u32>,
+    pub untidy: Untidy,
+    pub charges: Charges,
+    /// A frozen map is not written yet.
+    pub freezing: bool,
+    /// Some run pages must move, so the next freeze rewrites all unmerged changes.
+    pub rewrite_runs: bool,
+    /// Ranges with changes, by the size class of their delta; stale entries are skipped.
+    classes: Vec<VecDeque<u32>>,
+    classed: usize,
+    deltas: usize,
+}
+
+fn class_of(bytes: usize) -> usize {
+    (usize::BITS - bytes.leading_zeros()) as usize
+}
+
+impl State {
+    pub fn new(branches: Branches) -> Self {
+        Self {
+            directory: Directory::default(),
+            branches,
+            wide: Vec::new(),
+            usage: Usage::default(),
+            delta_bytes: 0,
+            dirty_bytes: 0,
+            clean_bytes: 0,
+            generation: 0,
+            runs: Vec::new(),
+            live: Box::new([0; 256]),
+            touched: Vec::new(),
+            superseded: Vec::new(),
+            floor: 0,
+            pins: BTreeMap::new(),
+            next_id: 1,
+            history: BTreeSet::new(),
+            untidy: Untidy::default(),
+            charges: Charges::default(),
+            freezing: false,
+            rewrite_runs: false,
+            classes: vec![VecDeque::new(); usize::BITS as usize + 1],
+            classed: 0,
+            deltas: 0,
+        }
+    }
+
+    pub fn with_root() -> Self {
+        Self::new(Branches::with_root(ROOT_BRANCH.0))
+    }
+
+    /// The tag for new changes: the low byte of the next freeze's generation.
+    fn tag(&self) -> u8 {
+        self.generation.wrapping_add(1) as u8
+    }
+
+    #[inline]
+    fn change(&mut self, range: u32, push: impl FnOnce(&mut Delta, u8)) {
+        let tag = self.tag();
+        let entry = &mut self.directory.leaf_mut(range).deltas[split(range).1];
+        let (mut memory, mut bytes) = (0, 0);
+        if let Some(delta) = entry {
+            (memory, bytes) = (delta.memory(), delta.bytes().len());
+        } else {
+            self.deltas += 1;
+        }
+        let delta = entry.get_or_insert_default();
+        if delta.unfrozen == 0 {
+            self.touched.push(range);
+        }
+        push(delta, tag);
+        self.delta_bytes += delta.memory();
+        self.delta_bytes -= memory;
+        let class = class_of(delta.bytes().len());
+        if class != class_of(bytes) {
+            self.classes[class].push_back(range);
+            self.classed += 1;
+        }
+    }
+
+    pub fn write(&mut self, branch: u32, sequence: u64, start: u64, place: u64, crcs: &[u32]) {
+        assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
+        let (mut block, mut place, mut crcs) = (start, place, crcs);
+        while !crcs.is_empty() {
+            let within = block % RANGE_BLOCKS;
+            let count = crcs.len().min((RANGE_BLOCKS - within) as usize);
+            let (these, rest) = crcs.split_at(count);
+            self.usage.written(range_of(block), count);
+            self.change(range_of(block), |delta, tag| {
+                delta.push_write(within as u8, tag, branch, sequence, place, these);
+            });
+            (block, place, crcs) = (block + count as u64, place + count as u64, rest);
+        }
+    }
+
+    /// With `mark`, records the hole even where nothing is mapped. Returns whether it is left to
+    /// tidying.
+    pub fn trim(&mut self, branch: u32, sequence: u64, start: u64, count: u64, mark: bool) -> bool {
+        assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
+        let end = start + count;
+        let ranges = end.div_ceil(RANGE_BLOCKS) - start / RANGE_BLOCKS;
+        let waits = self.branches.has_snapshots();
+        let is_crowded = waits && self.wide.len() >= WAITING_WIDE_MAX;
+        if !mark && ranges > if is_crowded { RANGES_AT_ONCE_MAX } else { WIDE_RANGES } {
+            let last = ((end - 1) / RANGE_BLOCKS) as usize / 256;
+            let mut leaves = self.directory.leaves.iter().skip(start as usize / 65536);
+            if leaves.by_ref().take(last + 1 - start as usize / 65536).all(Option::is_none) {
+                return false;
+            }
+            self.trim_wide(branch, sequence, start, end);
+            return waits;
+        }
+        let kind = if mark { ChangeKind::Mark } else { ChangeKind::Trim };
+        let mut block = start;
+        while block < end {
+            let range = range_of(block);
+            let stop = end.min((u64::from(range) + 1) * RANGE_BLOCKS);
+            if mark || self.directory.next_present(range, range + 1).is_some() {
+                let blocks = ((block % RANGE_BLOCKS) as u8, ((stop - 1) % RANGE_BLOCKS) as u8);
+                self.usage.changed(range);
+                self.change(range, |delta, tag| {
+                    delta.push_hole(kind, blocks, tag, branch, sequence);
+                });
+            }
+            block = stop;
+        }
+        false
+    }
+
+    /// The part of `delta_bytes` that is left to tidying.
+    pub fn waiting_bytes(&self) -> usize {
+        if self.branches.has_snapshots() { self.wide.len() * WIDE_BYTES } else { 0 }
+    }
+
+    pub fn trim_wide(&mut self, branch: u32, sequence: u64, start: u64, end: u64) {
+        let (id, cursor) = (self.next_id, range_of(start));
+        self.next_id += 1;
+        self.wide.push(Wide { id, branch, sequence, start, end, cursor });
+        self.delta_bytes += WIDE_BYTES;
+        for range in self.directory.present(cursor, range_of(end - 1) + 1) {
+            self.usage.changed(range);
+        }
+    }
+
+    pub fn relocate(&mut self, one: &Move) {
+        let block = (one.block % RANGE_BLOCKS) as u8;
+        self.change(range_of(one.block), |delta, tag| {
+            let places = (one.from.0, one.to.0);
+            delta.push_move(block, tag, one.branch.0, one.sequence.0, places);
+        });
+    }
+
+    /// Loads a range's unmerged changes from a checkpoint.
+    pub fn restore(&mut self, range: u32, records: &[u8], tag: u8) -> Result<(), &'static str> {
+        let mut restored = Ok(0);
+        self.change(range, |delta, _| restored = delta.restore(records, tag));
+        self.live[usize::from(tag)] += restored?;
+        Ok(())
+    }
+
+    /// Takes the changes of a range out: they are being merged.
+    pub fn take_delta(&mut self, range: u32) -> Option<Box<Delta>> {
+        self.directory.delta(range)?;
+        let delta = self.directory.leaf_mut(range).deltas[split(range).1].take()?;
+        self.delta_bytes -= delta.memory();
+        self.deltas -= 1;
+        for change in delta.changes().take_while(|change| change.offset < delta.frozen as usize) {
+            self.live[usize::from(change.tag)] -= 1;
+        }
+        Some(delta)
+    }
+
+    /// The range with the most changes, up to a factor of two.
+    pub fn fullest(&mut self) -> Option<u32> {
+        if self.classed > 4 * self.deltas + 1024 {
+            self.classify();
+        }
+        for class in (1..self.classes.len()).rev() {
+            while let Some(range) = self.classes[class].pop_front() {
+                self.classed -= 1;
+                let delta = self.directory.delta(range);
+                if delta.is_some_and(|delta| class_of(delta.bytes().len()) == class) {
+                    // It stays listed until it is merged: reading its page may fail.
+                    self.classes[class].push_front(range);
+                    self.classed += 1;
+                    return Some(range);
+                }
+            }
+        }
+        None
+    }
+
+    /// Rebuilds the size classes, to drop the stale entries that merged and refilled ranges leave.
+    fn classify(&mut self) {
+        self.classes.iter_mut().for_each(VecDeque::clear);
+        self.classed = 0;
+        let sized = self.changed().into_iter();
+        let sized: Vec<_> =
+            sized.map(|(range, delta)| (range, class_of(delta.bytes().len()))).collect();
+        for (range, class) in sized {
+            self.classed += 1;
+            self.classes[class].push_back(range);
+        }
+    }
+
+    /// Every range with changes.
+    fn changed(&self) -> Vec<(u32, &Delta)> {
+        let leaves = self.directory.leaves.iter().enumerate();
+        let leaves = leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?)));
+        let deltas = leaves.flat_map(|(i, leaf)| {
+            let deltas = leaf.deltas.iter().enumerate();
+            deltas.filter_map(move |(j, delta)| Some(((i * 256 + j) as u32, delta.as_deref()?)))
+        });
+        deltas.collect()
+    }
+
+    /// Queues all unmerged changes for the next checkpoint again, so that the old runs can be
+    /// dropped.
+    pub fn retag_all(&mut self, tag: u8) {
+        self.touched = self.changed().into_iter().map(|(range, _)| range).collect();
+        self.live.fill(0);
+        for i in 0..self.touched.len() {
+            let range = self.touched[i];
+            let delta = &mut self.directory.leaf_mut(range).deltas[split(range).1];
+            delta.as_mut().expect("listed above").retag(tag);
+        }
+    }
+
+    /// The next range that the oldest wide trim has to reach; finished trims are dropped.
+    pub fn next_wide(&mut self) -> Option<(u64, u32)> {
+        while let Some(wide) = self.wide.first() {
+            let end = range_of(wide.end - 1) + 1;
+            if let Some(range) = self.directory.next_present(wide.cursor, end) {
+                return Some((wide.id, range));
+            }
+            self.wide.remove(0);
+            self.delta_bytes -= WIDE_BYTES;
+        }
+        None
+    }
+
+    pub fn wide_reached(&mut self, id: u64, range: u32) {
+        if let Some(wide) = self.wide.iter_mut().find(|wide| wide.id == id) {
+            wide.cursor = wide.cursor.max(range + 1);
+        }
+    }
+
+    /// Evicts the clean pages of a range, unless it was used since the last attempt.
+    pub fn evict(&mut self, range: u32) -> Evicted {
+        let Some(entry) = self.directory.range(range) else { return Evicted::Bytes(0) };
+        if entry.used.replace(false) {
+            return Evicted::Used;
+        }
+        let entry = self.directory.range_mut(range);
+        entry.ringed = false;
+        let mut bytes = 0;
+        for slot in entry.slots.as_mut_slice().iter_mut().filter(|slot| !slot.dirty) {
+            bytes += slot.page.take().map_or(0, |page| page.memory());
+        }
+        self.clean_bytes -= bytes;
+        Evicted::Bytes(bytes)
+    }
+
+    /// Updates `history` after the pages of a range have changed.
+    pub fn note_history(&mut self, range: u32) {
+        let has = self.directory.range(range).is_some_and(|range| range.has_history());
+        if has {
+            self.history.insert(range);
+        } else {
+            self.history.remove(&range);
+        }
+    }
+
+    /// Lists the ranges with history: after a load.
+    pub fn find_history(&mut self) {
+        let leaves = self.directory.leaves.iter().enumerate();
+        for (number, leaf) in leaves.filter_map(|(i, leaf)| Some((i, leaf.as_ref()?))) {
+            let ranges = leaf.ranges.iter().enumerate().filter(|(_, range)| range.has_history());
+            self.history.extend(ranges.map(|(within, _)| (number * 256 + within) as u32));
+        }
+    }
+
+    /// Whether the map has just its root branch, and that is written. Its newest versions are then
+    /// never dead.
+    pub fn is_one_line(&self) -> bool {
+        self.branches.stands_alone(ROOT_BRANCH.0) && self.branches.is_single()
+    }
+
+    /// Notes what may have died with a pin or snapshot, unless another one holds the same view.
+    pub fn view_dropped(&mut self, branch: u32, sequence: u64) {
+        if !self.branches.pinned(branch, sequence, sequence + 1) {
+            self.untidy.note(self.branches.ends_held_by(branch, sequence));
+        }
+    }
+
+    /// Has all history checked for dead versions.
+    pub fn look_for_dead(&mut self) {
+        self.untidy.note(Label::ANY);
+    }
+
+    /// Drops a range whose pages can't be read. Returns the bytes that left the cache.
+    pub fn forget(&mut self, range: u32) -> usize {
+        self.take_delta(range);
+        self.usage.changed(range);
+        let slots = std::mem::take(&mut self.directory.range_mut(range).slots);
+        let mut uncached = 0;
+        for slot in slots.as_slice() {
+            let page = slot.page.as_ref();
+            if slot.dirty {
+                self.dirty_bytes -= page.map_or(0, |page| page.dirty_bytes());
+            } else {
+                uncached += page.map_or(0, |page| page.memory());
+                self.superseded.push(slot.at);
+            }
+        }
+        self.clean_bytes -= uncached;
+        self.history.remove(&range);
+        uncached
+    }
+
+    /// Like `forget`, and makes the next root record the range as empty.
+    pub fn lose(&mut self, range: u32) -> usize {
+        let uncached = self.forget(range);
+        // Otherwise the next load would restore changes that were merged into the lost pages.
+        self.directory.range_mut(range).merged = self.generation;
+        self.directory.leaf_mut(range).dirty = true;
+        uncached
+    }
+
+    /// Drops the history chunk at `at`, which can't be read. Returns the bytes that left the cache,
+    /// and the sequence from which on no view shows anything of it. `None` if it is no such chunk.
+    pub fn lose_chunk(&mut self, range: u32, at: PageAddress) -> Option<(usize, u64)> {
+        let pages = self.directory.range(range).filter(|_| self.is_one_line())?;
+        let is_it = |slot: &Slot| !slot.dirty && slot.at == at && slot.kind == PageKind::Chunk;
+        let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
+        let mut slots = pages.slots().to_vec();
+        let lost = slots.remove(nth);
+        self.directory.range_mut(range).slots = Slots::from_vec(slots);
+        self.directory.leaf_mut(range).dirty = true;
+        self.superseded.push(at);
+        self.note_history(range);
+        let uncached = lost.page.map_or(0, |page| page.memory());
+        self.clean_bytes -= uncached;
+        Some((uncached, lost.label.highest().min(newest)))
+    }
+
+    /// Like `lose`, for all ranges of a leaf, while the map is being loaded.
+    pub fn lose_leaf(&mut self, number: u32) {
+        let mut leaf = Leaf::default();
+        let merged = self.generation;
+        let ranges = Rc::get_mut(&mut leaf.ranges).expect("not shared yet");
+        ranges.iter_mut().for_each(|range| range.merged = merged);
+        leaf.dirty = true;
+        self.directory.leaves[number as usize] = Some(Box::new(leaf));
+    }
+
+    /// Releases and returns every page on disk that is part of the map, or was since the last
+    /// freeze.
+    pub fn give_up_pages(&mut self) -> Vec<PageAddress> {
+        let mut pages = std::mem::take(&mut self.superseded);
+        pages.extend(self.runs.drain(..).flat_map(|run| run.pages).map(|(at, _)| at));
+        for leaf in self.directory.leaves.iter_mut().flatten() {
+            pages.extend(leaf.at.drain(..).map(|(at, _)| at));
+            let slots = leaf.ranges.iter().flat_map(|range| range.slots());
+            pages.extend(slots.filter(|slot| !slot.dirty).map(|slot| slot.at));
+        }
+        pages
+    }
+
+    /// Caches a page that was read, if its slot still exists and is empty. Returns the bytes added,
+    /// and whether the range must be added to the cache's ring.
+    pub fn cached(&mut self, range: u32, at: PageAddress, page: &Rc<Page>) -> (usize, bool) {
+        if !self.has_page_at(range, at) {
+            return (0, false);
+        }
+        let entry = self.directory.range_mut(range);
+        let slots = entry.slots.as_mut_slice().iter_mut();
+        let mut empty = slots.filter(|slot| !slot.dirty && slot.at == at && slot.page.is_none());
+        let Some(slot) = empty.next() else { return (0, false) };
+        slot.page = Some(page.clone());
+        self.clean_bytes += page.memory();
+        (page.memory(), !std::mem::replace(&mut entry.ringed, true))
+    }
+
+    /// Whether `range` has a clean page at `at`.
+    pub fn has_page_at(&self, range: u32, at: PageAddress) -> bool {
+        let slots = self.directory.range(range).map_or(&[][..], |range| range.slots());
+        slots.iter().any(|slot| !slot.dirty && slot.at == at)
+    }
+}
+
+/// What an eviction did.
+pub(crate) enum Evicted {
+    /// This many bytes were evicted.
+    Bytes(usize),
+    /// The range is in use: ask again later.
+    Used,
+}
+
+/// The range of a block.
+#[inline]
+pub(crate) fn range_of(block: u64) -> u32 {
+    u32::try_from(block / RANGE_BLOCKS).expect("block numbers are below VOLUME_BYTES_MAX")
+}

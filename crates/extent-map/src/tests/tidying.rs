@@ -1,0 +1,146 @@
+//! What tidying reads after a view has gone, and pages of a diff that end inside a block.
+
+use std::collections::BTreeSet;
+use std::rc::Rc;
+
+use ballast_block::{BlockRange, Sequence};
+
+use super::disk::Disk;
+use super::random::{Dice, run};
+use crate::place::Place;
+use crate::{DiffCursor, ExtentMap, PageCache, ROOT_BRANCH};
+
+/// A volume whose pages are never cached, so that the disk sees every page that is needed.
+struct Nightly {
+    disk: Rc<Disk>,
+    map: ExtentMap<Disk>,
+    sequence: u64,
+    snapshots: Vec<Sequence>,
+}
+
+impl Nightly {
+    fn new() -> Self {
+        let disk = Rc::new(Disk::default());
+        let map = ExtentMap::new(disk.clone(), &PageCache::new(0));
+        Self { disk, map, sequence: 0, snapshots: Vec::new() }
+    }
+
+    /// A write's first place tells its sequence.
+    fn write(&mut self, start: u64, count: u32) {
+        self.sequence += 1;
+        let place = self.sequence << 8;
+        self.disk.accounts.borrow_mut().live.extend(place..place + u64::from(count));
+        let (range, crcs) = (BlockRange::new(start, count), vec![0; count as usize]);
+        self.map.write(ROOT_BRANCH, Sequence(self.sequence), range, Place(place), &crcs);
+    }
+
+    async fn cut(&mut self) {
+        self.map.merge(0).await.unwrap();
+        self.map.add_snapshot(ROOT_BRANCH, Sequence(self.sequence));
+        self.snapshots.push(Sequence(self.sequence));
+    }
+
+    /// `days` snapshots of `ranges` full ranges, with `daily` blocks replaced between two.
+    async fn with(ranges: u64, days: u64, daily: u64) -> Self {
+        let (mut volume, mut dice) = (Self::new(), Dice::new(days));
+        (0..ranges).for_each(|range| volume.write(range * 256, 256));
+        for _ in 0..days {
+            volume.cut().await;
+            (0..daily).for_each(|_| volume.write(dice.roll(ranges * 256), 1));
+        }
+        volume.map.merge(0).await.unwrap();
+        volume
+    }
+
+    async fn restart(&mut self) {
+        let root = self.map.write_frozen(self.map.freeze()).await.unwrap();
+        self.disk.checkpointed();
+        self.map = ExtentMap::load(&root, self.disk.clone(), &PageCache::new(0)).await.unwrap();
+    }
+
+    /// Tidies. Returns the ranges that it has read, and the blocks that it has freed.
+    async fn tidy(&self) -> (usize, usize) {
+        let (live, mut read) = (self.disk.accounts.borrow().live.len(), 0);
+        while self.map.is_untidy() {
+            let before = self.disk.reads.get();
+            self.map.tidy(1, usize::MAX).await.unwrap();
+            read += usize::from(self.disk.reads.get() > before);
+        }
+        (read, live - self.disk.accounts.borrow().live.len())
+    }
+}
+
+#[test]
+fn a_deletion_reads_only_ranges_with_its_label_also_after_a_restart() {
+    run(async {
+        let mut volume = Nightly::new();
+        (0..30).for_each(|range| volume.write(range * 256, 4));
+        for day in 0..3 {
+            volume.cut().await;
+            (0..10).for_each(|nth| volume.write((day * 10 + nth) * 256, 1));
+        }
+        volume.map.merge(0).await.unwrap();
+        volume.restart().await;
+        assert_eq!(volume.tidy().await, (0, 0), "a restart alone leaves nothing to look for");
+
+        let pin =
+            volume.map.pin_with(ROOT_BRANCH, Sequence(volume.sequence), volume.snapshots.clone());
+        volume.map.unpin(pin);
+        assert_eq!(volume.tidy().await, (0, 0), "nor does a view that held nothing");
+
+        volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[1]);
+        volume.restart().await;
+        assert_eq!(volume.tidy().await, (10, 0), "the oldest snapshot holds these, too");
+        assert_eq!(volume.map.charged_to(volume.snapshots[0]), 20);
+        volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[0]);
+        assert_eq!(volume.tidy().await, (20, 20));
+    });
+}
+
+/// How wide labels get as chunks merge: the figures of docs/decisions/0014-history.md.
+#[test]
+fn labels_of_merged_chunks_still_spare_most_of_the_history() {
+    run(async {
+        for (days, daily, most) in [(30, 10, 15), (365, 10, 95)] {
+            let mut volume = Nightly::with(100, days, daily).await;
+            volume.restart().await;
+            volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[0]);
+            let (oldest, freed) = volume.tidy().await;
+            volume.restart().await;
+            volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[days as usize / 2]);
+            let (middle, _) = volume.tidy().await;
+            println!(
+                "{days} days: of 100 ranges {oldest} and {middle} are read, {freed} blocks freed"
+            );
+            assert!(oldest <= 15 && middle <= most && freed == daily as usize);
+        }
+    });
+}
+
+#[test]
+fn a_block_with_more_versions_than_a_page_holds_comes_in_several() {
+    run(async {
+        let mut volume = Nightly::new();
+        for _ in 0..50 {
+            volume.write(7, 2);
+            volume.write(7, 2);
+            volume.cut().await;
+        }
+        let pin = volume.map.pin_with(ROOT_BRANCH, Sequence(100), volume.snapshots.clone());
+        volume.write(7, 2);
+        volume.snapshots.iter().for_each(|at| _ = volume.map.remove_snapshot(ROOT_BRANCH, *at));
+        volume.map.settle().await.unwrap();
+        let (mut next, mut given) = (Some(DiffCursor::from(0)), Vec::new());
+        while let Some(from) = next {
+            let page = volume.map.diff(pin, Sequence(20), from, 8).await.unwrap();
+            assert!(page.runs.iter().map(|run| run.count).sum::<u32>() <= 16);
+            for run in &page.runs {
+                given.extend((run.start..).take(run.count as usize).map(|it| (it, run.sequence.0)));
+            }
+            next = page.next.map(|block| DiffCursor { block, partly: page.partly });
+        }
+        let wanted: BTreeSet<_> = (11..=50).flat_map(|nth| [(7, 2 * nth), (8, 2 * nth)]).collect();
+        given.sort_unstable();
+        assert!(given.iter().eq(&wanted), "each once, although the snapshots are deleted");
+    });
+}

@@ -1,0 +1,162 @@
+//! Tidying: frees the versions that died with a view, and merges wide trims, a few ranges at a
+//! time.
+//!
+//! Dropping a view only notes which ends may have died ([`crate::label`]). A pass over the
+//! directory then merges the ranges that have a chunk with such a label. Views that go meanwhile
+//! wait for the next pass, so that many deletions share one.
+
+use crate::label::{Label, Labels};
+use crate::merge::Prune;
+use crate::state::State;
+use crate::types::{FreedSink, MapError, PageIo};
+use crate::{ExtentMap, turn};
+
+/// Ranges whose labels are compared before other tasks get their turn: some 100 microseconds.
+const RANGES_PER_LOOK: usize = 1024;
+
+/// The ends of versions that may be dead.
+#[derive(Default)]
+pub(crate) struct Untidy {
+    /// What the running pass looks for; empty if none runs.
+    sought: Labels,
+    /// The first range that the pass has not finished.
+    next: u32,
+    /// Numbers the passes, because two tasks may tidy at once.
+    pass: u64,
+    waiting: Labels,
+}
+
+impl Untidy {
+    pub fn note(&mut self, label: Label) {
+        self.waiting.insert(label);
+    }
+
+    /// Everything that is not tidied everywhere yet.
+    pub fn labels(&self) -> Labels {
+        let mut all = self.waiting.clone();
+        self.sought.as_slice().iter().for_each(|label| all.insert(*label));
+        all
+    }
+
+    fn is_empty(&self) -> bool {
+        self.sought.is_empty() && self.waiting.is_empty()
+    }
+}
+
+/// What a pass has found.
+enum Found {
+    /// This range must be merged, in this pass.
+    Range(u32, u64),
+    /// Nothing among the ranges that it has looked at so far.
+    NothingYet,
+    /// The map is tidy.
+    Nothing,
+}
+
+impl State {
+    fn next_untidy(&mut self) -> Found {
+        if self.untidy.is_empty() {
+            return Found::Nothing;
+        }
+        if self.untidy.sought.is_empty() {
+            self.untidy.sought = std::mem::take(&mut self.untidy.waiting);
+            self.untidy.next = 0;
+            self.untidy.pass += 1;
+        }
+        for _ in 0..RANGES_PER_LOOK {
+            // With several branches, or none that is written, a head page may hold dead versions.
+            let range = match self.is_one_line() {
+                true => self.history.range(self.untidy.next..).next().copied(),
+                false => self.directory.next_present(self.untidy.next, u32::MAX),
+            };
+            let Some(range) = range else {
+                self.untidy.sought = Labels::default();
+                break;
+            };
+            let pages = self.directory.range(range).expect("it is present");
+            let is_sought = |label| self.untidy.sought.overlaps(label);
+            if !self.is_one_line() || pages.labels().any(is_sought) {
+                return Found::Range(range, self.untidy.pass);
+            }
+            self.untidy.next = range + 1;
+        }
+        Found::NothingYet
+    }
+}
+
+impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
+    /// Whether [`Self::tidy`] has something to do.
+    pub fn is_untidy(&self) -> bool {
+        !self.state.borrow().untidy.is_empty() || self.has_wide_trim()
+    }
+
+    /// Works on wide trims and on what dropped views have left. Stops after `ranges` ranges, or
+    /// once the pages that it has made dirty reach `dirty_bytes`.
+    ///
+    /// # Errors
+    /// [`MapError`]. The range stays untidy.
+    pub async fn tidy(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
+        let most = self.dirty_bytes().saturating_add(dirty_bytes);
+        for _ in 0..ranges {
+            let has_worked = self.trim_next().await? || self.prune_next().await?;
+            if !has_worked || self.dirty_bytes() >= most {
+                break;
+            }
+        }
+        Ok(())
+    }
+
+    /// Merges the changes of some ranges, within the limits of [`Self::tidy`].
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub async fn merge_step(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
+        let most = self.dirty_bytes().saturating_add(dirty_bytes);
+        for _ in 0..ranges {
+            let fullest = self.state.borrow_mut().fullest();
+            let Some(range) = fullest.filter(|_| self.dirty_bytes() < most) else { break };
+            self.merge_range(range, Prune::Changed).await?;
+        }
+        Ok(())
+    }
+
+    /// Whether [`Self::merge`] leaves a wide trim to [`Self::tidy`].
+    pub fn has_wide_trim(&self) -> bool {
+        let state = self.state.borrow();
+        state.branches.has_snapshots() && !state.wide.is_empty()
+    }
+
+    /// Merges and tidies everything. All accounting is exact afterwards (the quiet point).
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub async fn settle(&self) -> Result<(), MapError> {
+        self.merge(0).await?;
+        self.tidy(usize::MAX, usize::MAX).await
+    }
+
+    /// Merges the oldest wide trim into its next range. Returns whether there was one.
+    pub(crate) async fn trim_next(&self) -> Result<bool, MapError> {
+        let next = self.state.borrow_mut().next_wide();
+        let Some((id, range)) = next else { return Ok(false) };
+        self.merge_range(range, Prune::Changed).await?;
+        self.state.borrow_mut().wide_reached(id, range);
+        Ok(true)
+    }
+
+    async fn prune_next(&self) -> Result<bool, MapError> {
+        let found = self.state.borrow_mut().next_untidy();
+        match found {
+            Found::Nothing => return Ok(false),
+            Found::NothingYet => turn().await,
+            Found::Range(range, pass) => {
+                self.merge_range(range, Prune::All).await?;
+                let untidy = &mut self.state.borrow_mut().untidy;
+                if untidy.pass == pass {
+                    untidy.next = untidy.next.max(range + 1);
+                }
+            }
+        }
+        Ok(true)
+    }
+}

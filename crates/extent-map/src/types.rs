@@ -1,0 +1,267 @@
+//! The extent map's argument and result types, and the traits that it needs from other layers.
+
+use std::fmt;
+use std::future::Future;
+
+use ballast_block::{BranchId, Sequence};
+use bytes::Bytes;
+use thiserror::Error;
+
+use crate::place::Place;
+
+/// The branch that every volume starts with.
+pub const ROOT_BRANCH: BranchId = BranchId(1);
+
+/// Where a page of the map lies in the pool.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PageAddress {
+    /// First byte, from the start of the pool; 56 bits on disk, never 0.
+    pub offset: u64,
+    /// Length in bytes; at most [`crate::limits::PAGE_BYTES_MAX`].
+    pub length: u32,
+}
+
+impl fmt::Display for PageAddress {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "bytes {}+{}", self.offset, self.length)
+    }
+}
+
+/// A page could not be read or queued. Holds the lower layer's message.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+#[error("{0}")]
+pub struct PageIoError(pub String);
+
+/// The disk as the map sees it.
+pub trait PageIo {
+    /// Queues a page for writing and returns its address. The page is readable at once. The
+    /// checkpoint waits until the layer below reports it durable.
+    fn append_page(&self, page: Bytes) -> Result<PageAddress, PageIoError>;
+
+    /// Like [`Self::append_page`] for several pages, which may then share blocks. Neighbours should
+    /// be pages that live about equally long. Returns the addresses in the same order.
+    fn append_pages(&self, pages: Vec<Bytes>) -> Result<Vec<PageAddress>, PageIoError> {
+        pages.into_iter().map(|page| self.append_page(page)).collect()
+    }
+
+    /// Reads exactly the bytes of a page. Checksums are checked by the map.
+    fn read_page(&self, at: PageAddress) -> impl Future<Output = Result<Bytes, PageIoError>>;
+}
+
+/// Is notified of places and pages that the map no longer refers to. The map is not borrowed during
+/// the calls.
+pub trait FreedSink {
+    /// `count` payload blocks from `place` on: no version of this map refers to them. Each place
+    /// given to [`crate::ExtentMap::write`] or as `to` of a [`Move`] is reported exactly once.
+    fn freed(&self, place: Place, count: u32);
+
+    /// The page there is not part of the root that [`crate::ExtentMap::write_frozen`] is about to
+    /// return. The space may be reused once the checkpoint with that root is durable, not before.
+    fn page_freed(&self, at: PageAddress);
+}
+
+/// A run of consecutive blocks in a look-up's result.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Run {
+    /// First block, counted from the start of the volume.
+    pub start: u64,
+    /// Number of blocks, at least 1.
+    pub count: u32,
+    /// What they hold.
+    pub what: RunContent,
+}
+
+/// What a run of blocks holds.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum RunContent {
+    /// Zeroes.
+    Hole,
+    /// What the clone's base holds there.
+    Inherited,
+    /// Payload, back to back.
+    Data {
+        /// Where the payload of the first block lies.
+        first: Place,
+        /// The version of each block.
+        versions: Vec<BlockVersion>,
+    },
+}
+
+/// Which version of a block is visible, and its checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct BlockVersion {
+    /// CRC-32 of the payload block.
+    pub crc: u32,
+    /// The branch that wrote it.
+    pub branch: BranchId,
+    /// The sequence of the write.
+    pub sequence: Sequence,
+}
+
+/// The cleaner moved the payload of one version.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Move {
+    /// The block.
+    pub block: u64,
+    /// The version: its branch.
+    pub branch: BranchId,
+    /// The version: its sequence.
+    pub sequence: Sequence,
+    /// Where its payload lay.
+    pub from: Place,
+    /// Where its payload lies now.
+    pub to: Place,
+}
+
+/// A pinned view; it keeps its versions until it is unpinned. Not kept over a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct PinId(pub(crate) u64);
+
+/// Where a diff continues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct DiffCursor {
+    /// The first block that is not complete.
+    pub block: u64,
+    /// That block's versions up to this sequence were given already. One block may have more
+    /// versions than fit a page.
+    pub partly: Option<Sequence>,
+}
+
+impl From<u64> for DiffCursor {
+    fn from(block: u64) -> Self {
+        Self { block, partly: None }
+    }
+}
+
+/// How much of a write a map lacks, in ascending order of the space needed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Lacks {
+    /// The map has this version, or a later one and no view that would show this one.
+    Nothing,
+    /// The write replaces versions that no view holds, and so frees as much as it takes.
+    Version,
+    /// At least one block takes new space.
+    Block,
+}
+
+/// What the blocks of a range have lost with one of its pages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Loss {
+    /// The page was given up or replaced already.
+    Nothing,
+    /// History: views before this sequence may be wrong. Later ones and the head are intact.
+    Before(Sequence),
+    /// All versions. The blocks are unmapped until they are rewritten.
+    Everything,
+}
+
+impl Loss {
+    /// Whether it concerns the view at `at`; `None` is the head.
+    pub fn concerns(self, at: Option<Sequence>) -> bool {
+        match self {
+            Loss::Nothing => false,
+            Loss::Before(end) => at.is_some_and(|at| at < end),
+            Loss::Everything => true,
+        }
+    }
+}
+
+/// One page of a diff: the changes of consecutive blocks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiffPage {
+    /// What changed.
+    pub runs: Vec<DiffRun>,
+    /// The block to ask from next; `None` when this was the last page.
+    pub next: Option<u64>,
+    /// See [`DiffCursor::partly`].
+    pub partly: Option<Sequence>,
+}
+
+/// Versions of consecutive blocks, all from one write or trim.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiffRun {
+    /// First block.
+    pub start: u64,
+    /// Number of blocks, at least 1.
+    pub count: u32,
+    /// The branch that changed them.
+    pub branch: BranchId,
+    /// The write or trim.
+    pub sequence: Sequence,
+    /// The payload; `None` = trimmed since.
+    pub data: Option<DiffData>,
+}
+
+/// Payload of a [`DiffRun`], back to back.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DiffData {
+    /// The place of the first block's payload.
+    pub first: Place,
+    /// One CRC-32 per block.
+    pub crcs: Vec<u32>,
+}
+
+/// Why a map operation failed.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum MapError {
+    /// A page of the map failed validation: the replica must be resynced.
+    #[error("map page of {what} at {at} is damaged ({problem}): resync this replica")]
+    DamagedPage {
+        /// What the page maps.
+        what: PageSubject,
+        /// Where it lies.
+        at: PageAddress,
+        /// What is wrong with it.
+        problem: &'static str,
+    },
+    /// A page could not be read.
+    #[error("can't read map page of {what} at {at}: {source}")]
+    ReadPage {
+        /// What the page maps.
+        what: PageSubject,
+        /// Where it lies.
+        at: PageAddress,
+        /// Why.
+        source: PageIoError,
+    },
+    /// A page could not be queued for writing.
+    #[error("can't write map page: {0}")]
+    WritePage(PageIoError),
+    /// The checkpoint's root is damaged, or has a format that this version can't read.
+    #[error(
+        "map root is damaged or newer than this program ({0}): upgrade, or resync this replica"
+    )]
+    DamagedRoot(&'static str),
+    /// Tombstones that the diff needs are gone: the whole view must be compared.
+    #[error("no delta since {since} any more, only since {floor}: compare in full (since 0)")]
+    DiffTooOld {
+        /// The requested sequence.
+        since: Sequence,
+        /// The oldest sequence that a diff can start from.
+        floor: Sequence,
+    },
+    /// There is no such pin.
+    #[error("view {0:?} is not pinned (any more): pin again")]
+    NotPinned(PinId),
+}
+
+/// What a page of the map maps.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum PageSubject {
+    /// 256 blocks from this one on.
+    Blocks(u64),
+    /// Directory of 65,536 blocks from this one on.
+    Directory(u64),
+    /// Changes that were not merged at a checkpoint.
+    Changes,
+}
+
+impl fmt::Display for PageSubject {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            PageSubject::Blocks(first) => write!(f, "blocks {first}+256"),
+            PageSubject::Directory(first) => write!(f, "the directory of blocks {first}+65536"),
+            PageSubject::Changes => write!(f, "unmerged changes"),
+        }
+    }
+}
