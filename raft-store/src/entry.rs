@@ -10,9 +10,8 @@ use std::rc::Rc;
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::ENTRY_BLOCKS_MAX;
-use ballast_block::{
-    AlignedBuf, AttachmentId, BlockRange, BranchId, Epoch, Generation, NodeId, Payload,
-};
+use ballast_block::{AlignedBuf, AttachmentId, BlockRange, Epoch, Generation, NodeId, Payload};
+use ballast_extent_map::ONLY_BRANCH;
 use bytes::{Buf, BufMut, Bytes};
 use thiserror::Error;
 
@@ -52,8 +51,6 @@ pub struct Origin {
     pub holder: NodeId,
     /// The lease that the attachment was made under.
     pub epoch: Option<Epoch>,
-    /// The branch that is written.
-    pub branch: BranchId,
     /// The key that the payload is encrypted with; 0 = plain.
     pub key: u32,
 }
@@ -152,6 +149,9 @@ pub enum DecodeEntryError {
         /// The oldest version that understands it.
         needed: u16,
     },
+    /// The entry is for a branch that no map has.
+    #[error("entry is for branch {0}, but only branch {ONLY_BRANCH} is supported")]
+    UnknownBranch(u32),
     /// A field has a value that it can't have.
     #[error("entry field {0} is out of range")]
     FieldOutOfRange(&'static str),
@@ -187,20 +187,25 @@ pub fn encode(entry: &Entry, out: &mut Vec<u8>) -> Option<WriteData> {
         EntryPayload::Blank => None,
         EntryPayload::Membership(membership) => encode_long(&encode_membership(membership), out),
         EntryPayload::Normal(command) => {
-            encode_origin(&command.origin, out);
+            encode_origin(&command.origin, kind, out);
             encode_body(&command.body, out)
         }
     }
 }
 
-fn encode_origin(origin: &Origin, out: &mut Vec<u8>) {
+/// The branch field of a command, which is 0 unless it changes blocks.
+fn branch_of(kind: u8) -> u32 {
+    if kind == KIND_CONTROL { 0 } else { ONLY_BRANCH }
+}
+
+fn encode_origin(origin: &Origin, kind: u8, out: &mut Vec<u8>) {
     out.put_u64_le(origin.attachment.0);
     out.put_u64_le(origin.generation.0);
     out.put_u64_le(origin.request);
     out.put_u64_le(origin.answered_below);
     out.put_u64_le(Epoch::encode(origin.epoch));
     out.put_u32_le(origin.holder.0);
-    out.put_u32_le(origin.branch.0);
+    out.put_u32_le(branch_of(kind));
     out.put_u32_le(origin.key);
 }
 
@@ -314,16 +319,19 @@ pub(crate) fn is_write(header: &[u8]) -> bool {
 }
 
 fn decode_origin(input: &mut &[u8]) -> Result<Origin, DecodeEntryError> {
-    Ok(Origin {
+    let origin = Origin {
         attachment: AttachmentId(u64_of(input)?),
         generation: Generation(u64_of(input)?),
         request: u64_of(input)?,
         answered_below: u64_of(input)?,
         epoch: Epoch::new(u64_of(input)?),
         holder: NodeId(u32_of(input)?),
-        branch: BranchId(u32_of(input)?),
-        key: u32_of(input)?,
-    })
+        key: 0,
+    };
+    match u32_of(input)? {
+        0 | ONLY_BRANCH => Ok(Origin { key: u32_of(input)?, ..origin }),
+        other => Err(DecodeEntryError::UnknownBranch(other)),
+    }
 }
 
 fn decode_body(
@@ -459,7 +467,6 @@ mod tests {
             answered_below: 4,
             holder: NodeId(5),
             epoch: Epoch::new(6),
-            branch: BranchId(7),
             key: 8,
         };
         round_trip(EntryPayload::Blank);
@@ -474,6 +481,22 @@ mod tests {
             BTreeMap::from([(1001, Member { node: NodeId(1) }), (1002, Member::default())]);
         let configs = vec![BTreeSet::from([1001, 1002]), BTreeSet::from([1001])];
         round_trip(EntryPayload::Membership(Membership::new(configs, members).unwrap()));
+    }
+
+    #[test]
+    fn the_branch_field_is_constant_and_other_branches_are_refused() {
+        const BRANCH_AT: usize = 64;
+        let origin = Origin::default();
+        let write = Command::write(origin, 9, AlignedBuf::zeroed(BLOCK_SIZE).freeze());
+        let trim = Command { origin, body: Body::Trim { start: 1, count: 2 } };
+        for (command, branch) in [(write, 1), (trim, 1), (Command::control(Bytes::new()), 0)] {
+            let entry = Entry { log_id: log_id(1, 2), payload: EntryPayload::Normal(command) };
+            let mut header = Vec::new();
+            let data = encode(&entry, &mut header);
+            assert_eq!(header[BRANCH_AT..][..4], [branch, 0, 0, 0]);
+            header[BRANCH_AT] = 2;
+            assert!(matches!(decode(&header, data), Err(DecodeEntryError::UnknownBranch(2))));
+        }
     }
 
     #[test]

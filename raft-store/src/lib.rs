@@ -16,3 +16,5 @@ pub mod segment;
 pub mod stream;
 pub mod survey;
 pub mod types;
+
+pub use ballast_extent_map::ONLY_BRANCH;

@@ -9,7 +9,6 @@ use crate::support::{AsEnv, MemoryEnv, run};
 use ballast_block::Sequence;
 use ballast_block::checksum::block_crcs;
 use ballast_env::clock::Clock;
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, InstallState, Resync, ResyncBase};
@@ -43,7 +42,6 @@ async fn bring(resync: &Resync, slot: u64, sequence: u64) {
     let payload = blocks(BLOCKS, sequence);
     let crcs = block_crcs(&payload).collect();
     let record = DiffRecord {
-        branch: ROOT_BRANCH,
         start: (OWN + slot) * u64::from(BLOCKS),
         count: BLOCKS.into(),
         sequence: Sequence(sequence),

@@ -1,7 +1,6 @@
 //! Clones: replicas that read through to a snapshot in another replica of their pool.
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, Sequence, VolumeId};
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::pool::{Base, DropReplicaError, ReplicaDescriptor};
 use ballast_raft_store::replica::{Condition, ReadContent, ReadError, ResyncBase};
 
@@ -74,7 +73,7 @@ fn a_chain_of_growing_clones_shows_each_layer_as_it_was_cut() {
             for (id, (_, views)) in (1..).zip(&layers) {
                 let replica = again.pool.replica(ReplicaId(id)).unwrap();
                 assert_eq!(words(&replica, None, all).await.unwrap(), views.head, "layer {id}");
-                let runs = replica.allocation(ROOT_BRANCH, all).await.unwrap();
+                let runs = replica.allocation(all).await.unwrap();
                 let told = runs.into_iter().flat_map(|(is, count)| vec![is; count as usize]);
                 assert!(told.eq(views.head.iter().map(|word| *word != 0)), "layer {id}");
             }

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use ballast_block::{BLOCK_SIZE, BlockRange, Feature, Level};
 use ballast_env::clock::Clock;
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::ReadError;
 use futures_util::FutureExt;
 
@@ -70,8 +69,7 @@ fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes()
     run(async {
         let node = with_history(Level::NEWEST).await;
         let rest = async || node.env.sleep(Duration::from_secs(4)).await;
-        let reclaimable =
-            async || node.replica().reclaimable(ROOT_BRANCH, BlockRange::new(0, 2)).await.unwrap();
+        let reclaimable = async || node.replica().reclaimable(BlockRange::new(0, 2)).await.unwrap();
         rest().await;
         assert_eq!(node.replica().history_bytes(), RANGES * BLOCK_SIZE as u64);
         assert_eq!(reclaimable().await, 1);

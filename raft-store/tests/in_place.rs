@@ -8,7 +8,6 @@ use crate::store::{self, append, blocks, write};
 use crate::support::run;
 use ballast_block::checksum::block_crcs;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{
     DiffChange, DiffRecord, InstallState, Pin, ReadError, ResyncBase, ResyncError,
 };
@@ -231,7 +230,6 @@ fn a_second_try_stores_only_what_is_missing() {
         assert_eq!(follower.pool.space().live, before);
         assert!(before <= live + (64 << 10));
         let late = DiffRecord {
-            branch: ROOT_BRANCH,
             start: 3,
             count: 1,
             sequence: Sequence(offer.state.sequence.0 + 1),
@@ -252,7 +250,7 @@ fn record(slot: u64, sequence: u64) -> DiffRecord {
     let crcs: Rc<[u32]> = block_crcs(&payload).collect();
     let (start, count) = (slot * u64::from(BLOCKS), u64::from(BLOCKS));
     let change = DiffChange::Data { crcs, payload };
-    DiffRecord { branch: ROOT_BRANCH, start, count, sequence: Sequence(sequence), change }
+    DiffRecord { start, count, sequence: Sequence(sequence), change }
 }
 
 /// On a pool as full as writers can make it, a resync replaces half of the blocks, trims the rest,
@@ -279,7 +277,6 @@ fn a_full_pool_takes_a_resync_in_place() {
         // The second half is trimmed, and the same amount is written past the old end.
         let upto = Sequence(2 * slots + 1);
         let hole = DiffRecord {
-            branch: ROOT_BRANCH,
             start: slots / 2 * u64::from(BLOCKS),
             count: (slots - slots / 2) * u64::from(BLOCKS),
             sequence: Sequence(slots + 1),

@@ -64,7 +64,7 @@ fn what_was_appended_is_applied_and_read() {
         append(replica, vec![entry(3, EntryPayload::Normal(trim))]).await.unwrap();
         apply_all(&machine).await;
         assert_eq!(read(replica, 10, 2).await.unwrap(), vec![0; 2 * BLOCK_SIZE]);
-        let allocation = replica.allocation(ballast_extent_map::ROOT_BRANCH, range(0, 20));
+        let allocation = replica.allocation(range(0, 20));
         assert_eq!(allocation.await.unwrap(), [(false, 12), (true, 2), (false, 6)]);
 
         // Recover from the log alone, then from a checkpoint and the log after it.

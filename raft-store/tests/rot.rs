@@ -5,7 +5,6 @@ use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
@@ -64,7 +63,7 @@ fn a_rotten_block_is_named_and_repaired() {
         let damaged = damaged_of(read(&machine.replica, 100, 6).await.unwrap_err());
         let named: Vec<u64> = damaged.iter().map(|one| one.block).collect();
         assert_eq!(named, [102, 104]);
-        assert!(damaged.iter().all(|one| one.branch == ROOT_BRANCH && one.sequence.0 == 1));
+        assert!(damaged.iter().all(|one| one.sequence.0 == 1));
         assert_eq!(read(&machine.replica, 100, 2).await.unwrap(), whole[..2 * BLOCK_SIZE]);
         let refused = machine.replica.repair(damaged[0], block(3)).await;
         assert!(matches!(refused, Err(RepairError::WrongBytes { block: 102 })));

@@ -6,7 +6,6 @@ use crate::store::{self, Machine, append, blocks, write};
 use crate::support::pool::path;
 use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, BlockRange, Sequence};
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::survey::{Kind, survey};
@@ -56,7 +55,7 @@ async fn salvaged(image: Image) -> Vec<Vec<Salvaged>> {
     let (next, mut sequence) = (replica.applied().unwrap().index + 1, replica.restored().sequence);
     for entry in replica.log().try_get_log_entries(next..).await.unwrap() {
         sequence = Sequence(sequence.0 + 1);
-        replica.apply_write(entry.log_id, ROOT_BRANCH, sequence);
+        replica.apply_write(entry.log_id, sequence);
     }
     let mut ranges = Vec::new();
     for start in [0, 256] {

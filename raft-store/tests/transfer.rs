@@ -9,7 +9,6 @@ use crate::support::{MemoryEnv, run};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::replica::{
     DiffChange, DiffRecord, InstallState, Resync, ResyncBase, ResyncError,
 };
@@ -186,8 +185,8 @@ fn a_pool_opens_in_the_middle_of_a_large_install() {
         let pages = 14_000;
         for page in 0..pages {
             let (start, count) = (page * 256 + 7, 1);
-            let (branch, sequence, change) = (ROOT_BRANCH, Sequence(50), DiffChange::Hole);
-            let hole = DiffRecord { branch, start, count, sequence, change };
+            let (sequence, change) = (Sequence(50), DiffChange::Hole);
+            let hole = DiffRecord { start, count, sequence, change };
             resync.put(vec![hole]).await.unwrap();
         }
         let (applied, sequence) = (log_id(1, 50), Sequence(50));
@@ -225,7 +224,7 @@ async fn put_ranges(node: &Node, resync: &Resync) -> InstallState {
         let crcs = ballast_block::checksum::block_crcs(&payload).collect();
         let change = DiffChange::Data { crcs, payload };
         let (start, count, sequence) = (range(nth), RANGE.into(), Sequence(50));
-        let record = DiffRecord { branch: ROOT_BRANCH, start, count, sequence, change };
+        let record = DiffRecord { start, count, sequence, change };
         resync.put(vec![record]).await.unwrap();
     }
     let (applied, sequence) = (log_id(1, 50), Sequence(50));

@@ -13,8 +13,7 @@ use std::time::{Duration, Instant as Wall};
 
 use ballast_block::{BlockRange, Sequence};
 use ballast_extent_map::{
-    ExtentMap, FreedSink, Move, PageAddress, PageCache, PageIo, PageIoError, Place, ROOT_BRANCH,
-    RunContent,
+    ExtentMap, FreedSink, Move, PageAddress, PageCache, PageIo, PageIoError, Place, RunContent,
 };
 use bytes::Bytes;
 
@@ -82,7 +81,7 @@ impl Bench {
     fn write(&mut self, start: u64, crcs: &[u32]) {
         self.sequence += 1;
         let range = BlockRange::new(start, crcs.len() as u32);
-        self.map.write(ROOT_BRANCH, Sequence(self.sequence), range, Place(self.place), crcs);
+        self.map.write(Sequence(self.sequence), range, Place(self.place), crcs);
         self.place += crcs.len() as u64;
     }
 
@@ -116,7 +115,7 @@ impl Bench {
             for _ in 0..8 {
                 for &start in &starts {
                     let range = BlockRange::new(start, length);
-                    black_box(self.map.try_lookup(ROOT_BRANCH, None, range).expect("cached"));
+                    black_box(self.map.try_lookup(None, range).expect("cached"));
                 }
             }
             if round > 0 {
@@ -236,7 +235,7 @@ async fn checkpoint_and_load() {
         let begin = Instant::now();
         for range in 0..blocks / 256 {
             let range = BlockRange::new(range * 256, 1);
-            black_box(map.lookup(ROOT_BRANCH, None, range).await.expect("fine"));
+            black_box(map.lookup(None, range).await.expect("fine"));
         }
         report("look-up that reads its page (from memory)", begin, (blocks / 256) as usize);
     }
@@ -251,11 +250,11 @@ async fn relocation() {
     for _ in 0..count {
         let block = bench.roll(blocks);
         let range = BlockRange::new(block, 1);
-        let runs = bench.map.try_lookup(ROOT_BRANCH, None, range).expect("cached");
+        let runs = bench.map.try_lookup(None, range).expect("cached");
         let RunContent::Data { first, versions } = &runs[0].what else { unreachable!() };
-        let (branch, sequence) = (versions[0].branch, versions[0].sequence);
+        let sequence = versions[0].sequence;
         bench.place += 1;
-        moves.push(Move { block, branch, sequence, from: *first, to: Place(bench.place) });
+        moves.push(Move { block, sequence, from: *first, to: Place(bench.place) });
     }
     moves.sort_by_key(|one| one.block);
     moves.dedup_by_key(|one| one.block);
@@ -291,12 +290,12 @@ async fn metadata(share: u64, full: u64) {
         for _ in 0..if full > 0 { 1 + u64::from(i % 10 < 7) } else { 0 } {
             let block = bench.roll(blocks);
             let range = BlockRange::new(block, 1);
-            let runs = bench.map.try_lookup(ROOT_BRANCH, None, range).expect("cached");
+            let runs = bench.map.try_lookup(None, range).expect("cached");
             let RunContent::Data { first, versions } = &runs[0].what else { unreachable!() };
-            let (branch, sequence) = (versions[0].branch, versions[0].sequence);
+            let sequence = versions[0].sequence;
             bench.place += 1;
             let to = Place(bench.place);
-            bench.map.relocate(&[Move { block, branch, sequence, from: *first, to }]);
+            bench.map.relocate(&[Move { block, sequence, from: *first, to }]);
         }
         if bench.map.delta_bytes() as u64 > delta_max {
             bench.map.merge((delta_max - delta_max / 16) as usize).await.expect("no disk");

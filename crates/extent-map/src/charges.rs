@@ -8,8 +8,7 @@
 
 use std::collections::BTreeMap;
 
-/// Blocks by the sequence of the snapshot that they are charged to. Has every snapshot of the root
-/// branch.
+/// Blocks by the sequence of the snapshot that they are charged to. Has every snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Charges(BTreeMap<u64, u64>);
 

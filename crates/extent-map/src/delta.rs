@@ -3,7 +3,7 @@
 //! Bounded by the caller's back-pressure on [`crate::ExtentMap::delta_bytes`]. A checkpoint writes
 //! the records in this same encoding (docs/internals/extent-map.md, "Changes").
 
-use crate::version::{TOMBSTONE, Version, get, get32, put};
+use crate::version::{ONLY_BRANCH, TOMBSTONE, Version, check_branch, get, get32, put};
 
 /// A delta with this many records gets a per-block index. Scanning fewer is just as fast.
 const INDEX_FROM: u32 = 48;
@@ -36,7 +36,6 @@ pub(crate) struct Change<'a> {
     pub last: u8,
     /// Low byte of the generation whose checkpoint has, or will have, the record.
     pub tag: u8,
-    pub branch: u32,
     pub sequence: u64,
     /// Where it starts in the delta.
     pub offset: usize,
@@ -54,7 +53,7 @@ impl Change<'_> {
             }
             _ => (TOMBSTONE, 0),
         };
-        Version { sequence: self.sequence, place, branch: self.branch, crc, block }
+        Version { sequence: self.sequence, place, crc, block }
     }
 
     /// One past its last byte in the delta.
@@ -102,67 +101,38 @@ impl Delta {
         }
     }
 
-    fn push_header(
-        &mut self,
-        kind: ChangeKind,
-        blocks: (u8, u8),
-        tag: u8,
-        branch: u32,
-        sequence: u64,
-    ) {
+    fn push_header(&mut self, kind: ChangeKind, blocks: (u8, u8), tag: u8, sequence: u64) {
         let mut header = [0; HEADER];
         header[0] = kind as u8;
         header[1] = blocks.0;
         header[2] = blocks.1 - blocks.0;
         header[3] = tag;
-        header[4..7].copy_from_slice(&branch.to_le_bytes()[..3]);
+        header[4..7].copy_from_slice(&put::<3>(ONLY_BRANCH.into()));
         header[7..13].copy_from_slice(&put::<6>(sequence));
         self.bytes.extend_from_slice(&header);
     }
 
-    pub fn push_write(
-        &mut self,
-        start: u8,
-        tag: u8,
-        branch: u32,
-        sequence: u64,
-        place: u64,
-        crcs: &[u32],
-    ) {
+    pub fn push_write(&mut self, start: u8, tag: u8, sequence: u64, place: u64, crcs: &[u32]) {
         let last = start + (crcs.len() - 1) as u8;
         let offset = self.bytes.len();
         self.reserve(HEADER + 5 + crcs.len() * 4);
-        self.push_header(ChangeKind::Write, (start, last), tag, branch, sequence);
+        self.push_header(ChangeKind::Write, (start, last), tag, sequence);
         self.bytes.extend_from_slice(&put::<5>(place));
         crcs.iter().for_each(|crc| self.bytes.extend_from_slice(&crc.to_le_bytes()));
         self.pushed(offset, (start, last), sequence, false);
     }
 
-    pub fn push_hole(
-        &mut self,
-        kind: ChangeKind,
-        blocks: (u8, u8),
-        tag: u8,
-        branch: u32,
-        sequence: u64,
-    ) {
+    pub fn push_hole(&mut self, kind: ChangeKind, blocks: (u8, u8), tag: u8, sequence: u64) {
         let offset = self.bytes.len();
         self.reserve(HEADER);
-        self.push_header(kind, blocks, tag, branch, sequence);
+        self.push_header(kind, blocks, tag, sequence);
         self.pushed(offset, blocks, sequence, false);
     }
 
-    pub fn push_move(
-        &mut self,
-        block: u8,
-        tag: u8,
-        branch: u32,
-        sequence: u64,
-        places: (u64, u64),
-    ) {
+    pub fn push_move(&mut self, block: u8, tag: u8, sequence: u64, places: (u64, u64)) {
         let offset = self.bytes.len();
         self.reserve(HEADER + 10);
-        self.push_header(ChangeKind::Move, (block, block), tag, branch, sequence);
+        self.push_header(ChangeKind::Move, (block, block), tag, sequence);
         self.bytes.extend_from_slice(&put::<5>(places.0));
         self.bytes.extend_from_slice(&put::<5>(places.1));
         self.pushed(offset, (block, block), sequence, true);
@@ -223,7 +193,6 @@ impl Delta {
             start: header[1],
             last: header[1] + header[2],
             tag: header[3],
-            branch: get32::<3>(header, 4),
             sequence: get::<6>(header, 7),
             offset,
             body: &self.bytes[offset + HEADER..end],
@@ -378,6 +347,7 @@ fn record_length(records: &[u8]) -> Result<usize, &'static str> {
     if usize::from(records[1]) + blocks > 256 {
         return Err("change leaves its range");
     }
+    check_branch(get32::<3>(records, 4), ONLY_BRANCH)?;
     match records[0] {
         1 => Ok(HEADER + 5 + 4 * blocks),
         2 | 4 => Ok(HEADER),
@@ -391,7 +361,7 @@ mod tests {
     use super::*;
 
     fn crowd(delta: &mut Delta) {
-        (0..INDEX_FROM).for_each(|i| delta.push_write(200, 0, 1, u64::from(i), 1000, &[i]));
+        (0..INDEX_FROM).for_each(|i| delta.push_write(200, 0, u64::from(i), 1000, &[i]));
     }
 
     #[test]
@@ -400,11 +370,11 @@ mod tests {
         assert!(delta.newest_of(7).is_err(), "no index yet");
         crowd(&mut delta);
         assert!(delta.newest_of(7).unwrap().is_none());
-        delta.push_write(6, 0, 1, 90, 2000, &[1, 2, 3]);
-        delta.push_write(7, 0, 1, 80, 3000, &[4]);
+        delta.push_write(6, 0, 90, 2000, &[1, 2, 3]);
+        delta.push_write(7, 0, 80, 3000, &[4]);
         let newest = delta.newest_of(7).unwrap().unwrap();
         assert_eq!((newest.sequence, newest.version(7).place), (90, 2001), "not the last to come");
-        delta.push_hole(ChangeKind::Trim, (0, 255), 0, 1, 91);
+        delta.push_hole(ChangeKind::Trim, (0, 255), 0, 91);
         assert!(delta.newest_of(7).unwrap().unwrap().version(7).is_tombstone());
     }
 
@@ -412,9 +382,9 @@ mod tests {
     fn a_move_makes_look_ups_scan() {
         let mut delta = Delta::default();
         crowd(&mut delta);
-        delta.push_write(7, 0, 1, 90, 2000, &[1]);
-        delta.push_move(7, 0, 1, 50, (1, 2));
-        delta.push_write(7, 0, 1, 70, 3000, &[1]);
+        delta.push_write(7, 0, 90, 2000, &[1]);
+        delta.push_move(7, 0, 50, (1, 2));
+        delta.push_write(7, 0, 70, 3000, &[1]);
         assert!(delta.newest_of(7).is_err(), "neither the move nor what came last is the newest");
     }
 
@@ -422,8 +392,8 @@ mod tests {
     fn index_survives_64_kib() {
         let mut delta = Delta::default();
         let crcs = [5; 256];
-        (1..100).for_each(|i| delta.push_write(0, 0, 1, i, 1 << 20, &crcs));
-        delta.push_write(9, 0, 1, 500, 7777, &[6]);
+        (1..100).for_each(|i| delta.push_write(0, 0, i, 1 << 20, &crcs));
+        delta.push_write(9, 0, 500, 7777, &[6]);
         assert!(delta.bytes().len() > 1 << 16);
         let version = |block| delta.newest_of(block).unwrap().unwrap().version(block);
         assert_eq!((version(9).place, version(9).sequence), (7777, 500));
@@ -433,9 +403,9 @@ mod tests {
     #[test]
     fn records_that_are_cut_or_unknown_are_refused() {
         let mut delta = Delta::default();
-        delta.push_write(3, 0, 1, 9, 77, &[1, 2]);
-        delta.push_move(3, 0, 1, 9, (77, 78));
-        delta.push_hole(ChangeKind::Mark, (0, 255), 0, 1, 10);
+        delta.push_write(3, 0, 9, 77, &[1, 2]);
+        delta.push_move(3, 0, 9, (77, 78));
+        delta.push_hole(ChangeKind::Mark, (0, 255), 0, 10);
         let bytes = delta.bytes().to_vec();
         let restored = |bytes: &[u8]| Delta::default().restore(bytes, 1);
         assert_eq!(restored(&bytes), Ok(3));
@@ -443,7 +413,7 @@ mod tests {
         for cut in (1..bytes.len()).filter(|cut| !borders.contains(cut)) {
             assert!(restored(&bytes[..cut]).is_err(), "cut at {cut}");
         }
-        for (at, byte) in [(0, 0), (0, 5), (1, 255)] {
+        for (at, byte) in [(0, 0), (0, 5), (1, 255), (4, 0), (4, 2), (6, 1)] {
             let mut wrong = bytes.clone();
             wrong[at] = byte;
             assert!(restored(&wrong).is_err(), "byte {at} = {byte}");

@@ -3,33 +3,31 @@
 //! A pin holds the map's snapshots, too. Its diff then has every version that the view or one of
 //! those snapshots shows (hazard **resync-without-history**).
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 
 use crate::ExtentMap;
 use crate::history::{Window, runs_in};
-use crate::lookup::{Best, Loaded, Missing, View};
+use crate::lookup::{Best, Loaded, Missing};
 use crate::state::{State, range_of};
 use crate::types::{DiffCursor, DiffPage, DiffRun, FreedSink, MapError, PageIo, PinId};
 use crate::version::{RANGE_BLOCKS, Version};
 
 /// What a pin holds.
 pub(crate) struct Pinned {
-    branch: u32,
     /// The sequences of its snapshots, ascending, and last that of the view itself.
     sequences: Vec<u64>,
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Pins the view of `branch` at `sequence`. That must be the branch's newest sequence, so that
+    /// Pins the view at `sequence`. That must be the newest sequence, so that
     /// no version of the view has been dropped yet.
-    pub fn pin(&self, branch: BranchId, sequence: Sequence) -> PinId {
-        self.pin_with(branch, sequence, [])
+    pub fn pin(&self, sequence: Sequence) -> PinId {
+        self.pin_with(sequence, [])
     }
 
-    /// Like [`Self::pin`], and keeps these snapshots of the branch even if they are deleted.
+    /// Like [`Self::pin`], and keeps these snapshots even if they are deleted.
     pub fn pin_with(
         &self,
-        branch: BranchId,
         sequence: Sequence,
         snapshots: impl IntoIterator<Item = Sequence>,
     ) -> PinId {
@@ -40,18 +38,18 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let state = &mut *self.state.borrow_mut();
         let id = state.next_id;
         state.next_id += 1;
-        sequences.iter().for_each(|&sequence| state.branches.pin(branch.0, sequence));
-        state.pins.insert(id, Pinned { branch: branch.0, sequences });
+        sequences.iter().for_each(|&sequence| state.holds.pin(sequence));
+        state.pins.insert(id, Pinned { sequences });
         PinId(id)
     }
 
     /// Releases a view; [`Self::tidy`] frees its space.
     pub fn unpin(&self, pin: PinId) {
         let state = &mut *self.state.borrow_mut();
-        let Some(Pinned { branch, sequences }) = state.pins.remove(&pin.0) else { return };
+        let Some(Pinned { sequences }) = state.pins.remove(&pin.0) else { return };
         for sequence in sequences {
-            state.branches.unpin(branch, sequence);
-            state.view_dropped(branch, sequence);
+            state.holds.unpin(sequence);
+            state.view_dropped(sequence);
         }
     }
 
@@ -79,12 +77,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 }
                 let step = match pinned.sequences[..] {
                     [only] => state
-                        .diff_step(
-                            View { branch: pinned.branch, at: only },
-                            since.0,
-                            at.block,
-                            loaded,
-                        )?
+                        .diff_step(only, since.0, at.block, loaded)?
                         .map(|(next, runs)| (next.into(), runs)),
                     ref views => state.history_step(views, since.0, at, max_blocks, loaded)?,
                 };
@@ -117,29 +110,17 @@ impl State {
     }
 
     /// The changes that one view shows in the next range at or after `block` that may have any.
-    pub(crate) fn diff_step(
-        &self,
-        view: View,
-        since: u64,
-        block: u64,
-        loaded: &Loaded,
-    ) -> Step<u64> {
+    pub(crate) fn diff_step(&self, at: u64, since: u64, block: u64, loaded: &Loaded) -> Step<u64> {
         let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
         let window = Window { range, first, last: u8::MAX };
         let mut best = vec![Best::NONE; 256 - usize::from(first)];
-        self.look(
-            view,
-            BlockRange::new(window.block(first), best.len() as u32),
-            loaded,
-            &mut best,
-        )?;
+        self.look(at, BlockRange::new(window.block(first), best.len() as u32), loaded, &mut best)?;
         let newer =
             (first..=u8::MAX).zip(best).filter(|(_, it)| it.place != 0 && it.sequence > since);
-        let versions = newer.map(|(block, Best { sequence, place, branch, crc })| Version {
+        let versions = newer.map(|(block, Best { sequence, place, crc })| Version {
             sequence,
             place,
-            branch,
             crc,
             block,
         });

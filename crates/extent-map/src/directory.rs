@@ -13,7 +13,7 @@ use crate::label::{LABEL_BYTES, Label};
 use crate::limits::LEAF_PAGE_BYTES;
 use crate::page::{HEADER_BYTES, Page, PageHeader, PageKind, is_labelled};
 use crate::types::PageAddress;
-use crate::version::{get, get32, put};
+use crate::version::{check_branch, get, get32, put};
 
 /// Ranges of a leaf.
 pub(crate) const LEAF_RANGES: usize = 256;
@@ -30,8 +30,6 @@ pub(crate) struct Slot {
     pub last: u8,
     /// Not on disk yet: `at` is meaningless and `page` is present.
     pub dirty: bool,
-    /// The branch of a head page; 0 for a chunk.
-    pub branch: u32,
     pub crc: u32,
     pub at: PageAddress,
     /// When the versions of a chunk were replaced.
@@ -48,7 +46,6 @@ impl Slot {
             first: header.first,
             last: header.last,
             dirty: true,
-            branch: header.branch,
             crc: page.crc(),
             at: PageAddress::default(),
             label,
@@ -100,7 +97,7 @@ impl Slots {
 /// What the directory knows of a range.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Range {
-    /// Heads by branch, then chunks, oldest first.
+    /// The head, then chunks, oldest first.
     pub slots: Slots,
     /// Highest sequence in the pages.
     pub newest: u64,
@@ -234,7 +231,6 @@ pub(crate) fn encode_leaf(
         first: 0,
         last: 0,
         subject: number,
-        branch: 0,
         count: 0,
         newest: 0,
     };
@@ -263,7 +259,7 @@ pub(crate) fn encode_leaf(
         for slot in range.slots() {
             let at = address(slot);
             page.extend_from_slice(&[slot.kind as u8, slot.first, slot.last]);
-            page.extend_from_slice(&put::<3>(u64::from(slot.branch)));
+            page.extend_from_slice(&put::<3>(slot.kind.branch().into()));
             page.extend_from_slice(&put::<7>(at.offset));
             page.extend_from_slice(&at.length.to_le_bytes());
             page.extend_from_slice(&slot.crc.to_le_bytes());
@@ -311,11 +307,11 @@ fn decode_slot(rest: &mut &[u8], labelled: bool) -> Result<Slot, &'static str> {
     let kind = PageKind::from_byte(entry[0]);
     let kind = kind.filter(|it| it.is_head() || *it == PageKind::Chunk).ok_or("directory entry")?;
     let at = PageAddress { offset: get::<7>(entry, 6), length: get32::<4>(entry, 13) };
-    let branch = get32::<3>(entry, 3);
+    check_branch(get32::<3>(entry, 3), kind.branch())?;
     let (first, last, crc) = (entry[1], entry[2], get32::<4>(entry, 17));
     let mut label = Label::ANY;
     if labelled && kind == PageKind::Chunk {
         label.0.copy_from_slice(rest.split_off(..LABEL_BYTES).ok_or("length")?);
     }
-    Ok(Slot { kind, first, last, dirty: false, branch, crc, at, label, page: None })
+    Ok(Slot { kind, first, last, dirty: false, crc, at, label, page: None })
 }

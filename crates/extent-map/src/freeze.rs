@@ -54,22 +54,21 @@ impl State {
             }
         }
         let wide = self.wide.iter();
-        let wide = wide.map(|&crate::state::Wide { branch, sequence, start, end, .. }| WideTrim {
-            branch,
+        let wide = wide.map(|&crate::state::Wide { sequence, start, end, .. }| WideTrim {
             sequence,
             start,
             end,
         });
         let mut untidy = self.untidy.labels();
-        for (branch, sequence) in self.branches.volatile_pins() {
-            untidy.insert(self.branches.ends_held_by(branch, sequence));
+        for sequence in self.holds.volatile() {
+            untidy.insert(self.holds.ends_held_by(sequence));
         }
         let root = Root {
             generation: self.generation,
             untidy,
             charges: self.charges.clone(),
             floor: self.floor,
-            branches: self.branches.clone(),
+            holds: self.holds.clone(),
             wide: wide.collect(),
             runs: self.runs.iter().map(|run| (run.generation, run.pages.clone())).collect(),
             leaves: clean,
@@ -179,7 +178,6 @@ impl ChangesPages {
             first: 0,
             last: 0,
             subject: self.generation,
-            branch: 0,
             count: self.count,
             newest: 0,
         };
@@ -210,7 +208,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub async fn write_frozen(&self, frozen: FrozenMap) -> Result<Vec<u8>, MapError> {
         let FrozenMap { mut root, leaves, changes, superseded, oldest } = frozen;
         for (number, ranges) in leaves {
-            let pages = self.write_leaf(number, ranges, oldest, root.branches.has_snapshots())?;
+            let pages = self.write_leaf(number, ranges, oldest, root.holds.has_snapshots())?;
             if !pages.is_empty() {
                 root.leaves.push((number, pages));
             }
@@ -331,7 +329,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         mut lost_changes: impl FnMut(u32, MapError) -> Result<(), MapError>,
     ) -> Result<(Self, Vec<MapError>), MapError> {
         let root = Root::decode(root).map_err(MapError::DamagedRoot)?;
-        let mut state = State::new(root.branches);
+        let mut state = State::new(root.holds);
         state.generation = root.generation;
         state.floor = root.floor;
         let lost = load_leaves(&mut state, &*io, &root.leaves).await;
@@ -350,7 +348,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             state.runs.push(ChangesRun { generation, pages, bytes });
         }
         for wide in root.wide {
-            state.trim_wide(wide.branch, wide.sequence, wide.start, wide.end);
+            state.trim_wide(wide.sequence, wide.start, wide.end);
         }
         state.find_history();
         state.estimate_usage();

@@ -1,9 +1,7 @@
 //! All versions of blocks, not only those of one view: what a resync of a volume with snapshots
 //! carries, what an install moves, and what a scrub reads.
-//!
-//! Knows the root branch only, as long as nothing above the map forks.
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 
 use crate::ExtentMap;
 use crate::delta::ChangeKind;
@@ -13,7 +11,7 @@ use crate::lookup::{Loaded, Missing, page_of};
 use crate::page::{PageKind, chunk_records};
 use crate::place::Place;
 use crate::state::{State, range_of};
-use crate::types::{DiffData, DiffRun, FreedSink, Lacks, MapError, PageIo, ROOT_BRANCH};
+use crate::types::{DiffData, DiffRun, FreedSink, Lacks, MapError, PageIo};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE, Version};
 
 /// Some blocks of one range.
@@ -85,8 +83,8 @@ impl State {
         }
         for wide in &self.wide {
             let Some((start, end)) = wide.within(range) else { continue };
-            let (branch, sequence) = (wide.branch, wide.sequence);
-            let hole = |block| Version { sequence, place: TOMBSTONE, branch, crc: 0, block };
+            let sequence = wide.sequence;
+            let hole = |block| Version { sequence, place: TOMBSTONE, crc: 0, block };
             versions.extend((start.max(first)..=end.min(last)).map(hole));
         }
         versions.retain(|version| version.sequence > since);
@@ -95,8 +93,7 @@ impl State {
         versions.sort_by_key(Version::key);
         versions.dedup_by_key(|version| version.key());
         for change in moves {
-            let (key, (from, to)) =
-                ((change.start, change.branch, change.sequence), change.places());
+            let (key, (from, to)) = ((change.start, change.sequence), change.places());
             if let Ok(at) = versions.binary_search_by_key(&key, Version::key)
                 && versions[at].place == from
             {
@@ -110,7 +107,7 @@ impl State {
     fn lacks(&self, versions: &[Version], sequence: u64) -> Lacks {
         let (older, others) =
             versions.split_at(versions.partition_point(|it| it.sequence < sequence));
-        let is_held = |from, below| self.branches.pinned(ROOT_BRANCH.0, from, below);
+        let is_held = |from, below| self.holds.has_any_in(from, below);
         if others.first().is_some_and(|next| !is_held(sequence, next.sequence)) {
             return Lacks::Nothing;
         }
@@ -131,7 +128,6 @@ pub(crate) fn runs_in(window: Window, mut versions: Vec<Version>) -> Vec<DiffRun
     let run = |alike: &[Version]| DiffRun {
         start: window.block(alike[0].block),
         count: alike.len() as u32,
-        branch: BranchId(alike[0].branch),
         sequence: Sequence(alike[0].sequence),
         data: (!alike[0].is_tombstone()).then(|| DiffData {
             first: Place(alike[0].place),
@@ -169,7 +165,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 let (old, new) = (&pair[0], &pair[1]);
                 old.is_replaced_by(new)
                     && !old.is_tombstone()
-                    && state.branches.has_snapshot_in(old.branch, old.sequence, new.sequence)
+                    && state.holds.has_snapshot_in(old.sequence, new.sequence)
             };
             let held = versions.windows(2).filter(is_held).map(|pair| pair[0]).collect();
             Ok(Some((window.block(window.last) + 1, runs_in(window, held))))

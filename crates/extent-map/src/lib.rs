@@ -1,10 +1,10 @@
 //! The extent map of one replica of a volume: maps each version of each block to its payload.
 //!
 //! Step 7 of a write ends here ([`ExtentMap::write`]: memory only, into a bounded delta), as does a
-//! read's map look-up ([`ExtentMap::try_lookup`]). The key is (block, branch, sequence), with one
-//! record per payload. Owns the delta, pages, history, branch table and pins. Accesses the disk
-//! only through [`PageIo`], never decides what a write means, and reports free space to a
-//! [`FreedSink`] instead of freeing it. Formats: docs/internals/extent-map.md; reasons:
+//! read's map look-up ([`ExtentMap::try_lookup`]). The key is (block, sequence), with one record
+//! per payload. Owns the delta, pages, history, snapshots and pins. Accesses the disk only through
+//! [`PageIo`], never decides what a write means, and reports free space to a [`FreedSink`] instead
+//! of freeing it. Formats: docs/internals/extent-map.md; reasons:
 //! docs/decisions/0002-extent-map.md.
 //!
 //! All state is in one cell that is never borrowed across an await. An operation that finds pages
@@ -17,16 +17,16 @@ use std::task::Poll;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 use bytes::Bytes;
 
+use self::holds::Holds;
 use self::lookup::{Loaded, Missing};
 use self::merge::Prune;
 use self::page::Page;
 use self::state::State;
 use self::version::TOMBSTONE;
 
-mod branch;
 mod cache;
 mod charges;
 mod compact;
@@ -35,6 +35,7 @@ mod diff;
 mod directory;
 mod freeze;
 mod history;
+mod holds;
 mod label;
 pub mod limits;
 mod lookup;
@@ -72,9 +73,9 @@ pub use scrub::PagesSeen;
 pub use snapshots::snapshots_in;
 pub use types::{
     BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, Loss, MapError, Move,
-    PageAddress, PageIo, PageIoError, PageSubject, PinId, ROOT_BRANCH, Run, RunContent,
+    PageAddress, PageIo, PageIoError, PageSubject, PinId, Run, RunContent,
 };
-pub use version::RANGE_BLOCKS;
+pub use version::{ONLY_BRANCH, RANGE_BLOCKS};
 
 /// The extent map of one replica of a volume. Single-threaded and not `Clone`: share it with `Rc`.
 pub struct ExtentMap<I> {
@@ -93,27 +94,20 @@ impl<I> Drop for ExtentMap<I> {
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// An empty map.
     pub fn new(io: Rc<I>, cache: &PageCache) -> Self {
-        let state = Rc::new(RefCell::new(State::with_root()));
+        let state = Rc::new(RefCell::new(State::new(Holds::default())));
         Self { state, io, cache: cache.clone() }
     }
 
-    /// Points `range` of `branch` at payload that lies back to back from `first`. Memory only.
+    /// Points `range` at payload that lies back to back from `first`. Memory only.
     /// Of two writes of a block the higher sequence wins, in whatever order they come; a repeated
-    /// (block, branch, sequence) replaces the earlier one.
+    /// (block, sequence) replaces the earlier one.
     ///
     /// # Panics
-    /// On an unknown branch or a block beyond [`VOLUME_BYTES_MAX`]: bugs of the caller.
-    pub fn write(
-        &self,
-        branch: BranchId,
-        sequence: Sequence,
-        range: BlockRange,
-        first: Place,
-        crcs: &[u32],
-    ) {
+    /// On a block beyond [`VOLUME_BYTES_MAX`]: a bug of the caller.
+    pub fn write(&self, sequence: Sequence, range: BlockRange, first: Place, crcs: &[u32]) {
         assert!(crcs.len() == range.count as usize && range.end() <= BLOCKS_MAX);
         assert!(first.0 > 0 && first.0 + u64::from(range.count) <= TOMBSTONE);
-        self.state.borrow_mut().write(branch.0, sequence.0, range.start, first.0, crcs);
+        self.state.borrow_mut().write(sequence.0, range.start, first.0, crcs);
     }
 
     /// Unmaps blocks, so that they read as zeroes. Memory only; a long trim takes a single record.
@@ -122,9 +116,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     ///
     /// # Panics
     /// As [`Self::write`].
-    pub fn trim(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) -> bool {
+    pub fn trim(&self, sequence: Sequence, start: u64, count: u64) -> bool {
         let end = start.saturating_add(count).min(BLOCKS_MAX);
-        start < end && self.state.borrow_mut().trim(branch.0, sequence.0, start, end - start, false)
+        start < end && self.state.borrow_mut().trim(sequence.0, start, end - start, false)
     }
 
     /// Like [`Self::trim`], but the hole appears in diffs even where nothing was mapped. Used for
@@ -132,9 +126,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     ///
     /// # Panics
     /// As [`Self::write`].
-    pub fn mark_hole(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
+    pub fn mark_hole(&self, sequence: Sequence, start: u64, count: u64) {
         assert!(start.checked_add(count).is_some_and(|end| end <= BLOCKS_MAX));
-        self.state.borrow_mut().trim(branch.0, sequence.0, start, count, true);
+        self.state.borrow_mut().trim(sequence.0, start, count, true);
     }
 
     /// Records the cleaner's moves and reports each `from` as freed at once. Each `from` must still
@@ -148,17 +142,16 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         moves.iter().for_each(|one| self.io.freed(one.from, 1));
     }
 
-    /// What `range` of `branch` holds, now or at a pinned sequence: runs in order, without gaps.
+    /// What `range` holds, now or at a pinned sequence: runs in order, without gaps.
     ///
     /// # Errors
     /// [`MapError`].
     pub async fn lookup(
         &self,
-        branch: BranchId,
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, MapError> {
-        self.lookup_over_base(branch, at, range, 0).await
+        self.lookup_over_base(at, range, 0).await
     }
 
     /// Like [`Self::lookup`], for a clone whose base has `base_blocks`. Blocks of the base that
@@ -168,23 +161,17 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// [`MapError`].
     pub async fn lookup_over_base(
         &self,
-        branch: BranchId,
         at: Option<Sequence>,
         range: BlockRange,
         base_blocks: u64,
     ) -> Result<Vec<Run>, MapError> {
-        self.with_pages(|state, loaded| state.runs(branch, at, range, base_blocks, loaded)).await
+        self.with_pages(|state, loaded| state.runs(at, range, base_blocks, loaded)).await
     }
 
     /// As [`Self::lookup`] when every page that it needs is in memory.
     #[inline]
-    pub fn try_lookup(
-        &self,
-        branch: BranchId,
-        at: Option<Sequence>,
-        range: BlockRange,
-    ) -> Option<Vec<Run>> {
-        self.state.borrow().runs(branch, at, range, 0, &Loaded::new()).ok()
+    pub fn try_lookup(&self, at: Option<Sequence>, range: BlockRange) -> Option<Vec<Run>> {
+        self.state.borrow().runs(at, range, 0, &Loaded::new()).ok()
     }
 
     /// Runs `look` until it finds all its pages in memory, and reads those that it misses.
@@ -206,14 +193,10 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     ///
     /// # Errors
     /// [`MapError`].
-    pub async fn holds(
-        &self,
-        block: u64,
-        place: Place,
-    ) -> Result<Option<(BranchId, Sequence)>, MapError> {
+    pub async fn holds(&self, block: u64, place: Place) -> Result<Option<Sequence>, MapError> {
         let versions = self.with_pages(|state, loaded| state.versions_of(block, loaded)).await?;
         let found = versions.iter().find(|version| version.place == place.0);
-        Ok(found.map(|one| (BranchId(one.branch), Sequence(one.sequence))))
+        Ok(found.map(|one| Sequence(one.sequence)))
     }
 
     /// Memory of unmerged changes, in bytes.
@@ -310,8 +293,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         let bytes = read.map_err(|source| MapError::ReadPage { what, at, source })?;
         // Copy to an exact-size allocation: the read buffer spans whole blocks.
         let bytes = Bytes::copy_from_slice(&bytes);
-        Page::open(bytes, one.kind, one.range, one.branch, one.crc)
-            .map_err(|problem| MapError::DamagedPage { what, at, problem })
+        Page::open(bytes, one.kind, one.range, one.crc).map_err(|problem| MapError::DamagedPage {
+            what,
+            at,
+            problem,
+        })
     }
 }
 

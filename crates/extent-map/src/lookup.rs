@@ -3,7 +3,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 
 use crate::delta::{Change, ChangeKind};
 use crate::directory::Slot;
@@ -21,15 +21,14 @@ const SMALL_LOOKUP: usize = 8;
 pub(crate) struct Missing {
     pub range: u32,
     pub kind: PageKind,
-    pub branch: u32,
     pub crc: u32,
     pub at: PageAddress,
 }
 
 impl Missing {
     pub fn of(range: u32, slot: &Slot) -> Self {
-        let Slot { kind, branch, crc, at, .. } = *slot;
-        Self { range, kind, branch, crc, at }
+        let Slot { kind, crc, at, .. } = *slot;
+        Self { range, kind, crc, at }
     }
 }
 
@@ -43,12 +42,8 @@ pub(crate) fn page_of<'a>(slot: &'a Slot, loaded: &'a Loaded) -> Option<&'a Rc<P
     slot.page.as_ref().or_else(|| find().map(|(_, page)| page))
 }
 
-/// A branch at a sequence; `u64::MAX` = now.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct View {
-    pub branch: u32,
-    pub at: u64,
-}
+/// The sequence at which a look-up finds the newest versions.
+pub(crate) const HEAD: u64 = u64::MAX;
 
 /// The newest visible version of one block found so far.
 #[derive(Clone, Copy, Debug)]
@@ -56,33 +51,31 @@ pub(crate) struct Best {
     pub sequence: u64,
     /// 0 = none; may be a tombstone.
     pub place: u64,
-    pub branch: u32,
     pub crc: u32,
 }
 
 impl Best {
-    pub const NONE: Best = Best { sequence: 0, place: 0, branch: 0, crc: 0 };
+    pub const NONE: Best = Best { sequence: 0, place: 0, crc: 0 };
 
     #[inline]
     fn offer(&mut self, version: &Version) {
         if version.sequence >= self.sequence {
-            let Version { sequence, place, branch, crc, .. } = *version;
-            *self = Best { sequence, place, branch, crc };
+            let Version { sequence, place, crc, .. } = *version;
+            *self = Best { sequence, place, crc };
         }
     }
 }
 
 impl State {
-    /// What `range` of `branch` holds, now or at a pinned sequence, as runs.
+    /// What `range` holds, now or at a pinned sequence, as runs.
     pub fn runs(
         &self,
-        branch: BranchId,
         at: Option<Sequence>,
         range: BlockRange,
         base_blocks: u64,
         loaded: &Loaded,
     ) -> Result<Vec<Run>, Vec<Missing>> {
-        let view = View { branch: branch.0, at: at.map_or(u64::MAX, |at| at.0) };
+        let at = at.map_or(HEAD, |at| at.0);
         let count = range.count as usize;
         let (mut small, mut large);
         let best = if count <= SMALL_LOOKUP {
@@ -92,14 +85,14 @@ impl State {
             large = vec![Best::NONE; count];
             &mut large[..]
         };
-        self.look(view, range, loaded, best)?;
+        self.look(at, range, loaded, best)?;
         Ok(runs_of(range.start, best, base_blocks))
     }
 
-    /// What `range` of `view` holds: one [`Best`] per block.
+    /// What `range` holds at sequence `at`: one [`Best`] per block.
     pub fn look(
         &self,
-        view: View,
+        at: u64,
         range: BlockRange,
         loaded: &Loaded,
         best: &mut [Best],
@@ -110,7 +103,7 @@ impl State {
             let first = block % RANGE_BLOCKS;
             let count = rest.len().min((RANGE_BLOCKS - first) as usize);
             let (these, behind) = rest.split_at_mut(count);
-            self.look_range(view, range_of(block), first as u8, loaded, these, &mut missing);
+            self.look_range(at, range_of(block), first as u8, loaded, these, &mut missing);
             (rest, block) = (behind, block + count as u64);
         }
         if missing.is_empty() { Ok(()) } else { Err(missing) }
@@ -118,7 +111,7 @@ impl State {
 
     fn look_range(
         &self,
-        view: View,
+        at: u64,
         range: u32,
         first: u8,
         loaded: &Loaded,
@@ -129,36 +122,35 @@ impl State {
             && !entry.slots().is_empty()
         {
             entry.used.set(true);
-            self.look_pages(view, range, entry.slots(), first, loaded, best, missing);
+            self.look_pages(at, range, entry.slots(), first, loaded, best, missing);
         }
         if missing.is_empty() {
-            self.look_changes(view, range, first, best);
+            self.look_changes(at, range, first, best);
         }
     }
 
     /// Overlays `best` with the unmerged changes of `range`.
-    pub fn look_changes(&self, view: View, range: u32, first: u8, best: &mut [Best]) {
+    pub fn look_changes(&self, at: u64, range: u32, first: u8, best: &mut [Best]) {
         if let Some(delta) = self.directory.delta(range) {
-            let indexed = view.at == u64::MAX && {
+            let indexed = at == HEAD && {
                 let mut blocks = (first..=u8::MAX).zip(best.iter_mut());
                 blocks.all(|(block, best)| match delta.newest_of(block) {
                     Ok(None) => true,
-                    Ok(Some(change)) if change.branch == view.branch => {
+                    Ok(Some(change)) => {
                         best.offer(&change.version(block));
                         true
                     }
-                    _ => false,
+                    Err(()) => false,
                 })
             };
             if !indexed {
                 let last = first + (best.len() - 1) as u8;
-                delta
-                    .for_each_in(first, last, |change| self.look_change(view, first, change, best));
+                delta.for_each_in(first, last, |change| self.look_change(at, first, change, best));
             }
         }
         for wide in &self.wide {
             if let Some((start, last)) = wide.within(range) {
-                self.look_hole(view, (wide.branch, wide.sequence), (start, last), first, best);
+                self.look_hole(at, wide.sequence, (start, last), first, best);
             }
         }
     }
@@ -166,7 +158,7 @@ impl State {
     #[allow(clippy::too_many_arguments, reason = "the parts of one look-up, all of them needed")]
     fn look_pages(
         &self,
-        view: View,
+        at: u64,
         range: u32,
         slots: &[Slot],
         first: u8,
@@ -175,31 +167,27 @@ impl State {
         missing: &mut Vec<Missing>,
     ) {
         let last = first + (best.len() - 1) as u8;
-        let is_own = |slot: &Slot| slot.kind.is_head() && slot.branch == view.branch;
-        // A branch's own newest version of a block is newer than any other version that it sees.
-        let mut settled = self.branches.stands_alone(view.branch);
-        if let Some(slot) = slots.iter().find(|slot| is_own(slot)) {
+        // History matters only for blocks whose newest version is newer than `at`.
+        let mut settled = self.holds.has_head();
+        if let Some(slot) = slots.iter().find(|slot| slot.kind.is_head()) {
             let Some(page) = page_of(slot, loaded) else {
                 missing.push(Missing::of(range, slot));
                 return;
             };
-            let root = settled;
             settled = true;
             for (block, best) in (first..=last).zip(best.iter_mut()) {
                 match page.tip(block) {
-                    Some(tip) if tip.sequence <= view.at => best.offer(&tip),
+                    Some(tip) if tip.sequence <= at => best.offer(&tip),
                     Some(_) => settled = false,
-                    None => settled &= root,
+                    None => settled &= self.holds.has_head(),
                 }
             }
         }
         if settled {
             return;
         }
-        for slot in slots.iter().filter(|slot| !is_own(slot)) {
-            let sees = slot.kind == PageKind::Chunk
-                || self.branches.limit(view.branch, view.at, slot.branch).is_some();
-            if !sees || slot.last < first || slot.first > last {
+        for slot in slots.iter().filter(|slot| !slot.kind.is_head()) {
+            if slot.last < first || slot.first > last {
                 continue;
             }
             let Some(page) = page_of(slot, loaded) else {
@@ -207,60 +195,44 @@ impl State {
                 continue;
             };
             page.for_each(first, last, |version| {
-                if self.sees(view, version.branch, version.sequence) {
+                if version.sequence <= at {
                     best[usize::from(version.block - first)].offer(&version);
                 }
             });
         }
     }
 
-    #[inline]
-    fn sees(&self, view: View, branch: u32, sequence: u64) -> bool {
-        let limit = self.branches.limit(view.branch, view.at, branch);
-        limit.is_some_and(|limit| sequence <= limit)
-    }
-
     /// Applies a record that overlaps `best`, which starts at block `first`.
-    fn look_change(&self, view: View, first: u8, change: &Change<'_>, best: &mut [Best]) {
+    fn look_change(&self, at: u64, first: u8, change: &Change<'_>, best: &mut [Best]) {
         let last = first + (best.len() - 1) as u8;
         match change.kind {
             ChangeKind::Move => {
                 let best = &mut best[usize::from(change.start - first)];
                 let (from, to) = change.places();
-                if (best.branch, best.sequence, best.place)
-                    == (change.branch, change.sequence, from)
-                {
+                if (best.sequence, best.place) == (change.sequence, from) {
                     best.place = to;
                 }
             }
-            ChangeKind::Write if self.sees(view, change.branch, change.sequence) => {
+            ChangeKind::Write if change.sequence <= at => {
                 for block in change.start.max(first)..=change.last.min(last) {
                     best[usize::from(block - first)].offer(&change.version(block));
                 }
             }
             ChangeKind::Write => {}
             ChangeKind::Trim | ChangeKind::Mark => {
-                let version = (change.branch, change.sequence);
-                self.look_hole(view, version, (change.start, change.last), first, best);
+                self.look_hole(at, change.sequence, (change.start, change.last), first, best);
             }
         }
     }
 
-    fn look_hole(
-        &self,
-        view: View,
-        by: (u32, u64),
-        blocks: (u8, u8),
-        first: u8,
-        best: &mut [Best],
-    ) {
+    fn look_hole(&self, at: u64, sequence: u64, blocks: (u8, u8), first: u8, best: &mut [Best]) {
         let last = first + (best.len() - 1) as u8;
-        let ((branch, sequence), (start, end)) = (by, blocks);
-        if end < first || start > last || !self.sees(view, branch, sequence) {
+        let (start, end) = blocks;
+        if end < first || start > last || sequence > at {
             return;
         }
         for block in start.max(first)..=end.min(last) {
-            let hole = Version { sequence, place: TOMBSTONE, branch, crc: 0, block };
+            let hole = Version { sequence, place: TOMBSTONE, crc: 0, block };
             best[usize::from(block - first)].offer(&hole);
         }
     }
@@ -283,15 +255,13 @@ impl State {
         for change in delta.filter(|change| change.start <= within && within <= change.last) {
             match change.kind {
                 ChangeKind::Write => {
-                    versions.retain(|old: &Version| {
-                        (old.branch, old.sequence) != (change.branch, change.sequence)
-                    });
+                    versions.retain(|old: &Version| old.sequence != change.sequence);
                     versions.push(change.version(within));
                 }
                 ChangeKind::Move => {
                     let (from, to) = change.places();
-                    let moved = (change.branch, change.sequence, from);
-                    let is = |old: &&mut Version| (old.branch, old.sequence, old.place) == moved;
+                    let moved = (change.sequence, from);
+                    let is = |old: &&mut Version| (old.sequence, old.place) == moved;
                     versions.iter_mut().filter(is).for_each(|old| old.place = to);
                 }
                 ChangeKind::Trim | ChangeKind::Mark => {}
@@ -308,11 +278,7 @@ pub(crate) fn runs_of(start: u64, best: &[Best], base_blocks: u64) -> Vec<Run> {
     for (block, best) in (start..).zip(best) {
         let hole = best.place == 0 || best.place == TOMBSTONE;
         let inherited = best.place == 0 && block < base_blocks;
-        let version = BlockVersion {
-            crc: best.crc,
-            branch: BranchId(best.branch),
-            sequence: Sequence(best.sequence),
-        };
+        let version = BlockVersion { crc: best.crc, sequence: Sequence(best.sequence) };
         if let Some(run) = runs.last_mut() {
             match &mut run.what {
                 RunContent::Inherited if inherited => {

@@ -3,8 +3,8 @@
 //! A merge runs in memory without an await, so a look-up sees the range either before or after it.
 //! Moves are applied before pruning, so a pruned version frees the place that it was moved to.
 //!
-//! A *tip* is the newest version of a block in a branch. A branch's tips make up its *head* page;
-//! all other versions are history, in *chunk* pages.
+//! A *tip* is the newest version of a block. A range's tips make up its *head* page; all other
+//! versions are history, in *chunk* pages.
 //!
 //! A merge has five phases:
 //! 1. [`Work::gather`] takes the versions out of the range's pages.
@@ -13,8 +13,6 @@
 //! 4. [`Work::emit`] sorts what is left into pages.
 //! 5. [`State::replace`] puts those into the directory.
 
-use std::collections::BTreeMap;
-
 use crate::delta::{Change, ChangeKind, Delta};
 use crate::directory::{Range, Slot, Slots};
 use crate::label::Label;
@@ -22,11 +20,7 @@ use crate::limits::CHUNK_RECORDS_MAX;
 use crate::lookup::{Loaded, Missing, page_of};
 use crate::page::{Page, PageKind};
 use crate::state::State;
-use crate::types::ROOT_BRANCH;
 use crate::version::{TOMBSTONE, Version};
-
-/// A branch other than the root gets a head page in a range once it has this many blocks there.
-const HEAD_BLOCKS_MIN: usize = 64;
 
 /// This many chunks of one size tier are merged together.
 const TIER_CHUNKS: usize = 8;
@@ -69,14 +63,14 @@ pub(crate) struct Merged {
 pub(crate) enum Prune {
     /// Those that have changed since the last merge.
     Changed,
-    /// All: a pin or a branch is gone, and history may have died with it.
+    /// All: a pin or a snapshot is gone, and history may have died with it.
     All,
 }
 
 /// Which pages of a range a merge has read.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Gathered {
-    /// The head pages, and history pages only where they are due to be merged.
+    /// The head page, and history pages only where they are due to be merged.
     Heads,
     All,
 }
@@ -84,7 +78,6 @@ enum Gathered {
 /// A trim, cut to one range.
 #[derive(Clone, Copy)]
 struct Trim {
-    branch: u32,
     sequence: u64,
     /// The first and the last block, counted within the range.
     start: u8,
@@ -126,7 +119,6 @@ impl State {
         let sequences = sequences.filter(|it| it.kind != ChangeKind::Move).map(|it| it.sequence);
         let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
         let needs_history = prune == Prune::All
-            || !self.branches.is_single()
             || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
         let mut work = Work::gather(range, entry, gathered, loaded)?;
@@ -138,16 +130,12 @@ impl State {
         }
         let wide = wide.iter().filter_map(|wide| {
             let (start, last) = wide.within(range)?;
-            Some(Trim { branch: wide.branch, sequence: wide.sequence, start, last })
+            Some(Trim { sequence: wide.sequence, start, last })
         });
         let changes = delta.into_iter().flat_map(|delta| delta.changes());
         let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
-        let narrow = narrow.map(|Change { branch, sequence, start, last, .. }| Trim {
-            branch,
-            sequence,
-            start,
-            last,
-        });
+        let narrow =
+            narrow.map(|Change { sequence, start, last, .. }| Trim { sequence, start, last });
         let mut trims: Vec<Trim> = wide.chain(narrow).collect();
         trims.sort_unstable_by_key(|trim| trim.sequence);
         work.prune(self, &touched(delta, &trims, prune), &trims);
@@ -218,7 +206,7 @@ fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
 }
 
 impl Work {
-    /// Collects the versions of all head pages, and of history chunks if `gathered` asks for them
+    /// Collects the versions of the head page, and of history chunks if `gathered` asks for them
     /// or they are due to be merged.
     fn gather(
         range: u32,
@@ -305,7 +293,7 @@ impl Work {
 
     fn relocate(&mut self, change: &Change<'_>, added: &mut [Entry]) -> bool {
         let (from, to) = change.places();
-        let key = (change.start, change.branch, change.sequence);
+        let key = (change.start, change.sequence);
         let is = |entry: &&mut Entry| entry.version.key() == key && entry.version.place == from;
         if let Some(entry) = added.iter_mut().rev().find(is) {
             entry.version.place = to;
@@ -333,13 +321,13 @@ impl Work {
             }
             group.clear();
             group.extend_from_slice(block);
-            for &Trim { branch, sequence, start, last } in trims {
+            for &Trim { sequence, start, last } in trims {
                 if start <= number && number <= last {
-                    add_tombstone(state, &mut group, branch, sequence);
+                    add_tombstone(&mut group, sequence);
                 }
             }
             let versions: Vec<Version> = group.iter().map(|entry| entry.version).collect();
-            state.branches.judge(&versions, floor, &mut kept);
+            state.holds.judge(&versions, floor, &mut kept);
             for (entry, &kept) in group.iter().zip(&kept) {
                 if kept {
                     self.entries.push(*entry);
@@ -355,30 +343,18 @@ impl Work {
         }
     }
 
-    /// Sorts what is left into pages: each branch's newest versions into its head, the rest into
-    /// history; pages in which nothing changed stay.
+    /// Sorts what is left into pages: the newest versions into the head, the rest into history.
+    /// Pages in which nothing changed stay.
     fn emit(mut self, range: u32, slots: &[Slot]) -> Vec<Kept> {
-        let head = |branch: u32| {
-            let is = |slot: &Slot| slot.kind.is_head() && slot.branch == branch;
-            slots.iter().position(is)
-        };
-        let (mut tips, mut others) = self.tips(slots);
-        tips.retain(|&branch, tips| {
-            let big = self.gathered == Gathered::All && tips.len() >= HEAD_BLOCKS_MIN;
-            let has_head = branch == ROOT_BRANCH.0 || big || head(branch).is_some();
-            if !has_head {
-                others.extend(tips.iter().map(|&entry| Ended { entry, label: Label::ANY }));
-            }
-            has_head
-        });
+        let (tips, others) = self.tips(slots);
         // When a version moves to another page, its old page must be rewritten too.
         let entries = others.iter().map(|ended| &ended.entry);
         for entry in entries.filter(|entry| entry.source != FRESH && !entry.is_history(slots)) {
             self.changed[entry.source] = true;
         }
         let mut kept = Vec::new();
-        for (&branch, tips) in &tips {
-            let own = head(branch);
+        if !tips.is_empty() {
+            let own = slots.iter().position(|slot| slot.kind.is_head());
             let mut fresh = own.is_none_or(|own| self.changed[own]);
             for tip in tips.iter().filter(|tip| Some(tip.source) != own) {
                 fresh = true;
@@ -390,7 +366,7 @@ impl Work {
                 Some(own) if !fresh => Kept::Old(own, Label::ANY),
                 _ => {
                     let tips: Vec<Version> = tips.iter().map(|tip| tip.version).collect();
-                    Kept::Fresh(Page::head(range, branch, &tips), Label::ANY)
+                    Kept::Fresh(Page::head(range, &tips), Label::ANY)
                 }
             });
         }
@@ -423,14 +399,13 @@ impl Work {
         }
     }
 
-    /// The newest version of each block in each branch, and all others.
-    fn tips(&self, slots: &[Slot]) -> (BTreeMap<u32, Vec<Entry>>, Vec<Ended>) {
-        let mut tips: BTreeMap<u32, Vec<Entry>> = BTreeMap::new();
-        let mut others = Vec::new();
+    /// The newest version of each block, and all others.
+    fn tips(&self, slots: &[Slot]) -> (Vec<Entry>, Vec<Ended>) {
+        let (mut tips, mut others) = (Vec::new(), Vec::new());
         for (i, &entry) in self.entries.iter().enumerate() {
             let next = self.entries.get(i + 1).map(|next| next.version);
             let Some(next) = next.filter(|next| entry.version.is_replaced_by(next)) else {
-                tips.entry(entry.version.branch).or_default().push(entry);
+                tips.push(entry);
                 continue;
             };
             // What replaced a version of a chunk may lie in another chunk, which was not gathered.
@@ -452,17 +427,14 @@ enum Kept {
 }
 
 /// Adds a tombstone for a trim where it hides something.
-fn add_tombstone(state: &State, group: &mut Vec<Entry>, branch: u32, sequence: u64) {
-    let visible = group.iter().filter(|entry| {
-        let limit = state.branches.limit(branch, sequence, entry.version.branch);
-        limit.is_some_and(|limit| entry.version.sequence <= limit)
-    });
+fn add_tombstone(group: &mut Vec<Entry>, sequence: u64) {
+    let visible = group.iter().filter(|entry| entry.version.sequence <= sequence);
     let Some(hidden) = visible.max_by_key(|entry| entry.version.sequence) else { return };
     if hidden.version.is_tombstone() || hidden.version.sequence == sequence {
         return;
     }
     let block = hidden.version.block;
-    let version = Version { sequence, place: TOMBSTONE, branch, crc: 0, block };
+    let version = Version { sequence, place: TOMBSTONE, crc: 0, block };
     let at = group.partition_point(|entry| entry.version.key() < version.key());
     group.insert(at, Entry { version, source: FRESH });
 }

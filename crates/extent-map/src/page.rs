@@ -1,4 +1,4 @@
-//! Pages: a branch's newest versions of 256 blocks (dense or run-coded), and history chunks.
+//! Pages: the newest versions of 256 blocks (dense or run-coded), and history chunks.
 //!
 //! Formats: docs/internals/extent-map.md. A page stays encoded in memory and is immutable: a merge builds a
 //! new one. A page read from disk is validated once, here, and the accessors then trust it.
@@ -8,7 +8,7 @@ use ballast_block::geometry::BLOCK_SIZE;
 use bytes::Bytes;
 
 use crate::limits::{CHUNK_RECORDS_MAX, PAGE_BYTES_MAX};
-use crate::version::{TOMBSTONE, Version, get, get32, put};
+use crate::version::{ONLY_BRANCH, TOMBSTONE, Version, check_branch, get, get32, put};
 
 pub(crate) const HEADER_BYTES: usize = 32;
 const FORMAT_VERSION: u8 = 1;
@@ -33,11 +33,11 @@ pub(crate) fn is_labelled(leaf: &[u8]) -> bool {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u8)]
 pub(crate) enum PageKind {
-    /// Newest versions of one branch, 15 bytes per block.
+    /// Newest versions, 15 bytes per block.
     HeadDense = 1,
-    /// Newest versions of one branch, by runs of one write.
+    /// Newest versions, by runs of one write.
     HeadRuns = 2,
-    /// Versions of any branch, sorted.
+    /// Older versions, sorted.
     Chunk = 3,
     /// Directory of 256 ranges.
     Leaf = 4,
@@ -55,6 +55,11 @@ impl PageKind {
     pub fn is_head(self) -> bool {
         matches!(self, Self::HeadDense | Self::HeadRuns)
     }
+
+    /// The branch field of such a page, in its header and in its directory entry.
+    pub fn branch(self) -> u32 {
+        if self.is_head() { ONLY_BRANCH } else { 0 }
+    }
 }
 
 /// The header of every page of the map.
@@ -66,8 +71,6 @@ pub(crate) struct PageHeader {
     pub last: u8,
     /// Number of the range, of the leaf, or of the generation.
     pub subject: u32,
-    /// 0 where it has no meaning.
-    pub branch: u32,
     /// Records, runs or entries.
     pub count: u32,
     /// Highest sequence in it.
@@ -88,7 +91,7 @@ impl PageHeader {
         page[6] = self.first;
         page[7] = self.last;
         page[8..12].copy_from_slice(&self.subject.to_le_bytes());
-        page[12..16].copy_from_slice(&self.branch.to_le_bytes());
+        page[12..16].copy_from_slice(&self.kind.branch().to_le_bytes());
         page[16..20].copy_from_slice(&self.count.to_le_bytes());
         page[20..24].fill(0);
         page[24..32].copy_from_slice(&self.newest.to_le_bytes());
@@ -118,12 +121,13 @@ impl PageHeader {
         if page[5] != FORMAT_VERSION && !(is_labelled(page) && page[4] == PageKind::Leaf as u8) {
             return Err("unknown version");
         }
+        let kind = PageKind::from_byte(page[4]).ok_or("unknown kind")?;
+        check_branch(get32::<4>(page, 12), kind.branch())?;
         Ok(Self {
-            kind: PageKind::from_byte(page[4]).ok_or("unknown kind")?,
+            kind,
             first: page[6],
             last: page[7],
             subject: get32::<4>(page, 8),
-            branch: get32::<4>(page, 12),
             count: get32::<4>(page, 16),
             newest: get::<8>(page, 24),
         })
@@ -135,7 +139,6 @@ impl PageHeader {
 pub(crate) struct Page {
     bytes: Bytes,
     kind: PageKind,
-    branch: u32,
     count: usize,
 }
 
@@ -150,7 +153,6 @@ impl Page {
             first: self.bytes[6],
             last: self.bytes[7],
             subject: get32::<4>(&self.bytes, 8),
-            branch: self.branch,
             count: get32::<4>(&self.bytes, 16),
             newest: get::<8>(&self.bytes, 24),
         }
@@ -172,20 +174,14 @@ impl Page {
 
     fn trusted(bytes: Bytes) -> Self {
         let kind = PageKind::from_byte(bytes[4]).expect("sealed or opened");
-        let (branch, count) = (get32::<4>(&bytes, 12), get32::<4>(&bytes, 16) as usize);
-        Self { bytes, kind, branch, count }
+        let count = get32::<4>(&bytes, 16) as usize;
+        Self { bytes, kind, count }
     }
 
-    /// Validates a page read from disk against its directory entry (kind, range, branch, crc).
-    pub fn open(
-        bytes: Bytes,
-        kind: PageKind,
-        range: u32,
-        branch: u32,
-        crc: u32,
-    ) -> Result<Self, &'static str> {
+    /// Validates a page read from disk against its directory entry (kind, range, crc).
+    pub fn open(bytes: Bytes, kind: PageKind, range: u32, crc: u32) -> Result<Self, &'static str> {
         let header = PageHeader::open(&bytes, crc)?;
-        if (header.kind, header.subject, header.branch) != (kind, range, branch) {
+        if (header.kind, header.subject) != (kind, range) {
             return Err("page of something else");
         }
         let count = header.count as usize;
@@ -199,9 +195,9 @@ impl Page {
         Ok(Self::trusted(bytes))
     }
 
-    /// Builds a head page from the newest versions of `branch`. `tips` must be non-empty and
+    /// Builds a head page from the newest versions. `tips` must be non-empty and
     /// ascending by block, with at most one version per block.
-    pub fn head(range: u32, branch: u32, tips: &[Version]) -> Self {
+    pub fn head(range: u32, tips: &[Version]) -> Self {
         let runs = runs_of(tips);
         let mapped = tips.iter().filter(|tip| !tip.is_tombstone()).count();
         let run_bytes = HEADER_BYTES + runs.len() * RUN_ENTRY + mapped * 4;
@@ -221,7 +217,7 @@ impl Page {
             }
             tips.len()
         };
-        Self::trusted(header_of(kind, range, branch, count, tips).seal(page))
+        Self::trusted(header_of(kind, range, count, tips).seal(page))
     }
 
     /// Builds a history chunk from 1 to [`CHUNK_RECORDS_MAX`] versions, ascending by
@@ -231,12 +227,12 @@ impl Page {
         let mut page = PageHeader::space(versions.len() * RECORD);
         for version in versions {
             page.push(version.block);
-            page.extend_from_slice(&put::<3>(u64::from(version.branch)));
+            page.extend_from_slice(&put::<3>(ONLY_BRANCH.into()));
             page.extend_from_slice(&put::<6>(version.sequence));
             page.extend_from_slice(&put::<5>(version.place));
             page.extend_from_slice(&version.crc.to_le_bytes());
         }
-        let header = header_of(PageKind::Chunk, range, 0, versions.len(), versions);
+        let header = header_of(PageKind::Chunk, range, versions.len(), versions);
         Self::trusted(header.seal(page))
     }
 
@@ -289,7 +285,7 @@ impl Page {
         let entry = &self.bytes[at..at + DENSE_ENTRY];
         let place = get::<5>(entry, 0);
         let (crc, sequence) = (get32::<4>(entry, 5), get::<6>(entry, 9));
-        (place != 0).then_some(Version { sequence, place, branch: self.branch, crc, block })
+        (place != 0).then_some(Version { sequence, place, crc, block })
     }
 
     #[inline]
@@ -314,7 +310,7 @@ impl Page {
             let at = HEADER_BYTES + self.count * RUN_ENTRY + index * 4;
             (run.place + u64::from(within), get32::<4>(&self.bytes, at))
         };
-        Version { sequence: run.sequence, place, branch: self.branch, crc, block }
+        Version { sequence: run.sequence, place, crc, block }
     }
 
     fn record(&self, i: usize) -> Version {
@@ -332,20 +328,18 @@ fn record(bytes: &[u8], i: usize) -> Version {
     let entry = &bytes[at..at + RECORD];
     Version {
         block: entry[0],
-        branch: get32::<3>(entry, 1),
         sequence: get::<6>(entry, 4),
         place: get::<5>(entry, 10),
         crc: get32::<4>(entry, 15),
     }
 }
 
-fn header_of(kind: PageKind, range: u32, branch: u32, count: usize, of: &[Version]) -> PageHeader {
+fn header_of(kind: PageKind, range: u32, count: usize, of: &[Version]) -> PageHeader {
     PageHeader {
         kind,
         first: of[0].block,
         last: of[of.len() - 1].block,
         subject: range,
-        branch,
         count: u32::try_from(count).expect("bounded by the page size"),
         newest: of.iter().map(|version| version.sequence).max().unwrap_or(0),
     }
@@ -428,6 +422,9 @@ fn check_runs(bytes: &[u8], count: usize) -> Result<(), &'static str> {
 }
 
 fn check_chunk(bytes: &[u8], count: usize) -> Result<(), &'static str> {
+    for entry in bytes[HEADER_BYTES..].chunks_exact(RECORD) {
+        check_branch(get32::<3>(entry, 1), ONLY_BRANCH)?;
+    }
     let sorted = (1..count).all(|i| record(bytes, i - 1).key() < record(bytes, i).key());
     if sorted { Ok(()) } else { Err("records out of order") }
 }

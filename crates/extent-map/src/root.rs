@@ -3,10 +3,11 @@
 use ballast_block::checksum::crc32;
 use bytes::{Buf, BufMut};
 
-use crate::branch::Branches;
 use crate::charges::Charges;
+use crate::holds::Holds;
 use crate::label::{LABEL_BYTES, Label, Labels};
-use crate::types::{PageAddress, ROOT_BRANCH};
+use crate::types::PageAddress;
+use crate::version::{ONLY_BRANCH, UNKNOWN_BRANCH, check_branch};
 
 const MAGIC: u32 = 0x314d_5842;
 const VERSION: u16 = 1;
@@ -15,13 +16,17 @@ const SNAPSHOTS_VERSION: u16 = 2;
 /// History may hold versions that no view needs after a load, so all of it must be tidied.
 const FLAG_UNTIDY: u16 = 1;
 
+/// The id that a second branch would get.
+const NEXT_BRANCH: u32 = ONLY_BRANCH + 1;
+/// The only row of the branch table, in 32-bit words: id, no parent, no fork (two words), head.
+const BRANCH_ROW: [u32; 5] = [ONLY_BRANCH, 0, 0, 0, 1];
+
 /// Where a page lies, and its checksum.
 pub(crate) type PageRef = (PageAddress, u32);
 
 /// A trim over many ranges that is not merged yet.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WideTrim {
-    pub branch: u32,
     pub sequence: u64,
     pub start: u64,
     pub end: u64,
@@ -35,7 +40,7 @@ pub(crate) struct Root {
     pub untidy: Labels,
     pub charges: Charges,
     pub floor: u64,
-    pub branches: Branches,
+    pub holds: Holds,
     pub wide: Vec<WideTrim>,
     /// Unmerged changes: generation and pages, ascending.
     pub runs: Vec<(u32, Vec<PageRef>)>,
@@ -63,30 +68,25 @@ impl Root {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(64 + self.leaves.len() * 24);
         out.put_u32_le(MAGIC);
-        let has_snapshots = self.branches.has_snapshots();
+        let has_snapshots = self.holds.has_snapshots();
         out.put_u16_le(if has_snapshots { SNAPSHOTS_VERSION } else { VERSION });
         out.put_u16_le(if has_snapshots || self.untidy.is_empty() { 0 } else { FLAG_UNTIDY });
         out.put_u32_le(self.generation);
-        out.put_u32_le(self.branches.next_id());
+        out.put_u32_le(NEXT_BRANCH);
         out.put_u64_le(self.floor);
-        out.put_u32_le(count(self.branches.iter().count()));
-        out.put_u32_le(count(self.branches.snapshots().count()));
+        out.put_u32_le(1);
+        out.put_u32_le(count(self.holds.snapshots().count()));
         out.put_u32_le(count(self.wide.len()));
         out.put_u32_le(count(self.runs.len()));
         out.put_u32_le(count(self.leaves.len()));
-        for (id, branch) in self.branches.iter() {
-            out.put_u32_le(id);
-            out.put_u32_le(branch.parent);
-            out.put_u64_le(branch.fork);
-            out.put_u32_le(u32::from(branch.head));
-        }
-        for (branch, sequence) in self.branches.snapshots() {
-            out.put_u32_le(branch);
+        BRANCH_ROW.iter().for_each(|&word| out.put_u32_le(word));
+        for sequence in self.holds.snapshots() {
+            out.put_u32_le(ONLY_BRANCH);
             out.put_u64_le(sequence);
-            out.put_u64_le(if branch == ROOT_BRANCH.0 { self.charges.of(sequence) } else { 0 });
+            out.put_u64_le(self.charges.of(sequence));
         }
         for wide in &self.wide {
-            out.put_u32_le(wide.branch);
+            out.put_u32_le(ONLY_BRANCH);
             out.put_u64_le(wide.sequence);
             out.put_u64_le(wide.start);
             out.put_u64_le(wide.end);
@@ -122,31 +122,25 @@ impl Root {
             return Err("unknown flags");
         }
         let generation = input.u32()?;
-        let mut branches = Branches::empty(input.u32()?);
+        check_branch(input.u32()?, NEXT_BRANCH)?;
         let floor = input.u64()?;
         let counts = [input.u32()?, input.u32()?, input.u32()?, input.u32()?, input.u32()?];
-        for _ in 0..counts[0] {
-            let (id, parent, fork) = (input.u32()?, input.u32()?, input.u64()?);
-            if !branches.insert(id, parent, fork, input.u32()? != 0) {
-                return Err("branch table");
-            }
+        let row = [input.u32()?, input.u32()?, input.u32()?, input.u32()?, input.u32()?];
+        if counts[0] != 1 || row != BRANCH_ROW {
+            return Err(UNKNOWN_BRANCH);
         }
-        let mut charges = Charges::default();
+        let (mut holds, mut charges) = (Holds::default(), Charges::default());
         for _ in 0..counts[1] {
-            let (branch, sequence) = (input.u32()?, input.u64()?);
-            if !branches.contains(branch) {
-                return Err("snapshot of no branch");
-            }
-            branches.add_snapshot(branch, sequence);
-            let blocks = if has_charges { input.u64()? } else { 0 };
-            if branch == ROOT_BRANCH.0 {
-                charges.add_snapshot(sequence, blocks);
-            }
+            check_branch(input.u32()?, ONLY_BRANCH)?;
+            let sequence = input.u64()?;
+            holds.add_snapshot(sequence);
+            charges.add_snapshot(sequence, if has_charges { input.u64()? } else { 0 });
         }
         let mut wide = Vec::new();
         for _ in 0..counts[2] {
-            let (branch, sequence) = (input.u32()?, input.u64()?);
-            wide.push(WideTrim { branch, sequence, start: input.u64()?, end: input.u64()? });
+            check_branch(input.u32()?, ONLY_BRANCH)?;
+            let sequence = input.u64()?;
+            wide.push(WideTrim { sequence, start: input.u64()?, end: input.u64()? });
         }
         let runs = input.pages(counts[3])?;
         let leaves = input.pages(counts[4])?;
@@ -157,7 +151,7 @@ impl Root {
         if flags & FLAG_UNTIDY != 0 {
             untidy.insert(Label::ANY);
         }
-        Ok(Self { generation, untidy, charges, floor, branches, wide, runs, leaves })
+        Ok(Self { generation, untidy, charges, floor, holds, wide, runs, leaves })
     }
 }
 

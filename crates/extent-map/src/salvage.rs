@@ -6,11 +6,11 @@
 use std::collections::BTreeSet;
 use std::ops::Range;
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 
 use crate::ExtentMap;
 use crate::directory::split;
-use crate::lookup::{Best, Loaded, View, runs_of};
+use crate::lookup::{Best, HEAD, Loaded, runs_of};
 use crate::state::{State, range_of};
 use crate::types::{FreedSink, MapError, PageIo, PageSubject, Run};
 use crate::version::RANGE_BLOCKS;
@@ -70,27 +70,27 @@ pub enum Certainty {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Returns what is left of `range` of a view, and the problem if a page can't be read.
+    /// Returns what is left of `range` at `at`, and the problem if a page can't be read.
     /// `range` must lie within one range of the map. Versions above `sure` are newer than the
     /// pages, and none of them is missing. Unmapped blocks in `lost` may once have been mapped.
     pub async fn salvage(
         &self,
         gaps: &Gaps,
         lost: &Range<u64>,
-        (branch, at): (BranchId, Option<Sequence>),
+        at: Option<Sequence>,
         sure: Sequence,
         range: BlockRange,
         base_blocks: u64,
     ) -> (Vec<(Certainty, Run)>, Option<String>) {
         let number = range_of(range.start);
         assert_eq!(number, range_of(range.end() - 1), "one range at a time");
-        let view = View { branch: branch.0, at: at.map_or(u64::MAX, |at| at.0) };
+        let at = at.map_or(HEAD, |at| at.0);
         let mut best = vec![Best::NONE; range.count as usize];
-        let problem = self.look_at_what_is_left(gaps, view, range, &mut best).await;
+        let problem = self.look_at_what_is_left(gaps, at, range, &mut best).await;
         let state = self.state.borrow();
         if problem.is_some() {
             best.fill(Best::NONE);
-            state.look_changes(view, number, (range.start % RANGE_BLOCKS) as u8, &mut best);
+            state.look_changes(at, number, (range.start % RANGE_BLOCKS) as u8, &mut best);
         }
         let merged = state.directory.range(number).map_or(0, |range| range.merged);
         let maybe_older = gaps.changes_upto.is_some_and(|upto| merged < upto);
@@ -115,7 +115,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     async fn look_at_what_is_left(
         &self,
         gaps: &Gaps,
-        view: View,
+        at: u64,
         range: BlockRange,
         best: &mut [Best],
     ) -> Option<String> {
@@ -128,7 +128,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                     return Some("the directory of the map is damaged here".into());
                 }
                 best.fill(Best::NONE);
-                state.look(view, range, &loaded, best)
+                state.look(at, range, &loaded, best)
             };
             match looked {
                 Ok(()) => return None,

@@ -4,11 +4,9 @@
 //! Cached pages are read from disk too, since otherwise only a restart would find their damage. The
 //! next checkpoint rewrites a page that is bad on disk but intact in memory.
 
-use ballast_block::BranchId;
-
 use crate::ExtentMap;
 use crate::directory::{LEAF_RANGES, split};
-use crate::lookup::View;
+use crate::lookup::HEAD;
 use crate::page::PageHeader;
 use crate::root::PageRef;
 use crate::state::{State, range_of};
@@ -49,18 +47,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     /// Finds the next range at or after block `from` that may have data. Returns the first block
-    /// after it and its data runs in `branch`, by write and without holes; `None` at the end of the
-    /// map.
+    /// after it and its data runs, by write and without holes; `None` at the end of the map.
     ///
     /// # Errors
     /// [`MapError`].
-    pub async fn next_range(
-        &self,
-        branch: BranchId,
-        from: u64,
-    ) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
-        let view = View { branch: branch.0, at: u64::MAX };
-        let found = self.with_pages(|state, loaded| state.diff_step(view, 0, from, loaded)).await?;
+    pub async fn next_range(&self, from: u64) -> Result<Option<(u64, Vec<DiffRun>)>, MapError> {
+        let found = self.with_pages(|state, loaded| state.diff_step(HEAD, 0, from, loaded)).await?;
         Ok(found.map(|(next, mut runs)| {
             runs.retain(|run| run.data.is_some());
             (next, runs)

@@ -1,38 +1,34 @@
-//! Branches and snapshots of a volume, and dropping all or part of a map.
+//! Snapshots of a volume, and dropping all or part of a map.
 
-use ballast_block::{BranchId, Sequence};
+use ballast_block::Sequence;
 
 use crate::ExtentMap;
 use crate::charges::Charges;
 use crate::root::Root;
 use crate::state::range_of;
-use crate::types::{FreedSink, Loss, MapError, PageAddress, PageIo, PageSubject, ROOT_BRANCH};
+use crate::types::{FreedSink, Loss, MapError, PageAddress, PageIo, PageSubject};
 
 /// The sequences of the snapshots in a root; none if it is damaged.
 pub fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
-    let sequences = |root: Root| root.branches.snapshots().map(|it| Sequence(it.1)).collect();
+    let sequences = |root: Root| root.holds.snapshots().map(Sequence).collect();
     Root::decode(root).map(sequences).unwrap_or_default()
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps the view of `branch` at `sequence` until the snapshot is deleted. The map must not
+    /// Keeps the view at `sequence` until the snapshot is deleted. The map must not
     /// have merged a version of a higher sequence yet. Every later root records the snapshot.
-    pub fn add_snapshot(&self, branch: BranchId, sequence: Sequence) {
+    pub fn add_snapshot(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
-        state.branches.add_snapshot(branch.0, sequence.0);
-        if branch == ROOT_BRANCH {
-            state.charges.add_snapshot(sequence.0, 0);
-        }
+        state.holds.add_snapshot(sequence.0);
+        state.charges.add_snapshot(sequence.0, 0);
     }
 
     /// Deletes a snapshot and returns whether it existed. [`Self::tidy`] frees its space.
-    pub fn remove_snapshot(&self, branch: BranchId, sequence: Sequence) -> bool {
+    pub fn remove_snapshot(&self, sequence: Sequence) -> bool {
         let state = &mut *self.state.borrow_mut();
-        let was = state.branches.remove_snapshot(branch.0, sequence.0);
+        let was = state.holds.remove_snapshot(sequence.0);
         if was {
-            state.view_dropped(branch.0, sequence.0);
-        }
-        if was && branch == ROOT_BRANCH {
+            state.view_dropped(sequence.0);
             state.charges.remove_snapshot(sequence.0);
         }
         was
@@ -40,25 +36,23 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Whether the map has any snapshot.
     pub fn has_snapshots(&self) -> bool {
-        self.state.borrow().branches.has_snapshots()
+        self.state.borrow().holds.has_snapshots()
     }
 
-    /// Whether the root branch has a snapshot at `sequence`.
+    /// Whether the map has a snapshot at `sequence`.
     pub fn has_snapshot(&self, sequence: Sequence) -> bool {
-        self.state.borrow().branches.is_snapshot(ROOT_BRANCH.0, sequence.0)
+        self.state.borrow().holds.is_snapshot(sequence.0)
     }
 
-    /// The sequences of the root branch's snapshots, ascending.
+    /// The sequences of the snapshots, ascending.
     pub fn snapshots(&self) -> Vec<Sequence> {
-        let state = self.state.borrow();
-        let own = state.branches.snapshots().filter(|(branch, _)| *branch == ROOT_BRANCH.0);
-        own.map(|(_, sequence)| Sequence(sequence)).collect()
+        self.state.borrow().holds.snapshots().map(Sequence).collect()
     }
 
-    /// Whether a snapshot of the root branch shows the newest version of a block, given that it was
+    /// Whether a snapshot shows the newest version of a block, given that it was
     /// written at `sequence`.
     pub fn is_held(&self, sequence: Sequence) -> bool {
-        self.state.borrow().branches.has_snapshot_in(ROOT_BRANCH.0, sequence.0, u64::MAX)
+        self.state.borrow().holds.has_snapshot_in(sequence.0, u64::MAX)
     }
 
     /// The merged blocks that the snapshot at `sequence` needs, and no newer one nor the head.
@@ -75,20 +69,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub fn may_have_versions(&self, block: u64) -> bool {
         let range = range_of(block);
         self.state.borrow().directory.next_present(range, range + 1).is_some()
-    }
-
-    /// Creates a writable branch that starts as `parent` at `sequence`, which must be pinned or its
-    /// newest. With [`Self::retire_branch`] of the old head, that is a rollback.
-    pub fn fork(&self, parent: BranchId, sequence: Sequence) -> BranchId {
-        BranchId(self.state.borrow_mut().branches.fork(parent.0, sequence.0))
-    }
-
-    /// Marks `branch` as no longer written or read at its newest state. Only its snapshots and
-    /// forks still keep its versions alive; [`Self::tidy`] frees the rest.
-    pub fn retire_branch(&self, branch: BranchId) {
-        let state = &mut *self.state.borrow_mut();
-        state.branches.retire(branch.0);
-        state.look_for_dead();
     }
 
     /// Declares that every replica of the volume has all changes up to `sequence`. Tombstones up to
@@ -128,7 +108,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             let state = &mut *self.state.borrow_mut();
             assert!(!state.freezing, "a frozen map is being written");
             state.pins.clear();
-            state.branches.let_go();
+            state.holds.release_all();
             state.charges = Charges::default();
             state.look_for_dead();
         }

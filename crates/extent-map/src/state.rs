@@ -3,16 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::rc::Rc;
 
-use crate::branch::Branches;
 use crate::charges::Charges;
 use crate::delta::{ChangeKind, Delta};
 use crate::diff::Pinned;
 use crate::directory::{Directory, Leaf, Slot, Slots, split};
+use crate::holds::Holds;
 use crate::label::Label;
 use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
 use crate::page::{Page, PageKind};
 use crate::tidy::Untidy;
-use crate::types::{Move, PageAddress, ROOT_BRANCH};
+use crate::types::{Move, PageAddress};
 use crate::usage::Usage;
 use crate::version::{RANGE_BLOCKS, SEQUENCE_MAX};
 
@@ -24,7 +24,6 @@ const WIDE_BYTES: usize = 256;
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Wide {
     pub id: u64,
-    pub branch: u32,
     pub sequence: u64,
     pub start: u64,
     pub end: u64,
@@ -53,7 +52,7 @@ pub(crate) struct ChangesRun {
 /// The map in memory.
 pub(crate) struct State {
     pub directory: Directory,
-    pub branches: Branches,
+    pub holds: Holds,
     pub wide: Vec<Wide>,
     pub usage: Usage,
     pub delta_bytes: usize,
@@ -94,10 +93,10 @@ fn class_of(bytes: usize) -> usize {
 }
 
 impl State {
-    pub fn new(branches: Branches) -> Self {
+    pub fn new(holds: Holds) -> Self {
         Self {
             directory: Directory::default(),
-            branches,
+            holds,
             wide: Vec::new(),
             usage: Usage::default(),
             delta_bytes: 0,
@@ -120,10 +119,6 @@ impl State {
             classed: 0,
             deltas: 0,
         }
-    }
-
-    pub fn with_root() -> Self {
-        Self::new(Branches::with_root(ROOT_BRANCH.0))
     }
 
     /// The tag for new changes: the low byte of the next freeze's generation.
@@ -155,8 +150,8 @@ impl State {
         }
     }
 
-    pub fn write(&mut self, branch: u32, sequence: u64, start: u64, place: u64, crcs: &[u32]) {
-        assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
+    pub fn write(&mut self, sequence: u64, start: u64, place: u64, crcs: &[u32]) {
+        assert!(sequence <= SEQUENCE_MAX);
         let (mut block, mut place, mut crcs) = (start, place, crcs);
         while !crcs.is_empty() {
             let within = block % RANGE_BLOCKS;
@@ -164,7 +159,7 @@ impl State {
             let (these, rest) = crcs.split_at(count);
             self.usage.written(range_of(block), count);
             self.change(range_of(block), |delta, tag| {
-                delta.push_write(within as u8, tag, branch, sequence, place, these);
+                delta.push_write(within as u8, tag, sequence, place, these);
             });
             (block, place, crcs) = (block + count as u64, place + count as u64, rest);
         }
@@ -172,11 +167,11 @@ impl State {
 
     /// With `mark`, records the hole even where nothing is mapped. Returns whether it is left to
     /// tidying.
-    pub fn trim(&mut self, branch: u32, sequence: u64, start: u64, count: u64, mark: bool) -> bool {
-        assert!(sequence <= SEQUENCE_MAX && self.branches.contains(branch));
+    pub fn trim(&mut self, sequence: u64, start: u64, count: u64, mark: bool) -> bool {
+        assert!(sequence <= SEQUENCE_MAX);
         let end = start + count;
         let ranges = end.div_ceil(RANGE_BLOCKS) - start / RANGE_BLOCKS;
-        let waits = self.branches.has_snapshots();
+        let waits = self.holds.has_snapshots();
         let is_crowded = waits && self.wide.len() >= WAITING_WIDE_MAX;
         if !mark && ranges > if is_crowded { RANGES_AT_ONCE_MAX } else { WIDE_RANGES } {
             let last = ((end - 1) / RANGE_BLOCKS) as usize / 256;
@@ -184,7 +179,7 @@ impl State {
             if leaves.by_ref().take(last + 1 - start as usize / 65536).all(Option::is_none) {
                 return false;
             }
-            self.trim_wide(branch, sequence, start, end);
+            self.trim_wide(sequence, start, end);
             return waits;
         }
         let kind = if mark { ChangeKind::Mark } else { ChangeKind::Trim };
@@ -196,7 +191,7 @@ impl State {
                 let blocks = ((block % RANGE_BLOCKS) as u8, ((stop - 1) % RANGE_BLOCKS) as u8);
                 self.usage.changed(range);
                 self.change(range, |delta, tag| {
-                    delta.push_hole(kind, blocks, tag, branch, sequence);
+                    delta.push_hole(kind, blocks, tag, sequence);
                 });
             }
             block = stop;
@@ -206,13 +201,13 @@ impl State {
 
     /// The part of `delta_bytes` that is left to tidying.
     pub fn waiting_bytes(&self) -> usize {
-        if self.branches.has_snapshots() { self.wide.len() * WIDE_BYTES } else { 0 }
+        if self.holds.has_snapshots() { self.wide.len() * WIDE_BYTES } else { 0 }
     }
 
-    pub fn trim_wide(&mut self, branch: u32, sequence: u64, start: u64, end: u64) {
+    pub fn trim_wide(&mut self, sequence: u64, start: u64, end: u64) {
         let (id, cursor) = (self.next_id, range_of(start));
         self.next_id += 1;
-        self.wide.push(Wide { id, branch, sequence, start, end, cursor });
+        self.wide.push(Wide { id, sequence, start, end, cursor });
         self.delta_bytes += WIDE_BYTES;
         for range in self.directory.present(cursor, range_of(end - 1) + 1) {
             self.usage.changed(range);
@@ -223,7 +218,7 @@ impl State {
         let block = (one.block % RANGE_BLOCKS) as u8;
         self.change(range_of(one.block), |delta, tag| {
             let places = (one.from.0, one.to.0);
-            delta.push_move(block, tag, one.branch.0, one.sequence.0, places);
+            delta.push_move(block, tag, one.sequence.0, places);
         });
     }
 
@@ -357,16 +352,10 @@ impl State {
         }
     }
 
-    /// Whether the map has just its root branch, and that is written. Its newest versions are then
-    /// never dead.
-    pub fn is_one_line(&self) -> bool {
-        self.branches.stands_alone(ROOT_BRANCH.0) && self.branches.is_single()
-    }
-
     /// Notes what may have died with a pin or snapshot, unless another one holds the same view.
-    pub fn view_dropped(&mut self, branch: u32, sequence: u64) {
-        if !self.branches.pinned(branch, sequence, sequence + 1) {
-            self.untidy.note(self.branches.ends_held_by(branch, sequence));
+    pub fn view_dropped(&mut self, sequence: u64) {
+        if !self.holds.has_any_in(sequence, sequence + 1) {
+            self.untidy.note(self.holds.ends_held_by(sequence));
         }
     }
 
@@ -407,7 +396,7 @@ impl State {
     /// Drops the history chunk at `at`, which can't be read. Returns the bytes that left the cache,
     /// and the sequence from which on no view shows anything of it. `None` if it is no such chunk.
     pub fn lose_chunk(&mut self, range: u32, at: PageAddress) -> Option<(usize, u64)> {
-        let pages = self.directory.range(range).filter(|_| self.is_one_line())?;
+        let pages = self.directory.range(range).filter(|_| self.holds.has_head())?;
         let is_it = |slot: &Slot| !slot.dirty && slot.at == at && slot.kind == PageKind::Chunk;
         let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
         let mut slots = pages.slots().to_vec();

@@ -64,8 +64,8 @@ impl State {
             self.untidy.pass += 1;
         }
         for _ in 0..RANGES_PER_LOOK {
-            // With several branches, or none that is written, a head page may hold dead versions.
-            let range = match self.is_one_line() {
+            // In a map that is being wiped, head pages hold dead versions too.
+            let range = match self.holds.has_head() {
                 true => self.history.range(self.untidy.next..).next().copied(),
                 false => self.directory.next_present(self.untidy.next, u32::MAX),
             };
@@ -75,7 +75,7 @@ impl State {
             };
             let pages = self.directory.range(range).expect("it is present");
             let is_sought = |label| self.untidy.sought.overlaps(label);
-            if !self.is_one_line() || pages.labels().any(is_sought) {
+            if !self.holds.has_head() || pages.labels().any(is_sought) {
                 return Found::Range(range, self.untidy.pass);
             }
             self.untidy.next = range + 1;
@@ -123,7 +123,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Whether [`Self::merge`] leaves a wide trim to [`Self::tidy`].
     pub fn has_wide_trim(&self) -> bool {
         let state = self.state.borrow();
-        state.branches.has_snapshots() && !state.wide.is_empty()
+        state.holds.has_snapshots() && !state.wide.is_empty()
     }
 
     /// Merges and tidies everything. All accounting is exact afterwards (the quiet point).

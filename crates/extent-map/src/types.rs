@@ -3,14 +3,11 @@
 use std::fmt;
 use std::future::Future;
 
-use ballast_block::{BranchId, Sequence};
+use ballast_block::Sequence;
 use bytes::Bytes;
 use thiserror::Error;
 
 use crate::place::Place;
-
-/// The branch that every volume starts with.
-pub const ROOT_BRANCH: BranchId = BranchId(1);
 
 /// Where a page of the map lies in the pool.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -92,8 +89,6 @@ pub enum RunContent {
 pub struct BlockVersion {
     /// CRC-32 of the payload block.
     pub crc: u32,
-    /// The branch that wrote it.
-    pub branch: BranchId,
     /// The sequence of the write.
     pub sequence: Sequence,
 }
@@ -103,8 +98,6 @@ pub struct BlockVersion {
 pub struct Move {
     /// The block.
     pub block: u64,
-    /// The version: its branch.
-    pub branch: BranchId,
     /// The version: its sequence.
     pub sequence: Sequence,
     /// Where its payload lay.
@@ -184,8 +177,6 @@ pub struct DiffRun {
     pub start: u64,
     /// Number of blocks, at least 1.
     pub count: u32,
-    /// The branch that changed them.
-    pub branch: BranchId,
     /// The write or trim.
     pub sequence: Sequence,
     /// The payload; `None` = trimmed since.

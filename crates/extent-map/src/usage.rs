@@ -12,10 +12,10 @@ use std::rc::Rc;
 use ballast_block::{BlockRange, Sequence};
 
 use crate::directory::{LEAF_RANGES, split};
-use crate::lookup::{Best, Loaded, View};
+use crate::lookup::{Best, HEAD, Loaded};
 use crate::page::mapped_max;
 use crate::state::{State, range_of};
-use crate::types::{FreedSink, PageIo, ROOT_BRANCH};
+use crate::types::{FreedSink, PageIo};
 use crate::version::{RANGE_BLOCKS, TOMBSTONE};
 use crate::{BLOCKS_MAX, ExtentMap};
 
@@ -39,7 +39,7 @@ impl Count {
     }
 }
 
-/// The mapped blocks of each range of the root branch.
+/// The mapped blocks of each range.
 #[derive(Default)]
 pub(crate) struct Usage {
     leaves: Vec<Option<Box<[Count; LEAF_RANGES]>>>,
@@ -110,7 +110,7 @@ impl State {
     pub fn estimate_usage(&mut self) {
         for range in self.directory.present(0, u32::MAX) {
             let mut slots = self.directory.range(range).expect("present").slots().iter();
-            if let Some(head) = slots.find(|it| it.kind.is_head() && it.branch == ROOT_BRANCH.0) {
+            if let Some(head) = slots.find(|it| it.kind.is_head()) {
                 let span = usize::from(head.last.saturating_sub(head.first)) + 1;
                 self.usage.set(range, span.min(mapped_max(head.at.length as usize)));
             }
@@ -170,12 +170,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Returns whether it read from disk. The pages bypass the cache, which is meant for host I/O.
     async fn recount_range(&self, range: u32) -> bool {
-        let view = View { branch: ROOT_BRANCH.0, at: u64::MAX };
         let blocks = BlockRange::new(u64::from(range) * RANGE_BLOCKS, RANGE_BLOCKS as u32);
         let mut loaded = Loaded::new();
         loop {
             let mut best = vec![Best::NONE; RANGE_BLOCKS as usize];
-            let looked = self.state.borrow().look(view, blocks, &loaded, &mut best);
+            let looked = self.state.borrow().look(HEAD, blocks, &loaded, &mut best);
             let Err(missing) = looked else {
                 let mapped = best.iter().filter(|it| it.place != 0 && it.place != TOMBSTONE);
                 self.state.borrow_mut().usage.set(range, mapped.count());

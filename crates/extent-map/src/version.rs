@@ -9,12 +9,23 @@ pub(crate) const SEQUENCE_MAX: u64 = (1 << 48) - 1;
 /// Blocks of a range: the unit of pages and of the directory.
 pub const RANGE_BLOCKS: u64 = 256;
 
+/// The value of every branch field on disk and on the wire. The formats provide for several lines
+/// of history in one map, but a map has only one: a clone has a map of its own.
+pub const ONLY_BRANCH: u32 = 1;
+
+/// Checks a branch field that was read.
+pub(crate) fn check_branch(found: u32, expected: u32) -> Result<(), &'static str> {
+    if found == expected { Ok(()) } else { Err(UNKNOWN_BRANCH) }
+}
+
+/// The problem of a page or root with any other value in a branch field.
+pub(crate) const UNKNOWN_BRANCH: &str = "unknown branch; only branch 1 is supported";
+
 /// A version of a block within one range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Version {
     pub sequence: u64,
     pub place: u64,
-    pub branch: u32,
     pub crc: u32,
     /// Block within the range.
     pub block: u8,
@@ -25,14 +36,14 @@ impl Version {
         self.place == TOMBSTONE
     }
 
-    /// Whether `next`, which follows in the order of history, is of the same block and branch.
+    /// Whether `next`, which follows in the order of history, is of the same block.
     pub fn is_replaced_by(&self, next: &Version) -> bool {
-        (self.block, self.branch) == (next.block, next.branch)
+        self.block == next.block
     }
 
-    /// The order of history: by block, branch, oldest first.
-    pub fn key(&self) -> (u8, u32, u64) {
-        (self.block, self.branch, self.sequence)
+    /// The order of history: by block, then oldest first.
+    pub fn key(&self) -> (u8, u64) {
+        (self.block, self.sequence)
     }
 }
 

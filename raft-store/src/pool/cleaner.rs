@@ -12,7 +12,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BLOCKS_MAX;
-use ballast_block::{BranchId, Payload, ReplicaId, Sequence};
+use ballast_block::{Payload, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{MapError, Move, Place};
 use bytes::Bytes;
@@ -284,7 +284,6 @@ const UNMOVED_MAX: usize = 64;
 
 /// The version that a payload belongs to, and the map in which it was found.
 struct Owner {
-    branch: BranchId,
     sequence: Sequence,
     /// The replica's map at that time.
     map: Rc<Map>,
@@ -295,8 +294,7 @@ struct Owner {
 impl PartialEq for Owner {
     fn eq(&self, other: &Self) -> bool {
         let id = |one: &Self| one.resync.as_ref().map(|resync| resync.id);
-        let version = |one: &Self| (one.branch, one.sequence);
-        version(self) == version(other)
+        self.sequence == other.sequence
             && id(self) == id(other)
             && Rc::ptr_eq(&self.map, &other.map)
     }
@@ -320,13 +318,8 @@ impl ReplicaInner {
         if owner.resync.is_some() {
             return;
         }
-        let (branch, sequence) = (owner.branch, owner.sequence);
-        let name = |&at: &usize| DamagedBlock {
-            branch,
-            block: first + at as u64,
-            sequence,
-            crc: crcs[at],
-        };
+        let sequence = owner.sequence;
+        let name = |&at: &usize| DamagedBlock { block: first + at as u64, sequence, crc: crcs[at] };
         let mut unmoved = self.damage.unmoved.borrow_mut();
         let available = UNMOVED_MAX.saturating_sub(unmoved.len());
         unmoved.extend(bad.iter().take(available).map(name));
@@ -363,7 +356,7 @@ impl ReplicaInner {
     /// Moves a run that was read. Returns `false` when there is nowhere to move it.
     fn append_moved(&self, read: ReadRun) -> Result<bool, CheckpointError> {
         let ReadRun { owner, from, block, crcs, payload, .. } = read;
-        let body = MovedV1::new(owner.branch, block, owner.sequence, &crcs).encode_to_vec();
+        let body = MovedV1::new(block, owner.sequence, &crcs).encode_to_vec();
         let to = match self.try_append_cold(SpaceClass::Cleaner, &body, payload, &crcs) {
             Ok(appended) => appended.place,
             Err(AppendError::OutOfSpace { .. }) => return Ok(false),
@@ -382,8 +375,8 @@ impl ReplicaInner {
                 segments.mark_dead(to, 1);
                 continue;
             };
-            let (branch, sequence) = (owner.branch, owner.sequence);
-            map.relocate(&[Move { block, branch, sequence, from, to }]);
+            let sequence = owner.sequence;
+            map.relocate(&[Move { block, sequence, from, to }]);
             moved += BLOCK_SIZE as u64;
         }
         count(&self.shared.counters.cleaner_bytes_moved, moved);
@@ -434,12 +427,12 @@ impl ReplicaInner {
         let failed = |error: MapError| map_failed(self.descriptor.replica, &error);
         let map = self.map();
         let held = map.holds(block, place).await.inspect_err(|e| self.note_map_damage(e));
-        if let Some((branch, sequence)) = held.map_err(failed)? {
-            return Ok(Some(Owner { branch, sequence, map, resync: None }));
+        if let Some(sequence) = held.map_err(failed)? {
+            return Ok(Some(Owner { sequence, map, resync: None }));
         }
         let Some(resync) = self.resync.borrow().clone() else { return Ok(None) };
         let held = resync.map.holds(block, place).await.map_err(failed)?;
         let resync = Some(resync);
-        Ok(held.map(|(branch, sequence)| Owner { branch, sequence, map, resync }))
+        Ok(held.map(|sequence| Owner { sequence, map, resync }))
     }
 }

@@ -3,7 +3,7 @@
 //! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/machine.rs`. After:
 //! `raft-store/src/map/mod.rs`.
 
-use ballast_block::{BranchId, Sequence};
+use ballast_block::Sequence;
 use bytes::Bytes;
 
 use crate::entry::Body;
@@ -21,7 +21,7 @@ impl ReplicaInner {
         }
     }
 
-    pub fn apply_write(&self, id: LogId, branch: BranchId, sequence: Sequence) {
+    pub fn apply_write(&self, id: LogId, sequence: Sequence) {
         let log = self.log.borrow();
         let slot = log.get(id.index).filter(|slot| slot.entry.log_id == id);
         let Some(Slot { entry, place, damaged, .. }) = slot else {
@@ -35,9 +35,9 @@ impl ReplicaInner {
         };
         let is_live = self.shared.streams.segments().is_live(*place);
         assert!(is_live || *damaged || self.shared.salvages, "the payload of {id} was freed");
-        self.map.borrow().write(branch, sequence, *range, *place, crcs);
+        self.map.borrow().write(sequence, *range, *place, crcs);
         if *damaged {
-            self.note_torn(branch, sequence, range.start, crcs);
+            self.note_torn(sequence, range.start, crcs);
         }
         let blocks = u64::from(range.count);
         drop(log);
@@ -45,26 +45,19 @@ impl ReplicaInner {
         self.advance(id, Some(sequence));
     }
 
-    pub fn apply_trim(
-        &self,
-        id: LogId,
-        branch: BranchId,
-        sequence: Sequence,
-        start: u64,
-        count: u64,
-    ) {
-        self.hide_base(branch, sequence, start, count);
-        self.unmap(branch, sequence, start, count);
+    pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
+        self.hide_base(sequence, start, count);
+        self.unmap(sequence, start, count);
         self.advance(id, Some(sequence));
     }
 
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
-    pub(super) fn unmap(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
-        let waits = self.map.borrow().trim(branch, sequence, start, count);
+    pub(super) fn unmap(&self, sequence: Sequence, start: u64, count: u64) {
+        let waits = self.map.borrow().trim(sequence, start, count);
         if let Some(resync) = self.resync.borrow().as_ref().filter(|it| it.in_place.get().is_some())
         {
             let end = start.saturating_add(count);
-            resync.trims.borrow_mut().note(branch, sequence, start, end);
+            resync.trims.borrow_mut().note(sequence, start, end);
         }
         // Tidying takes its time, and no writer of the pool must wait for it.
         self.note_changed(if waits { 0 } else { count });

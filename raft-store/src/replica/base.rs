@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, BranchId, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{BlockRange, ReplicaId, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::RANGE_BLOCKS;
 
@@ -109,12 +109,12 @@ impl ReplicaInner {
     }
 
     /// Leaves tombstones where a trim hides the base. A trim of unmapped blocks leaves none.
-    pub(crate) fn hide_base(&self, branch: BranchId, sequence: Sequence, start: u64, count: u64) {
+    pub(crate) fn hide_base(&self, sequence: Sequence, start: u64, count: u64) {
         if self.shared.streams.env().is_planted(PlantedBug::TrimShowsBase) {
             return;
         }
         for (start, end) in self.over_base(start, start.saturating_add(count)) {
-            self.map.borrow().mark_hole(branch, sequence, start, end - start);
+            self.map.borrow().mark_hole(sequence, start, end - start);
             // Each may need a page of its own, even if the trim itself is left to tidying.
             self.note_changed(1);
         }

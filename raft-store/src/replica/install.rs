@@ -185,10 +185,10 @@ impl ReplicaInner {
             for run in runs {
                 let map = self.map.borrow();
                 match run.data {
-                    None => map.mark_hole(run.branch, run.sequence, run.start, run.count.into()),
+                    None => map.mark_hole(run.sequence, run.start, run.count.into()),
                     Some(data) => {
                         let range = BlockRange::new(run.start, run.count);
-                        map.write(run.branch, run.sequence, range, data.first, &data.crcs);
+                        map.write(run.sequence, range, data.first, &data.crcs);
                     }
                 }
             }

@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ballast_block::{BranchId, ReplicaId, Sequence};
-use ballast_extent_map::{ExtentMap, Gaps, Loss, MapError, PageSubject, ROOT_BRANCH, snapshots_in};
+use ballast_block::{ReplicaId, Sequence};
+use ballast_extent_map::{ExtentMap, Gaps, Loss, MapError, PageSubject, snapshots_in};
 
 use crate::pool::shared::{Shared, count};
 use crate::replica::condition::MapState;
@@ -186,7 +186,7 @@ pub(crate) async fn load_map(
     let empty = || {
         let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
         // The refill brings their versions back.
-        snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(ROOT_BRANCH, at));
+        snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(at));
         (map, Some(LostBlocks::ALL), Gaps::default())
     };
     let io = shared.map_io.clone();
@@ -225,8 +225,8 @@ pub(crate) struct Trims {
 
 impl Trims {
     /// Records a trim of blocks `start..end`. `sequence` must rise from call to call.
-    pub fn note(&mut self, branch: BranchId, sequence: Sequence, start: u64, end: u64) {
-        self.since_cut.note(branch, sequence, start, end);
+    pub fn note(&mut self, sequence: Sequence, start: u64, end: u64) {
+        self.since_cut.note(sequence, start, end);
     }
 
     /// Records that a snapshot was cut.
@@ -238,48 +238,36 @@ impl Trims {
 
     /// The trims later than `sequence` within `start..end` that a view may show: each with its
     /// blocks.
-    pub fn after(
-        &self,
-        branch: BranchId,
-        sequence: Sequence,
-        start: u64,
-        end: u64,
-    ) -> Vec<(Sequence, u64, u64)> {
+    pub fn after(&self, sequence: Sequence, start: u64, end: u64) -> Vec<(Sequence, u64, u64)> {
         let all = self.before_cuts.iter().chain([&self.since_cut]);
-        all.flat_map(|trims| trims.after(branch, sequence, start, end)).collect()
+        all.flat_map(|trims| trims.after(sequence, start, end)).collect()
     }
 }
 
 /// The newest trim of each block.
 #[derive(Debug, Default)]
-struct NewestTrims(BTreeMap<(BranchId, u64), Sequence>);
+struct NewestTrims(BTreeMap<u64, Sequence>);
 
 impl NewestTrims {
-    fn note(&mut self, branch: BranchId, sequence: Sequence, start: u64, end: u64) {
-        let behind = self.at(branch, end);
-        let within = self.0.range((branch, start)..=(branch, end));
+    fn note(&mut self, sequence: Sequence, start: u64, end: u64) {
+        let behind = self.at(end);
+        let within = self.0.range(start..=end);
         let within: Vec<_> = within.map(|(&key, _)| key).collect();
         within.iter().for_each(|key| _ = self.0.remove(key));
-        self.0.insert((branch, start), sequence);
-        self.0.insert((branch, end), behind);
+        self.0.insert(start, sequence);
+        self.0.insert(end, behind);
     }
 
-    fn at(&self, branch: BranchId, block: u64) -> Sequence {
-        let before = self.0.range((branch, 0)..=(branch, block)).next_back();
+    fn at(&self, block: u64) -> Sequence {
+        let before = self.0.range(..=block).next_back();
         before.map_or(Sequence(0), |(_, &sequence)| sequence)
     }
 
-    fn after(
-        &self,
-        branch: BranchId,
-        sequence: Sequence,
-        start: u64,
-        end: u64,
-    ) -> Vec<(Sequence, u64, u64)> {
-        let borders = self.0.range((branch, start + 1)..(branch, end)).map(|(key, _)| key.1);
+    fn after(&self, sequence: Sequence, start: u64, end: u64) -> Vec<(Sequence, u64, u64)> {
+        let borders = self.0.range(start + 1..end).map(|(&key, _)| key);
         let starts = std::iter::once(start).chain(borders.clone());
         let ends = borders.chain([end]);
-        let stretches = starts.zip(ends).map(|(from, to)| (self.at(branch, from), from, to));
+        let stretches = starts.zip(ends).map(|(from, to)| (self.at(from), from, to));
         stretches.filter(|(trimmed, ..)| *trimmed > sequence).collect()
     }
 }
@@ -302,14 +290,14 @@ mod tests {
             for sequence in 1..=below(8) {
                 let start = below(BLOCKS);
                 let end = start + 1 + below(BLOCKS - start);
-                trims.note(BranchId(1), Sequence(sequence), start, end);
+                trims.note(Sequence(sequence), start, end);
                 newest[start as usize..end as usize].fill(sequence);
             }
             let since = below(8);
             let start = below(BLOCKS);
             let end = start + 1 + below(BLOCKS - start);
             let mut told = [0; BLOCKS as usize];
-            for (sequence, from, to) in trims.after(BranchId(1), Sequence(since), start, end) {
+            for (sequence, from, to) in trims.after(Sequence(since), start, end) {
                 told[from as usize..to as usize].fill(sequence.0);
             }
             for block in 0..BLOCKS {
@@ -317,7 +305,6 @@ mod tests {
                 let wanted = (start..end).contains(&block) && known > since;
                 assert_eq!(told[block as usize], if wanted { known } else { 0 }, "{trims:?}");
             }
-            assert_eq!(trims.after(BranchId(2), Sequence(0), 0, BLOCKS), []);
         }
     }
 }

@@ -34,7 +34,7 @@ mod types;
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{BlockRange, BranchId, GroupId, Payload, ReplicaId, Sequence};
+use ballast_block::{BlockRange, GroupId, Payload, ReplicaId, Sequence};
 use ballast_extent_map::RunContent;
 use bytes::Bytes;
 use openraft::storage::IOFlushed;
@@ -211,24 +211,17 @@ impl Replica {
         *self.inner.state_source.borrow_mut() = Some(source);
     }
 
-    /// Applies the write at `id`: `branch` points at its payload, under `sequence`. Memory only.
+    /// Applies the write at `id`: the map points at its payload, under `sequence`. Memory only.
     ///
     /// # Panics
     /// When `id` is not a write in the log, or not above what is applied: a bug of the caller.
-    pub fn apply_write(&self, id: LogId, branch: BranchId, sequence: Sequence) {
-        self.inner.apply_write(id, branch, sequence);
+    pub fn apply_write(&self, id: LogId, sequence: Sequence) {
+        self.inner.apply_write(id, sequence);
     }
 
     /// Applies a trim at `id`. Memory only, whatever its length.
-    pub fn apply_trim(
-        &self,
-        id: LogId,
-        branch: BranchId,
-        sequence: Sequence,
-        start: u64,
-        count: u64,
-    ) {
-        self.inner.apply_trim(id, branch, sequence, start, count);
+    pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
+        self.inner.apply_trim(id, sequence, start, count);
     }
 
     /// The layer above refused the entry at `id`: its payload is dead.
@@ -280,19 +273,15 @@ impl Replica {
         self.inner.wait_for_map_memory().await
     }
 
-    /// Reads the newest version of `range` on `branch`, checked.
+    /// Reads the newest version of `range`, checked.
     ///
     /// # Errors
     /// [`ReadError`]; no byte whose checksum failed is returned (guarantee **checked**).
-    pub async fn read(
-        &self,
-        branch: BranchId,
-        range: BlockRange,
-    ) -> Result<Vec<ReadPart>, ReadError> {
+    pub async fn read(&self, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
         let _reading = self.inner.shared.note_read();
-        let _in_flight = self.inner.read_ahead(View::Head(branch), range).await;
+        let _in_flight = self.inner.read_ahead(View::Head, range).await;
         self.inner.check_readable()?;
-        self.inner.read(View::Head(branch), range).await
+        self.inner.read(View::Head, range).await
     }
 
     /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
@@ -324,13 +313,9 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn allocation(
-        &self,
-        branch: BranchId,
-        range: BlockRange,
-    ) -> Result<Vec<(bool, u32)>, ReadError> {
+    pub async fn allocation(&self, range: BlockRange) -> Result<Vec<(bool, u32)>, ReadError> {
         self.inner.check_readable()?;
-        self.inner.allocation(View::Head(branch), range).await
+        self.inner.allocation(View::Head, range).await
     }
 
     /// How many blocks of `range` an overwrite or a trim would free: those that this volume has
@@ -338,9 +323,9 @@ impl Replica {
     ///
     /// # Errors
     /// As [`Self::read`].
-    pub async fn reclaimable(&self, branch: BranchId, range: BlockRange) -> Result<u64, ReadError> {
+    pub async fn reclaimable(&self, range: BlockRange) -> Result<u64, ReadError> {
         self.inner.check_readable()?;
-        let (runs, map) = (self.inner.lookup(branch, None, range).await?, self.inner.map());
+        let (runs, map) = (self.inner.lookup(None, range).await?, self.inner.map());
         let versions = runs.iter().flat_map(|run| match &run.what {
             RunContent::Data { versions, .. } => &versions[..],
             RunContent::Hole | RunContent::Inherited => &[],

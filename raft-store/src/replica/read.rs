@@ -12,8 +12,8 @@ use std::rc::Rc;
 use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{BlockRange, BranchId, Payload, Sequence, SnapshotId};
-use ballast_extent_map::{BlockVersion, MapError, Place, ROOT_BRANCH, Run, RunContent};
+use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
+use ballast_extent_map::{BlockVersion, MapError, Place, Run, RunContent};
 use futures_util::future::{join, join_all};
 
 use crate::pool::shared::count;
@@ -26,8 +26,8 @@ type BadBlocks = Vec<usize>;
 /// What is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum View {
-    /// The newest versions of a branch.
-    Head(BranchId),
+    /// The newest versions.
+    Head,
     Snapshot(SnapshotId),
 }
 
@@ -108,12 +108,12 @@ impl ReplicaInner {
 
     pub(super) async fn runs(&self, view: View, range: BlockRange) -> Result<Vec<Run>, ReadError> {
         let snapshot = match view {
-            View::Head(branch) => return self.lookup(branch, None, range).await,
+            View::Head => return self.lookup(None, range).await,
             View::Snapshot(snapshot) => snapshot,
         };
         let missing = ReadError::NoSnapshot { replica: self.descriptor.replica, snapshot };
         let (map, at) = (self.map(), self.snapshot_at(snapshot).ok_or(missing.clone())?);
-        let runs = self.lookup(ROOT_BRANCH, Some(at), range).await?;
+        let runs = self.lookup(Some(at), range).await?;
         // While a page was read, the snapshot may have been deleted and its versions freed.
         let is_same = self.snapshot_at(snapshot).is_some() && Rc::ptr_eq(&map, &self.map());
         is_same.then_some(runs).ok_or(missing)
@@ -121,15 +121,14 @@ impl ReplicaInner {
 
     pub(crate) async fn lookup(
         &self,
-        branch: BranchId,
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, ReadError> {
         self.knows_at(at, range.start, range.end())?;
         let (map, base_blocks) = (self.map(), self.base_blocks());
-        let runs = match (base_blocks == 0).then(|| map.try_lookup(branch, at, range)).flatten() {
+        let runs = match (base_blocks == 0).then(|| map.try_lookup(at, range)).flatten() {
             Some(runs) => Ok(runs),
-            None => map.lookup_over_base(branch, at, range, base_blocks).await,
+            None => map.lookup_over_base(at, range, base_blocks).await,
         };
         let runs = runs.map_err(|error| self.map_error(&error))?;
         // Check again: blocks lost during the look-up would read as a hole.
@@ -183,8 +182,8 @@ impl ReplicaInner {
             return Ok(ReadPart { count: run.count, content, crcs });
         }
         let name = |&nth: &usize| {
-            let BlockVersion { crc, branch, sequence } = versions[nth];
-            DamagedBlock { branch, block: run.start + nth as u64, sequence, crc }
+            let BlockVersion { crc, sequence } = versions[nth];
+            DamagedBlock { block: run.start + nth as u64, sequence, crc }
         };
         let blocks: Vec<DamagedBlock> = bad.iter().map(name).collect();
         tracing::error!(replica = %self.descriptor.replica, %first, ?blocks, "blocks are damaged");

@@ -3,7 +3,8 @@
 //! Entries are not here: their body is the entry header of [`crate::entry`].
 
 use ballast_block::limits::POOL_REPLICAS_MAX;
-use ballast_block::{BranchId, GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
+use ballast_block::{GroupId, ReplicaId, Sequence, SnapshotId, VolumeId};
+use ballast_extent_map::ONLY_BRANCH;
 use bytes::Bytes;
 use prost::Message;
 
@@ -200,6 +201,7 @@ pub(crate) struct MovedEntryV1 {
 /// Body of `Moved`: identifies the blocks that the record's payload in the cold stream belongs to.
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct MovedV1 {
+    /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
     /// The first block.
@@ -213,8 +215,8 @@ pub(crate) struct MovedV1 {
 }
 
 impl MovedV1 {
-    pub fn new(branch: BranchId, block: u64, sequence: Sequence, crcs: &[u32]) -> Self {
-        Self { branch: branch.0, block, sequence: sequence.0, crcs: crcs.to_vec() }
+    pub fn new(block: u64, sequence: Sequence, crcs: &[u32]) -> Self {
+        Self { branch: ONLY_BRANCH, block, sequence: sequence.0, crcs: crcs.to_vec() }
     }
 }
 

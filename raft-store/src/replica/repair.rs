@@ -23,15 +23,13 @@ impl ReplicaInner {
         let range = BlockRange::new(wanted.block, 1);
         // Try the newest version, then the version as of the wanted sequence.
         for at in [None, Some(wanted.sequence)] {
-            let runs = match self.lookup(wanted.branch, at, range).await {
+            let runs = match self.lookup(at, range).await {
                 Err(_) if at.is_some() => continue,
                 outcome => outcome?,
             };
             if let Some(RunContent::Data { first, versions }) =
                 runs.into_iter().next().map(|run| run.what)
-                && versions.first().is_some_and(|version| {
-                    version.branch == wanted.branch && version.sequence == wanted.sequence
-                })
+                && versions.first().is_some_and(|version| version.sequence == wanted.sequence)
             {
                 return Ok(Some(first));
             }
@@ -54,7 +52,7 @@ impl ReplicaInner {
         if payload.len() != BLOCK_SIZE || crc32(&payload) != damaged.crc {
             return Err(RepairError::WrongBytes { block: damaged.block });
         }
-        let body = MovedV1::new(damaged.branch, damaged.block, damaged.sequence, &[damaged.crc]);
+        let body = MovedV1::new(damaged.block, damaged.sequence, &[damaged.crc]);
         let body = body.encode_to_vec();
         let (to, at) =
             self.append_cold(SpaceClass::Cleaner, &body, payload, &[damaged.crc]).await?;
@@ -65,8 +63,8 @@ impl ReplicaInner {
         let segments = self.shared.streams.segments();
         match from.filter(|from| segments.is_live(*from)) {
             Some(from) => {
-                let DamagedBlock { block, branch, sequence, .. } = damaged;
-                self.map.borrow().relocate(&[Move { block, branch, sequence, from, to }]);
+                let DamagedBlock { block, sequence, .. } = damaged;
+                self.map.borrow().relocate(&[Move { block, sequence, from, to }]);
                 self.note_damaged_entry(from);
                 self.note_delta();
                 // Ask for a merge: until then the old place counts as live, and the cleaner has

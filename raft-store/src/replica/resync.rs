@@ -18,9 +18,9 @@ use std::time::Duration;
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{AlignedBuf, BlockRange, BranchId, Payload, Sequence};
+use ballast_block::{AlignedBuf, BlockRange, Payload, Sequence};
 use ballast_env::planted::PlantedBug;
-use ballast_extent_map::{ExtentMap, Lacks, ROOT_BRANCH};
+use ballast_extent_map::{ExtentMap, Lacks};
 use prost::Message;
 
 use crate::limits::KEEPER_PERIOD_MS;
@@ -95,8 +95,8 @@ impl Resync {
             snapshots.retain(|_, at| *at >= expected.1 || map.has_snapshot(*at));
             let points: BTreeSet<Sequence> = snapshots.values().copied().collect();
             let deleted = map.snapshots().into_iter().filter(|point| !points.contains(point));
-            deleted.for_each(|point| _ = map.remove_snapshot(ROOT_BRANCH, point));
-            points.into_iter().for_each(|point| map.add_snapshot(ROOT_BRANCH, point));
+            deleted.for_each(|point| _ = map.remove_snapshot(point));
+            points.into_iter().for_each(|point| map.add_snapshot(point));
         }
         *expected = (snapshots, upto);
     }
@@ -130,13 +130,13 @@ impl Resync {
         let mut end = None;
         for record in records {
             inner.alive()?;
-            let DiffRecord { branch, start, count, sequence, change } = record;
+            let DiffRecord { start, count, sequence, change } = record;
             self.mix(start, sequence)?;
             match checked(start, count, change)? {
-                None => self.map().mark_hole(branch, sequence, start, count),
+                None => self.map().mark_hole(sequence, start, count),
                 Some((crcs, payload)) => {
                     let range = BlockRange::new(start, crcs.len() as u32);
-                    let taken = self.put_data((branch, sequence), range, payload, &crcs).await;
+                    let taken = self.put_data(sequence, range, payload, &crcs).await;
                     end = taken.inspect_err(|error| self.note_out_of_space(error))?.or(end);
                 }
             }
@@ -227,7 +227,7 @@ impl Resync {
     /// Stores one write's blocks; nothing when the replica has them already.
     async fn put_data(
         &self,
-        (branch, sequence): (BranchId, Sequence),
+        sequence: Sequence,
         range: BlockRange,
         payload: Payload,
         crcs: &[u32],
@@ -244,13 +244,13 @@ impl Resync {
         if !available {
             return Err(ResyncError::Full(self.replica.id()));
         }
-        let body = MovedV1::new(branch, range.start, sequence, crcs).encode_to_vec();
+        let body = MovedV1::new(range.start, sequence, crcs).encode_to_vec();
         let Appended { place, at, .. } = self.append(&body, payload, crcs).await?;
         let map = self.map();
-        map.write(branch, sequence, range, place, crcs);
-        let trims = self.state.trims.borrow().after(branch, sequence, range.start, range.end());
+        map.write(sequence, range, place, crcs);
+        let trims = self.state.trims.borrow().after(sequence, range.start, range.end());
         for (sequence, start, end) in trims {
-            map.trim(branch, sequence, start, end - start);
+            map.trim(sequence, start, end - start);
         }
         Ok(Some(at))
     }

@@ -5,7 +5,7 @@
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
-use ballast_extent_map::{Certainty, ROOT_BRANCH, Run, RunContent};
+use ballast_extent_map::{Certainty, Run, RunContent};
 
 use crate::replica::{ReadContent, Replica};
 
@@ -50,8 +50,8 @@ impl Replica {
         let gaps = self.inner.damage.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;
         let lost = self.inner.lost_for(at).map_or(0..0, |lost| lost.start..lost.end);
-        let (view, base_blocks) = ((ROOT_BRANCH, at), self.inner.base_blocks());
-        let (runs, problem) = map.salvage(&gaps, &lost, view, sure, range, base_blocks).await;
+        let base_blocks = self.inner.base_blocks();
+        let (runs, problem) = map.salvage(&gaps, &lost, at, sure, range, base_blocks).await;
         let mut parts = Vec::with_capacity(runs.len());
         for (certainty, run) in runs {
             let before = parts.len();

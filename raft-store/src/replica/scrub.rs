@@ -8,9 +8,9 @@
 
 use std::time::Duration;
 
+use ballast_block::Sequence;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::{BranchId, Sequence};
-use ballast_extent_map::{DiffRun, Place, ROOT_BRANCH};
+use ballast_extent_map::{DiffRun, Place};
 
 use crate::limits::SCRUB_READ_BYTES;
 use crate::pool::shared::{Shared, count};
@@ -30,8 +30,6 @@ const READ_BLOCKS: usize = SCRUB_READ_BYTES / BLOCK_SIZE;
 /// Blocks that one write made and nothing has replaced.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Written {
-    /// The branch.
-    pub branch: BranchId,
     /// The first of them.
     pub start: u64,
     /// The write's sequence in the volume.
@@ -126,7 +124,7 @@ impl ReplicaInner {
     async fn stretch(&self, from: u64, end: u64) -> Result<(Stretch, Vec<DiffRun>), ReadError> {
         self.knows(0, 0)?;
         let map = self.map();
-        let found = map.next_range(ROOT_BRANCH, from).await;
+        let found = map.next_range(from).await;
         let found = found.map_err(|error| self.map_error(&error))?;
         let (next, mut runs) = found.unwrap_or((u64::MAX, Vec::new()));
         let next = next.min(end);
@@ -136,9 +134,9 @@ impl ReplicaInner {
         let installs = self.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get());
         let is_whole = !self.is_partly_resynced() && !installs;
         let applied = is_whole.then(|| self.applied.borrow().sequence);
-        let written = runs.iter().map(|&DiffRun { start, branch, sequence, ref data, .. }| {
+        let written = runs.iter().map(|&DiffRun { start, sequence, ref data, .. }| {
             let crcs = data.as_ref().expect("holes are left out").crcs.clone();
-            Written { branch, start, sequence, crcs }
+            Written { start, sequence, crcs }
         });
         let written = written.collect();
         Ok((Stretch { next, applied, written }, runs))
@@ -287,7 +285,7 @@ fn chunks_of(runs: &[DiffRun]) -> (Vec<Chunk>, Vec<Vec<DamagedBlock>>) {
     for run in runs {
         let data = run.data.as_ref().expect("holes are left out");
         for (nth, &crc) in (0..).zip(&data.crcs) {
-            let (branch, sequence, place) = (run.branch, run.sequence, data.first.plus(nth));
+            let (sequence, place) = (run.sequence, data.first.plus(nth));
             let goes_on = |chunk: &&mut Chunk| {
                 let length = chunk.crcs.len();
                 length < READ_BLOCKS && chunk.first.plus(length as u64) == place
@@ -299,7 +297,7 @@ fn chunks_of(runs: &[DiffRun]) -> (Vec<Chunk>, Vec<Vec<DamagedBlock>>) {
                     blocks.push(Vec::new());
                 }
             }
-            let block = DamagedBlock { branch, block: run.start + nth, sequence, crc };
+            let block = DamagedBlock { block: run.start + nth, sequence, crc };
             blocks.last_mut().expect("one per chunk").push(block);
         }
     }

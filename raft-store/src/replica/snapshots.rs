@@ -14,7 +14,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Sequence, SnapshotId};
-use ballast_extent_map::{ExtentMap, ROOT_BRANCH};
+use ballast_extent_map::ExtentMap;
 
 use crate::pool::CheckpointError;
 use crate::replica::core::{Map, ReplicaInner};
@@ -124,7 +124,7 @@ impl ReplicaInner {
     fn apply_views(&self, id: LogId, change: &ViewChange) {
         let (map, at) = (self.map(), self.applied.borrow().sequence);
         if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
-            map.add_snapshot(ROOT_BRANCH, at);
+            map.add_snapshot(at);
             self.rename(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
             if let Some(resync) = &*self.resync.borrow() {
                 resync.trims.borrow_mut().cut();
@@ -135,7 +135,7 @@ impl ReplicaInner {
             self.drop_unnamed();
         }
         if let Some(sequence) = change.end {
-            self.unmap(ROOT_BRANCH, sequence, 0, u64::MAX);
+            self.unmap(sequence, 0, u64::MAX);
         }
         self.advance(id, change.end);
     }
@@ -164,7 +164,7 @@ impl ReplicaInner {
 
     fn drop_points(&self, map: &Map, points: Vec<Sequence>) {
         for point in points {
-            map.remove_snapshot(ROOT_BRANCH, point);
+            map.remove_snapshot(point);
             self.shared.untidy.set(true);
             self.shared.work.notify_one();
         }
@@ -179,7 +179,7 @@ impl ReplicaInner {
         let mut deleted = map.snapshots();
         deleted.retain(|point| *point < upto && !points.contains(point));
         self.drop_points(&map, deleted);
-        points.range(newest..).for_each(|point| map.add_snapshot(ROOT_BRANCH, *point));
+        points.range(newest..).for_each(|point| map.add_snapshot(*point));
         self.drop_unnamed();
     }
 
@@ -197,7 +197,7 @@ impl ReplicaInner {
             |at: &Sequence| replacement.is_some() || *at >= newest || own.has_snapshot(*at);
         let mut names = installed.clone();
         names.retain(|_, at| is_complete(at));
-        names.values().for_each(|at| map.add_snapshot(ROOT_BRANCH, *at));
+        names.values().for_each(|at| map.add_snapshot(*at));
         *self.snapshots.borrow_mut() = Rc::new(names);
     }
 
@@ -206,7 +206,7 @@ impl ReplicaInner {
         let map = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
         let points = self.map().snapshots().into_iter();
         for point in points.chain(self.snapshots.borrow().values().copied()) {
-            map.add_snapshot(ROOT_BRANCH, point);
+            map.add_snapshot(point);
         }
         map
     }

@@ -4,7 +4,7 @@
 //! Followers serve no reads, so without this list such a block would silently lack a copy until the
 //! next scrub. The list is in memory only; after a second crash, the scrub has to find the blocks.
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 use ballast_extent_map::RunContent;
 
 use crate::limits::TORN_BLOCKS_MAX;
@@ -15,17 +15,17 @@ use crate::replica::{DamagedBlock, ReadError, Replica};
 impl ReplicaInner {
     /// Remembers the blocks of a write at `start`, some of which are damaged.
     #[cold]
-    pub fn note_torn(&self, branch: BranchId, sequence: Sequence, start: u64, crcs: &[u32]) {
+    pub fn note_torn(&self, sequence: Sequence, start: u64, crcs: &[u32]) {
         count(&self.shared.counters.torn_applied, 1);
         let mut torn = self.damage.torn.borrow_mut();
         let available = TORN_BLOCKS_MAX - torn.len();
         let blocks = (start..).zip(crcs).take(available);
-        torn.extend(blocks.map(|(block, &crc)| DamagedBlock { branch, block, sequence, crc }));
+        torn.extend(blocks.map(|(block, &crc)| DamagedBlock { block, sequence, crc }));
     }
 
     /// Whether that version is the block's newest or a snapshot may show it, and it is damaged.
     async fn is_torn(&self, block: DamagedBlock) -> Result<bool, ReadError> {
-        let runs = self.lookup(block.branch, None, BlockRange::new(block.block, 1)).await?;
+        let runs = self.lookup(None, BlockRange::new(block.block, 1)).await?;
         let place = match runs.into_iter().next().map(|run| run.what) {
             Some(RunContent::Data { first, versions })
                 if versions[0].sequence == block.sequence =>

@@ -5,7 +5,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{Payload, Sequence};
 use ballast_env::planted::PlantedBug;
-use ballast_extent_map::{DiffData, DiffRun, MapError, PinId, ROOT_BRANCH};
+use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
 
 use crate::limits::VIEW_GROWTH_ONE_IN;
@@ -105,7 +105,7 @@ impl Replica {
         let (snapshots, env) =
             (self.inner.snapshots.borrow().clone(), self.inner.shared.streams.env());
         let is_held = |_: &Sequence| !env.is_planted(PlantedBug::OnlyNewestVersions);
-        let id = map.pin_with(ROOT_BRANCH, sequence, snapshots.values().copied().filter(is_held));
+        let id = map.pin_with(sequence, snapshots.values().copied().filter(is_held));
         let whole = !self.is_partly_resynced();
         let (lost, losses) = (self.lost(), self.inner.damage.losses.get());
         let live_blocks = self.inner.shared.settled_live();
@@ -184,9 +184,9 @@ impl Replica {
     ) -> Result<DiffPage, ReadError> {
         let page = self.inner.diff_runs(pin, since, from.into(), max_bytes).await?;
         let holes = page.runs.into_iter().filter(|run| run.data.is_none());
-        let records = holes.map(|DiffRun { start, count, branch, sequence, .. }| {
+        let records = holes.map(|DiffRun { start, count, sequence, .. }| {
             let (count, change) = (count.into(), DiffChange::Hole);
-            DiffRecord { branch, start, count, sequence, change }
+            DiffRecord { start, count, sequence, change }
         });
         Ok(DiffPage { records: records.collect(), next: page.next, partly: page.partly })
     }
@@ -237,10 +237,10 @@ impl ReplicaInner {
         let env = self.shared.streams.env();
         if env.is_planted(PlantedBug::VersionsBeyondView) {
             let now = self.applied.borrow().sequence;
-            return Some(pin.map.pin_with(ROOT_BRANCH, now, pin.snapshots.values().copied()));
+            return Some(pin.map.pin_with(now, pin.snapshots.values().copied()));
         }
         let forgets = env.is_planted(PlantedBug::PinWithoutSnapshots);
-        forgets.then(|| pin.map.pin_with(ROOT_BRANCH, pin.sequence, pin.map.snapshots()))
+        forgets.then(|| pin.map.pin_with(pin.sequence, pin.map.snapshots()))
     }
 
     async fn read_diff_run(
@@ -248,9 +248,8 @@ impl ReplicaInner {
         run: DiffRun,
         hopeless: &[DamagedBlock],
     ) -> Result<Vec<DiffRecord>, ReadError> {
-        let DiffRun { start, count, branch, sequence, data } = run;
+        let DiffRun { start, count, sequence, data } = run;
         let record = |from: usize, count: usize, change| DiffRecord {
-            branch,
             start: start + from as u64,
             count: count as u64,
             sequence,
@@ -260,12 +259,8 @@ impl ReplicaInner {
             return Ok(vec![record(0, count as usize, DiffChange::Hole)]);
         };
         let (payload, bad): (Payload, _) = self.read_payload(first, &crcs).await?;
-        let name = |&nth: &usize| DamagedBlock {
-            branch,
-            block: start + nth as u64,
-            sequence,
-            crc: crcs[nth],
-        };
+        let name =
+            |&nth: &usize| DamagedBlock { block: start + nth as u64, sequence, crc: crcs[nth] };
         let blocks: Vec<_> = bad.iter().map(name).filter(|it| !hopeless.contains(it)).collect();
         if !blocks.is_empty() {
             return Err(ReadError::Damaged { replica: self.descriptor.replica, blocks });

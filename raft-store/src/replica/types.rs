@@ -2,7 +2,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BranchId, Payload, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{Payload, ReplicaId, Sequence, SnapshotId};
 use ballast_extent_map::DiffCursor;
 use bytes::Bytes;
 use thiserror::Error;
@@ -64,8 +64,6 @@ pub enum ReadContent {
 /// Identifies a block that fails its checksum on this disk, so that a peer can supply it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DamagedBlock {
-    /// The branch whose record it is (an ancestor of the branch read, maybe).
-    pub branch: BranchId,
     /// The block.
     pub block: u64,
     /// The write that made it.
@@ -185,8 +183,6 @@ pub enum ClearSuspectError {
 /// A change of a block or of a run of blocks with consecutive numbers, all made by one write.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DiffRecord {
-    /// The branch.
-    pub branch: BranchId,
     /// First block.
     pub start: u64,
     /// Number of blocks; for a hole it may be the whole volume.

@@ -14,7 +14,6 @@ use ballast_block::{
     AlignedBuf, BLOCK_SIZE, BlockRange, ClusterId, GroupId, NodeId, Payload, ReplicaId, Sequence,
     VolumeId,
 };
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::pool::{
@@ -142,12 +141,12 @@ impl Machine {
                 }
                 Body::Write { .. } => {
                     state.sequence += 1;
-                    self.replica.apply_write(id, ROOT_BRANCH, Sequence(state.sequence));
+                    self.replica.apply_write(id, Sequence(state.sequence));
                 }
                 Body::Trim { start, count } => {
                     state.sequence += 1;
                     let sequence = Sequence(state.sequence);
-                    self.replica.apply_trim(id, ROOT_BRANCH, sequence, start, count);
+                    self.replica.apply_trim(id, sequence, start, count);
                 }
                 Body::Control(bytes) => match views::change_of(&bytes) {
                     Some(change) => self.replica.apply_views(id, &change),
@@ -240,7 +239,7 @@ pub async fn append(replica: &Replica, entries: Vec<Entry>) -> io::Result<()> {
 /// Reads a range and puts it together; holes are zeroes.
 pub async fn read(replica: &Replica, start: u64, count: u32) -> Result<Vec<u8>, ReadError> {
     let mut bytes = Vec::new();
-    for part in replica.read(ROOT_BRANCH, BlockRange::new(start, count)).await? {
+    for part in replica.read(BlockRange::new(start, count)).await? {
         match part.content {
             ReadContent::Hole => bytes.resize(bytes.len() + part.count as usize * BLOCK_SIZE, 0),
             ReadContent::Data(payload) => bytes.extend_from_slice(&payload),

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{BLOCK_SIZE, BlockRange, SnapshotId};
-use ballast_extent_map::ROOT_BRANCH;
 use ballast_raft_store::entry::{Body, Command};
 use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ViewChange};
 use ballast_raft_store::types::{Entry, EntryPayload};
@@ -47,7 +46,7 @@ pub async fn words(
     range: BlockRange,
 ) -> Result<Words, ReadError> {
     let parts = match snapshot {
-        None => replica.read(ROOT_BRANCH, range).await?,
+        None => replica.read(range).await?,
         Some(id) => replica.read_snapshot(id, range).await?,
     };
     let mut words = Words::new();

@@ -2,20 +2,19 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::checksum::crc32;
+use ballast_block::{BlockRange, Sequence};
 use bytes::Bytes;
 
 use super::disk::{Accounts, Disk};
 use super::random::run;
 use crate::page::{Page, PageKind};
 use crate::place::Place;
-use crate::version::{TOMBSTONE, Version};
-use crate::{
-    ExtentMap, MapError, PageCache, PageSubject, ROOT_BRANCH, RunContent, directory, root,
-};
+use crate::version::{TOMBSTONE, UNKNOWN_BRANCH, Version};
+use crate::{ExtentMap, MapError, PageCache, PageSubject, RunContent, directory, root};
 
 fn version(block: u8, sequence: u64, place: u64, crc: u32) -> Version {
-    Version { sequence, place, branch: 1, crc, block }
+    Version { sequence, place, crc, block }
 }
 
 fn hex(bytes: &[u8]) -> String {
@@ -25,7 +24,7 @@ fn hex(bytes: &[u8]) -> String {
 #[test]
 fn golden_pages() {
     let tips = [version(3, 5, 100, 0xa1), version(4, 5, 101, 0xa2), version(9, 6, TOMBSTONE, 0)];
-    let runs = Page::head(7, 1, &tips);
+    let runs = Page::head(7, &tips);
     assert_eq!(
         hex(&runs.bytes()[4..]),
         concat!(
@@ -49,7 +48,7 @@ fn golden_pages() {
     );
     let all: Vec<Version> =
         (0..=255).map(|i| version(i, 300 - u64::from(i), 1000 + 2 * u64::from(i), 9)).collect();
-    let dense = Page::head(0x01_0203, 1, &all);
+    let dense = Page::head(0x01_0203, &all);
     assert_eq!(dense.bytes().len(), 3872);
     assert_eq!(
         hex(&dense.bytes()[4..62]),
@@ -75,9 +74,9 @@ fn head_pages_round_trip() {
                 version(block, run + 1, place, crc)
             })
             .collect();
-        let page = Page::head(5, 1, &tips);
+        let page = Page::head(5, &tips);
         let kind = page.header().kind;
-        let reread = Page::open(page.bytes().clone(), kind, 5, 1, page.crc()).unwrap();
+        let reread = Page::open(page.bytes().clone(), kind, 5, page.crc()).unwrap();
         let mut seen = Vec::new();
         reread.for_each(0, 255, |one| seen.push(one));
         assert_eq!(seen, tips, "{runs} runs, {kind:?}");
@@ -91,18 +90,15 @@ fn head_pages_round_trip() {
 
 #[test]
 fn pages_that_do_not_match_their_directory_entry_are_refused() {
-    let page = Page::head(5, 1, &[version(1, 2, 3, 4)]);
-    let open = |kind, range, branch, crc| {
-        Page::open(page.bytes().clone(), kind, range, branch, crc).map(|_| ())
-    };
+    let page = Page::head(5, &[version(1, 2, 3, 4)]);
+    let open = |kind, range, crc| Page::open(page.bytes().clone(), kind, range, crc).map(|_| ());
     let runs = PageKind::HeadRuns;
-    assert_eq!(open(runs, 5, 1, page.crc()), Ok(()));
-    assert!(open(PageKind::Chunk, 5, 1, page.crc()).is_err());
-    assert!(open(runs, 6, 1, page.crc()).is_err());
-    assert!(open(runs, 5, 2, page.crc()).is_err());
-    assert!(open(runs, 5, 1, page.crc() ^ 1).is_err(), "an older page at the same place");
+    assert_eq!(open(runs, 5, page.crc()), Ok(()));
+    assert!(open(PageKind::Chunk, 5, page.crc()).is_err());
+    assert!(open(runs, 6, page.crc()).is_err());
+    assert!(open(runs, 5, page.crc() ^ 1).is_err(), "an older page at the same place");
     for cut in 0..page.bytes().len() {
-        assert!(Page::open(page.bytes().slice(..cut), runs, 5, 1, page.crc()).is_err());
+        assert!(Page::open(page.bytes().slice(..cut), runs, 5, page.crc()).is_err());
     }
 }
 
@@ -116,17 +112,17 @@ pub(super) async fn sample() -> (Rc<Disk>, Vec<u8>) {
         let live = &mut disk.accounts.borrow_mut().live;
         (place..place + u64::from(count)).for_each(|place| assert!(live.insert(place)));
         let crcs: Vec<u32> = (0..count).map(|i| i * 3).collect();
-        map.write(ROOT_BRANCH, Sequence(sequence), range, Place(place), &crcs);
+        map.write(Sequence(sequence), range, Place(place), &crcs);
     };
     write(1, 0, 256);
     (0..256).for_each(|i| write(2 + i, 256 + (i * 37) % 256, 1));
-    map.add_snapshot(ROOT_BRANCH, Sequence(300));
+    map.add_snapshot(Sequence(300));
     map.merge(0).await.unwrap();
     write(301, 10, 20);
     map.merge(0).await.unwrap();
     write(302, 70_000, 3);
-    map.trim(ROOT_BRANCH, Sequence(303), 20, 5);
-    map.trim(ROOT_BRANCH, Sequence(304), 65_600, 1 << 20);
+    map.trim(Sequence(303), 20, 5);
+    map.trim(Sequence(304), 65_600, 1 << 20);
     let frozen = map.freeze();
     let root = map.write_frozen(frozen).await.unwrap();
     (disk, root)
@@ -162,12 +158,12 @@ fn every_damaged_page_is_found() {
 
 async fn read_all(disk: &Rc<Disk>, root: &[u8]) -> Result<(), MapError> {
     let map = ExtentMap::load(root, disk.clone(), &PageCache::new(1 << 20)).await?;
-    let now = map.lookup(ROOT_BRANCH, None, BlockRange::new(0, 512)).await?;
+    let now = map.lookup(None, BlockRange::new(0, 512)).await?;
     assert!(now.iter().any(|run| run.what == RunContent::Hole && run.start == 20));
     let then = Some(Sequence(300));
-    let then = map.lookup(ROOT_BRANCH, then, BlockRange::new(0, 256)).await?;
+    let then = map.lookup(then, BlockRange::new(0, 256)).await?;
     assert_eq!(then.len(), 1);
-    let far = map.lookup(ROOT_BRANCH, None, BlockRange::new(70_000, 3)).await?;
+    let far = map.lookup(None, BlockRange::new(70_000, 3)).await?;
     assert_eq!(far.len(), 1, "trimmed");
     assert_eq!(far[0].what, RunContent::Hole);
     Ok(())
@@ -184,13 +180,13 @@ fn a_damaged_page_does_not_take_others_with_it() {
         let mut wrong = bytes.to_vec();
         wrong[100] ^= 1;
         disk.pages.borrow_mut().insert(of_range_1.offset, wrong.into());
-        let damaged = map.lookup(ROOT_BRANCH, None, BlockRange::new(300, 1)).await;
+        let damaged = map.lookup(None, BlockRange::new(300, 1)).await;
         let what = PageSubject::Blocks(256);
         let expected = MapError::DamagedPage { what, at: of_range_1, problem: "checksum" };
         assert_eq!(damaged, Err(expected));
-        assert!(map.lookup(ROOT_BRANCH, None, BlockRange::new(0, 256)).await.is_ok());
+        assert!(map.lookup(None, BlockRange::new(0, 256)).await.is_ok());
         disk.pages.borrow_mut().insert(of_range_1.offset, bytes);
-        assert!(map.lookup(ROOT_BRANCH, None, BlockRange::new(300, 1)).await.is_ok());
+        assert!(map.lookup(None, BlockRange::new(300, 1)).await.is_ok());
     });
 }
 
@@ -209,6 +205,63 @@ fn every_damaged_root_is_refused() {
         assert_eq!((decoded.leaves.len(), decoded.runs.len(), decoded.wide.len()), (1, 1, 1));
         drop(disk);
     });
+}
+
+/// A root has the checksums of its leaves and changes, and a leaf those of its pages. So these
+/// bytes change with any byte of the map.
+#[test]
+fn golden_root() {
+    let root = run(sample()).1;
+    assert_eq!(
+        hex(&root),
+        concat!(
+            "42584d3102000000010000000200000000000000000000000100000001000000010000000100000001000000",
+            "0100000000000000000000000000000001000000",
+            "010000002c010000000000001400000000000000",
+            "01000000300100000000000040000100000000004000110000000000",
+            "01000000010000008d250000000000005b00000083652de5",
+            "00000000010000000625000000000000870000001f05448f",
+            "0000000050ff836f"
+        )
+    );
+}
+
+#[test]
+fn a_root_with_another_branch_is_refused() {
+    let root = run(sample()).1;
+    let end = root.len() - 4;
+    // The next id, the number of branches, the table's four fields, a snapshot, a wide trim.
+    for at in [12, 24, 44, 48, 52, 60, 64, 84] {
+        let mut wrong = root[..end].to_vec();
+        wrong[at] ^= 3;
+        wrong.extend(crc32(&wrong).to_le_bytes());
+        assert_eq!(root::Root::decode(&wrong).unwrap_err(), UNKNOWN_BRANCH, "byte {at}");
+    }
+}
+
+/// `page` with another value in the branch field at `at`, and the checksum that then fits.
+fn with_other_branch(page: &[u8], at: usize) -> (Bytes, u32) {
+    let mut wrong = page.to_vec();
+    wrong[at] ^= 3;
+    let crc = crc32(&wrong[4..]);
+    wrong[..4].copy_from_slice(&crc.to_le_bytes());
+    (wrong.into(), crc)
+}
+
+#[test]
+fn a_page_with_another_branch_is_refused() {
+    let versions = [version(1, 2, 3, 4)];
+    let (head, chunk) = (Page::head(5, &versions), Page::chunk(5, &versions));
+    for (page, at) in [(&head, 12), (&chunk, 12), (&chunk, 33)] {
+        let (wrong, crc) = with_other_branch(page.bytes(), at);
+        assert_eq!(Page::open(wrong, page.header().kind, 5, crc).unwrap_err(), UNKNOWN_BRANCH);
+    }
+    let mut ranges = vec![directory::Range::default(); directory::LEAF_RANGES];
+    ranges[5].slots = directory::Slots::One(directory::Slot::fresh(head, crate::label::Label::ANY));
+    let at = crate::PageAddress { offset: 4096, length: 50 };
+    let leaf = directory::encode_leaf(0, &ranges, 1, false, |_| at).remove(0);
+    let (wrong, crc) = with_other_branch(&leaf, 49);
+    assert_eq!(directory::decode_leaf(0, &wrong, crc, &mut ranges), Err(UNKNOWN_BRANCH));
 }
 
 #[test]
@@ -248,7 +301,7 @@ fn the_cache_keeps_its_limit_and_what_is_used() {
         }
         for map in &loaded {
             for range in [0, 256] {
-                map.lookup(BranchId(1), None, BlockRange::new(range, 1)).await.unwrap();
+                map.lookup(None, BlockRange::new(range, 1)).await.unwrap();
                 assert!(cache.bytes() <= 6000);
             }
         }
@@ -266,11 +319,11 @@ fn a_page_that_is_replaced_while_it_is_read() {
         let cache = PageCache::new(1 << 20);
         let map = ExtentMap::load(&root, disk.clone(), &cache).await.unwrap();
         disk.slow.set(1000);
-        let reading = map.lookup(ROOT_BRANCH, None, BlockRange::new(0, 1));
+        let reading = map.lookup(None, BlockRange::new(0, 1));
         let replacing = async {
             disk.slow.set(0);
             disk.accounts.borrow_mut().live.extend(1..400_000);
-            map.write(ROOT_BRANCH, Sequence(400), BlockRange::new(0, 1), Place(9), &[9]);
+            map.write(Sequence(400), BlockRange::new(0, 1), Place(9), &[9]);
             map.merge(0).await.unwrap();
             for _ in 0..2 {
                 let frozen = map.freeze();
@@ -299,16 +352,16 @@ fn small_chunks_are_merged() {
         let mut most = 0;
         for sequence in 1..=2000u64 {
             let range = BlockRange::new(sequence * 31 % 256, 1);
-            map.write(ROOT_BRANCH, Sequence(sequence), range, Place(sequence), &[sequence as u32]);
+            map.write(Sequence(sequence), range, Place(sequence), &[sequence as u32]);
             map.merge(0).await.unwrap();
-            map.add_snapshot(ROOT_BRANCH, Sequence(sequence));
+            map.add_snapshot(Sequence(sequence));
             most = most.max(slots());
         }
         // A head, 2 full chunks, up to 8 of each of three sizes.
         assert!((3..=1 + 2 + 24).contains(&slots()) && most <= 1 + 2 + 24, "{most} pages");
         for sequence in (1..=2000u64).step_by(13) {
             let (block, at) = (sequence * 31 % 256, Some(Sequence(sequence)));
-            let runs = map.lookup(ROOT_BRANCH, at, BlockRange::new(block, 1)).await.unwrap();
+            let runs = map.lookup(at, BlockRange::new(block, 1)).await.unwrap();
             let RunContent::Data { first, versions } = &runs[0].what else { panic!("a hole") };
             assert_eq!((first.0, versions[0].sequence.0), (sequence, sequence));
         }
@@ -344,14 +397,14 @@ fn a_repeated_write_replaces_the_earlier_one() {
             let map = ExtentMap::new(disk.clone(), &PageCache::new(1 << 20));
             disk.accounts.borrow_mut().live.extend([10, 11, 20]);
             let range = BlockRange::new(5, 2);
-            map.write(ROOT_BRANCH, Sequence(3), range, Place(10), &[1, 2]);
+            map.write(Sequence(3), range, Place(10), &[1, 2]);
             if merge_between {
                 map.merge(0).await.unwrap();
             }
-            map.write(ROOT_BRANCH, Sequence(3), BlockRange::new(6, 1), Place(20), &[7]);
-            let before = map.lookup(ROOT_BRANCH, None, range).await.unwrap();
+            map.write(Sequence(3), BlockRange::new(6, 1), Place(20), &[7]);
+            let before = map.lookup(None, range).await.unwrap();
             map.merge(0).await.unwrap();
-            assert_eq!(map.lookup(ROOT_BRANCH, None, range).await.unwrap(), before);
+            assert_eq!(map.lookup(None, range).await.unwrap(), before);
             let live: Vec<u64> = disk.accounts.borrow().live.iter().copied().collect();
             assert_eq!((live, before.len()), (vec![10, 20], 2));
         }

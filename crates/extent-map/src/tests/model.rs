@@ -1,4 +1,4 @@
-//! The dumb model: every version ever, every view, everything looked up by brute force.
+//! The dumb model: every version ever, and everything looked up by brute force.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,52 +8,34 @@ pub struct Data {
     pub crc: u32,
 }
 
-#[derive(Clone, Debug)]
-pub struct ModelBranch {
-    pub parent: Option<(u32, u64)>,
-    pub head: bool,
-}
+/// The sequence that stands for the head.
+pub const NOW: u64 = u64::MAX;
 
 #[derive(Clone, Default)]
 pub struct Model {
-    /// (block, branch, sequence) -> payload or hole.
-    pub versions: BTreeMap<(u64, u32, u64), Option<Data>>,
-    pub branches: BTreeMap<u32, ModelBranch>,
-    /// Pinned (branch, sequence), pins and snapshots.
-    pub views: Vec<(u32, u64)>,
+    /// (block, sequence) -> payload or hole.
+    pub versions: BTreeMap<(u64, u64), Option<Data>>,
+    /// The sequences of pins and snapshots.
+    pub held: Vec<u64>,
 }
 
 impl Model {
-    pub fn new() -> Self {
-        let mut model = Self::default();
-        model.branches.insert(1, ModelBranch { parent: None, head: true });
-        model
+    /// (sequence, content) of the visible version.
+    pub fn visible(&self, at: u64, block: u64) -> Option<(u64, Option<Data>)> {
+        let (key, data) = self.versions.range((block, 0)..=(block, at)).next_back()?;
+        Some((key.1, *data))
     }
 
-    /// (branch, sequence, content) of the visible version.
-    pub fn visible(&self, branch: u32, at: u64, block: u64) -> Option<(u32, u64, Option<Data>)> {
-        let (mut branch, mut at) = (branch, at);
-        loop {
-            let range = (block, branch, 0)..=(block, branch, at);
-            if let Some((key, data)) = self.versions.range(range).next_back() {
-                return Some((key.1, key.2, *data));
-            }
-            let (parent, fork) = self.branches[&branch].parent?;
-            (branch, at) = (parent, at.min(fork));
-        }
+    /// The head's sequence, and all that are held.
+    pub fn readable(&self) -> Vec<u64> {
+        [NOW].iter().chain(&self.held).copied().collect()
     }
 
-    pub fn all_views(&self) -> Vec<(u32, u64)> {
-        let heads = self.branches.iter().filter(|(_, branch)| branch.head);
-        let heads = heads.map(|(&id, _)| (id, u64::MAX - 1));
-        heads.chain(self.views.iter().copied()).collect()
-    }
-
-    /// Places that some view shows.
+    /// Places that the head, a snapshot or a pin shows.
     pub fn needed(&self, blocks: &BTreeSet<u64>) -> BTreeSet<u64> {
-        let views = self.all_views();
-        let pairs = blocks.iter().flat_map(|&block| views.iter().map(move |view| (block, *view)));
-        let seen = pairs.filter_map(|(block, (branch, at))| self.visible(branch, at, block)?.2);
+        let readable = self.readable();
+        let pairs = blocks.iter().flat_map(|&block| readable.iter().map(move |&at| (block, at)));
+        let seen = pairs.filter_map(|(block, at)| self.visible(at, block)?.1);
         seen.map(|data| data.place).collect()
     }
 }

@@ -1,17 +1,15 @@
-//! Random histories: write, trim, move, pin, fork, snapshot, merge, freeze, crash and replay, all
+//! Random histories: write, trim, move, pin, snapshot, merge, freeze, crash and replay, all
 //! reads and the accounting compared with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, BranchId, Sequence};
+use ballast_block::{BlockRange, Sequence};
 
 use super::disk::{Accounts, Disk};
-use super::model::{Data, Model, ModelBranch};
+use super::model::{Data, Model, NOW};
 use crate::place::Place;
-use crate::{
-    ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, ROOT_BRANCH, Run, RunContent, turn,
-};
+use crate::{ExtentMap, FrozenMap, MapError, Move, PageCache, PinId, Run, RunContent, turn};
 
 /// A small generator of pseudo-random numbers: the seed is the whole input.
 pub struct Dice(u64);
@@ -33,19 +31,17 @@ impl Dice {
 /// What is in the log: replayed after a crash.
 #[derive(Clone, Debug)]
 enum Logged {
-    Write { branch: u32, sequence: u64, start: u64, place: u64, crcs: Vec<u32> },
-    Trim { branch: u32, sequence: u64, start: u64, count: u64 },
-    Snapshot { branch: u32, sequence: u64 },
-    Unsnapshot { branch: u32, sequence: u64 },
-    Fork { parent: u32, sequence: u64 },
-    Retire { branch: u32 },
+    Write { sequence: u64, start: u64, place: u64, crcs: Vec<u32> },
+    Trim { sequence: u64, start: u64, count: u64 },
+    Snapshot { sequence: u64 },
+    Unsnapshot { sequence: u64 },
 }
 
 /// The state that recovery restores after a crash.
 #[derive(Clone)]
 struct Saved {
     model: Model,
-    snapshots: Vec<(u32, u64)>,
+    snapshots: Vec<u64>,
     accounts: Accounts,
     /// Length of the log.
     log: usize,
@@ -68,8 +64,8 @@ pub struct Volume {
     pub map: ExtentMap<Disk>,
     cache_bytes: usize,
     model: Model,
-    pins: Vec<(PinId, (u32, u64))>,
-    snapshots: Vec<(u32, u64)>,
+    pins: Vec<(PinId, u64)>,
+    snapshots: Vec<u64>,
     pub sequence: u64,
     next_place: u64,
     blocks: BTreeSet<u64>,
@@ -77,13 +73,13 @@ pub struct Volume {
     /// The last durable checkpoint.
     durable: Option<(Vec<u8>, Saved)>,
     frozen: Option<(FrozenMap, Saved)>,
-    many_branches: bool,
+    many_snapshots: bool,
 }
 
 const SPOTS: [u64; 6] = [0, 256, 512 - 12, 256 * 5 + 100, 256 * 300, 256 * 700 + 250];
 
 impl Volume {
-    pub fn new(seed: u64, many_branches: bool, cache_bytes: usize) -> Self {
+    pub fn new(seed: u64, many_snapshots: bool, cache_bytes: usize) -> Self {
         let disk = Rc::new(Disk::default());
         let map = ExtentMap::new(disk.clone(), &PageCache::new(cache_bytes));
         Self {
@@ -91,7 +87,7 @@ impl Volume {
             disk,
             map,
             cache_bytes,
-            model: Model::new(),
+            model: Model::default(),
             pins: Vec::new(),
             snapshots: Vec::new(),
             sequence: 0,
@@ -100,7 +96,7 @@ impl Volume {
             log: Vec::new(),
             durable: None,
             frozen: None,
-            many_branches,
+            many_snapshots,
         }
     }
 
@@ -114,12 +110,6 @@ impl Volume {
         (spot + self.dice.roll(24), count)
     }
 
-    fn some_head(&mut self) -> u32 {
-        let heads = self.model.branches.iter().filter(|(_, branch)| branch.head);
-        let heads: Vec<u32> = heads.map(|(&id, _)| id).collect();
-        heads[self.dice.roll(heads.len() as u64) as usize]
-    }
-
     fn apply(&mut self, entry: &Logged) {
         self.apply_to_model(entry);
         apply_to_map(&self.map, entry);
@@ -127,41 +117,33 @@ impl Volume {
 
     fn apply_to_model(&mut self, entry: &Logged) {
         match *entry {
-            Logged::Write { branch, sequence, start, place, ref crcs } => {
+            Logged::Write { sequence, start, place, ref crcs } => {
                 for (i, &crc) in (0..).zip(crcs) {
                     self.blocks.insert(start + i);
                     let data = Data { place: place + i, crc };
-                    self.model.versions.insert((start + i, branch, sequence), Some(data));
+                    self.model.versions.insert((start + i, sequence), Some(data));
                     assert!(self.disk.accounts.borrow_mut().live.insert(place + i));
                 }
             }
-            Logged::Trim { branch, sequence, start, count } => {
+            Logged::Trim { sequence, start, count } => {
                 for &block in self.blocks.range(start..start + count) {
-                    self.model.versions.insert((block, branch, sequence), None);
+                    self.model.versions.insert((block, sequence), None);
                 }
             }
-            Logged::Snapshot { branch, sequence } => {
-                self.snapshots.push((branch, sequence));
-                self.model.views.push((branch, sequence));
+            Logged::Snapshot { sequence } => {
+                self.snapshots.push(sequence);
+                self.model.held.push(sequence);
             }
-            Logged::Unsnapshot { branch, sequence } => {
-                self.snapshots.retain(|&one| one != (branch, sequence));
-                self.forget((branch, sequence));
-            }
-            Logged::Fork { parent, sequence } => {
-                let branch = ModelBranch { parent: Some((parent, sequence)), head: true };
-                let id = self.model.branches.keys().next_back().unwrap() + 1;
-                self.model.branches.insert(id, branch);
-            }
-            Logged::Retire { branch } => {
-                self.model.branches.get_mut(&branch).unwrap().head = false;
+            Logged::Unsnapshot { sequence } => {
+                self.snapshots.retain(|&one| one != sequence);
+                self.release(sequence);
             }
         }
     }
 
-    fn forget(&mut self, view: (u32, u64)) {
-        let at = self.model.views.iter().position(|&one| one == view).unwrap();
-        self.model.views.remove(at);
+    fn release(&mut self, sequence: u64) {
+        let at = self.model.held.iter().position(|&one| one == sequence).unwrap();
+        self.model.held.remove(at);
     }
 
     fn log(&mut self, entry: Logged) {
@@ -176,13 +158,12 @@ impl Volume {
 
     fn some_write(&mut self) -> Logged {
         let (start, count) = self.some_range();
-        let branch = self.some_head();
         self.sequence += 1 + self.dice.roll(2);
         let place = self.next_place;
         self.next_place += count + self.dice.roll(2);
         let crcs = (0..count).map(|_| self.dice.roll(1 << 32) as u32).collect();
         let sequence = self.sequence;
-        Logged::Write { branch, sequence, start, place, crcs }
+        Logged::Write { sequence, start, place, crcs }
     }
 
     pub fn trim(&mut self) {
@@ -192,9 +173,8 @@ impl Volume {
             2 => (0, 256 * 8),
             _ => self.some_range(),
         };
-        let branch = self.some_head();
         self.sequence += 1;
-        self.log(Logged::Trim { branch, sequence: self.sequence, start, count });
+        self.log(Logged::Trim { sequence: self.sequence, start, count });
     }
 
     /// The cleaner takes some live places and moves them.
@@ -207,11 +187,10 @@ impl Volume {
             if live.is_empty() {
                 return;
             }
-            let ((block, branch, sequence), data) =
-                live[self.dice.roll(live.len() as u64) as usize];
-            let key = (BranchId(branch), Sequence(sequence));
+            let ((block, sequence), data) = live[self.dice.roll(live.len() as u64) as usize];
+            let key = Sequence(sequence);
             // The place is accounted as live, so a version refers to it: needed, or not pruned yet.
-            let current = self.model.versions[&(block, branch, sequence)].unwrap();
+            let current = self.model.versions[&(block, sequence)].unwrap();
             if current.place != data.place {
                 continue;
             }
@@ -220,9 +199,9 @@ impl Volume {
             self.next_place += 1;
             self.disk.accounts.borrow_mut().live.insert(to);
             let (from, to) = (Place(data.place), Place(to));
-            self.map.relocate(&[Move { block, branch: key.0, sequence: key.1, from, to }]);
+            self.map.relocate(&[Move { block, sequence: key, from, to }]);
             let moved = Data { place: to.0, ..data };
-            self.model.versions.insert((block, branch, sequence), Some(moved));
+            self.model.versions.insert((block, sequence), Some(moved));
         }
     }
 
@@ -241,37 +220,24 @@ impl Volume {
         assert!(self.map.cache.bytes() <= self.cache_bytes, "cache over its limit");
     }
 
-    fn change_views(&mut self) {
-        let branch = self.some_head();
-        match self.dice.roll(if self.many_branches { 9 } else { 4 }) {
+    fn change_holds(&mut self) {
+        match self.dice.roll(if self.many_snapshots { 8 } else { 4 }) {
             0 => {
-                let view = (branch, self.sequence);
-                let pin = self.map.pin(BranchId(view.0), Sequence(view.1));
-                self.pins.push((pin, view));
-                self.model.views.push(view);
+                self.pins.push((self.map.pin(Sequence(self.sequence)), self.sequence));
+                self.model.held.push(self.sequence);
             }
             1 if !self.pins.is_empty() => {
                 let at = self.dice.roll(self.pins.len() as u64) as usize;
-                let (pin, view) = self.pins.swap_remove(at);
+                let (pin, sequence) = self.pins.swap_remove(at);
                 self.map.unpin(pin);
-                self.forget(view);
+                self.release(sequence);
             }
-            2 | 4 if !self.snapshots.contains(&(branch, self.sequence)) => {
-                self.log(Logged::Snapshot { branch, sequence: self.sequence });
+            2 | 4.. if !self.snapshots.contains(&self.sequence) => {
+                self.log(Logged::Snapshot { sequence: self.sequence });
             }
             3 if !self.snapshots.is_empty() => {
                 let at = self.dice.roll(self.snapshots.len() as u64) as usize;
-                let (branch, sequence) = self.snapshots[at];
-                self.log(Logged::Unsnapshot { branch, sequence });
-            }
-            5 | 6 if !self.snapshots.is_empty() => {
-                let at = self.dice.roll(self.snapshots.len() as u64) as usize;
-                let (parent, sequence) = self.snapshots[at];
-                self.log(Logged::Fork { parent, sequence });
-            }
-            7 => self.log(Logged::Fork { parent: branch, sequence: self.sequence }),
-            8 if self.model.branches.values().filter(|branch| branch.head).count() > 1 => {
-                self.log(Logged::Retire { branch });
+                self.log(Logged::Unsnapshot { sequence: self.snapshots[at] });
             }
             _ => {}
         }
@@ -280,7 +246,7 @@ impl Volume {
     fn saved(&self) -> Saved {
         let mut model = self.model.clone();
         // Pins end with the process.
-        model.views = self.snapshots.clone();
+        model.held = self.snapshots.clone();
         let (snapshots, log) = (self.snapshots.clone(), self.log.len());
         Saved { model, snapshots, accounts: self.disk.accounts.borrow().clone(), log }
     }
@@ -320,7 +286,7 @@ impl Volume {
             None => {
                 self.disk = Rc::new(Disk::default());
                 self.map = ExtentMap::new(self.disk.clone(), &cache);
-                self.model = Model::new();
+                self.model = Model::default();
                 self.snapshots.clear();
                 0
             }
@@ -331,35 +297,35 @@ impl Volume {
     }
 
     async fn look(&mut self) {
-        let views = self.model.all_views();
-        let (branch, at) = views[self.dice.roll(views.len() as u64) as usize];
+        let readable = self.model.readable();
+        let at = readable[self.dice.roll(readable.len() as u64) as usize];
         let (start, count) = self.some_range();
-        self.compare(branch, at, start, count).await;
+        self.compare(at, start, count).await;
     }
 
-    async fn compare(&self, branch: u32, at: u64, start: u64, count: u64) {
-        let asked = (at < u64::MAX - 1).then_some(Sequence(at));
+    async fn compare(&self, at: u64, start: u64, count: u64) {
+        let asked = (at < NOW).then_some(Sequence(at));
         let range = BlockRange::new(start, count as u32);
-        let runs = self.map.lookup(BranchId(branch), asked, range).await.unwrap();
-        self.check(branch, at, (start, start + count), &runs);
+        let runs = self.map.lookup(asked, range).await.unwrap();
+        self.check(at, (start, start + count), &runs);
     }
 
-    fn check(&self, branch: u32, at: u64, range: (u64, u64), runs: &[Run]) {
+    fn check(&self, at: u64, range: (u64, u64), runs: &[Run]) {
         let mut block = range.0;
         for run in runs {
             assert_eq!(run.start, block);
             for i in 0..u64::from(run.count) {
-                let expected = self.model.visible(branch, at, block);
+                let expected = self.model.visible(at, block);
                 match &run.what {
                     RunContent::Hole => {
-                        assert_eq!(expected.and_then(|version| version.2), None, "block {block}");
+                        assert_eq!(expected.and_then(|version| version.1), None, "block {block}");
                     }
                     RunContent::Inherited => panic!("block {block} has no base"),
                     RunContent::Data { first, versions } => {
                         let version = versions[i as usize];
                         let data = Data { place: first.0 + i, crc: version.crc };
-                        let found = (version.branch.0, version.sequence.0, Some(data));
-                        assert_eq!(expected, Some(found), "block {block} of {branch} at {at}");
+                        let found = (version.sequence.0, Some(data));
+                        assert_eq!(expected, Some(found), "block {block} at {at}");
                     }
                 }
                 block += 1;
@@ -369,18 +335,16 @@ impl Volume {
     }
 
     async fn compare_all(&self) {
-        for (branch, at) in self.model.all_views() {
+        for at in self.model.readable() {
             for spot in SPOTS {
-                self.compare(branch, at, spot, 280).await;
+                self.compare(at, spot, 280).await;
             }
         }
-        if !self.many_branches {
-            assert_bounded(&self.map).await;
-            let visible = |&block| self.model.visible(ROOT_BRANCH.0, self.sequence, block)?.2;
-            let mapped = self.blocks.iter().filter_map(visible).count();
-            assert_eq!(self.map.mapped_blocks(), mapped as u64);
-            assert_eq!(self.map.mapped_blocks_max(), mapped as u64);
-        }
+        assert_bounded(&self.map).await;
+        let visible = |&block| self.model.visible(self.sequence, block)?.1;
+        let mapped = self.blocks.iter().filter_map(visible).count();
+        assert_eq!(self.map.mapped_blocks(), mapped as u64);
+        assert_eq!(self.map.mapped_blocks_max(), mapped as u64);
     }
 
     /// Checks that, after a full merge, the live places are exactly those that some view shows.
@@ -392,9 +356,9 @@ impl Volume {
         let lost: Vec<_> = needed.difference(live).collect();
         let leaked: Vec<_> = live.difference(&needed).collect();
         assert!(lost.is_empty() && leaked.is_empty(), "lost {lost:?}, leaked {leaked:?}");
-        if !self.many_branches && self.pins.is_empty() {
+        if self.pins.is_empty() {
             let head =
-                self.blocks.iter().filter_map(|&it| self.model.visible(1, self.sequence, it)?.2);
+                self.blocks.iter().filter_map(|&it| self.model.visible(self.sequence, it)?.1);
             assert_eq!(self.map.history_blocks() as usize, needed.len() - head.count());
         }
     }
@@ -404,7 +368,7 @@ impl Volume {
         if self.pins.is_empty() {
             return;
         }
-        let (pin, (branch, at)) = self.pins[self.dice.roll(self.pins.len() as u64) as usize];
+        let (pin, at) = self.pins[self.dice.roll(self.pins.len() as u64) as usize];
         let since = self.dice.roll(at + 1);
         let (mut from, mut changed) = (0, BTreeMap::new());
         loop {
@@ -421,7 +385,7 @@ impl Volume {
                     let data = run.data.as_ref();
                     let data = data.map(|data| (data.first.0 + i, data.crcs[i as usize]));
                     assert!(run.sequence.0 > since);
-                    let version = (run.branch.0, run.sequence.0, data);
+                    let version = (run.sequence.0, data);
                     assert_eq!(changed.insert(run.start + i, version), None);
                 }
             }
@@ -431,15 +395,15 @@ impl Volume {
             }
         }
         for &block in &self.blocks {
-            let expected = self.model.visible(branch, at, block);
+            let expected = self.model.visible(at, block);
             // What a replica at `since` holds, according to the model, which never prunes.
-            let known = self.model.visible(branch, since, block).and_then(|version| version.2);
+            let known = self.model.visible(since, block).and_then(|version| version.1);
             let known = known.filter(|_| since > 0);
             let becomes = match changed.get(&block) {
-                Some(&(_, _, data)) => data.map(|(place, crc)| Data { place, crc }),
+                Some(&(_, data)) => data.map(|(place, crc)| Data { place, crc }),
                 None => known,
             };
-            assert_eq!(becomes, expected.and_then(|version| version.2), "block {block}");
+            assert_eq!(becomes, expected.and_then(|version| version.1), "block {block}");
         }
     }
 
@@ -454,12 +418,12 @@ impl Volume {
             for _ in 0..self.dice.roll(30) {
                 turn().await;
                 let entry = self.some_write();
-                let Logged::Write { branch, start, ref crcs, .. } = entry else { unreachable!() };
-                let (branch, range) = (BranchId(branch), BlockRange::new(start, crcs.len() as u32));
+                let Logged::Write { start, ref crcs, .. } = entry else { unreachable!() };
+                let range = BlockRange::new(start, crcs.len() as u32);
                 self.apply_to_model(&entry);
                 apply_to_map(&map, &entry);
-                let runs = map.lookup(branch, None, range).await.unwrap();
-                self.check(branch.0, u64::MAX - 1, (range.start, range.end()), &runs);
+                let runs = map.lookup(None, range).await.unwrap();
+                self.check(NOW, (range.start, range.end()), &runs);
                 self.log.push(entry);
             }
         };
@@ -472,7 +436,7 @@ impl Volume {
             0..500 => self.write(),
             500..550 => self.trim(),
             550..620 => self.relocate().await,
-            620..697 => self.change_views(),
+            620..697 => self.change_holds(),
             697..700 => {
                 let floor = Sequence(self.dice.roll(self.sequence + 1));
                 self.map.forget_tombstones(floor);
@@ -506,23 +470,19 @@ async fn assert_bounded(map: &ExtentMap<Disk>) {
 
 fn apply_to_map(map: &ExtentMap<Disk>, entry: &Logged) {
     match *entry {
-        Logged::Write { branch, sequence, start, place, ref crcs } => {
+        Logged::Write { sequence, start, place, ref crcs } => {
             let range = BlockRange::new(start, crcs.len() as u32);
-            map.write(BranchId(branch), Sequence(sequence), range, Place(place), crcs);
+            map.write(Sequence(sequence), range, Place(place), crcs);
         }
-        Logged::Trim { branch, sequence, start, count } => {
-            map.trim(BranchId(branch), Sequence(sequence), start, count);
+        Logged::Trim { sequence, start, count } => {
+            map.trim(Sequence(sequence), start, count);
         }
-        Logged::Snapshot { branch, sequence } => {
-            map.add_snapshot(BranchId(branch), Sequence(sequence));
+        Logged::Snapshot { sequence } => {
+            map.add_snapshot(Sequence(sequence));
         }
-        Logged::Unsnapshot { branch, sequence } => {
-            assert!(map.remove_snapshot(BranchId(branch), Sequence(sequence)));
+        Logged::Unsnapshot { sequence } => {
+            assert!(map.remove_snapshot(Sequence(sequence)));
         }
-        Logged::Fork { parent, sequence } => {
-            map.fork(BranchId(parent), Sequence(sequence));
-        }
-        Logged::Retire { branch } => map.retire_branch(BranchId(branch)),
     }
 }
 
@@ -530,10 +490,10 @@ pub fn run<T>(future: impl Future<Output = T>) -> T {
     tokio::runtime::Builder::new_current_thread().build().unwrap().block_on(future)
 }
 
-fn histories(seeds: std::ops::Range<u64>, steps: usize, many_branches: bool) {
+fn histories(seeds: std::ops::Range<u64>, steps: usize, many_snapshots: bool) {
     for seed in seeds {
         let cache_bytes = [2000, 1 << 20, 0][seed as usize % 3];
-        let mut volume = Volume::new(seed, many_branches, cache_bytes);
+        let mut volume = Volume::new(seed, many_snapshots, cache_bytes);
         volume.disk.slow.set(seed as usize % 2);
         run(async {
             for _ in 0..steps {
@@ -552,11 +512,11 @@ fn histories(seeds: std::ops::Range<u64>, steps: usize, many_branches: bool) {
 }
 
 #[test]
-fn one_branch() {
+fn few_snapshots() {
     histories(0..9, 1500, false);
 }
 
 #[test]
-fn many_branches() {
+fn many_snapshots() {
     histories(100..109, 1000, true);
 }

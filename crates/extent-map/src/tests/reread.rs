@@ -5,7 +5,7 @@ use ballast_block::{BlockRange, Sequence};
 use super::disk::Mishap;
 use super::formats::{reboot, sample};
 use super::random::run;
-use crate::{ExtentMap, MapError, PageCache, ROOT_BRANCH};
+use crate::{ExtentMap, MapError, PageCache};
 
 #[test]
 fn a_page_of_any_kind_counts_as_damaged_when_its_second_read_fails_too() {
@@ -17,7 +17,7 @@ fn a_page_of_any_kind_counts_as_damaged_when_its_second_read_fails_too() {
             let map = ExtentMap::load(&root, disk.clone(), &PageCache::new(1 << 20)).await?;
             let mut runs = Vec::new();
             for at in [None, Some(Sequence(300))] {
-                runs.push(map.lookup(ROOT_BRANCH, at, BlockRange::new(0, 512)).await?);
+                runs.push(map.lookup(at, BlockRange::new(0, 512)).await?);
             }
             Ok::<_, MapError>((runs, disk.reads.get()))
         };

@@ -7,7 +7,7 @@ use ballast_block::{BlockRange, Sequence};
 
 use super::disk::Disk;
 use super::random::{Volume, run};
-use crate::{DiffPage, ExtentMap, PageCache, ROOT_BRANCH};
+use crate::{DiffPage, ExtentMap, PageCache};
 
 /// A map that applies a view's diffs, in pieces and in any order, shows the same view and can pass
 /// it on, holes included.
@@ -33,7 +33,7 @@ async fn resync_once(seed: u64) {
             }
         }
         let sequence = Sequence(source.sequence);
-        let pin = source.map.pin(ROOT_BRANCH, sequence);
+        let pin = source.map.pin(sequence);
         let mut runs = Vec::new();
         let mut from = Some(0);
         while let Some(block) = from {
@@ -47,13 +47,13 @@ async fn resync_once(seed: u64) {
         for (i, run) in runs.iter().enumerate() {
             let (start, count) = (run.start, run.count);
             match &run.data {
-                None => target.mark_hole(run.branch, run.sequence, start, u64::from(count)),
+                None => target.mark_hole(run.sequence, start, u64::from(count)),
                 Some(data) => {
                     (0..count).for_each(|i| {
                         disk.accounts.borrow_mut().live.insert(data.first.0 + u64::from(i));
                     });
                     let range = BlockRange::new(start, count);
-                    target.write(run.branch, run.sequence, range, data.first, &data.crcs);
+                    target.write(run.sequence, range, data.first, &data.crcs);
                 }
             }
             if i % 50 == 49 {
@@ -61,10 +61,10 @@ async fn resync_once(seed: u64) {
             }
         }
         let range = BlockRange::new(0, 256 * 702);
-        let ours = source.map.lookup(ROOT_BRANCH, None, range).await.unwrap();
-        let theirs = target.lookup(ROOT_BRANCH, None, range).await.unwrap();
+        let ours = source.map.lookup(None, range).await.unwrap();
+        let theirs = target.lookup(None, range).await.unwrap();
         assert_eq!(ours, theirs, "round {round}");
-        let theirs = target.pin(ROOT_BRANCH, sequence);
+        let theirs = target.pin(sequence);
         for asked in [0, since, sequence.0 / 2] {
             let ours = source.map.diff(pin, Sequence(asked), 0, 1 << 20).await.unwrap();
             let theirs = target.diff(theirs, Sequence(asked), 0, 1 << 20).await.unwrap();

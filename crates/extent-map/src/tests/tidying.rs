@@ -8,7 +8,7 @@ use ballast_block::{BlockRange, Sequence};
 use super::disk::Disk;
 use super::random::{Dice, run};
 use crate::place::Place;
-use crate::{DiffCursor, ExtentMap, PageCache, ROOT_BRANCH};
+use crate::{DiffCursor, ExtentMap, PageCache};
 
 /// A volume whose pages are never cached, so that the disk sees every page that is needed.
 struct Nightly {
@@ -31,12 +31,12 @@ impl Nightly {
         let place = self.sequence << 8;
         self.disk.accounts.borrow_mut().live.extend(place..place + u64::from(count));
         let (range, crcs) = (BlockRange::new(start, count), vec![0; count as usize]);
-        self.map.write(ROOT_BRANCH, Sequence(self.sequence), range, Place(place), &crcs);
+        self.map.write(Sequence(self.sequence), range, Place(place), &crcs);
     }
 
     async fn cut(&mut self) {
         self.map.merge(0).await.unwrap();
-        self.map.add_snapshot(ROOT_BRANCH, Sequence(self.sequence));
+        self.map.add_snapshot(Sequence(self.sequence));
         self.snapshots.push(Sequence(self.sequence));
     }
 
@@ -83,16 +83,15 @@ fn a_deletion_reads_only_ranges_with_its_label_also_after_a_restart() {
         volume.restart().await;
         assert_eq!(volume.tidy().await, (0, 0), "a restart alone leaves nothing to look for");
 
-        let pin =
-            volume.map.pin_with(ROOT_BRANCH, Sequence(volume.sequence), volume.snapshots.clone());
+        let pin = volume.map.pin_with(Sequence(volume.sequence), volume.snapshots.clone());
         volume.map.unpin(pin);
         assert_eq!(volume.tidy().await, (0, 0), "nor does a view that held nothing");
 
-        volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[1]);
+        volume.map.remove_snapshot(volume.snapshots[1]);
         volume.restart().await;
         assert_eq!(volume.tidy().await, (10, 0), "the oldest snapshot holds these, too");
         assert_eq!(volume.map.charged_to(volume.snapshots[0]), 20);
-        volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[0]);
+        volume.map.remove_snapshot(volume.snapshots[0]);
         assert_eq!(volume.tidy().await, (20, 20));
     });
 }
@@ -104,10 +103,10 @@ fn labels_of_merged_chunks_still_spare_most_of_the_history() {
         for (days, daily, most) in [(30, 10, 15), (365, 10, 95)] {
             let mut volume = Nightly::with(100, days, daily).await;
             volume.restart().await;
-            volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[0]);
+            volume.map.remove_snapshot(volume.snapshots[0]);
             let (oldest, freed) = volume.tidy().await;
             volume.restart().await;
-            volume.map.remove_snapshot(ROOT_BRANCH, volume.snapshots[days as usize / 2]);
+            volume.map.remove_snapshot(volume.snapshots[days as usize / 2]);
             let (middle, _) = volume.tidy().await;
             println!(
                 "{days} days: of 100 ranges {oldest} and {middle} are read, {freed} blocks freed"
@@ -126,9 +125,9 @@ fn a_block_with_more_versions_than_a_page_holds_comes_in_several() {
             volume.write(7, 2);
             volume.cut().await;
         }
-        let pin = volume.map.pin_with(ROOT_BRANCH, Sequence(100), volume.snapshots.clone());
+        let pin = volume.map.pin_with(Sequence(100), volume.snapshots.clone());
         volume.write(7, 2);
-        volume.snapshots.iter().for_each(|at| _ = volume.map.remove_snapshot(ROOT_BRANCH, *at));
+        volume.snapshots.iter().for_each(|at| _ = volume.map.remove_snapshot(*at));
         volume.map.settle().await.unwrap();
         let (mut next, mut given) = (Some(DiffCursor::from(0)), Vec::new());
         while let Some(from) = next {
