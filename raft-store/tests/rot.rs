@@ -559,7 +559,7 @@ fn a_lost_map_is_resynced_from_nothing() {
             let (pool, _) = store::open(&env, &path()).await.unwrap();
             let replica = pool.replica(ReplicaId(1)).unwrap();
             assert_eq!(replica.lost(), None);
-            assert_eq!(replica.restored().state, vec![7; 5000]);
+            assert_eq!(replica.applied_state(), vec![7; 5000]);
             assert_eq!(read(&replica, 0, 1).await.unwrap(), blocks(1, 9));
             assert_eq!(read(&replica, 2400, 2).await.unwrap(), blocks(2, 8));
         }

@@ -52,7 +52,7 @@ async fn salvaged(image: Image) -> Vec<Vec<Salvaged>> {
     let pool = SalvagedPool::open(&env.as_env(), &path()).await.unwrap();
     let replica: Replica = pool.replicas().pop().unwrap();
     replica.set_state_source(Rc::new(Bytes::new));
-    let (next, mut sequence) = (replica.applied().unwrap().index + 1, replica.restored().sequence);
+    let (next, mut sequence) = (replica.applied().unwrap().index + 1, replica.applied_sequence());
     for entry in replica.log().try_get_log_entries(next..).await.unwrap() {
         sequence = Sequence(sequence.0 + 1);
         replica.apply_write(entry.log_id, sequence);

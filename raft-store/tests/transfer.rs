@@ -45,9 +45,9 @@ fn a_resync_catches_a_replica_up() {
         let log = follower.replica().log().get_log_state().await.unwrap();
         assert_eq!(log.last_purged_log_id, Some(state.applied));
         assert_eq!(log.last_log_id, Some(state.applied));
+        assert_eq!(follower.replica().applied(), Some(state.applied));
         follower.take(&history(70, 10)).await;
         assert_eq!(follower.content().await, leader.content().await);
-        assert_eq!(follower.replica().restored().applied, Some(state.applied));
 
         // Recover from the install record, then from a checkpoint after it.
         for _ in 0..2 {
@@ -91,12 +91,13 @@ fn an_install_is_all_or_nothing() {
                 let durable = follower.replica().durable();
                 let again = follower.crash().await;
                 assert!(again.replica().last() >= durable, "{durable:?} was called durable");
-                let applied = again.replica().applied();
+                let (applied, restored) =
+                    (again.replica().applied(), again.replica().applied_state());
                 again.apply().await;
                 let content = again.content().await;
                 if applied == Some(state.applied) {
                     assert_eq!(content, expected, "{base:?} crash at {crash_at}");
-                    assert_eq!(again.replica().restored().state, state.state);
+                    assert_eq!(restored, state.state);
                 } else {
                     assert!(!installed, "{base:?}: installed, then forgotten at {crash_at}");
                     assert_eq!(content, old, "{base:?} crash at {crash_at}");

@@ -11,12 +11,12 @@ use ballast_block::ReplicaId;
 use prost::Message;
 
 use crate::pool::OpenPoolError;
+use crate::replica::Health;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::LogPointV1;
 use crate::replica::saved::SuspectV1;
-use crate::replica::{Health, Restored};
 use crate::stream::{Finding, RecordKind, SpaceClass, StreamPosition};
-use crate::types::{Entry, EntryPayload, LogId, StoredMembership, term_of};
+use crate::types::{Entry, EntryPayload, LogId, term_of};
 
 /// The replicas of a pool that is being opened.
 pub(super) type Recoveries = BTreeMap<ReplicaId, Recovering>;
@@ -165,7 +165,7 @@ impl Recovering {
             .map_err(|error| refused(&self.replica, &format!("end of the log: {error}")))
     }
 
-    /// Finishes recovery: marks the log as durable and sets the restored state.
+    /// Finishes recovery: marks the log as durable and notes where apply resumes.
     pub fn set_log_positions(&self) {
         let applied = self.replica.applied.borrow();
         let mut log = self.replica.log.borrow_mut();
@@ -174,10 +174,7 @@ impl Recovering {
         let committed = log.committed.filter(|id| Some(*id) <= applied.id || log.holds(*id));
         log.committed = committed.or(applied.id);
         self.replica.committed_unsaved.set(false);
-        let state = self.replica.restored.borrow().state.clone();
-        let membership: StoredMembership = applied.membership.clone();
-        *self.replica.restored.borrow_mut() =
-            Restored { applied: applied.id, membership, state, sequence: applied.sequence };
+        self.replica.restored.borrow_mut().sequence = applied.sequence;
     }
 }
 

@@ -20,12 +20,21 @@ use crate::replica::condition::MapState;
 use crate::replica::read_ahead::Reader;
 use crate::replica::resync::ResyncState;
 use crate::replica::sweep::Leaked;
-use crate::replica::{DamagedBlock, Health, Restored, Snapshots};
+use crate::replica::{DamagedBlock, Health, Snapshots};
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, StoredMembership};
 
 /// The extent map of a replica.
 pub(crate) type Map = ExtentMap<MapIo>;
+
+/// What the checkpoint or the last install gave apply to resume from.
+#[derive(Default)]
+pub(crate) struct Restored {
+    /// The state of the layer above; empty if it never gave one.
+    pub state: Bytes,
+    /// The highest sequence that had been applied.
+    pub sequence: Sequence,
+}
 
 /// The point in the log that the map and the state of the layer above reflect.
 #[derive(Clone, Debug, Default)]

@@ -14,10 +14,10 @@ use ballast_extent_map::MapError;
 use crate::entry::INLINE_BYTES_MAX;
 use crate::pool::PoolFailure;
 use crate::replica::condition::MapState;
-use crate::replica::core::{Map, ReplicaInner};
+use crate::replica::core::{Map, ReplicaInner, Restored};
 use crate::replica::lost::LostBlocks;
 use crate::replica::resync::ResyncState;
-use crate::replica::{InstallState, Restored, ResyncError, Snapshots};
+use crate::replica::{InstallState, ResyncError, Snapshots};
 use crate::stream::{RecordKind, SpaceClass, StreamPosition};
 
 /// Blocks moved into the replica's map between two waits for map memory.
@@ -101,12 +101,8 @@ impl ReplicaInner {
         applied.sequence = state.sequence;
         let mut log = self.log.borrow_mut();
         log.committed = log.committed.max(Some(state.applied));
-        *self.restored.borrow_mut() = Restored {
-            applied: applied.id,
-            membership: applied.membership.clone(),
-            state: state.state.clone(),
-            sequence: state.sequence,
-        };
+        *self.restored.borrow_mut() =
+            Restored { state: state.state.clone(), sequence: state.sequence };
         self.state_is_restored.set(true);
         drop((applied, log));
         self.drop_unnamed();

@@ -49,7 +49,7 @@ pub use snapshots::{Snapshots, ViewChange};
 pub use transfer::Pin;
 pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
-    ReadContent, ReadError, ReadPart, RepairError, Restored, ResyncBase, ResyncError,
+    ReadContent, ReadError, ReadPart, RepairError, ResyncBase, ResyncError,
 };
 
 pub use ballast_extent_map::DiffCursor;
@@ -193,11 +193,6 @@ impl Replica {
     /// Whether [`Self::recount`] has something to do.
     pub fn needs_recount(&self) -> bool {
         self.inner.alive().is_ok() && !self.inner.map().is_counted()
-    }
-
-    /// The state restored from the checkpoint or the last install. The log holds the rest.
-    pub fn restored(&self) -> Restored {
-        self.inner.restored.borrow().clone()
     }
 
     /// The state of the layer above as of [`Self::applied`].

@@ -28,19 +28,6 @@ pub enum Health {
     },
 }
 
-/// The checkpointed state, from which apply resumes.
-#[derive(Clone, Debug, Default)]
-pub struct Restored {
-    /// The last entry that map and state contain.
-    pub applied: Option<LogId>,
-    /// The last membership applied.
-    pub membership: StoredMembership,
-    /// The state of the layer above at `applied`; empty if it never gave one.
-    pub state: Bytes,
-    /// The highest sequence given to an `apply_*` up to `applied`.
-    pub sequence: Sequence,
-}
-
 /// A piece of a range that was read, in order; pieces cover the range without gaps.
 #[derive(Clone, Debug)]
 pub struct ReadPart {

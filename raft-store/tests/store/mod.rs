@@ -115,11 +115,11 @@ impl State {
 
 impl Machine {
     pub fn new(pool: Pool, replica: Replica) -> Self {
-        let restored = replica.restored();
+        let restored = replica.applied_state();
         let born = State { sequence: replica.descriptor().first_sequence().0, digest: 0 };
-        let state = if restored.state.is_empty() { born } else { State::decode(&restored.state) };
+        let state = if restored.is_empty() { born } else { State::decode(&restored) };
         let state = Rc::new(RefCell::new(state));
-        assert_eq!(state.borrow().sequence, restored.sequence.0);
+        assert_eq!(state.borrow().sequence, replica.applied_sequence().0);
         let source = state.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
         Self { replica, state, snapshot: Rc::default(), _pool: pool }
