@@ -1,7 +1,8 @@
 //! A log entry: what it carries, and its encoding, the same on disk and between peers.
 //!
-//! The encoding is frozen per version (docs/internals/disk-format.md, "Entry"). A payload of blocks is never
-//! part of the encoded header: it travels beside it, on its own pages, and is never copied.
+//! The encoding is frozen per version (docs/internals/disk-format.md, "Entry"). A payload of blocks
+//! is never part of the encoded header: it travels beside it, on its own pages, and is never
+//! copied.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -45,7 +46,7 @@ pub struct Origin {
     pub generation: Generation,
     /// Number of the request within the attachment; Ballast's retries reuse it. 0 = not a request.
     pub request: u64,
-    /// Every request below this one was answered to the host: apply forgets them.
+    /// Every request below this one was answered to the host: apply drops their records.
     pub answered_below: u64,
     /// The node that holds the lease.
     pub holder: NodeId,

@@ -24,7 +24,7 @@ pub const READ_AHEAD_BYTES_MIN: usize = 4 << 20;
 /// Blocks of one window of read-ahead (1 MiB): the largest pooled buffer.
 pub const READ_AHEAD_BLOCKS_MAX: u32 = 256;
 
-/// Disk reads of one window of read-ahead: a quarter of the ring, so that writes find room there.
+/// Disk reads of one window of read-ahead: a quarter of the ring, so that writes find space there.
 pub const READ_AHEAD_RUNS_MAX: usize = 64;
 
 /// Bytes of one AppendEntries message: keeps the receive buffer small and control frames prompt.
@@ -36,11 +36,11 @@ pub const BATCH_WRITE_BYTES_MAX: usize = 4 << 20;
 /// Blocks of one replica remembered as applied with damaged payload: all that two crashes can tear.
 pub const TORN_BLOCKS_MAX: usize = 2 * BATCH_WRITE_BYTES_MAX / BLOCK_SIZE;
 
-/// Body of one record in a batch header, in bytes: the largest entry header (1536) with room for
+/// Body of one record in a batch header, in bytes: the largest entry header (1536) with space for
 /// the fields of a moved one. Longer control data travels as payload.
 pub const RECORD_BODY_BYTES_MAX: usize = 1664;
 
-/// Replicas with records in one batch: the next header must list them and still have room for the
+/// Replicas with records in one batch: the next header must list them and still have space for the
 /// largest record.
 pub const BATCH_REPLICAS_MAX: usize = 96;
 
@@ -138,9 +138,9 @@ pub const MAP_DIRTY_BYTES_MAX: usize = 64 << 20;
 /// reserve).
 pub const UNMERGED_ONE_IN: u64 = 64;
 
-/// How much a full pool may grow after a view is taken, as a fraction of its capacity, before the
-/// view is dropped and the peer continues from a newer one. Less than the cleaner's working space.
-pub const VIEW_GROWTH_ONE_IN: u64 = 64;
+/// How much a full pool may grow after a pin is taken, as a fraction of its capacity, before the
+/// pin is dropped and the peer continues from a newer one. Less than the cleaner's working space.
+pub const PIN_GROWTH_ONE_IN: u64 = 64;
 
 /// How often a pool's keeper checks for work without being woken, in milliseconds.
 pub const KEEPER_PERIOD_MS: u64 = 1000;
@@ -211,12 +211,12 @@ pub const CHECKPOINT_LOG_BYTES: u64 = 256 << 20;
 /// cleaned yet.
 pub const CHECKPOINT_LOG_ONE_IN: u32 = 32;
 
-/// Ranges (MiB) of a map that one step of tidying works on. Merges and checkpoints wait for a step.
-pub const TIDY_RANGES: usize = 256;
+/// Ranges (MiB) of a map that one step of pruning works on. Merges and checkpoints wait for a step.
+pub const PRUNE_RANGES: usize = 256;
 
-/// Pause between two steps of tidying, in milliseconds, unless the pool is short of space. A step
+/// Pause between two steps of pruning, in milliseconds, unless the pool is short of space. A step
 /// takes about as long, so hosts keep half of the thread and of the disk.
-pub const TIDY_PAUSE_MS: u64 = 10;
+pub const PRUNE_PAUSE_MS: u64 = 10;
 
 /// Attempts to read a block that determines the end of the log, before it counts as damaged. If a
 /// disk fails every third read, fewer than one block in ten million is misjudged.

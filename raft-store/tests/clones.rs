@@ -5,7 +5,7 @@ use ballast_raft_store::pool::{Base, DropReplicaError, ReplicaDescriptor};
 use ballast_raft_store::replica::{Condition, ReadContent, ReadError, ResyncBase};
 
 use crate::store::node::{Node, carry, trim};
-use crate::store::views::{Views, cut, forget, snapshot, words};
+use crate::store::snapshots::{Expected, cut, delete, snapshot, words};
 use crate::store::{Machine, blocks, descriptor, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
@@ -43,10 +43,10 @@ fn a_chain_of_growing_clones_shows_each_layer_as_it_was_cut() {
     for seed in 1..=10 {
         run(async {
             let (mut random, mut stamp) = (Random(seed), 0);
-            let mut layers = vec![(Node::new().await, Views::over(vec![0; BLOCKS as usize]))];
+            let mut layers = vec![(Node::new().await, Expected::over(vec![0; BLOCKS as usize]))];
             for id in 1..=4 {
                 let size = 300 + 150 * id;
-                let (node, views) = layers.last_mut().unwrap();
+                let (node, expected) = layers.last_mut().unwrap();
                 for index in 0..40 {
                     let start = random.below(size - 40);
                     stamp += 1;
@@ -56,26 +56,26 @@ fn a_chain_of_growing_clones_shows_each_layer_as_it_was_cut() {
                         1 | 2 => trim(index, start, 1 + random.below(30)),
                         _ => write(index, start, blocks(1 + random.below(40) as u32, stamp)),
                     };
-                    views.note(&entry);
+                    expected.note(&entry);
                     node.take(&[entry]).await;
                     if random.below(10) == 0 {
                         node.pool.quiesce_maps().await.unwrap();
                     }
                 }
-                let views = Views::over(views.ever[&snapshot(1)].clone());
+                let expected = Expected::over(expected.ever[&snapshot(1)].clone());
                 let clone = clone_on(node, id + 1, id, size).await;
-                layers.push((clone, views));
+                layers.push((clone, expected));
             }
             layers[0].0.pool.checkpoint().await.unwrap();
             let again = Node::on(layers[0].0.env.image(&path())).await;
             again.pool.clean().await.unwrap();
             let all = BlockRange::new(0, BLOCKS as u32);
-            for (id, (_, views)) in (1..).zip(&layers) {
+            for (id, (_, expected)) in (1..).zip(&layers) {
                 let replica = again.pool.replica(ReplicaId(id)).unwrap();
-                assert_eq!(words(&replica, None, all).await.unwrap(), views.head, "layer {id}");
+                assert_eq!(words(&replica, None, all).await.unwrap(), expected.head, "layer {id}");
                 let runs = replica.allocation(all).await.unwrap();
                 let told = runs.into_iter().flat_map(|(is, count)| vec![is; count as usize]);
-                assert!(told.eq(views.head.iter().map(|word| *word != 0)), "layer {id}");
+                assert!(told.eq(expected.head.iter().map(|word| *word != 0)), "layer {id}");
             }
         });
     }
@@ -103,7 +103,7 @@ fn a_base_that_is_not_here_is_never_read_as_empty_and_serves_once_it_has_come() 
         assert_eq!(words(follower.replica(), None, all).await.unwrap(), shown);
         assert_eq!(follower.replica().condition(), Condition::Whole);
 
-        here.take(&[forget(3, 1), cut(4, 2)]).await;
+        here.take(&[delete(3, 1), cut(4, 2)]).await;
         let refused = words(follower.replica(), None, all).await;
         assert!(matches!(refused, Err(ReadError::BaseMissing(_))), "{refused:?}");
     });

@@ -122,8 +122,8 @@ impl Bounds {
     }
 }
 
-/// One life of a pool: some appends, waits and checkpoints. Notes when records became durable.
-struct Life {
+/// One run of a pool: some appends, waits and checkpoints. Notes when records became durable.
+struct Run {
     env: MemoryEnv,
     model: Model,
     /// (events so far, records durable).
@@ -132,7 +132,7 @@ struct Life {
     appended: Vec<(usize, usize)>,
 }
 
-impl Life {
+impl Run {
     fn events(&self) -> usize {
         self.env.disk.borrow().events.len()
     }
@@ -190,7 +190,7 @@ impl Life {
         streams.commit_checkpoint(frozen, body).await.unwrap();
     }
 
-    async fn live(&mut self, streams: &StreamSet, random: &mut Random) {
+    async fn work(&mut self, streams: &StreamSet, random: &mut Random) {
         for _ in 0..3 + random.below(20) {
             match random.below(12) {
                 0 => streams.flush().await.unwrap(),
@@ -231,7 +231,7 @@ async fn new_pool() -> Image {
 }
 
 /// Runs the pool `count` times, ending each run with a power loss at a random event.
-async fn lives(seed: u64, count: u64) {
+async fn crash_repeatedly(seed: u64, count: u64) {
     let random = &mut Random(seed);
     let mut image = new_pool().await;
     let mut before = Bounds { records: Vec::new(), sure: 0 };
@@ -242,15 +242,16 @@ async fn lives(seed: u64, count: u64) {
         before.check(&model);
         let restored = model.records.len();
         let opened_at = env.disk.borrow().events.len();
-        let mut life = Life { env: env.clone(), model, sure: Rc::default(), appended: Vec::new() };
-        life.live(&opened.streams, random).await;
-        let all = life.events();
+        let mut current =
+            Run { env: env.clone(), model, sure: Rc::default(), appended: Vec::new() };
+        current.work(&opened.streams, random).await;
+        let all = current.events();
         let events = if random.below(6) == 0 {
             random.below(opened_at as u64 + 1) as usize
         } else {
             random.below(all as u64 + 1) as usize
         };
-        before = life.bounds(&before, opened_at, restored, events);
+        before = current.bounds(&before, opened_at, restored, events);
         let mode = random.pick(&IN_FLIGHT);
         image = crash(&image, &env, events, mode, random);
     }
@@ -262,35 +263,35 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 24, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn many_lives(seed in any::<u64>()) {
-        run(lives(seed, 12));
+    fn many_runs(seed in any::<u64>()) {
+        run(crash_repeatedly(seed, 12));
     }
 }
 
 #[test]
-fn every_point_of_one_life() {
+fn every_point_of_one_run() {
     run(async {
         let random = &mut Random(7);
         let image = new_pool().await;
         let env = env_of(&image);
         let opened = reopen(&env, &path()).await.unwrap();
         let opened_at = env.disk.borrow().events.len();
-        let mut life = Life {
+        let mut current = Run {
             env: env.clone(),
             model: Model::default(),
             sure: Rc::default(),
             appended: Vec::new(),
         };
         for _ in 0..3 {
-            life.live(&opened.streams, random).await;
+            current.work(&opened.streams, random).await;
         }
-        assert!(opened.streams.checkpoint() > 1 && life.model.records.len() > 50);
+        assert!(opened.streams.checkpoint() > 1 && current.model.records.len() > 50);
         let before = Bounds { records: Vec::new(), sure: 0 };
-        for events in 0..=life.events() {
+        for events in 0..=current.events() {
             for mode in IN_FLIGHT {
                 let image = crash(&image, &env, events, mode, random);
                 let opened = reopen(&env_of(&image), &path()).await.unwrap();
-                life.bounds(&before, opened_at, 0, events).check(&restored(&opened).await);
+                current.bounds(&before, opened_at, 0, events).check(&restored(&opened).await);
             }
         }
     });

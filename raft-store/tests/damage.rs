@@ -1,4 +1,5 @@
-//! Each kind of damage has the outcome given by the decision table in docs/internals/disk-format.md.
+//! Each kind of damage has the outcome given by the decision table in
+//! docs/internals/disk-format.md.
 
 use std::collections::BTreeMap;
 

@@ -64,10 +64,10 @@ async fn step(machine: &Machine) {
     }
 }
 
-/// A pinned view keeps overwritten blocks and so can fill a pool. Dropping it frees the space, even
-/// though no further write makes the keeper merge.
+/// A pin keeps overwritten blocks and so can fill a pool. Dropping it frees the space, even though
+/// no further write makes the keeper merge.
 #[test]
-fn a_view_that_filled_a_pool_gives_its_space_back() {
+fn a_pin_that_filled_a_pool_gives_its_space_back() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let slots = pool.space().capacity * 80 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;
@@ -79,7 +79,7 @@ fn a_view_that_filled_a_pool_gives_its_space_back() {
         while !pool.space_report().full {
             put(&machine, index, index % slots).await;
             index += 1;
-            assert!(index < 3 * slots, "a view holds what it shows");
+            assert!(index < 3 * slots, "a pin holds what it shows");
         }
         drop(pin);
         env.sleep(Duration::from_secs(5)).await;
@@ -163,7 +163,7 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
             appending.push(next);
             index += 1;
         }
-        assert!(!pool.space_report().full, "full with room: {:?}", pool.stats());
+        assert!(!pool.space_report().full, "full with space left: {:?}", pool.stats());
         join_all(appending).await.into_iter().for_each(Result::unwrap);
         step(&machine).await;
         // Waiting writes make progress until live data fills the pool.
@@ -171,7 +171,7 @@ fn a_pool_whose_keeper_is_late_is_not_full() {
             put_in_time((&env, &pool, &machine), index, index * 256, 256).await;
             index += 1;
         }
-        assert!(pool.space().free < 1 << 20, "full with room: {:?}", pool.space());
+        assert!(pool.space().free < 1 << 20, "full with space left: {:?}", pool.space());
     });
 }
 
@@ -216,7 +216,7 @@ async fn put_in_time(
     let began = env.now();
     while pool.space_report().credit == 0 {
         let waited = env.now().since(began);
-        assert!(waited.as_secs() < 10, "write {index} finds no room: {:?}", pool.stats());
+        assert!(waited.as_secs() < 10, "write {index} finds no space: {:?}", pool.stats());
         env.sleep(Duration::from_millis(10)).await;
         step(machine).await;
     }
@@ -395,10 +395,10 @@ fn dropping_a_replica_frees_its_space() {
     });
 }
 
-/// A pinned view keeps its blocks allocated until it is released, even after its replica is
-/// dropped. Otherwise they would be freed twice, the second time under a new owner.
+/// A pin keeps its blocks allocated until it is released, even after its replica is dropped.
+/// Otherwise they would be freed twice, the second time under a new owner.
 #[test]
-fn a_view_keeps_the_space_of_its_dropped_replica() {
+fn a_pin_keeps_the_space_of_its_dropped_replica() {
     run(async {
         let (env, pool, machine) = fresh().await;
         for index in 0..40 {
@@ -439,7 +439,7 @@ fn entries_waiting_for_map_memory_are_not_applied_to_a_dropped_replica() {
             let entries = stream::iter(entries.into_iter().map(|entry| Ok((entry, None))));
             let mut applying = pin!(machine.apply(entries));
             assert!(poll!(applying.as_mut()).is_pending());
-            assert_eq!(replica.applied(), Some(log_id(1, 1)), "two trims leave no room");
+            assert_eq!(replica.applied(), Some(log_id(1, 1)), "two trims leave no space");
             let mut waiting = pin!(other.replica.wait_for_map_memory());
             assert!(poll!(waiting.as_mut()).is_pending());
             // The replica is dropped before any other task runs, so no map is merged.
@@ -450,7 +450,7 @@ fn entries_waiting_for_map_memory_are_not_applied_to_a_dropped_replica() {
             let (applied, waited, available) = tokio::select! {
                 biased;
                 ended = ended => ended,
-                () = env.sleep(Duration::from_secs(60)) => panic!("no room"),
+                () = env.sleep(Duration::from_secs(60)) => panic!("no space"),
             };
             let refused = applied.unwrap_err().to_string();
             assert!(refused.ends_with("was dropped"), "{refused}");
@@ -504,10 +504,10 @@ fn an_install_without_changes_waits_for_no_space() {
         tokio::select! {
             biased;
             installed = installed => installed.unwrap(),
-            () = env.sleep(Duration::from_secs(60)) => panic!("it waits for room"),
+            () = env.sleep(Duration::from_secs(60)) => panic!("it waits for space"),
         }
         machine.replica.wait_for_map_memory().await.unwrap();
-        assert!(machine.replica.lost().is_some(), "what can't be merged is given up");
+        assert!(machine.replica.lost().is_some(), "what can't be merged is abandoned");
     });
 }
 

@@ -8,7 +8,7 @@ use ballast_raft_store::replica::ReadError;
 use futures_util::FutureExt;
 
 use crate::store::node::{Node, trim};
-use crate::store::views::{cut, forget, snapshot, words};
+use crate::store::snapshots::{cut, delete, snapshot, words};
 use crate::store::{append, blocks, write};
 use crate::support::pool::path;
 use crate::support::run;
@@ -50,7 +50,7 @@ fn small_pages_share_blocks_from_their_level_on_and_the_last_one_frees_its_block
         assert_eq!(map_blocks(&node).await, packed, "an open pool counts as many");
         // Frees every other page, then overwrites whatever the pool took for free.
         let mut index = 2 * RANGES + 1;
-        node.take(&[forget(index, 1)]).await;
+        node.take(&[delete(index, 1)]).await;
         for range in (0..RANGES).step_by(2) {
             index += 1;
             node.replica().wait_for_map_memory().await.unwrap();
@@ -83,11 +83,11 @@ fn the_keeper_counts_what_a_snapshot_holds_and_frees_it_without_further_writes()
         assert_eq!(node.replica().snapshot_bytes(), each.into());
         assert_eq!(node.pool.segments().live_payload(), 2 * RANGES);
 
-        node.take(&[forget(index + 3, 2)]).await;
+        node.take(&[delete(index + 3, 2)]).await;
         rest().await;
         assert_eq!(node.replica().snapshot_bytes(), [each[0]].into());
         assert_eq!(node.pool.segments().live_payload(), RANGES);
-        node.take(&[forget(index + 4, 1)]).await;
+        node.take(&[delete(index + 4, 1)]).await;
         rest().await;
         assert_eq!(node.pool.segments().live_payload(), 0);
     });
@@ -114,10 +114,10 @@ fn a_damaged_page_of_history_spares_the_head_and_newer_snapshots_and_goes_with_i
         let node = node.crash().await;
         assert!(words(node.replica(), Some(snapshot(1)), first).await.is_err());
         assert!(node.replica().lost().is_some() && node.replica().can_read_all());
-        for view in [None, Some(snapshot(2))] {
-            assert_eq!(words(node.replica(), view, first).await.unwrap(), [(RANGES + 2) << 16]);
+        for target in [None, Some(snapshot(2))] {
+            assert_eq!(words(node.replica(), target, first).await.unwrap(), [(RANGES + 2) << 16]);
         }
-        node.take(&[forget(index + 2, 1)]).await;
+        node.take(&[delete(index + 2, 1)]).await;
         while node.pool.quiesce_maps().await.is_err() {}
         assert_eq!(node.replica().lost(), None);
         let last = BlockRange::new((RANGES - 1) * 256, 1);

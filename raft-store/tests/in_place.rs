@@ -42,7 +42,7 @@ impl Offer {
         follower
     }
 
-    /// Transfers the whole view to `follower` and installs it.
+    /// Transfers all that the pin shows to `follower` and installs it.
     async fn give(&self, follower: &Node) -> Result<(), ResyncError> {
         let resync = follower.replica().resync(self.base()).await?;
         self.put_holes(&resync).await?;
@@ -101,8 +101,7 @@ fn a_resync_in_place_catches_a_replica_up() {
         assert!(!is_partly_resynced(&follower).await, "nothing has changed yet");
         offer.put_holes(&resync).await.unwrap();
         assert!(is_partly_resynced(&follower).await);
-        // A view pinned while partly resynced is inconsistent and never serves a resync, even
-        // later.
+        // A pin taken while partly resynced is inconsistent and never serves a resync, even later.
         let pin = follower.replica().pin();
         let refused = follower.replica().diff(&pin, Sequence(0), 0, BLOCK_SIZE).await;
         assert!(matches!(refused, Err(ReadError::PartlyResynced(_))));
@@ -271,7 +270,7 @@ fn a_full_pool_takes_a_resync_in_place() {
         let aside = follower.replica().resync(ResyncBase::Applied).await.unwrap();
         let refused = aside.put(vec![record(0, slots + 1)]).await;
         assert!(matches!(refused, Err(ResyncError::Full(_))), "{refused:?}");
-        assert!(!follower.replica().lacks_space_for_resync(), "in place there may be room");
+        assert!(!follower.replica().lacks_space_for_resync(), "in place there may be space");
         drop(aside);
 
         // The second half is trimmed, and the same amount is written past the old end.

@@ -140,7 +140,7 @@ impl Pair {
         refused
     }
 
-    /// Pulls the lost blocks, or some of them, from one view of the intact replica.
+    /// Pulls the lost blocks, or some of them, from one pin of the intact replica.
     async fn refill(&mut self) {
         let replica = self.damaged.machine.replica.clone();
         let resync = replica.resync(ResyncBase::Lost).await.unwrap();
@@ -322,7 +322,7 @@ fn an_apply_that_waits_for_space_is_woken_when_a_sweep_merges() {
         assert!(available.as_mut().now_or_never().is_none(), "the map is not full");
         let freed = (0..10_000).find_map(|_| sweep.as_mut().now_or_never());
         assert!(freed.expect("the sweep waits").unwrap() > 0, "the sweep has not merged");
-        replica.wait_for_map_memory().now_or_never().expect("the sweep made no room").unwrap();
-        available.now_or_never().expect("there is room, and the apply was not woken").unwrap();
+        replica.wait_for_map_memory().now_or_never().expect("the sweep made no space").unwrap();
+        available.now_or_never().expect("there is space, and the apply was not woken").unwrap();
     });
 }

@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::store::life::{recovered, some_entry};
 use crate::store::model::{Model, Op};
+use crate::store::restart::{recovered, some_entry};
 use crate::store::{self, Machine};
 use crate::support::crash::{IN_FLIGHT, InFlight, Random, env_of, leave_in_flight};
 use crate::support::pool::path;

@@ -18,7 +18,7 @@ use futures_util::FutureExt;
 use tokio::task::coop::unconstrained;
 
 use crate::store::node::{Node, trim};
-use crate::store::views::{Views, cut, forget, snapshot, words};
+use crate::store::snapshots::{Expected, cut, delete, snapshot, words};
 use crate::store::{blocks, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
@@ -35,7 +35,7 @@ struct Pair {
     leader: Node,
     follower: Node,
     log: Vec<Entry>,
-    views: Views,
+    expected: Expected,
     rots: bool,
 }
 
@@ -51,17 +51,17 @@ async fn node() -> Node {
 impl Pair {
     async fn new(seed: u64, rots: bool) -> Self {
         let (leader, follower) = (node().await, node().await);
-        let views = Views::over(vec![0; BLOCKS as usize]);
-        Self { random: Random(seed), leader, follower, log: Vec::new(), views, rots }
+        let expected = Expected::over(vec![0; BLOCKS as usize]);
+        Self { random: Random(seed), leader, follower, log: Vec::new(), expected, rots }
     }
 
     fn some_entry(&mut self) -> Entry {
         let index = self.log.len() as u64;
         let start = self.random.pick(&SPOTS) + self.random.below(30);
-        let kept: Vec<u64> = self.views.kept.iter().map(|id| id.0.as_u128() as u64).collect();
+        let kept: Vec<u64> = self.expected.kept.iter().map(|id| id.0.as_u128() as u64).collect();
         match self.random.below(20) {
             0..3 if kept.len() < SNAPSHOTS_MAX => cut(index, index),
-            3..5 if !kept.is_empty() => forget(index, self.random.pick(&kept)),
+            3..5 if !kept.is_empty() => delete(index, self.random.pick(&kept)),
             5..8 => trim(index, start, 1 + self.random.below(20)),
             8 if self.random.below(3) == 0 => trim(index, start, 1 << 20),
             _ => write(index, start, blocks(1 + self.random.below(12) as u32, index + 1)),
@@ -71,7 +71,7 @@ impl Pair {
     async fn leader_goes_on(&mut self, most: u64) {
         for _ in 0..self.random.below(most + 1) {
             let entry = self.some_entry();
-            self.views.note(&entry);
+            self.expected.note(&entry);
             self.leader.take(std::slice::from_ref(&entry)).await;
             self.log.push(entry);
             if self.random.below(6) == 0 {
@@ -127,7 +127,7 @@ impl Pair {
 
     /// Whatever the follower answers of a snapshot, even of a deleted one, must be right.
     async fn check_snapshots(&self) {
-        for (&id, right) in &self.views.ever {
+        for (&id, right) in &self.expected.ever {
             for start in SPOTS {
                 let read =
                     words(self.follower.replica(), Some(id), BlockRange::new(start, 48)).await;
@@ -247,7 +247,7 @@ impl Pair {
         self.check_snapshots().await;
     }
 
-    /// Both replicas show every view, and keep exactly the blocks that these need.
+    /// Both replicas show the head and every snapshot, and keep exactly the blocks that these need.
     async fn check_end(&mut self) {
         loop {
             self.follower_hears(u64::MAX).await;
@@ -259,13 +259,13 @@ impl Pair {
             }
             let _again = self.refill().await;
         }
-        let (all, (head, history)) = (BlockRange::new(0, BLOCKS as u32), self.views.needed());
+        let (all, (head, history)) = (BlockRange::new(0, BLOCKS as u32), self.expected.needed());
         for node in [&self.leader, &self.follower] {
             let replica = node.replica();
-            assert!(replica.snapshots().keys().eq(&self.views.kept));
-            assert_eq!(words(replica, None, all).await.unwrap(), self.views.head);
-            for id in &self.views.kept {
-                assert_eq!(words(replica, Some(*id), all).await.unwrap(), self.views.ever[id]);
+            assert!(replica.snapshots().keys().eq(&self.expected.kept));
+            assert_eq!(words(replica, None, all).await.unwrap(), self.expected.head);
+            for id in &self.expected.kept {
+                assert_eq!(words(replica, Some(*id), all).await.unwrap(), self.expected.ever[id]);
             }
             if !self.rots {
                 node.pool.checkpoint().await.unwrap();

@@ -32,7 +32,7 @@ fn a_resync_catches_a_replica_up() {
         assert!(matches!(other, Err(ResyncError::Running(ReplicaId(1)))));
         let pin = leader.replica().pin();
         let state = leader.install_state();
-        // The pinned view stays fixed while the leader applies more entries.
+        // What the pin shows stays fixed while the leader applies more entries.
         let expected = leader.content().await;
         leader.take(&history(70, 10)).await;
         let carried = carry(&pin, &resync).await;

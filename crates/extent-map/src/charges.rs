@@ -2,9 +2,9 @@
 //! count.
 //!
 //! A replaced block is charged to the newest snapshot before its end ([`crate::label`]). When that
-//! snapshot goes, the next older one takes the charge over, and tidying takes off what dies. So the
-//! sum is exact once the map is merged and tidy, and so is the charge of the oldest snapshot. What
-//! a lost page had been charged stays charged until the snapshots go.
+//! snapshot goes, the next older one takes the charge over, and pruning takes off what dies. So the
+//! sum is exact once the map is merged and pruned, and so is the charge of the oldest snapshot.
+//! What a lost page had been charged stays charged until the snapshots go.
 
 use std::collections::BTreeMap;
 

@@ -84,19 +84,19 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow().pages()
     }
 
-    /// Abandons a map whose blocks now belong to another map: reports all its pages as freed, but
-    /// no blocks. The map must not be used afterwards.
+    /// Ends a map whose blocks now belong to another map: reports all its pages as freed, but no
+    /// blocks. The map must not be used afterwards.
     ///
     /// # Panics
     /// Between [`Self::freeze`] and the end of [`Self::write_frozen`]: a bug of the caller.
-    pub fn give_up(&self) {
+    pub fn release_pages(&self) {
         assert!(!self.state.borrow().freezing, "a frozen map is being written");
-        let pages = self.state.borrow_mut().give_up_pages();
+        let pages = self.state.borrow_mut().take_pages();
         pages.into_iter().for_each(|at| self.io.page_freed(at));
     }
 
     /// Reports the payload of all blocks at or after `from` as freed. The map must be settled, and
-    /// only [`Self::give_up`] may follow.
+    /// only [`Self::release_pages`] may follow.
     ///
     /// # Errors
     /// [`MapError`]: a page can't be read. Its payload and all after it is not reported.
@@ -111,7 +111,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Whether the map has pinned views.
+    /// Whether the map has pins.
     pub fn is_pinned(&self) -> bool {
         !self.state.borrow().pins.is_empty()
     }

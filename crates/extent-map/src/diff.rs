@@ -1,7 +1,7 @@
-//! Pinned views, and the diff from an earlier sequence to such a view.
+//! Pins, and the diff from an earlier sequence to a pinned one.
 //!
-//! A pin holds the map's snapshots, too. Its diff then has every version that the view or one of
-//! those snapshots shows (hazard **resync-without-history**).
+//! A pin holds the map's snapshots, too. Its diff then has every version that the pinned sequence
+//! or one of those snapshots shows (hazard **resync-without-history**).
 
 use ballast_block::{BlockRange, Sequence};
 
@@ -14,13 +14,13 @@ use crate::version::{RANGE_BLOCKS, Version};
 
 /// What a pin holds.
 pub(crate) struct Pinned {
-    /// The sequences of its snapshots, ascending, and last that of the view itself.
+    /// The sequences of its snapshots, ascending, and last its own.
     sequences: Vec<u64>,
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Pins the view at `sequence`. That must be the newest sequence, so that
-    /// no version of the view has been dropped yet.
+    /// Pins what the map shows at `sequence`. That must be the newest sequence, so that none of
+    /// those versions has been dropped yet.
     pub fn pin(&self, sequence: Sequence) -> PinId {
         self.pin_with(sequence, [])
     }
@@ -43,19 +43,19 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         PinId(id)
     }
 
-    /// Releases a view; [`Self::tidy`] frees its space.
+    /// Releases a pin; [`Self::prune`] frees its space.
     pub fn unpin(&self, pin: PinId) {
         let state = &mut *self.state.borrow_mut();
         let Some(Pinned { sequences }) = state.pins.remove(&pin.0) else { return };
         for sequence in sequences {
             state.holds.unpin(sequence);
-            state.view_dropped(sequence);
+            state.hold_dropped(sequence);
         }
     }
 
     /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
     /// `max_blocks`. Applying all runs, in any order, to a map at `since` that knows the pin's
-    /// snapshots yields the pinned view and those snapshots.
+    /// snapshots yields what the pin shows, and those snapshots.
     ///
     /// # Errors
     /// [`MapError`].
@@ -79,7 +79,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                     [only] => state
                         .diff_step(only, since.0, at.block, loaded)?
                         .map(|(next, runs)| (next.into(), runs)),
-                    ref views => state.history_step(views, since.0, at, max_blocks, loaded)?,
+                    ref held => state.history_step(held, since.0, at, max_blocks, loaded)?,
                 };
                 Ok(Ok(step))
             });
@@ -109,7 +109,8 @@ impl State {
         })
     }
 
-    /// The changes that one view shows in the next range at or after `block` that may have any.
+    /// The changes that sequence `at` shows in the next range at or after `block` that may have
+    /// any.
     pub(crate) fn diff_step(&self, at: u64, since: u64, block: u64, loaded: &Loaded) -> Step<u64> {
         let Some(range) = self.next_changed(range_of(block), since) else { return Ok(None) };
         let first = block.saturating_sub(u64::from(range) * RANGE_BLOCKS) as u8;
@@ -129,10 +130,11 @@ impl State {
         Ok(Some((window.block(u8::MAX) + 1, runs)))
     }
 
-    /// At most `most` of the versions above `since` that any of `views` shows, from `at` on.
+    /// At most `most` of the versions above `since` that any of the `held` sequences shows, from
+    /// `at` on.
     fn history_step(
         &self,
-        views: &[u64],
+        held: &[u64],
         since: u64,
         at: DiffCursor,
         most: usize,
@@ -142,10 +144,10 @@ impl State {
         let all = self.versions_in(window, since, loaded)?;
         let is_wanted = |&(nth, version): &(usize, &Version)| {
             let next = all.get(nth + 1).filter(|next| next.block == version.block);
-            let view = views.get(views.partition_point(|&view| view < version.sequence));
+            let holder = held.get(held.partition_point(|&it| it < version.sequence));
             let is_given = window.block(version.block) == at.block
                 && Some(Sequence(version.sequence)) <= at.partly;
-            !is_given && view.is_some_and(|&view| next.is_none_or(|next| view < next.sequence))
+            !is_given && holder.is_some_and(|&it| next.is_none_or(|next| it < next.sequence))
         };
         let mut wanted: Vec<Version> =
             all.iter().enumerate().filter(is_wanted).map(|it| *it.1).collect();

@@ -59,13 +59,13 @@ impl State {
             start,
             end,
         });
-        let mut untidy = self.untidy.labels();
+        let mut unpruned = self.unpruned.labels();
         for sequence in self.holds.volatile() {
-            untidy.insert(self.holds.ends_held_by(sequence));
+            unpruned.insert(self.holds.ends_held_by(sequence));
         }
         let root = Root {
             generation: self.generation,
-            untidy,
+            unpruned,
             charges: self.charges.clone(),
             floor: self.floor,
             holds: self.holds.clone(),
@@ -353,7 +353,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         state.find_history();
         state.estimate_usage();
         state.charges = root.charges;
-        root.untidy.as_slice().iter().for_each(|label| state.untidy.note(*label));
+        root.unpruned.as_slice().iter().for_each(|label| state.unpruned.note(*label));
         Ok((Self { state: Rc::new(RefCell::new(state)), io, cache: cache.clone() }, lost))
     }
 }

@@ -1,5 +1,5 @@
-//! All versions of blocks, not only those of one view: what a resync of a volume with snapshots
-//! carries, what an install moves, and what a scrub reads.
+//! All versions of blocks, not only those that one sequence shows: what a resync of a volume with
+//! snapshots carries, what an install moves, and what a scrub reads.
 
 use ballast_block::{BlockRange, Sequence};
 

@@ -1,9 +1,10 @@
-//! Labels of history chunks, which tell in which chunks something may have died with a view.
+//! Labels of history chunks, which tell in which chunks something may have died with a snapshot or
+//! pin.
 //!
 //! A version in a chunk was replaced by a later write or trim, whose sequence is the version's
-//! *end*. The newest view before the end holds the version. So when the view at S goes, and N is
-//! the next newer one, only versions with an end in S+1..=N can die. A chunk's label is the lowest
-//! and the highest end in it.
+//! *end*. The newest snapshot or pin before the end holds the version. So when the one at S goes,
+//! and N is the next newer one, only versions with an end in S+1..=N can die. A chunk's label is
+//! the lowest and the highest end in it.
 
 use crate::version::{SEQUENCE_MAX, get, put};
 

@@ -42,12 +42,12 @@ mod lookup;
 mod merge;
 mod page;
 mod place;
+mod prune;
 mod root;
 mod salvage;
 mod scrub;
 mod snapshots;
 mod state;
-mod tidy;
 mod types;
 mod usage;
 mod version;
@@ -98,9 +98,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Self { state, io, cache: cache.clone() }
     }
 
-    /// Points `range` at payload that lies back to back from `first`. Memory only.
-    /// Of two writes of a block the higher sequence wins, in whatever order they come; a repeated
-    /// (block, sequence) replaces the earlier one.
+    /// Points `range` at payload that lies back to back from `first`. Memory only. Of two writes of
+    /// a block the higher sequence wins, in whatever order they come; a repeated (block, sequence)
+    /// replaces the earlier one.
     ///
     /// # Panics
     /// On a block beyond [`VOLUME_BYTES_MAX`]: a bug of the caller.
@@ -112,7 +112,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Unmaps blocks, so that they read as zeroes. Memory only; a long trim takes a single record.
     /// Blocks that are already unmapped get no tombstone: see [`Self::mark_hole`]. Returns whether
-    /// the trim is left to [`Self::tidy`], so that no merge is due for it.
+    /// the trim is left to [`Self::prune`], so that no merge is due for it.
     ///
     /// # Panics
     /// As [`Self::write`].
@@ -218,7 +218,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
 
     /// Merges changes into pages, largest delta first, until at most `target_bytes` remain. Also
     /// finishes wide trims, unless the map has snapshots. Then a trim moves versions into history
-    /// instead of freeing them, and [`Self::tidy`] does it in steps, with checkpoints in between.
+    /// instead of freeing them, and [`Self::prune`] does it in steps, with checkpoints in between.
     ///
     /// # Errors
     /// [`MapError`]. Changes that could not be merged remain, and look-ups of other ranges still

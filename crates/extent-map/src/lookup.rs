@@ -1,5 +1,5 @@
-//! Resolves blocks in a view: the "map look-up" step of a read. Does no I/O; it returns the pages
-//! that the caller must read first.
+//! Resolves blocks at a sequence: the "map look-up" step of a read. Does no I/O; it returns the
+//! pages that the caller must read first.
 
 use std::rc::Rc;
 

@@ -206,8 +206,8 @@ fn touched(delta: Option<&Delta>, trims: &[Trim], prune: Prune) -> [bool; 256] {
 }
 
 impl Work {
-    /// Collects the versions of the head page, and of history chunks if `gathered` asks for them
-    /// or they are due to be merged.
+    /// Collects the versions of the head page, and of history chunks if `gathered` asks for them or
+    /// they are due to be merged.
     fn gather(
         range: u32,
         pages: &Range,

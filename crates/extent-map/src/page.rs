@@ -1,7 +1,8 @@
 //! Pages: the newest versions of 256 blocks (dense or run-coded), and history chunks.
 //!
-//! Formats: docs/internals/extent-map.md. A page stays encoded in memory and is immutable: a merge builds a
-//! new one. A page read from disk is validated once, here, and the accessors then trust it.
+//! Formats: docs/internals/extent-map.md. A page stays encoded in memory and is immutable: a merge
+//! builds a new one. A page read from disk is validated once, here, and the accessors then trust
+//! it.
 
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
@@ -195,8 +196,8 @@ impl Page {
         Ok(Self::trusted(bytes))
     }
 
-    /// Builds a head page from the newest versions. `tips` must be non-empty and
-    /// ascending by block, with at most one version per block.
+    /// Builds a head page from the newest versions. `tips` must be non-empty and ascending by
+    /// block, with at most one version per block.
     pub fn head(range: u32, tips: &[Version]) -> Self {
         let runs = runs_of(tips);
         let mapped = tips.iter().filter(|tip| !tip.is_tombstone()).count();

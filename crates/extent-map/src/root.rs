@@ -13,8 +13,8 @@ const MAGIC: u32 = 0x314d_5842;
 const VERSION: u16 = 1;
 /// The version of a root with snapshots. It has their charges, and labels in place of the flag.
 const SNAPSHOTS_VERSION: u16 = 2;
-/// History may hold versions that no view needs after a load, so all of it must be tidied.
-const FLAG_UNTIDY: u16 = 1;
+/// History may hold versions that nothing needs after a load, so all of it must be pruned.
+const FLAG_UNPRUNED: u16 = 1;
 
 /// The id that a second branch would get.
 const NEXT_BRANCH: u32 = ONLY_BRANCH + 1;
@@ -37,7 +37,7 @@ pub(crate) struct WideTrim {
 pub(crate) struct Root {
     pub generation: u32,
     /// The ends of versions that may be dead after a load.
-    pub untidy: Labels,
+    pub unpruned: Labels,
     pub charges: Charges,
     pub floor: u64,
     pub holds: Holds,
@@ -70,7 +70,7 @@ impl Root {
         out.put_u32_le(MAGIC);
         let has_snapshots = self.holds.has_snapshots();
         out.put_u16_le(if has_snapshots { SNAPSHOTS_VERSION } else { VERSION });
-        out.put_u16_le(if has_snapshots || self.untidy.is_empty() { 0 } else { FLAG_UNTIDY });
+        out.put_u16_le(if has_snapshots || self.unpruned.is_empty() { 0 } else { FLAG_UNPRUNED });
         out.put_u32_le(self.generation);
         out.put_u32_le(NEXT_BRANCH);
         out.put_u64_le(self.floor);
@@ -94,8 +94,8 @@ impl Root {
         put_pages(&mut out, &self.runs);
         put_pages(&mut out, &self.leaves);
         if has_snapshots {
-            out.put_u32_le(count(self.untidy.as_slice().len()));
-            self.untidy.as_slice().iter().for_each(|label| out.put_slice(&label.0));
+            out.put_u32_le(count(self.unpruned.as_slice().len()));
+            self.unpruned.as_slice().iter().for_each(|label| out.put_slice(&label.0));
         }
         let crc = crc32(&out);
         out.put_u32_le(crc);
@@ -118,7 +118,7 @@ impl Root {
             _ => return Err("unknown version"),
         };
         let flags = input.u16()?;
-        if flags & !FLAG_UNTIDY != 0 {
+        if flags & !FLAG_UNPRUNED != 0 {
             return Err("unknown flags");
         }
         let generation = input.u32()?;
@@ -144,14 +144,14 @@ impl Root {
         }
         let runs = input.pages(counts[3])?;
         let leaves = input.pages(counts[4])?;
-        let mut untidy = if has_charges { input.labels()? } else { Labels::default() };
+        let mut unpruned = if has_charges { input.labels()? } else { Labels::default() };
         if !input.0.is_empty() {
             return Err("length");
         }
-        if flags & FLAG_UNTIDY != 0 {
-            untidy.insert(Label::ANY);
+        if flags & FLAG_UNPRUNED != 0 {
+            unpruned.insert(Label::ANY);
         }
-        Ok(Self { generation, untidy, charges, floor, holds, wide, runs, leaves })
+        Ok(Self { generation, unpruned, charges, floor, holds, wide, runs, leaves })
     }
 }
 

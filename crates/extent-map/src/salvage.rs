@@ -70,9 +70,9 @@ pub enum Certainty {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Returns what is left of `range` at `at`, and the problem if a page can't be read.
-    /// `range` must lie within one range of the map. Versions above `sure` are newer than the
-    /// pages, and none of them is missing. Unmapped blocks in `lost` may once have been mapped.
+    /// Returns what is left of `range` at `at`, and the problem if a page can't be read. `range`
+    /// must lie within one range of the map. Versions above `sure` are newer than the pages, and
+    /// none of them is missing. Unmapped blocks in `lost` may once have been mapped.
     pub async fn salvage(
         &self,
         gaps: &Gaps,

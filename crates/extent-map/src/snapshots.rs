@@ -15,20 +15,20 @@ pub fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Keeps the view at `sequence` until the snapshot is deleted. The map must not
-    /// have merged a version of a higher sequence yet. Every later root records the snapshot.
+    /// Keeps what the map shows at `sequence` until the snapshot is deleted. The map must not have
+    /// merged a version of a higher sequence yet. Every later root records the snapshot.
     pub fn add_snapshot(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.holds.add_snapshot(sequence.0);
         state.charges.add_snapshot(sequence.0, 0);
     }
 
-    /// Deletes a snapshot and returns whether it existed. [`Self::tidy`] frees its space.
+    /// Deletes a snapshot and returns whether it existed. [`Self::prune`] frees its space.
     pub fn remove_snapshot(&self, sequence: Sequence) -> bool {
         let state = &mut *self.state.borrow_mut();
         let was = state.holds.remove_snapshot(sequence.0);
         if was {
-            state.view_dropped(sequence.0);
+            state.hold_dropped(sequence.0);
             state.charges.remove_snapshot(sequence.0);
         }
         was
@@ -49,8 +49,8 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         self.state.borrow().holds.snapshots().map(Sequence).collect()
     }
 
-    /// Whether a snapshot shows the newest version of a block, given that it was
-    /// written at `sequence`.
+    /// Whether a snapshot shows the newest version of a block, given that it was written at
+    /// `sequence`.
     pub fn is_held(&self, sequence: Sequence) -> bool {
         self.state.borrow().holds.has_snapshot_in(sequence.0, u64::MAX)
     }
@@ -74,12 +74,12 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// Declares that every replica of the volume has all changes up to `sequence`. Tombstones up to
     /// it are then kept only where they hide a version, and diffs from an older sequence are
     /// refused.
-    pub fn forget_tombstones(&self, sequence: Sequence) {
+    pub fn expire_tombstones(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.floor = state.floor.max(sequence.0);
     }
 
-    /// Gives up the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
+    /// Abandons the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
     /// knows which payload the page referred to.
     pub fn lose(&self, first: u64, at: PageAddress) -> Loss {
         let (state, range) = (&mut *self.state.borrow_mut(), range_of(first));
@@ -110,7 +110,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             state.pins.clear();
             state.holds.release_all();
             state.charges = Charges::default();
-            state.look_for_dead();
+            state.prune_everything();
         }
         let mut problem = Ok(());
         while let Err(error) = self.settle().await {
@@ -119,11 +119,11 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 return Err(error);
             };
             let PageSubject::Blocks(first) = what else { return Err(error) };
-            let uncached = self.state.borrow_mut().forget(range_of(first));
+            let uncached = self.state.borrow_mut().drop_range(range_of(first));
             self.cache.subtract(uncached);
             problem = problem.and(Err(error));
         }
-        let pages = self.state.borrow_mut().give_up_pages();
+        let pages = self.state.borrow_mut().take_pages();
         pages.into_iter().for_each(|at| self.io.page_freed(at));
         problem
     }

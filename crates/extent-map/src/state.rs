@@ -11,7 +11,7 @@ use crate::holds::Holds;
 use crate::label::Label;
 use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
 use crate::page::{Page, PageKind};
-use crate::tidy::Untidy;
+use crate::prune::Unpruned;
 use crate::types::{Move, PageAddress};
 use crate::usage::Usage;
 use crate::version::{RANGE_BLOCKS, SEQUENCE_MAX};
@@ -76,7 +76,7 @@ pub(crate) struct State {
     pub next_id: u64,
     /// Ranges with history chunks.
     pub history: BTreeSet<u32>,
-    pub untidy: Untidy,
+    pub unpruned: Unpruned,
     pub charges: Charges,
     /// A frozen map is not written yet.
     pub freezing: bool,
@@ -111,7 +111,7 @@ impl State {
             pins: BTreeMap::new(),
             next_id: 1,
             history: BTreeSet::new(),
-            untidy: Untidy::default(),
+            unpruned: Unpruned::default(),
             charges: Charges::default(),
             freezing: false,
             rewrite_runs: false,
@@ -166,7 +166,7 @@ impl State {
     }
 
     /// With `mark`, records the hole even where nothing is mapped. Returns whether it is left to
-    /// tidying.
+    /// pruning.
     pub fn trim(&mut self, sequence: u64, start: u64, count: u64, mark: bool) -> bool {
         assert!(sequence <= SEQUENCE_MAX);
         let end = start + count;
@@ -199,7 +199,7 @@ impl State {
         false
     }
 
-    /// The part of `delta_bytes` that is left to tidying.
+    /// The part of `delta_bytes` that is left to pruning.
     pub fn waiting_bytes(&self) -> usize {
         if self.holds.has_snapshots() { self.wide.len() * WIDE_BYTES } else { 0 }
     }
@@ -352,20 +352,20 @@ impl State {
         }
     }
 
-    /// Notes what may have died with a pin or snapshot, unless another one holds the same view.
-    pub fn view_dropped(&mut self, sequence: u64) {
+    /// Notes what may have died with a pin or snapshot, unless another one holds the same sequence.
+    pub fn hold_dropped(&mut self, sequence: u64) {
         if !self.holds.has_any_in(sequence, sequence + 1) {
-            self.untidy.note(self.holds.ends_held_by(sequence));
+            self.unpruned.note(self.holds.ends_held_by(sequence));
         }
     }
 
-    /// Has all history checked for dead versions.
-    pub fn look_for_dead(&mut self) {
-        self.untidy.note(Label::ANY);
+    /// Makes the next pass of pruning check all history for dead versions.
+    pub fn prune_everything(&mut self) {
+        self.unpruned.note(Label::ANY);
     }
 
     /// Drops a range whose pages can't be read. Returns the bytes that left the cache.
-    pub fn forget(&mut self, range: u32) -> usize {
+    pub fn drop_range(&mut self, range: u32) -> usize {
         self.take_delta(range);
         self.usage.changed(range);
         let slots = std::mem::take(&mut self.directory.range_mut(range).slots);
@@ -384,9 +384,9 @@ impl State {
         uncached
     }
 
-    /// Like `forget`, and makes the next root record the range as empty.
+    /// Like `drop_range`, and makes the next root record the range as empty.
     pub fn lose(&mut self, range: u32) -> usize {
-        let uncached = self.forget(range);
+        let uncached = self.drop_range(range);
         // Otherwise the next load would restore changes that were merged into the lost pages.
         self.directory.range_mut(range).merged = self.generation;
         self.directory.leaf_mut(range).dirty = true;
@@ -394,7 +394,8 @@ impl State {
     }
 
     /// Drops the history chunk at `at`, which can't be read. Returns the bytes that left the cache,
-    /// and the sequence from which on no view shows anything of it. `None` if it is no such chunk.
+    /// and the sequence from which on no snapshot or pin shows anything of it. `None` if it is no
+    /// such chunk.
     pub fn lose_chunk(&mut self, range: u32, at: PageAddress) -> Option<(usize, u64)> {
         let pages = self.directory.range(range).filter(|_| self.holds.has_head())?;
         let is_it = |slot: &Slot| !slot.dirty && slot.at == at && slot.kind == PageKind::Chunk;
@@ -422,7 +423,7 @@ impl State {
 
     /// Releases and returns every page on disk that is part of the map, or was since the last
     /// freeze.
-    pub fn give_up_pages(&mut self) -> Vec<PageAddress> {
+    pub fn take_pages(&mut self) -> Vec<PageAddress> {
         let mut pages = std::mem::take(&mut self.superseded);
         pages.extend(self.runs.drain(..).flat_map(|run| run.pages).map(|(at, _)| at));
         for leaf in self.directory.leaves.iter_mut().flatten() {

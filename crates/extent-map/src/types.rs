@@ -106,7 +106,8 @@ pub struct Move {
     pub to: Place,
 }
 
-/// A pinned view; it keeps its versions until it is unpinned. Not kept over a restart.
+/// Names a pin, which keeps the versions of one sequence until it is unpinned. Not kept over a
+/// restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct PinId(pub(crate) u64);
 
@@ -129,9 +130,9 @@ impl From<u64> for DiffCursor {
 /// How much of a write a map lacks, in ascending order of the space needed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lacks {
-    /// The map has this version, or a later one and no view that would show this one.
+    /// The map has this version, or a later one and no snapshot or pin that would show this one.
     Nothing,
-    /// The write replaces versions that no view holds, and so frees as much as it takes.
+    /// The write replaces versions that no snapshot or pin holds, and so frees as much as it takes.
     Version,
     /// At least one block takes new space.
     Block,
@@ -140,16 +141,17 @@ pub enum Lacks {
 /// What the blocks of a range have lost with one of its pages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Loss {
-    /// The page was given up or replaced already.
+    /// The page was abandoned or replaced already.
     Nothing,
-    /// History: views before this sequence may be wrong. Later ones and the head are intact.
+    /// History: snapshots and pins before this sequence may be wrong. Later ones and the head are
+    /// intact.
     Before(Sequence),
     /// All versions. The blocks are unmapped until they are rewritten.
     Everything,
 }
 
 impl Loss {
-    /// Whether it concerns the view at `at`; `None` is the head.
+    /// Whether it concerns the snapshot or pin at `at`; `None` is the head.
     pub fn concerns(self, at: Option<Sequence>) -> bool {
         match self {
             Loss::Nothing => false,
@@ -223,8 +225,10 @@ pub enum MapError {
         "map root is damaged or newer than this program ({0}): upgrade, or resync this replica"
     )]
     DamagedRoot(&'static str),
-    /// Tombstones that the diff needs are gone: the whole view must be compared.
-    #[error("no delta since {since} any more, only since {floor}: compare in full (since 0)")]
+    /// Tombstones that the diff needs are gone: all blocks must be compared.
+    #[error(
+        "the map no longer has the changes since {since}, only those since {floor}; resync in full"
+    )]
     DiffTooOld {
         /// The requested sequence.
         since: Sequence,
@@ -232,7 +236,7 @@ pub enum MapError {
         floor: Sequence,
     },
     /// There is no such pin.
-    #[error("view {0:?} is not pinned (any more): pin again")]
+    #[error("the map has no pin {0:?}; take a new pin")]
     NotPinned(PinId),
 }
 

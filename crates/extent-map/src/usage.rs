@@ -34,8 +34,8 @@ struct Count {
 impl Count {
     /// How many blocks the writes since the count can have added.
     fn added_max(self) -> u64 {
-        let room = RANGE_BLOCKS - u64::from(self.blocks);
-        if self.written == u8::MAX { room } else { room.min(self.written.into()) }
+        let unmapped = RANGE_BLOCKS - u64::from(self.blocks);
+        if self.written == u8::MAX { unmapped } else { unmapped.min(self.written.into()) }
     }
 }
 

@@ -52,7 +52,7 @@ pub enum FormatPoolError {
         path: String,
     },
     /// Too small.
-    #[error("{size} bytes are too few for a pool; the least is {least}")]
+    #[error("{size} bytes are too few for a pool; the minimum is {least}")]
     TooSmall {
         /// Its size in bytes.
         size: u64,

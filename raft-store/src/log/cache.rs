@@ -55,7 +55,7 @@ impl PayloadCache {
         self.limit
     }
 
-    /// Remembers `payload`, which counts for `charge` bytes; forgets the oldest above the limit.
+    /// Remembers `payload`, which counts for `charge` bytes; evicts the oldest above the limit.
     pub fn put(&mut self, key: PayloadKey, payload: Payload, charge: usize) {
         if charge > self.limit {
             return;

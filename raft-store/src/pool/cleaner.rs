@@ -346,7 +346,7 @@ impl ReplicaInner {
             count(&self.shared.counters.damaged_blocks, bad.len() as u64);
             self.note_unmoved(&owner, block, crcs, &bad);
             tracing::error!(replica = %self.descriptor.replica, %from, block, count = bad.len(),
-                "blocks are damaged: their segment can't be cleaned");
+                "blocks are damaged; their segment cannot be cleaned until they are repaired");
             return Ok((blocks, None));
         }
         let (replica, crcs) = (self.clone(), crcs.to_vec());

@@ -30,8 +30,8 @@ pub(crate) async fn discard(shared: Rc<Shared>) {
         let discarded = shared.streams.discard_segment(segment).await;
         segments.put_back(segment);
         if let Err(error) = discarded {
-            tracing::warn!(%error, "the device does not take discards: it hears of no more until \
-                the next start");
+            tracing::warn!(%error,
+                "the device refused a discard; discards are off until a restart");
             return;
         }
         env.sleep(pause).await;

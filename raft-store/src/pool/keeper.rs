@@ -4,8 +4,8 @@
 //! It schedules this work by the pool's budget ([`crate::pool::budget`]) and frees space the
 //! cheapest way first: a checkpoint frees dead segments; a purge drops log, so lagging followers
 //! must resync; the cleaner compacts live data. It wakes when a segment is taken and few are left,
-//! when changes need merging, and once a second. With nothing more urgent to do it tidies
-//! ([`crate::pool::tidying`]).
+//! when changes need merging, and once a second. With nothing more urgent to do it prunes
+//! ([`crate::pool::pruning`]).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -16,7 +16,7 @@ use ballast_env::clock::Instant;
 use crate::format::SegmentNumber;
 use crate::limits::{
     CLEANER_STUCK_SECONDS, CLEANER_VICTIM_LIVE_PERCENT_EARLY, CLEANER_VICTIM_LIVE_PERCENT_MAX,
-    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, TIDY_PAUSE_MS,
+    CLEANER_VICTIMS_MIN, CLEANER_VICTIMS_ONE_IN, KEEPER_PERIOD_MS, PRUNE_PAUSE_MS,
 };
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
@@ -45,7 +45,7 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
             Ok(false) => {}
             Err(error) => tracing::error!(%error, "pool housekeeping failed"),
         }
-        let pause_ms = if shared.tidy_some().await { TIDY_PAUSE_MS } else { KEEPER_PERIOD_MS };
+        let pause_ms = if shared.prune_some().await { PRUNE_PAUSE_MS } else { KEEPER_PERIOD_MS };
         tokio::select! {
             biased;
             () = shared.work.notified() => {}
@@ -71,8 +71,8 @@ impl Shared {
         self.settle_accounts(pressure).await;
         // Before the cleaner, which would move blocks that are about to be freed. A pass may take
         // minutes, so once segments run out the two take turns.
-        let tidied = (pressure >= Pressure::Pressed || self.is_full()) && self.tidy_some().await;
-        if tidied && pressure < Pressure::Tight {
+        let pruned = (pressure >= Pressure::Pressed || self.is_full()) && self.prune_some().await;
+        if pruned && pressure < Pressure::Tight {
             return Ok(true);
         }
         if pressure == Pressure::None {
@@ -80,7 +80,7 @@ impl Shared {
             self.useless_since.set(None);
             return Ok(false);
         }
-        let gained = self.make_space(pressure, stuck).await? || tidied;
+        let gained = self.make_space(pressure, stuck).await? || pruned;
         // Under less pressure only cheap segments are tried, so gaining nothing proves nothing.
         let in_vain = !gained && pressure == Pressure::Tight;
         let since = self.useless_since.get().unwrap_or_else(|| self.streams.env().now());
@@ -123,12 +123,13 @@ impl Shared {
         let unknown = self.unmerged_blocks.get();
         let full = self.is_full() || live >= self.budget.capacity_blocks;
         let near = full || pressure == Pressure::Tight;
-        // A dropped view leaves dead versions, even if no more writes are allowed.
-        let dead = unknown > self.budget.unmerged_blocks / 16 || self.untidy.get();
+        // A dropped snapshot or pin leaves dead versions, even if no more writes are allowed.
+        let dead = unknown > self.budget.unmerged_blocks / 16 || self.unpruned.get();
         if near && dead {
-            self.untidy.set(false);
+            self.unpruned.set(false);
             if let Err(error) = self.merge_all(0).await {
-                tracing::error!(%error, "a map can't be merged: its dead blocks stay taken");
+                tracing::error!(%error,
+                    "cannot merge an extent map; its dead blocks stay allocated");
             }
         }
     }
@@ -253,7 +254,7 @@ impl Shared {
             for map in [Some(replica.map()), resync].into_iter().flatten() {
                 if let Err(error) = map.rewrite(there).await {
                     self.check()?;
-                    tracing::error!(%error, "a page can't be moved: its segment stays taken");
+                    tracing::error!(%error, "cannot move a map page; its segment stays allocated");
                 }
             }
         }
@@ -271,7 +272,7 @@ impl Shared {
         for replica in replicas {
             match replica.merge(|bytes| bytes / 2).await {
                 Ok(()) => return true,
-                Err(error) => tracing::error!(%error, "a map can't be merged"),
+                Err(error) => tracing::error!(%error, "cannot merge an extent map"),
             }
         }
         false
@@ -311,7 +312,7 @@ impl ReplicaInner {
         self.note_merged(before);
         merged.map_err(|error| map_failed(self.descriptor.replica, &error))?;
         match self.map().has_wide_trim() && !self.shared.is_dirty_full() {
-            true => self.tidy().await,
+            true => self.prune().await,
             false => Ok(()),
         }
     }

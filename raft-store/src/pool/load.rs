@@ -81,7 +81,8 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
         let io = shared.map_io.clone();
         let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
         if let Err(error) = &map {
-            tracing::error!(replica = %replica.descriptor.replica, %error, "changes of a resync are lost");
+            tracing::error!(replica = %replica.descriptor.replica, %error,
+                "changes of a resync are lost");
             count(&shared.counters.damaged_pages, 1);
         }
         let state = ResyncState {
@@ -134,12 +135,14 @@ async fn load_log(
             }
             // The entry's effect is already in the checkpoint's state.
             Err(Unread::Payload(problem)) if Some(id) <= replica.applied.borrow().id => {
-                tracing::warn!(replica = %own, %id, problem, "a damaged entry, and the log before it, is given up");
+                tracing::warn!(replica = %own, %id, problem,
+                    "an applied log entry is damaged; purging the log up to it");
                 replica.purge_index(id);
             }
             // Treat the entry as lost: the log ends before it.
             Err(Unread::Payload(problem)) if !shared.salvages => {
-                tracing::error!(replica = %own, %id, problem, "the log ends before a damaged entry");
+                tracing::error!(replica = %own, %id, problem,
+                    "a log entry is damaged; the log ends before it, and the replica is suspect");
                 one.suspect();
                 break;
             }

@@ -1,6 +1,6 @@
 //! A pool: one file or disk, one shard, one thread; the replicas on it, their log and map.
 //!
-//! Owns the pool's life (format, open, checkpoint, close), the set of its replicas and its space.
+//! Formats, opens, checkpoints and closes the pool. Owns the set of its replicas and its space.
 //! Never decides what an entry means, never talks to a peer. Not on the path of a write itself:
 //! [`crate::log::Log`] is step 5, [`crate::replica::Replica`] step 7.
 
@@ -14,10 +14,10 @@ pub(crate) mod map_io;
 pub(crate) mod open;
 mod orphans;
 mod prewrite;
+mod pruning;
 mod recovering;
 mod replay;
 pub(crate) mod shared;
-mod tidying;
 mod types;
 mod unused_maps;
 
@@ -235,7 +235,7 @@ impl Pool {
         }
         let (class, kind) = (SpaceClass::Control, RecordKind::DropReplica);
         let appended = replica.append_or_wait(class, kind, &[], None, &[]).await?;
-        shared.forget(&replica);
+        shared.remove_replica(&replica);
         shared.streams.durable(StreamId::Hot, appended.at).await.map_err(PoolFailure::from)?;
         shared.work.notify_one();
         Ok(())
@@ -300,7 +300,7 @@ impl Pool {
         outcome
     }
 
-    /// Merges and tidies every map: all accounting of space is exact afterwards, until the next
+    /// Merges and prunes every map: all accounting of space is exact afterwards, until the next
     /// apply.
     ///
     /// # Errors
@@ -309,11 +309,11 @@ impl Pool {
         let shared = self.shared();
         shared.merge_all(0).await?;
         for replica in shared.all() {
-            while replica.is_untidy() {
+            while replica.needs_pruning() {
                 if shared.is_dirty_full() {
                     shared.checkpoint().await?;
                 }
-                replica.tidy().await?;
+                replica.prune().await?;
             }
         }
         Ok(())
@@ -344,7 +344,7 @@ impl Pool {
                 ("has another map", !one.has_one_map()),
                 ("has leaked", one.damage.leaked.get().is_some()),
                 ("is not merged", one.map().delta_bytes() > 0),
-                ("is untidy", one.is_untidy()),
+                ("needs pruning", one.needs_pruning()),
                 ("has entries to apply", last > one.applied.borrow().id),
             ];
             let Some((why, _)) = doings.into_iter().find(|(_, is)| *is) else { return true };
@@ -454,12 +454,12 @@ impl Shared {
     }
 
     /// The in-memory part of dropping a replica.
-    pub(crate) fn forget(&self, replica: &Rc<ReplicaInner>) {
+    pub(crate) fn remove_replica(&self, replica: &Rc<ReplicaInner>) {
         let id = replica.descriptor.replica;
         self.replicas.borrow_mut().remove(&id);
         self.dropped.borrow_mut().insert(id);
         replica.dropped.set(true);
-        // Applied payload belongs to the map and is freed only with it: a view may keep the map for
+        // Applied payload belongs to the map and is freed only with it: a pin may keep the map for
         // a long time, and its space must not be reused meanwhile.
         let applied = replica.applied.borrow().id;
         if let Some(applied) = applied {

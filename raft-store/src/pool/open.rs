@@ -62,12 +62,13 @@ pub(super) async fn open(
     shared.finds_again.set(suspects().any(|one| !one.is_alone()));
     shared.has_replayed.set(!replay.is_empty() && !is_undecided);
     for finding in &findings {
-        tracing::warn!(?finding, pool = %shared.streams.info().pool, "recovery");
+        tracing::warn!(?finding, pool = %shared.streams.info().pool,
+            "recovery found damage or an unfinished write");
     }
     Ok((shared, report))
 }
 
-/// Opens a pool for salvage: continues with what is left where a node would give up.
+/// Opens a pool for salvage: continues with what is left where a node would refuse the pool.
 pub(crate) async fn salvage(
     env: Env,
     path: &Path,
@@ -186,7 +187,7 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
             _ => None,
         };
         if *slot == SlotState::Damaged {
-            tracing::error!(replica = %id, "second place of a vote is damaged");
+            tracing::error!(replica = %id, "the second copy of a vote is damaged");
             count(&shared.counters.damaged_votes, 1);
         }
         let mut log = replica.log.borrow_mut();
@@ -206,7 +207,7 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
     // Rewrite damaged slots whose vote is certain from the first copy.
     for (slot, replica, op, body) in rewrite {
         if let Err(error) = shared.streams.write_vote_slot(slot, replica, op, body).await {
-            tracing::error!(%replica, %error, "second place of a vote not written anew");
+            tracing::error!(%replica, %error, "cannot rewrite the second copy of a vote");
         }
     }
 }

@@ -2,9 +2,9 @@
 //! write.
 //!
 //! Dropping a replica frees what its map knows. That misses the blocks of a lost page which were
-//! not swept yet, and all blocks if the process ends while a view still pins the map. The pool then
+//! not swept yet, and all blocks if the process ends while the map is still pinned. The pool then
 //! reads the batch headers of its segments once, as [`crate::replica::Replica::sweep`] does for the
-//! leaks of a replica that lives.
+//! leaks of a replica that still exists.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -56,7 +56,7 @@ impl Shared {
     /// not begin anew for their sake.
     pub(crate) fn freeze_orphans(&self) -> Option<OrphansV1> {
         let unswept = self.orphans.unswept.borrow();
-        // The maps that a checkpoint leaves are pinned, and a restart would forget them.
+        // The maps that a checkpoint leaves are pinned, and a restart would lose track of them.
         if self.has_unused_maps() || unswept.len() > ORPHAN_SEGMENTS_SAVED_MAX {
             return Some(OrphansV1::default());
         }
@@ -120,7 +120,7 @@ impl Shared {
             }
         }
         if freed > 0 {
-            tracing::warn!(freed, "blocks of dropped replicas are free again");
+            tracing::warn!(freed, "reclaimed leaked blocks of dropped replicas");
             self.work.notify_one();
         }
     }

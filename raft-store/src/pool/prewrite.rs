@@ -28,7 +28,7 @@ pub(crate) async fn prewrite(shared: Rc<Shared>) {
     if let Err(error) = run(&shared).await
         && shared.check().is_ok()
     {
-        tracing::warn!(%error, "the pool file is not written ahead: first writes take longer");
+        tracing::warn!(%error, "cannot prewrite the pool file; first writes will be slower");
     }
 }
 

@@ -78,7 +78,7 @@ pub(super) async fn replay_one(
     }
     let Some(one) = all.get_mut(&record.replica) else {
         // The replica's creation record was lost (row R3), so ignore its other records.
-        tracing::error!(replica = %record.replica, "record of a replica that is not known");
+        tracing::error!(replica = %record.replica, "ignoring a record of an unknown replica");
         free_payload(shared, record);
         return Ok(());
     };
@@ -105,7 +105,7 @@ pub(super) async fn replay_one(
             }
         }
         RecordKind::DropReplica => {
-            shared.forget(&replica);
+            shared.remove_replica(&replica);
             all.remove(&record.replica);
         }
         RecordKind::MovedEntry => {
@@ -211,7 +211,8 @@ impl Recovering {
         if record.payload_state == PayloadState::Damaged {
             // The installed state and everything after it are lost. Only this replica is affected,
             // not the pool.
-            tracing::error!(replica = %self.replica.descriptor.replica, "install record is damaged");
+            tracing::error!(replica = %self.replica.descriptor.replica,
+                "the record that installed a resync is damaged; the replica needs a full resync");
             free_payload(&self.replica.shared, record);
             count(&self.replica.shared.counters.damaged_blocks, 1);
             self.replica.lose_all();
@@ -239,7 +240,8 @@ impl Recovering {
         let resync = resync.filter(|resync| resync.id == install.resync);
         let Some(resync) = resync else {
             // The resync's changes are lost. Treat this like an unreadable install record.
-            tracing::error!(replica = %self.replica.descriptor.replica, "changes that were installed are lost");
+            tracing::error!(replica = %self.replica.descriptor.replica,
+                "the changes of an installed resync are lost; the replica needs a full resync");
             self.replica.lose_all();
             self.suspect();
             self.reached = None;

@@ -51,12 +51,13 @@ pub(crate) struct Shared {
     pub delta_bytes: Cell<usize>,
     /// Blocks in unmerged changes. The data that they overwrote still counts as live.
     pub unmerged_blocks: Cell<u64>,
-    /// A view was dropped or a block repaired, leaving dead blocks that the next merge reveals.
-    pub untidy: Cell<bool>,
+    /// A snapshot or pin was dropped, or a block repaired, leaving dead blocks that the next merge
+    /// reveals.
+    pub unpruned: Cell<bool>,
     /// How many replicas there were when their vote slots last had no gap.
     pub dense_slots: Cell<Option<usize>>,
-    /// The replica that the keeper has tidied last.
-    pub tidied_last: Cell<ReplicaId>,
+    /// The replica that the keeper has pruned last.
+    pub pruned_last: Cell<ReplicaId>,
     /// Maps that nothing uses any more and whose blocks are to be freed.
     pub abandoned: RefCell<Vec<Abandoned>>,
     /// Unused maps whose blocks another map took over.
@@ -158,9 +159,9 @@ impl Shared {
             budget,
             delta_bytes: Cell::new(0),
             unmerged_blocks: Cell::new(0),
-            untidy: Cell::new(false),
+            unpruned: Cell::new(false),
             dense_slots: Cell::new(None),
-            tidied_last: Cell::default(),
+            pruned_last: Cell::default(),
             abandoned: RefCell::default(),
             drained: RefCell::default(),
             orphans: Orphans::default(),

@@ -129,7 +129,7 @@ pub enum CreateReplicaError {
     #[error("{0} exists or existed on this pool: allocate a new replica id")]
     SeenBefore(ReplicaId),
     /// Every slot of the vote table is taken, or there are as many as fit a checkpoint's body.
-    #[error("the pool holds {0} replicas, its most: use another pool, or a larger one")]
+    #[error("the pool has reached its limit of {0} replicas: use another pool, or a larger one")]
     TooMany(usize),
     /// The descriptor is longer than a record holds.
     #[error("replica descriptor of {0} bytes is longer than {DESCRIPTOR_BYTES_MAX}")]

@@ -13,7 +13,7 @@ use crate::pool::shared::Shared;
 use crate::replica::LostBlocks;
 use crate::replica::core::Map;
 
-/// A map whose blocks are all to be freed, once no view pins it.
+/// A map whose blocks are all to be freed, once it has no pins.
 pub(crate) struct Abandoned {
     owner: ReplicaId,
     pub map: Rc<Map>,

@@ -1,7 +1,7 @@
 //! Apply: step 7 of a write. Points the map at payload in the log. Memory only, no await.
 //!
 //! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/machine.rs`. After:
-//! `raft-store/src/map/mod.rs`.
+//! `crates/extent-map/src/lib.rs`.
 
 use ballast_block::Sequence;
 use bytes::Bytes;
@@ -59,7 +59,7 @@ impl ReplicaInner {
             let end = start.saturating_add(count);
             resync.trims.borrow_mut().note(sequence, start, end);
         }
-        // Tidying takes its time, and no writer of the pool must wait for it.
+        // Pruning takes its time, and no writer of the pool must wait for it.
         self.note_changed(if waits { 0 } else { count });
         if waits {
             self.shared.work.notify_one();
@@ -109,7 +109,7 @@ impl ReplicaInner {
             applied.sequence = sequence;
         }
         drop(applied);
-        if self.unnamed.get().is_some_and(|point| Some(point) < sequence) {
+        if self.unnamed.get().is_some_and(|at| Some(at) < sequence) {
             self.drop_unnamed();
         }
         self.check();

@@ -14,7 +14,7 @@ use ballast_extent_map::RANGE_BLOCKS;
 use crate::pool::Base;
 use crate::pool::shared::Shared;
 use crate::replica::core::ReplicaInner;
-use crate::replica::read::View;
+use crate::replica::read::ReadTarget;
 use crate::replica::{ReadContent, ReadError, ReadPart, Replica};
 
 impl Replica {
@@ -79,7 +79,7 @@ impl ReplicaInner {
     pub(crate) async fn read_base(&self, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
         match self.base() {
             Some((base, holder)) => {
-                let read = Box::pin(holder.read(View::Snapshot(base.snapshot), range)).await;
+                let read = Box::pin(holder.read(ReadTarget::Snapshot(base.snapshot), range)).await;
                 read.map_err(|error| self.base_error(error))
             }
             None if self.takes_base_for_empty() => {
@@ -96,7 +96,7 @@ impl ReplicaInner {
         range: BlockRange,
     ) -> Result<Vec<(bool, u32)>, ReadError> {
         let (base, holder) = self.base().ok_or(ReadError::BaseMissing(self.descriptor.replica))?;
-        let runs = Box::pin(holder.allocation(View::Snapshot(base.snapshot), range)).await;
+        let runs = Box::pin(holder.allocation(ReadTarget::Snapshot(base.snapshot), range)).await;
         runs.map_err(|error| self.base_error(error))
     }
 
@@ -115,7 +115,7 @@ impl ReplicaInner {
         }
         for (start, end) in self.over_base(start, start.saturating_add(count)) {
             self.map.borrow().mark_hole(sequence, start, end - start);
-            // Each may need a page of its own, even if the trim itself is left to tidying.
+            // Each may need a page of its own, even if the trim itself is left to pruning.
             self.note_changed(1);
         }
     }

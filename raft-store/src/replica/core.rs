@@ -65,7 +65,7 @@ pub(crate) struct Damage {
     pub leaked: Cell<Option<Leaked>>,
     /// Number of running repairs, whose new payload is not in any map yet.
     pub repairs: Cell<usize>,
-    /// Which views the lost blocks concern, while there are any; `None` for all.
+    /// Which snapshots and pins the lost blocks concern, while there are any; `None` for all.
     pub loss: Cell<Option<Loss>>,
     /// How many times the map has lost blocks.
     pub losses: Cell<u64>,
@@ -116,9 +116,9 @@ pub(crate) struct ReplicaInner {
     pub state_is_restored: Cell<bool>,
 
     // Snapshots and the base. Changed in `snapshots.rs` and `base.rs`.
-    /// The snapshots that are complete here. `map` has a point for each.
+    /// The snapshots that are complete here. `map` holds the sequence of each.
     pub snapshots: RefCell<Rc<Snapshots>>,
-    /// The lowest point of `map` that no snapshot has yet.
+    /// The oldest snapshot of `map` that has no name yet.
     pub unnamed: Cell<Option<Sequence>>,
     /// The replica in which a clone found its base last.
     pub last_holder: RefCell<Weak<Self>>,

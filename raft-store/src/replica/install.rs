@@ -43,7 +43,7 @@ impl Drained {
     /// Frees the map's pages, and the payload that never moved.
     pub async fn dispose(self) -> Result<(), MapError> {
         let freed = if self.upto == ALL { Ok(()) } else { self.map.free_from(self.upto).await };
-        self.map.give_up();
+        self.map.release_pages();
         freed
     }
 }
@@ -134,7 +134,7 @@ impl ReplicaInner {
         if resync.from_empty {
             let old = self.map.replace(resync.map.clone());
             if old.is_pinned() {
-                // Checkpoints leave it out, so a restart would forget its blocks.
+                // Checkpoints leave it out, so a restart would lose track of its blocks.
                 self.note_leak(LostBlocks::ALL);
             }
             *self.resync.borrow_mut() = None;
@@ -173,7 +173,7 @@ impl ReplicaInner {
                 ResyncError::Damaged(self.descriptor.replica)
             })?;
             if !self.is_current(resync) {
-                // Whoever gave the resync up relies on `moved` as it was then.
+                // Whoever abandoned the resync relies on `moved` as it was then.
                 return Ok(self.alive()?);
             }
             let (next, runs) = step.unwrap_or((ALL, Vec::new()));
@@ -206,7 +206,7 @@ impl ReplicaInner {
         Ok(())
     }
 
-    /// Forgets the changes of a resync that will not be installed, or whose replica is dropped.
+    /// Discards the changes of a resync that will not be installed, or whose replica is dropped.
     pub fn abandon_resync(&self) {
         let Some(resync) = self.resync.borrow_mut().take() else { return };
         self.note_delta();

@@ -5,8 +5,9 @@
 //! in place ([`ResyncBase::Lost`]) has restored them from a peer. The location of their old payload
 //! is lost too, so it stays allocated until a sweep finds it ([`super::sweep`]).
 //!
-//! A page of history takes only older views with it. The head and newer snapshots stay readable,
-//! and the loss ends when the last view that it concerns is deleted, so a sole copy survives it.
+//! A page of history takes only older snapshots and pins with it. The head and newer snapshots stay
+//! readable, and the loss ends when the last snapshot that it concerns is deleted, so a sole copy
+//! survives it.
 //!
 //! [`ResyncBase::Lost`]: super::ResyncBase::Lost
 
@@ -86,10 +87,11 @@ impl ReplicaInner {
         self.note_delta();
         self.shared.merged.notify_waiters();
         self.lose(LostBlocks::of(what), loss);
-        tracing::error!(replica = %self.descriptor.replica, %error, ?loss, "part of the extent map is lost");
+        tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
+            "part of the extent map is lost");
     }
 
-    /// The blocks that the view at `at` has lost; `None` is the head.
+    /// The blocks that the snapshot or pin at `at` has lost; `None` is the head.
     pub(crate) fn lost_for(&self, at: Option<Sequence>) -> Option<LostBlocks> {
         self.lost().filter(|_| self.damage.loss.get().is_none_or(|loss| loss.concerns(at)))
     }
@@ -124,7 +126,7 @@ impl ReplicaInner {
     }
 
     /// Restores the map state and the leaked blocks from a checkpoint. `found` is what has been
-    /// lost since, with leaves or changes, which concern every view.
+    /// lost since, with leaves or changes, which concern the head and every snapshot.
     pub(crate) fn recall_lost(&self, found: Option<LostBlocks>, saved: &ReplicaV1) {
         let known = saved.map_lost.then_some(match saved.lost_end {
             0 => LostBlocks::ALL,
@@ -236,8 +238,8 @@ impl Trims {
         }
     }
 
-    /// The trims later than `sequence` within `start..end` that a view may show: each with its
-    /// blocks.
+    /// The trims later than `sequence` within `start..end` that the head or a snapshot may show:
+    /// each with its blocks.
     pub fn after(&self, sequence: Sequence, start: u64, end: u64) -> Vec<(Sequence, u64, u64)> {
         let all = self.before_cuts.iter().chain([&self.since_cut]);
         all.flat_map(|trims| trims.after(sequence, start, end)).collect()

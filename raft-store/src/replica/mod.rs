@@ -1,8 +1,9 @@
 //! A replica: one group's log, map and state on one pool. Steps 5 (through [`Log`]) and 7 (apply)
 //! of a write, and the disk part of a read.
 //!
-//! Apply comes from `crates/volume/src/machine.rs` and continues in `raft-store/src/replica/apply.rs`. A
-//! read comes from `crates/volume/src/read.rs` and continues in `raft-store/src/replica/read.rs`.
+//! Apply comes from `crates/volume/src/machine.rs` and continues in
+//! `raft-store/src/replica/apply.rs`. A read comes from `crates/volume/src/read.rs` and continues
+//! in `raft-store/src/replica/read.rs`.
 //!
 //! Owns the applied state and its log id. Never decides what an entry means: the layer above
 //! decides, then calls one `apply_*` per entry, in log order. Never talks to a peer: it reports
@@ -45,7 +46,7 @@ pub use record::SnapshotV1;
 pub use resync::Resync;
 pub use salvage::Salvaged;
 pub use scrub::{Scrubbed, ScrubbedLog, Stretch, Written};
-pub use snapshots::{Snapshots, ViewChange};
+pub use snapshots::{SnapshotChange, Snapshots};
 pub use transfer::Pin;
 pub use types::{
     ClearSuspectError, DamagedBlock, DiffChange, DiffPage, DiffRecord, Health, InstallState,
@@ -58,7 +59,7 @@ use crate::log::Log;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership, log_id};
 use core::ReplicaInner;
-use read::View;
+use read::ReadTarget;
 
 /// One group's copy on this pool. A cheap handle: clones share everything.
 pub struct Replica {
@@ -274,9 +275,9 @@ impl Replica {
     /// [`ReadError`]; no byte whose checksum failed is returned (guarantee **checked**).
     pub async fn read(&self, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
         let _reading = self.inner.shared.note_read();
-        let _in_flight = self.inner.read_ahead(View::Head, range).await;
+        let _in_flight = self.inner.read_ahead(ReadTarget::Head, range).await;
         self.inner.check_readable()?;
-        self.inner.read(View::Head, range).await
+        self.inner.read(ReadTarget::Head, range).await
     }
 
     /// Reads exactly the block version `wanted`, for a peer that is repairing its copy. Returns
@@ -310,7 +311,7 @@ impl Replica {
     /// As [`Self::read`].
     pub async fn allocation(&self, range: BlockRange) -> Result<Vec<(bool, u32)>, ReadError> {
         self.inner.check_readable()?;
-        self.inner.allocation(View::Head, range).await
+        self.inner.allocation(ReadTarget::Head, range).await
     }
 
     /// How many blocks of `range` an overwrite or a trim would free: those that this volume has

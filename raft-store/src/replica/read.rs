@@ -1,7 +1,7 @@
 //! The disk part of a read: map look-up, one read per run of blocks, checksums.
 //!
 //! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/read.rs`. After:
-//! `raft-store/src/map/mod.rs` for the places, then `raft-store/src/stream/set.rs` for the data.
+//! `crates/extent-map/src/lib.rs` for the places, then `raft-store/src/stream/set.rs` for the data.
 //!
 //! Never returns a byte whose checksum fails (guarantee **checked**): it reports the blocks, and
 //! the layer above fetches them from a peer. Payload above the durable watermark comes from memory
@@ -25,16 +25,20 @@ type BadBlocks = Vec<usize>;
 
 /// What is read.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum View {
+pub(crate) enum ReadTarget {
     /// The newest versions.
     Head,
     Snapshot(SnapshotId),
 }
 
 impl ReplicaInner {
-    /// Reads `range` of a view.
-    pub async fn read(&self, view: View, range: BlockRange) -> Result<Vec<ReadPart>, ReadError> {
-        let runs = self.runs(view, range).await?;
+    /// Reads `range` of the head or a snapshot.
+    pub async fn read(
+        &self,
+        target: ReadTarget,
+        range: BlockRange,
+    ) -> Result<Vec<ReadPart>, ReadError> {
+        let runs = self.runs(target, range).await?;
         if runs.iter().any(|run| run.what == RunContent::Inherited) {
             return Box::pin(self.read_with_base(runs)).await;
         }
@@ -83,10 +87,11 @@ impl ReplicaInner {
         Err(ReadError::Damaged { replica, blocks })
     }
 
-    /// Runs of allocated (true) and unallocated blocks that cover `range` of a view.
+    /// Runs of allocated (true) and unallocated blocks that cover `range` of the head or a
+    /// snapshot.
     pub async fn allocation(
         &self,
-        view: View,
+        target: ReadTarget,
         range: BlockRange,
     ) -> Result<Vec<(bool, u32)>, ReadError> {
         let mut answer: Vec<(bool, u32)> = Vec::new();
@@ -94,7 +99,7 @@ impl ReplicaInner {
             Some((last, count)) if *last == allocated => *count += more,
             _ => answer.push((allocated, more)),
         };
-        for Run { start, count, what } in self.runs(view, range).await? {
+        for Run { start, count, what } in self.runs(target, range).await? {
             match what {
                 RunContent::Inherited => {
                     let inherited = self.base_allocation(BlockRange::new(start, count)).await?;
@@ -106,10 +111,14 @@ impl ReplicaInner {
         Ok(answer)
     }
 
-    pub(super) async fn runs(&self, view: View, range: BlockRange) -> Result<Vec<Run>, ReadError> {
-        let snapshot = match view {
-            View::Head => return self.lookup(None, range).await,
-            View::Snapshot(snapshot) => snapshot,
+    pub(super) async fn runs(
+        &self,
+        target: ReadTarget,
+        range: BlockRange,
+    ) -> Result<Vec<Run>, ReadError> {
+        let snapshot = match target {
+            ReadTarget::Head => return self.lookup(None, range).await,
+            ReadTarget::Snapshot(snapshot) => snapshot,
         };
         let missing = ReadError::NoSnapshot { replica: self.descriptor.replica, snapshot };
         let (map, at) = (self.map(), self.snapshot_at(snapshot).ok_or(missing.clone())?);

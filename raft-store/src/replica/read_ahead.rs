@@ -17,7 +17,7 @@ use tokio::sync::Notify;
 use crate::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX};
 use crate::pool::shared::{Reading, count};
 use crate::replica::core::ReplicaInner;
-use crate::replica::read::View;
+use crate::replica::read::ReadTarget;
 
 /// Reads that must have followed each other before any is read ahead.
 const STREAK_MIN: u32 = 3;
@@ -32,10 +32,10 @@ pub(super) struct Reader {
     arrived: Notify,
 }
 
-/// Reads of one view, each beginning where the last one ended.
+/// Reads of one target, each beginning where the last one ended.
 #[derive(Clone, Copy)]
 struct Streak {
-    view: View,
+    target: ReadTarget,
     reads: u32,
     /// The block after the last read.
     next: u64,
@@ -44,13 +44,13 @@ struct Streak {
 }
 
 impl Streak {
-    fn after(before: Option<Self>, view: View, range: BlockRange) -> Self {
+    fn after(before: Option<Self>, target: ReadTarget, range: BlockRange) -> Self {
         let next = range.end();
-        match before.filter(|it| it.view == view && it.next == range.start) {
+        match before.filter(|it| it.target == target && it.next == range.start) {
             Some(it) => {
-                Self { view, reads: it.reads.saturating_add(1), next, until: it.until.max(next) }
+                Self { target, reads: it.reads.saturating_add(1), next, until: it.until.max(next) }
             }
-            None => Self { view, reads: 1, next, until: next },
+            None => Self { target, reads: 1, next, until: next },
         }
     }
 
@@ -67,33 +67,37 @@ impl Streak {
 impl ReplicaInner {
     /// Notes a host's read, which is in flight until the result is dropped. Waits if its blocks are
     /// on their way already.
-    pub(super) async fn read_ahead(self: &Rc<Self>, view: View, range: BlockRange) -> Reading<'_> {
+    pub(super) async fn read_ahead(
+        self: &Rc<Self>,
+        target: ReadTarget,
+        range: BlockRange,
+    ) -> Reading<'_> {
         let reader = &self.reader;
         let in_flight = Reading::among(&reader.in_flight);
         if reader.window.get().is_some_and(|it| it.start <= range.start && range.end() <= it.end())
         {
             reader.arrived.notified().await;
         }
-        let has_room = self.shared.windows.borrow().limit() > 0;
-        if reader.in_flight.get() > 1 || !has_room {
+        let has_space = self.shared.windows.borrow().limit() > 0;
+        if reader.in_flight.get() > 1 || !has_space {
             reader.streak.set(None);
             return in_flight;
         }
-        let mut streak = Streak::after(reader.streak.get(), view, range);
+        let mut streak = Streak::after(reader.streak.get(), target, range);
         if reader.window.get().is_none()
             && let Some(window) = streak.next_window(range.count)
         {
             streak.until = window.end();
             reader.window.set(Some(window));
-            self.shared.streams.env().spawn(self.clone().read_window(view, window));
+            self.shared.streams.env().spawn(self.clone().read_window(target, window));
         }
         reader.streak.set(Some(streak));
         in_flight
     }
 
     /// Ignores errors: the host's own read meets them again, and reports them.
-    async fn read_window(self: Rc<Self>, view: View, window: BlockRange) {
-        let runs = self.runs(view, window).await.unwrap_or_default();
+    async fn read_window(self: Rc<Self>, target: ReadTarget, window: BlockRange) {
+        let runs = self.runs(target, window).await.unwrap_or_default();
         join_all(runs.iter().take(READ_AHEAD_RUNS_MAX).map(|run| self.cache_run(run))).await;
         self.reader.window.set(None);
         self.reader.arrived.notify_waiters();

@@ -68,8 +68,8 @@ impl ReplicaInner {
                 self.note_damaged_entry(from);
                 self.note_delta();
                 // Ask for a merge: until then the old place counts as live, and the cleaner has
-                // given up on its segment.
-                self.shared.untidy.set(true);
+                // skipped its segment.
+                self.shared.unpruned.set(true);
                 let since = &self.shared.repaired_since;
                 since.set(since.get().or(Some(self.shared.streams.env().now())));
                 count(&self.shared.counters.repaired_blocks, 1);

@@ -93,10 +93,10 @@ impl Resync {
             // What an earlier offer brought lacks the versions of a snapshot that it did not have.
             let map = &self.state.map;
             snapshots.retain(|_, at| *at >= expected.1 || map.has_snapshot(*at));
-            let points: BTreeSet<Sequence> = snapshots.values().copied().collect();
-            let deleted = map.snapshots().into_iter().filter(|point| !points.contains(point));
-            deleted.for_each(|point| _ = map.remove_snapshot(point));
-            points.into_iter().for_each(|point| map.add_snapshot(point));
+            let offered: BTreeSet<Sequence> = snapshots.values().copied().collect();
+            let deleted = map.snapshots().into_iter().filter(|at| !offered.contains(at));
+            deleted.for_each(|at| _ = map.remove_snapshot(at));
+            offered.into_iter().for_each(|at| map.add_snapshot(at));
         }
         *expected = (snapshots, upto);
     }

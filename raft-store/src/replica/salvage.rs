@@ -34,18 +34,18 @@ impl Replica {
 
     /// The newest version of `range`, at most 256 blocks that do not cross a multiple of 256.
     pub async fn salvage(&self, range: BlockRange) -> Vec<Salvaged> {
-        self.salvage_view(None, range).await
+        self.salvage_at(None, range).await
     }
 
     /// Like [`Self::salvage`], for a snapshot.
     pub async fn salvage_snapshot(&self, id: SnapshotId, range: BlockRange) -> Vec<Salvaged> {
         match self.inner.snapshot_at(id) {
-            Some(at) => self.salvage_view(Some(at), range).await,
+            Some(at) => self.salvage_at(Some(at), range).await,
             None => vec![Salvaged::lost(range.count, "this replica does not have the snapshot")],
         }
     }
 
-    async fn salvage_view(&self, at: Option<Sequence>, range: BlockRange) -> Vec<Salvaged> {
+    async fn salvage_at(&self, at: Option<Sequence>, range: BlockRange) -> Vec<Salvaged> {
         let map = self.inner.map();
         let gaps = self.inner.damage.gaps.borrow().clone();
         let sure = self.inner.restored.borrow().sequence;

@@ -1,6 +1,6 @@
 //! What a checkpoint keeps of the replicas: the encoding of the checkpoint body's part that is not
-//! the segment table (docs/internals/disk-format.md, "Checkpoint body"). Protobuf, with the retained entries
-//! packed: they are many.
+//! the segment table (docs/internals/disk-format.md, "Checkpoint body"). Protobuf, with the
+//! retained entries packed: they are many.
 
 use ballast_extent_map::Place;
 use bytes::{Buf, BufMut, Bytes};
@@ -94,7 +94,7 @@ pub(crate) struct ReplicaV1 {
     /// The snapshots that the map has complete.
     #[prost(message, repeated, tag = "22")]
     pub snapshots: Vec<SnapshotV1>,
-    /// With `map_lost`: only views before this sequence have lost the blocks. 0 = all have.
+    /// With `map_lost`: only snapshots before this sequence have lost the blocks. 0 = all have.
     #[prost(uint64, tag = "23")]
     pub lost_before: u64,
 }

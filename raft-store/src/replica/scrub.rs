@@ -149,7 +149,7 @@ impl ReplicaInner {
         if pages.renewed > 0 {
             count(&self.shared.counters.damaged_pages, pages.renewed);
             tracing::error!(replica = %self.descriptor.replica, from, count = pages.renewed,
-                "map pages are damaged on the disk, and are written anew");
+                "map pages are damaged on disk; rewriting them from memory");
             self.shared.checkpoint().await.map_err(|error| ReadError::Disk {
                 replica: self.descriptor.replica,
                 problem: error.to_string(),
@@ -165,7 +165,7 @@ impl ReplicaInner {
         if !damaged.is_empty() {
             count(&self.shared.counters.damaged_blocks, damaged.len() as u64);
             tracing::error!(replica = %self.descriptor.replica, blocks = ?damaged,
-                "blocks are damaged that nobody had read");
+                "scrub found damaged blocks");
         }
         Ok(Scrubbed { stretch, bytes, damaged, renewed_pages: pages.renewed })
     }

@@ -1,12 +1,12 @@
 //! A replica's snapshots: which of them it has complete, and what its map must keep for them.
 //!
-//! The map holds a *point* (a sequence) for each snapshot, and the replica has the names. A point
-//! keeps versions only from the moment it is added, so it is never added below what the map may
+//! The map knows a snapshot by its sequence, and the replica has the names. The map keeps versions
+//! for a snapshot only from the moment it is added, so one is never added below what the map may
 //! already have (hazard **resync-without-history**). A resync in place therefore adds the offered
-//! points first, and they have no name until the log or the install brings it.
+//! snapshots first, and they have no name until the log or the install brings it.
 //!
 //! A snapshot that an offered state lacks, although it is older than that state, is deleted. The
-//! replica drops it at once, and does not take it up if its own log still cuts it. So a named
+//! replica drops it at once, and does not add it again if its own log still cuts it. So a named
 //! snapshot is always complete, apart from blocks that the map has lost.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -18,29 +18,29 @@ use ballast_extent_map::ExtentMap;
 
 use crate::pool::CheckpointError;
 use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::read::View;
+use crate::replica::read::ReadTarget;
 use crate::replica::{ReadError, ReadPart, Replica};
 use crate::types::LogId;
 
 /// Snapshots, each with the sequence at which it was cut.
 pub type Snapshots = BTreeMap<SnapshotId, Sequence>;
 
-/// What one log entry does to a volume's views, in this order.
+/// What one log entry does to a volume's snapshots, in this order.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct ViewChange {
+pub struct SnapshotChange {
     /// New snapshots of what is applied.
     pub cut: Vec<SnapshotId>,
     /// Snapshots that go.
-    pub forget: Vec<SnapshotId>,
+    pub delete: Vec<SnapshotId>,
     /// The volume is deleted and only its snapshots stay: everything is trimmed, under this
     /// sequence.
     pub end: Option<Sequence>,
 }
 
 impl Replica {
-    /// Applies the entry at `id`, which cuts or forgets snapshots. Memory only.
-    pub fn apply_views(&self, id: LogId, change: &ViewChange) {
-        self.inner.apply_views(id, change);
+    /// Applies the entry at `id`, which cuts or deletes snapshots. Memory only.
+    pub fn apply_snapshot_change(&self, id: LogId, change: &SnapshotChange) {
+        self.inner.apply_snapshot_change(id, change);
     }
 
     /// The snapshots that this replica has.
@@ -63,8 +63,8 @@ impl Replica {
         range: BlockRange,
     ) -> Result<Vec<ReadPart>, ReadError> {
         let _reading = self.inner.shared.note_read();
-        let _in_flight = self.inner.read_ahead(View::Snapshot(id), range).await;
-        self.inner.read(View::Snapshot(id), range).await
+        let _in_flight = self.inner.read_ahead(ReadTarget::Snapshot(id), range).await;
+        self.inner.read(ReadTarget::Snapshot(id), range).await
     }
 
     /// Like [`Self::allocation`], for a snapshot.
@@ -76,7 +76,7 @@ impl Replica {
         id: SnapshotId,
         range: BlockRange,
     ) -> Result<Vec<(bool, u32)>, ReadError> {
-        self.inner.allocation(View::Snapshot(id), range).await
+        self.inner.allocation(ReadTarget::Snapshot(id), range).await
     }
 
     /// The bytes that each snapshot needs, and no newer one nor the head. Deleting the oldest frees
@@ -84,7 +84,7 @@ impl Replica {
     pub fn snapshot_bytes(&self) -> BTreeMap<SnapshotId, u64> {
         let (map, mut charged) = (self.inner.map(), BTreeSet::new());
         let bytes = |(&id, &at): (&SnapshotId, &Sequence)| {
-            // Snapshots without a write between them are one point, which is charged once.
+            // Snapshots without a write between them are one in the map, and charged once.
             let blocks = if charged.insert(at) { map.charged_to(at) } else { 0 };
             (id, blocks * BLOCK_SIZE_U64)
         };
@@ -111,7 +111,7 @@ impl Replica {
 }
 
 impl ReplicaInner {
-    /// The point of a snapshot that can be read here.
+    /// The sequence of a snapshot that can be read here.
     pub(crate) fn snapshot_at(&self, id: SnapshotId) -> Option<Sequence> {
         let at = self.snapshots.borrow().get(&id).copied()?;
         // Until an installed resync has moved into the map, that has only the older versions.
@@ -121,7 +121,7 @@ impl ReplicaInner {
         (is_there && !self.dropped.get()).then_some(at)
     }
 
-    fn apply_views(&self, id: LogId, change: &ViewChange) {
+    fn apply_snapshot_change(&self, id: LogId, change: &SnapshotChange) {
         let (map, at) = (self.map(), self.applied.borrow().sequence);
         if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
             map.add_snapshot(at);
@@ -130,8 +130,8 @@ impl ReplicaInner {
                 resync.trims.borrow_mut().cut();
             }
         }
-        if !change.forget.is_empty() {
-            self.rename(|names| change.forget.iter().for_each(|id| _ = names.remove(id)));
+        if !change.delete.is_empty() {
+            self.rename(|names| change.delete.iter().for_each(|id| _ = names.remove(id)));
             self.drop_unnamed();
         }
         if let Some(sequence) = change.end {
@@ -150,22 +150,23 @@ impl ReplicaInner {
         coming.max(self.resynced_upto())
     }
 
-    /// Drops the map's points that have no name and can't get one any more.
+    /// Drops the map's snapshots that have no name and can't get one any more.
     pub(crate) fn drop_unnamed(&self) {
         let (map, at) = (self.map(), self.applied.borrow().sequence);
         let named: BTreeSet<Sequence> = self.snapshots.borrow().values().copied().collect();
-        // The next entry may cut at `at`, and could not add that point again below newer versions.
-        let may_be_cut = |point| point > at || point == at && Some(at) < self.newest_in_place();
-        let unnamed = map.snapshots().into_iter().filter(|point| !named.contains(point));
-        let (kept, dropped): (Vec<_>, Vec<_>) = unnamed.partition(|point| may_be_cut(*point));
+        // The next entry may cut at `at`, and could not add that snapshot again below newer
+        // versions.
+        let may_be_cut = |cut_at| cut_at > at || cut_at == at && Some(at) < self.newest_in_place();
+        let unnamed = map.snapshots().into_iter().filter(|cut_at| !named.contains(cut_at));
+        let (kept, dropped): (Vec<_>, Vec<_>) = unnamed.partition(|cut_at| may_be_cut(*cut_at));
         self.unnamed.set(kept.first().copied());
-        self.drop_points(&map, dropped);
+        self.drop_from_map(&map, dropped);
     }
 
-    fn drop_points(&self, map: &Map, points: Vec<Sequence>) {
-        for point in points {
-            map.remove_snapshot(point);
-            self.shared.untidy.set(true);
+    fn drop_from_map(&self, map: &Map, sequences: Vec<Sequence>) {
+        for cut_at in sequences {
+            map.remove_snapshot(cut_at);
+            self.shared.unpruned.set(true);
             self.shared.work.notify_one();
         }
         self.end_idle_loss();
@@ -175,11 +176,11 @@ impl ReplicaInner {
     pub(crate) fn expect_in_place(&self, offered: &Snapshots, upto: Sequence) {
         self.rename(|names| names.retain(|id, at| *at >= upto || offered.contains_key(id)));
         let (map, newest) = (self.map(), self.newest_in_map());
-        let points: BTreeSet<Sequence> = offered.values().copied().collect();
+        let sequences: BTreeSet<Sequence> = offered.values().copied().collect();
         let mut deleted = map.snapshots();
-        deleted.retain(|point| *point < upto && !points.contains(point));
-        self.drop_points(&map, deleted);
-        points.range(newest..).for_each(|point| map.add_snapshot(*point));
+        deleted.retain(|cut_at| *cut_at < upto && !sequences.contains(cut_at));
+        self.drop_from_map(&map, deleted);
+        sequences.range(newest..).for_each(|cut_at| map.add_snapshot(*cut_at));
         self.drop_unnamed();
     }
 
@@ -201,12 +202,13 @@ impl ReplicaInner {
         *self.snapshots.borrow_mut() = Rc::new(names);
     }
 
-    /// An empty map with the points of the present one, for a replica that has lost all its blocks.
+    /// An empty map with the snapshots of the present one, for a replica that has lost all its
+    /// blocks.
     pub(crate) fn empty_map(&self) -> Map {
         let map = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
-        let points = self.map().snapshots().into_iter();
-        for point in points.chain(self.snapshots.borrow().values().copied()) {
-            map.add_snapshot(point);
+        let sequences = self.map().snapshots().into_iter();
+        for cut_at in sequences.chain(self.snapshots.borrow().values().copied()) {
+            map.add_snapshot(cut_at);
         }
         map
     }

@@ -112,7 +112,7 @@ impl Replica {
                 if term >= vote.max(*known) =>
             {
                 tracing::warn!(replica = %self.id(), term, %last,
-                    "suspect: votes for who has what its last leader has");
+                    "suspect replica votes only for logs as long as its last leader's");
                 *end = Some(last.max(log_id(term, 0)));
             }
             Health::Suspect { vote_lost: false, end: Some(_), .. } => {}

@@ -73,7 +73,7 @@ impl Replica {
             inner.damage.leaked.set(None);
         }
         if freed > 0 {
-            tracing::warn!(replica = %self.id(), freed, "blocks are free again of which no map knew");
+            tracing::warn!(replica = %self.id(), freed, "reclaimed leaked blocks");
             inner.shared.work.notify_one();
         }
         Ok(freed)

@@ -1,4 +1,4 @@
-//! The sending side of a resync: frozen views of the map, and the changes read from them.
+//! The sending side of a resync: pins of the map, and the changes read from them.
 
 use std::rc::Rc;
 
@@ -8,7 +8,7 @@ use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
 
-use crate::limits::VIEW_GROWTH_ONE_IN;
+use crate::limits::PIN_GROWTH_ONE_IN;
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
@@ -17,7 +17,7 @@ use crate::replica::{
 };
 use crate::types::LogId;
 
-/// A frozen view of the map: what it shows is not freed until it is dropped.
+/// The map as of one entry: what it shows is not freed until it is dropped.
 pub struct Pin {
     replica: Replica,
     /// The pinned map. An install may give the replica a different one.
@@ -25,14 +25,14 @@ pub struct Pin {
     id: PinId,
     applied: Option<LogId>,
     sequence: Sequence,
-    /// The snapshots as of `applied`. The view holds them, even if they are deleted meanwhile.
+    /// The snapshots as of `applied`. The pin holds them, even if they are deleted meanwhile.
     snapshots: Rc<Snapshots>,
-    /// The replica was not partly resynced, so the view reflects a single point in time.
+    /// The replica was not partly resynced, so the pin reflects a single point in time.
     whole: bool,
-    /// The map's lost blocks and its count of losses when the view was taken.
+    /// The map's lost blocks and its count of losses when the pin was taken.
     lost: Option<LostBlocks>,
     losses: u64,
-    /// The pool's live blocks when the view was taken.
+    /// The pool's live blocks when the pin was taken.
     live_blocks: u64,
 }
 
@@ -42,17 +42,17 @@ impl Pin {
         &self.replica
     }
 
-    /// The last entry that the view contains.
+    /// The last entry that the pin contains.
     pub fn applied(&self) -> Option<LogId> {
         self.applied
     }
 
-    /// The sequence of the view.
+    /// The sequence of the pin.
     pub fn sequence(&self) -> Sequence {
         self.sequence
     }
 
-    /// The snapshots whose versions a diff of this view has.
+    /// The snapshots whose versions a diff of this pin has.
     pub fn snapshots(&self) -> &Snapshots {
         &self.snapshots
     }
@@ -60,8 +60,8 @@ impl Pin {
     /// An approximate upper bound on the payload bytes of a resync of `blocks` since `since`. Reads
     /// no page.
     pub fn resync_bound(&self, since: Sequence, blocks: std::ops::Range<u64>) -> u64 {
-        let points = self.map.snapshots().into_iter().filter(|point| *point > since);
-        let history: u64 = points.map(|point| self.map.charged_to(point)).sum();
+        let newer = self.map.snapshots().into_iter().filter(|at| *at > since);
+        let history: u64 = newer.map(|at| self.map.charged_to(at)).sum();
         // History is not counted by range: assume that it is spread evenly.
         let end = self.map.end().max(1);
         let share = u128::from(blocks.end.min(end).saturating_sub(blocks.start));
@@ -70,12 +70,12 @@ impl Pin {
     }
 
     /// Whether the pool has filled up, perhaps with overwritten blocks or deleted snapshots that
-    /// only this view keeps.
+    /// only this pin keeps.
     pub fn fills_pool(&self) -> bool {
         let shared = &self.replica.inner.shared;
         let grown = shared.settled_live().saturating_sub(self.live_blocks);
         let has_grown = self.replica.applied_sequence() > self.sequence
-            && grown > shared.budget.capacity_blocks / VIEW_GROWTH_ONE_IN;
+            && grown > shared.budget.capacity_blocks / PIN_GROWTH_ONE_IN;
         let holds_deleted = || self.snapshots.values().any(|at| !self.map.has_snapshot(*at));
         (has_grown || holds_deleted()) && shared.is_full()
     }
@@ -86,16 +86,16 @@ impl Drop for Pin {
         self.map.unpin(self.id);
         let inner = &self.replica.inner;
         inner.note_delta();
-        // Without later writes or deletions the view kept nothing alive.
+        // Without later writes or deletions the pin kept nothing alive.
         if inner.applied.borrow().sequence > self.sequence || !self.snapshots.is_empty() {
-            inner.shared.untidy.set(true);
+            inner.shared.unpruned.set(true);
             inner.shared.work.notify_one();
         }
     }
 }
 
 impl Replica {
-    /// Freezes a view at what is applied, for a resync of a peer.
+    /// Pins what is applied, for a resync of a peer.
     pub fn pin(&self) -> Pin {
         let (applied, sequence) = {
             let applied = self.inner.applied.borrow();
@@ -167,7 +167,8 @@ impl Replica {
             return Ok(DiffPage { records, next, partly });
         }
         count(&self.inner.shared.counters.damaged_blocks, damaged.len() as u64);
-        tracing::error!(replica = %self.id(), blocks = ?damaged, "blocks of a resync are damaged");
+        tracing::error!(replica = %self.id(), blocks = ?damaged,
+            "blocks to be sent in a resync are damaged");
         Err(ReadError::Damaged { replica: self.id(), blocks: damaged })
     }
 
@@ -206,15 +207,15 @@ impl ReplicaInner {
             return Err(ReadError::PartlyResynced(id));
         }
         let max_blocks = (max_bytes / BLOCK_SIZE).max(1);
-        let (planted, from_block) = (self.planted_view(pin), from.block);
-        let view = planted.unwrap_or(pin.id);
-        let page = pin.map.diff(view, since, from, max_blocks).await;
-        planted.into_iter().for_each(|view| pin.map.unpin(view));
+        let (planted, from_block) = (self.planted_pin(pin), from.block);
+        let source = planted.unwrap_or(pin.id);
+        let page = pin.map.diff(source, since, from, max_blocks).await;
+        planted.into_iter().for_each(|wrong| pin.map.unpin(wrong));
         let mut page = page.map_err(|error| match error {
             MapError::DiffTooOld { floor, .. } => ReadError::DiffTooOld { since, floor },
             other => self.map_error(&other),
         })?;
-        // Lost blocks look like a hole in this view, even after they were restored.
+        // Lost blocks look like a hole in this pin, even after they were restored.
         if self.damage.losses.get() != pin.losses {
             return Err(ReadError::MapLost(id));
         }
@@ -232,15 +233,15 @@ impl ReplicaInner {
         Ok(page)
     }
 
-    /// The wrong view that a planted bug reads a page from.
-    fn planted_view(&self, pin: &Pin) -> Option<PinId> {
+    /// The wrong pin that a planted bug reads a page from.
+    fn planted_pin(&self, pin: &Pin) -> Option<PinId> {
         let env = self.shared.streams.env();
         if env.is_planted(PlantedBug::VersionsBeyondView) {
             let now = self.applied.borrow().sequence;
             return Some(pin.map.pin_with(now, pin.snapshots.values().copied()));
         }
-        let forgets = env.is_planted(PlantedBug::PinWithoutSnapshots);
-        forgets.then(|| pin.map.pin_with(pin.sequence, pin.map.snapshots()))
+        let omits = env.is_planted(PlantedBug::PinWithoutSnapshots);
+        omits.then(|| pin.map.pin_with(pin.sequence, pin.map.snapshots()))
     }
 
     async fn read_diff_run(

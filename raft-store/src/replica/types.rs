@@ -83,10 +83,10 @@ pub enum ReadError {
     #[error("{0} was dropped")]
     Dropped(ReplicaId),
     /// The extent map has lost the mapping of these blocks; a peer must supply them.
-    #[error("what the blocks hold is not known to {0} any more: its extent map was damaged")]
+    #[error("{0} has lost these blocks: its extent map was damaged")]
     MapLost(ReplicaId),
     /// A resync in place has begun and is not complete.
-    #[error("{0} is being resynced in place: its blocks are of different moments")]
+    #[error("{0} is being resynced in place: its blocks are not from one point in time")]
     PartlyResynced(ReplicaId),
     /// The replica has not applied the cut yet, or the snapshot is deleted.
     #[error("{replica} does not have snapshot {snapshot}")]
@@ -100,7 +100,9 @@ pub enum ReadError {
     #[error("the base of {0} is not on its pool now: its source's replica must catch up first")]
     BaseMissing(ReplicaId),
     /// The resync reaches too far back: the map no longer has all trims since then.
-    #[error("no delta since {since} any more, only since {floor}: resync from nothing")]
+    #[error(
+        "the replica no longer has the changes since {since}, only those since {floor}: resync in full"
+    )]
     DiffTooOld {
         /// The requested sequence.
         since: Sequence,
@@ -142,7 +144,7 @@ pub enum ClearSuspectError {
     #[error("the vote of {0} may be lost: replace it by a replica with a new id")]
     VoteLost(ReplicaId),
     /// The leader's term is not newer than what the replica knew when it was opened.
-    #[error("a leader of a term above {known} must bring it up; this one has {term}")]
+    #[error("the replica must catch up from a leader of a term above {known}; this one has {term}")]
     OldTerm {
         /// The leader's term.
         term: u64,
@@ -150,7 +152,7 @@ pub enum ClearSuspectError {
         known: u64,
     },
     /// The leader has committed nothing of its own term yet.
-    #[error("{commit} is committed, and nothing yet of the leader's own term {term}")]
+    #[error("the leader has committed {commit}, but no entry of its own term {term} yet")]
     OldCommit {
         /// The leader's term.
         term: u64,
@@ -266,13 +268,15 @@ pub enum ResyncError {
         block: u64,
     },
     /// The pool has no space for the changes. A staged resync may still fit if retried in place.
-    #[error("the pool has no space for what {0} lacks")]
+    #[error("the pool has no space for the blocks that {0} lacks")]
     Full(ReplicaId),
     /// A map page of the staged changes can't be read.
-    #[error("what {0} was given in a resync is damaged on its disk")]
+    #[error("data that {0} received in a resync is damaged on its disk")]
     Damaged(ReplicaId),
     /// A change is newer than the announced source state.
-    #[error("resync record at block {block} is of {sequence}, behind the {upto} announced")]
+    #[error(
+        "resync record at block {block} has {sequence}, which is newer than the announced {upto}"
+    )]
     TooLate {
         /// The block.
         block: u64,
@@ -282,7 +286,7 @@ pub enum ResyncError {
         upto: Sequence,
     },
     /// The new state would be older than what is applied.
-    #[error("install at index {install} is behind what is applied, {applied}")]
+    #[error("install at index {install} is older than the applied index {applied}")]
     Backwards {
         /// The index to install.
         install: u64,

@@ -502,7 +502,10 @@ impl SegmentTable {
                 // Freed since with its last pin, and perhaps in use again.
                 continue;
             }
-            assert!(segment.live_blocks == 0 && segment.retained == 0, "{number} came to life");
+            assert!(
+                segment.live_blocks == 0 && segment.retained == 0,
+                "{number} has live blocks again"
+            );
             if segment.pins == 0 {
                 inner.free(number);
                 freed += 1;

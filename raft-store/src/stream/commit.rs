@@ -108,7 +108,7 @@ impl StreamSet {
         let shared = self.shared();
         shared.check_failed()?;
         let was_committing = shared.committing.replace(true);
-        assert!(!was_committing, "one checkpoint at a time");
+        assert!(!was_committing, "another checkpoint is being written");
         let (send, receive) = oneshot::channel();
         let streams = self.clone();
         shared.env.spawn(async move {

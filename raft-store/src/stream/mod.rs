@@ -2,8 +2,8 @@
 //! Write path: step 5 (append).
 //!
 //! This is the layer between the log (`raft-store/src/log/append.rs`) and the disk
-//! (`crates/env/src/linux/disk.rs`). All it knows about a record's meaning is whether the record can be
-//! interpreted without its payload.
+//! (`crates/env/src/linux/disk.rs`). All it knows about a record's meaning is whether the record
+//! can be interpreted without its payload.
 
 mod block_reader;
 mod commit;

@@ -74,7 +74,7 @@ pub enum OpenStoreError {
     /// Both superblocks are damaged. The pool is never recreated: its replicas must be replaced
     /// (hazard **amnesia**).
     #[error(
-        "both superblocks are damaged ({first}; {second}): give this pool up with `ballastctl pool replace`; its replicas are brought back from the other nodes"
+        "both superblocks are damaged ({first}; {second}): abandon this pool with `ballastctl pool replace`; its replicas are rebuilt from the other nodes"
     )]
     SuperblocksDamaged {
         /// What is wrong with the first.
@@ -86,10 +86,12 @@ pub enum OpenStoreError {
     #[error("pool needs a newer program ({0}): upgrade this node")]
     NewerProgram(String),
     /// The two superblocks are of different pools.
-    #[error("the superblocks are of two pools, {0} and {1}: find out how before you touch it")]
+    #[error(
+        "the superblocks belong to two pools, {0} and {1}: find the cause before you change the disk"
+    )]
     TwoPools(PoolId, PoolId),
     /// The pool belongs to another cluster.
-    #[error("pool is of cluster {found}, not of {expected}")]
+    #[error("pool belongs to cluster {found}, not to {expected}")]
     WrongCluster {
         /// Its cluster.
         found: ClusterId,
@@ -97,7 +99,9 @@ pub enum OpenStoreError {
         expected: ClusterId,
     },
     /// The pool belongs to another node.
-    #[error("pool is of {found}, not of {expected}: a disk moves with its node's number")]
+    #[error(
+        "pool belongs to {found}, not to {expected}: a disk can only move together with its node's number"
+    )]
     WrongNode {
         /// Its node.
         found: NodeId,
@@ -120,7 +124,7 @@ pub enum OpenStoreError {
     },
     /// The body of the checkpoint can't be read or its checksum fails.
     #[error(
-        "checkpoint {checkpoint} is damaged ({problem}): give this pool up with `ballastctl pool replace`; its replicas are brought back from the other nodes"
+        "checkpoint {checkpoint} is damaged ({problem}): abandon this pool with `ballastctl pool replace`; its replicas are rebuilt from the other nodes"
     )]
     CheckpointDamaged {
         /// Its number.
@@ -133,7 +137,7 @@ pub enum OpenStoreError {
     Table(#[from] DecodeTableError),
     /// The hot stream continues in a segment that the checkpoint needs.
     #[error(
-        "{segment} is claimed by the hot stream and by the checkpoint: report this, touch nothing"
+        "{segment} is claimed by the hot stream and by the checkpoint: report this as a bug, and leave the pool unchanged"
     )]
     SegmentInUse {
         /// The segment.
@@ -159,8 +163,8 @@ pub async fn open(
     check_expected(&superblock, &expect, file.size())?;
     if let unused @ 1.. = superblock.geometry.unused_of(file.size()) {
         tracing::warn!(path = %path.display(), unused = show_size(unused),
-            "the disk has grown, and a pool keeps its size: only a new one uses all of it \
-            (`ballastctl pool replace`)");
+            "the disk has grown, but a pool keeps its size; to use all of it, make a new pool with \
+             `ballastctl pool replace`");
     }
     let recovered = recover(&file, superblock, findings).await?;
     let Recovered { mut superblock, table, body, scan, replay, findings } = recovered;

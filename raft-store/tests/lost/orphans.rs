@@ -51,7 +51,7 @@ fn a_replica_that_is_dropped_before_its_sweep_leaves_nothing_allocated() {
 }
 
 #[test]
-fn a_dropped_replica_keeps_its_blocks_for_a_view_but_not_beyond_a_restart() {
+fn a_dropped_replica_keeps_its_blocks_for_a_pin_but_not_beyond_a_restart() {
     run(async {
         let node = Node::fresh().await;
         node.take((0..20).map(|index| write(index, index * 35 % 700, blocks(35, index))).collect())
@@ -60,7 +60,7 @@ fn a_dropped_replica_keeps_its_blocks_for_a_view_but_not_beyond_a_restart() {
         let kept = Machine::new(node.pool.clone(), kept);
         append(&kept.replica, vec![write(0, 0, blocks(7, 0))]).await.unwrap();
         kept.apply_one(write(0, 0, blocks(7, 0)));
-        let _view = node.machine.replica.pin();
+        let _pin = node.machine.replica.pin();
         node.pool.drop_replica(ReplicaId(1)).await.unwrap();
         close_segment(&node.pool).await;
         assert_eq!(live_after_sweep(&node.env, &node.pool).await, 707);
@@ -84,7 +84,7 @@ fn a_search_for_blocks_of_a_dropped_replica_goes_on_after_a_restart_where_it_was
         node.pool.checkpoint().await.unwrap();
         replica.log().purge(replica.applied().unwrap()).await.unwrap();
         let pinned = node.pool.create_replica(store::descriptor(3)).await.unwrap();
-        let _view = pinned.pin();
+        let _pin = pinned.pin();
         node.pool.drop_replica(ReplicaId(3)).await.unwrap();
         node.take(vec![write(20, 0, blocks(1, 20))]).await;
         node.pool.checkpoint().await.unwrap();
@@ -154,7 +154,7 @@ fn old_data_that_looks_like_a_header_frees_nothing_in_the_next_segment() {
         let replica = &node.machine.replica;
         node.pool.checkpoint().await.unwrap();
         replica.log().purge(replica.applied().unwrap()).await.unwrap();
-        let _view = node.pool.create_replica(store::descriptor(3)).await.unwrap().pin();
+        let _pin = node.pool.create_replica(store::descriptor(3)).await.unwrap().pin();
         node.pool.drop_replica(ReplicaId(3)).await.unwrap();
         node.pool.checkpoint().await.unwrap();
 

@@ -1,9 +1,9 @@
 //! Pools and replicas for tests, and a state machine over a replica.
 
-pub mod life;
 pub mod model;
 pub mod node;
-pub mod views;
+pub mod restart;
+pub mod snapshots;
 
 use std::cell::RefCell;
 use std::io;
@@ -148,8 +148,8 @@ impl Machine {
                     let sequence = Sequence(state.sequence);
                     self.replica.apply_trim(id, sequence, start, count);
                 }
-                Body::Control(bytes) => match views::change_of(&bytes) {
-                    Some(change) => self.replica.apply_views(id, &change),
+                Body::Control(bytes) => match snapshots::change_of(&bytes) {
+                    Some(change) => self.replica.apply_snapshot_change(id, &change),
                     None => self.replica.apply_other(id, None, None),
                 },
             },

@@ -64,8 +64,8 @@ pub struct Model {
     /// Votes issued, of which the first `votes_acked` were acknowledged.
     pub votes: Vec<Vote>,
     pub votes_acked: usize,
-    /// Crashes so far: an acknowledgement of an earlier life does not count in this one.
-    pub life: u64,
+    /// Crashes so far: an acknowledgement of an earlier run does not count in this one.
+    pub run: u64,
 }
 
 impl Model {
@@ -121,7 +121,7 @@ impl Model {
             applied: std::mem::take(&mut self.applied),
             votes: std::mem::take(&mut self.votes),
             votes_acked: self.votes_acked,
-            life: self.life,
+            run: self.run,
         };
         Ok(())
     }

@@ -51,7 +51,7 @@ pub fn payload(replica: u64, op: u64, blocks: u32) -> Bytes {
 
 /// Appends an entry with `blocks` blocks of payload.
 pub fn append(streams: &StreamSet, replica: u64, op: u64, blocks: u32) -> Appended {
-    append_as(streams, SpaceClass::Normal, replica, op, blocks).expect("room")
+    append_as(streams, SpaceClass::Normal, replica, op, blocks).expect("space")
 }
 
 pub fn append_as(

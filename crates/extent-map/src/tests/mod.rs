@@ -3,7 +3,7 @@
 mod disk;
 mod formats;
 mod model;
+mod pruning;
 mod random;
 mod reread;
 mod resync;
-mod tidying;

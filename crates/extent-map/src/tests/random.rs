@@ -1,5 +1,5 @@
-//! Random histories: write, trim, move, pin, snapshot, merge, freeze, crash and replay, all
-//! reads and the accounting compared with the model.
+//! Random histories: write, trim, move, pin, snapshot, merge, freeze, crash and replay, all reads
+//! and the accounting compared with the model.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
@@ -347,7 +347,7 @@ impl Volume {
         assert_eq!(self.map.mapped_blocks_max(), mapped as u64);
     }
 
-    /// Checks that, after a full merge, the live places are exactly those that some view shows.
+    /// Checks that, after a full merge, the live places are exactly those that the model needs.
     async fn account(&mut self) {
         self.map.settle().await.unwrap();
         assert_eq!(self.map.delta_bytes(), 0);
@@ -363,7 +363,7 @@ impl Volume {
         }
     }
 
-    /// Checks that applying a diff to the view at its `since` yields the pinned view.
+    /// Checks that applying a diff to the blocks as of its `since` yields what the pin shows.
     async fn diff(&mut self) {
         if self.pins.is_empty() {
             return;
@@ -439,7 +439,7 @@ impl Volume {
             620..697 => self.change_holds(),
             697..700 => {
                 let floor = Sequence(self.dice.roll(self.sequence + 1));
-                self.map.forget_tombstones(floor);
+                self.map.expire_tombstones(floor);
             }
             700..800 => self.look().await,
             800..840 => self.diff().await,
@@ -447,7 +447,7 @@ impl Volume {
             880..920 => {
                 let target = self.dice.roll(3000) as usize;
                 self.map.merge(target).await.unwrap();
-                self.map.tidy(self.dice.roll(4) as usize, usize::MAX).await.unwrap();
+                self.map.prune(self.dice.roll(4) as usize, usize::MAX).await.unwrap();
             }
             920..970 => self.checkpoint().await,
             970..980 => self.crash().await,

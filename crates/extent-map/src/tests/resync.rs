@@ -1,4 +1,4 @@
-//! Copying a view to another map through diffs.
+//! Copying what a pin shows to another map through diffs.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -9,8 +9,8 @@ use super::disk::Disk;
 use super::random::{Volume, run};
 use crate::{DiffPage, ExtentMap, PageCache};
 
-/// A map that applies a view's diffs, in pieces and in any order, shows the same view and can pass
-/// it on, holes included.
+/// A map that applies a pin's diffs, in pieces and in any order, shows the same blocks and can pass
+/// them on, holes included.
 #[test]
 fn resync() {
     for seed in 0..6 {

@@ -89,7 +89,7 @@ impl Copy {
     }
 
     /// The snapshot of that name or id; `None` for the volume itself.
-    fn view(&self, snapshot: Option<&str>) -> Result<Option<&Kept>, String> {
+    fn select_snapshot(&self, snapshot: Option<&str>) -> Result<Option<&Kept>, String> {
         let is = |kept: &&Kept| {
             kept.name.as_deref() == snapshot || Some(&*kept.id.to_string()) == snapshot
         };
@@ -143,7 +143,7 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
         return Err(format!("{problem}\n{shown}"));
     };
     let volume = copy.volume.as_ref().map_err(Clone::clone)?;
-    let snapshot = copy.view(asked.snapshot.as_deref())?;
+    let snapshot = copy.select_snapshot(asked.snapshot.as_deref())?;
     let volume =
         &OfflineVolume { size: snapshot.map_or(volume.size, |it| it.size), ..volume.clone() };
     let snapshot = snapshot.map(|kept| kept.id);

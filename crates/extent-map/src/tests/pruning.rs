@@ -1,4 +1,5 @@
-//! What tidying reads after a view has gone, and pages of a diff that end inside a block.
+//! What pruning reads after a snapshot or pin has gone, and pages of a diff that end inside a
+//! block.
 
 use std::collections::BTreeSet;
 use std::rc::Rc;
@@ -58,12 +59,12 @@ impl Nightly {
         self.map = ExtentMap::load(&root, self.disk.clone(), &PageCache::new(0)).await.unwrap();
     }
 
-    /// Tidies. Returns the ranges that it has read, and the blocks that it has freed.
-    async fn tidy(&self) -> (usize, usize) {
+    /// Prunes. Returns the ranges that it has read, and the blocks that it has freed.
+    async fn prune(&self) -> (usize, usize) {
         let (live, mut read) = (self.disk.accounts.borrow().live.len(), 0);
-        while self.map.is_untidy() {
+        while self.map.needs_pruning() {
             let before = self.disk.reads.get();
-            self.map.tidy(1, usize::MAX).await.unwrap();
+            self.map.prune(1, usize::MAX).await.unwrap();
             read += usize::from(self.disk.reads.get() > before);
         }
         (read, live - self.disk.accounts.borrow().live.len())
@@ -81,18 +82,18 @@ fn a_deletion_reads_only_ranges_with_its_label_also_after_a_restart() {
         }
         volume.map.merge(0).await.unwrap();
         volume.restart().await;
-        assert_eq!(volume.tidy().await, (0, 0), "a restart alone leaves nothing to look for");
+        assert_eq!(volume.prune().await, (0, 0), "a restart alone leaves nothing to look for");
 
         let pin = volume.map.pin_with(Sequence(volume.sequence), volume.snapshots.clone());
         volume.map.unpin(pin);
-        assert_eq!(volume.tidy().await, (0, 0), "nor does a view that held nothing");
+        assert_eq!(volume.prune().await, (0, 0), "nor does a pin that held nothing");
 
         volume.map.remove_snapshot(volume.snapshots[1]);
         volume.restart().await;
-        assert_eq!(volume.tidy().await, (10, 0), "the oldest snapshot holds these, too");
+        assert_eq!(volume.prune().await, (10, 0), "the oldest snapshot holds these, too");
         assert_eq!(volume.map.charged_to(volume.snapshots[0]), 20);
         volume.map.remove_snapshot(volume.snapshots[0]);
-        assert_eq!(volume.tidy().await, (20, 20));
+        assert_eq!(volume.prune().await, (20, 20));
     });
 }
 
@@ -104,10 +105,10 @@ fn labels_of_merged_chunks_still_spare_most_of_the_history() {
             let mut volume = Nightly::with(100, days, daily).await;
             volume.restart().await;
             volume.map.remove_snapshot(volume.snapshots[0]);
-            let (oldest, freed) = volume.tidy().await;
+            let (oldest, freed) = volume.prune().await;
             volume.restart().await;
             volume.map.remove_snapshot(volume.snapshots[days as usize / 2]);
-            let (middle, _) = volume.tidy().await;
+            let (middle, _) = volume.prune().await;
             println!(
                 "{days} days: of 100 ranges {oldest} and {middle} are read, {freed} blocks freed"
             );

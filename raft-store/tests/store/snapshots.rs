@@ -1,10 +1,11 @@
-//! Entries that cut and forget snapshots, and what the views of a volume must then show.
+//! Entries that cut and delete snapshots, and what the head and the snapshots of a volume must then
+//! show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use ballast_block::{BLOCK_SIZE, BlockRange, SnapshotId};
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::replica::{ReadContent, ReadError, Replica, ViewChange};
+use ballast_raft_store::replica::{ReadContent, ReadError, Replica, SnapshotChange};
 use ballast_raft_store::types::{Entry, EntryPayload};
 
 use super::entry;
@@ -21,17 +22,17 @@ pub fn cut(index: u64, number: u64) -> Entry {
     control(index, format!("cut {number}"))
 }
 
-pub fn forget(index: u64, number: u64) -> Entry {
-    control(index, format!("forget {number}"))
+pub fn delete(index: u64, number: u64) -> Entry {
+    control(index, format!("delete {number}"))
 }
 
-/// What a control entry of [`cut`] or [`forget`] does.
-pub fn change_of(control: &[u8]) -> Option<ViewChange> {
+/// What a control entry of [`cut`] or [`delete`] does.
+pub fn change_of(control: &[u8]) -> Option<SnapshotChange> {
     let (verb, number) = std::str::from_utf8(control).ok()?.split_once(' ')?;
     let ids = vec![snapshot(number.parse().ok()?)];
     match verb {
-        "cut" => Some(ViewChange { cut: ids, ..ViewChange::default() }),
-        "forget" => Some(ViewChange { forget: ids, ..ViewChange::default() }),
+        "cut" => Some(SnapshotChange { cut: ids, ..SnapshotChange::default() }),
+        "delete" => Some(SnapshotChange { delete: ids, ..SnapshotChange::default() }),
         _ => None,
     }
 }
@@ -65,14 +66,14 @@ fn first_word(block: &[u8]) -> u64 {
 
 /// A volume as full copies. Every write must have a stamp of its own, and none may be 0.
 #[derive(Clone)]
-pub struct Views {
+pub struct Expected {
     pub head: Words,
     /// Every snapshot that was ever cut.
     pub ever: BTreeMap<SnapshotId, Words>,
     pub kept: BTreeSet<SnapshotId>,
 }
 
-impl Views {
+impl Expected {
     pub fn over(head: Words) -> Self {
         Self { head, ever: BTreeMap::new(), kept: BTreeSet::new() }
     }
@@ -97,15 +98,15 @@ impl Views {
                 let change = change_of(bytes).unwrap();
                 self.ever.extend(change.cut.iter().map(|id| (*id, self.head.clone())));
                 self.kept.extend(change.cut);
-                self.kept.retain(|id| !change.forget.contains(id));
+                self.kept.retain(|id| !change.delete.contains(id));
             }
         }
     }
 
     /// The blocks that the head needs, and those that only snapshots need.
     pub fn needed(&self) -> (u64, u64) {
-        let views = self.kept.iter().map(|id| &self.ever[id]).chain([&self.head]);
-        let all: BTreeSet<u64> = views.flatten().copied().filter(|word| *word != 0).collect();
+        let shown = self.kept.iter().map(|id| &self.ever[id]).chain([&self.head]);
+        let all: BTreeSet<u64> = shown.flatten().copied().filter(|word| *word != 0).collect();
         let head = self.head.iter().filter(|word| **word != 0).count();
         (head as u64, (all.len() - head) as u64)
     }

@@ -1,9 +1,9 @@
-//! Tidying: frees the versions that died with a view, and merges wide trims, a few ranges at a
-//! time.
+//! Pruning: frees the versions that died with a snapshot or pin, and merges wide trims, a few
+//! ranges at a time.
 //!
-//! Dropping a view only notes which ends may have died ([`crate::label`]). A pass over the
-//! directory then merges the ranges that have a chunk with such a label. Views that go meanwhile
-//! wait for the next pass, so that many deletions share one.
+//! Dropping a snapshot or pin only notes which ends may have died ([`crate::label`]). A pass over
+//! the directory then merges the ranges that have a chunk with such a label. Deletions during a
+//! pass wait for the next one, so that many share it.
 
 use crate::label::{Label, Labels};
 use crate::merge::Prune;
@@ -12,26 +12,26 @@ use crate::types::{FreedSink, MapError, PageIo};
 use crate::{ExtentMap, turn};
 
 /// Ranges whose labels are compared before other tasks get their turn: some 100 microseconds.
-const RANGES_PER_LOOK: usize = 1024;
+const RANGES_PER_TURN: usize = 1024;
 
 /// The ends of versions that may be dead.
 #[derive(Default)]
-pub(crate) struct Untidy {
+pub(crate) struct Unpruned {
     /// What the running pass looks for; empty if none runs.
     sought: Labels,
     /// The first range that the pass has not finished.
     next: u32,
-    /// Numbers the passes, because two tasks may tidy at once.
+    /// Numbers the passes, because two tasks may prune at once.
     pass: u64,
     waiting: Labels,
 }
 
-impl Untidy {
+impl Unpruned {
     pub fn note(&mut self, label: Label) {
         self.waiting.insert(label);
     }
 
-    /// Everything that is not tidied everywhere yet.
+    /// Everything that is not pruned everywhere yet.
     pub fn labels(&self) -> Labels {
         let mut all = self.waiting.clone();
         self.sought.as_slice().iter().for_each(|label| all.insert(*label));
@@ -49,53 +49,53 @@ enum Found {
     Range(u32, u64),
     /// Nothing among the ranges that it has looked at so far.
     NothingYet,
-    /// The map is tidy.
+    /// Nothing is left to prune.
     Nothing,
 }
 
 impl State {
-    fn next_untidy(&mut self) -> Found {
-        if self.untidy.is_empty() {
+    fn next_unpruned(&mut self) -> Found {
+        if self.unpruned.is_empty() {
             return Found::Nothing;
         }
-        if self.untidy.sought.is_empty() {
-            self.untidy.sought = std::mem::take(&mut self.untidy.waiting);
-            self.untidy.next = 0;
-            self.untidy.pass += 1;
+        if self.unpruned.sought.is_empty() {
+            self.unpruned.sought = std::mem::take(&mut self.unpruned.waiting);
+            self.unpruned.next = 0;
+            self.unpruned.pass += 1;
         }
-        for _ in 0..RANGES_PER_LOOK {
+        for _ in 0..RANGES_PER_TURN {
             // In a map that is being wiped, head pages hold dead versions too.
             let range = match self.holds.has_head() {
-                true => self.history.range(self.untidy.next..).next().copied(),
-                false => self.directory.next_present(self.untidy.next, u32::MAX),
+                true => self.history.range(self.unpruned.next..).next().copied(),
+                false => self.directory.next_present(self.unpruned.next, u32::MAX),
             };
             let Some(range) = range else {
-                self.untidy.sought = Labels::default();
+                self.unpruned.sought = Labels::default();
                 break;
             };
             let pages = self.directory.range(range).expect("it is present");
-            let is_sought = |label| self.untidy.sought.overlaps(label);
+            let is_sought = |label| self.unpruned.sought.overlaps(label);
             if !self.holds.has_head() || pages.labels().any(is_sought) {
-                return Found::Range(range, self.untidy.pass);
+                return Found::Range(range, self.unpruned.pass);
             }
-            self.untidy.next = range + 1;
+            self.unpruned.next = range + 1;
         }
         Found::NothingYet
     }
 }
 
 impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
-    /// Whether [`Self::tidy`] has something to do.
-    pub fn is_untidy(&self) -> bool {
-        !self.state.borrow().untidy.is_empty() || self.has_wide_trim()
+    /// Whether [`Self::prune`] has something to do.
+    pub fn needs_pruning(&self) -> bool {
+        !self.state.borrow().unpruned.is_empty() || self.has_wide_trim()
     }
 
-    /// Works on wide trims and on what dropped views have left. Stops after `ranges` ranges, or
-    /// once the pages that it has made dirty reach `dirty_bytes`.
+    /// Works on wide trims and on what dropped snapshots and pins have left. Stops after `ranges`
+    /// ranges, or once the pages that it has made dirty reach `dirty_bytes`.
     ///
     /// # Errors
-    /// [`MapError`]. The range stays untidy.
-    pub async fn tidy(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
+    /// [`MapError`]. The range stays unpruned.
+    pub async fn prune(&self, ranges: usize, dirty_bytes: usize) -> Result<(), MapError> {
         let most = self.dirty_bytes().saturating_add(dirty_bytes);
         for _ in 0..ranges {
             let has_worked = self.trim_next().await? || self.prune_next().await?;
@@ -106,7 +106,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Merges the changes of some ranges, within the limits of [`Self::tidy`].
+    /// Merges the changes of some ranges, within the limits of [`Self::prune`].
     ///
     /// # Errors
     /// As [`Self::merge`].
@@ -120,19 +120,19 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         Ok(())
     }
 
-    /// Whether [`Self::merge`] leaves a wide trim to [`Self::tidy`].
+    /// Whether [`Self::merge`] leaves a wide trim to [`Self::prune`].
     pub fn has_wide_trim(&self) -> bool {
         let state = self.state.borrow();
         state.holds.has_snapshots() && !state.wide.is_empty()
     }
 
-    /// Merges and tidies everything. All accounting is exact afterwards (the quiet point).
+    /// Merges and prunes everything. All accounting is exact afterwards (the quiet point).
     ///
     /// # Errors
     /// As [`Self::merge`].
     pub async fn settle(&self) -> Result<(), MapError> {
         self.merge(0).await?;
-        self.tidy(usize::MAX, usize::MAX).await
+        self.prune(usize::MAX, usize::MAX).await
     }
 
     /// Merges the oldest wide trim into its next range. Returns whether there was one.
@@ -145,15 +145,15 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 
     async fn prune_next(&self) -> Result<bool, MapError> {
-        let found = self.state.borrow_mut().next_untidy();
+        let found = self.state.borrow_mut().next_unpruned();
         match found {
             Found::Nothing => return Ok(false),
             Found::NothingYet => turn().await,
             Found::Range(range, pass) => {
                 self.merge_range(range, Prune::All).await?;
-                let untidy = &mut self.state.borrow_mut().untidy;
-                if untidy.pass == pass {
-                    untidy.next = untidy.next.max(range + 1);
+                let unpruned = &mut self.state.borrow_mut().unpruned;
+                if unpruned.pass == pass {
+                    unpruned.next = unpruned.next.max(range + 1);
                 }
             }
         }

@@ -9,8 +9,8 @@ use std::path::Path;
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::store::life::{recovered, some_entry};
 use crate::store::model::{Model, Op, VOLUME};
+use crate::store::restart::{recovered, some_entry};
 use crate::store::{self, Machine, read};
 use crate::support::crash::{IN_FLIGHT, Random, crash, env_of};
 use crate::support::pool::path;
@@ -28,19 +28,19 @@ use openraft::type_config::TypeConfigExt;
 
 const REPLICAS: u64 = 3;
 
-struct Life {
+struct Run {
     env: MemoryEnv,
     base: Image,
     pool: Pool,
     machines: Vec<Machine>,
     models: Vec<Rc<RefCell<Model>>>,
     term: u64,
-    /// Bytes of log and segments cleaned in earlier lives.
+    /// Bytes of log and segments cleaned in earlier runs.
     written: u64,
     cleaned: u64,
 }
 
-impl Life {
+impl Run {
     async fn first() -> Self {
         let env = MemoryEnv::default();
         store::format(&env, &path()).await;
@@ -55,14 +55,14 @@ impl Life {
         Self { env, base, pool, machines, models, term: 1, written: 0, cleaned: 0 }
     }
 
-    /// Crashes, reopens the pool, checks it against the models, and returns the next life.
+    /// Crashes, reopens the pool, checks it against the models, and returns the next run.
     async fn next(self, random: &mut Random) -> Self {
         let Self { env, base, pool, machines, models, term, written, cleaned } = self;
         let events = env.disk.borrow().events.len();
         let mode = random.pick(&IN_FLIGHT);
         let image = crash(&base, &env, events, mode, random);
         // Ignore acknowledgements that still reach the crashed process.
-        models.iter().for_each(|model| model.borrow_mut().life += 1);
+        models.iter().for_each(|model| model.borrow_mut().run += 1);
         let stats = pool.stats();
         let written = written + stats.log_bytes_written;
         let cleaned = cleaned + stats.cleaner_segments;
@@ -113,11 +113,11 @@ impl Life {
         let mut log = self.machines[nth].replica.log();
         log.append(entries, IOFlushed::signal(send)).await.unwrap();
         let model = self.models[nth].clone();
-        let life = model.borrow().life;
+        let started_in = model.borrow().run;
         self.env.as_env().spawn(async move {
             if let Ok(Ok(())) = receive.await {
                 let mut model = model.borrow_mut();
-                if model.life == life {
+                if model.run == started_in {
                     model.acked = model.acked.max(issued);
                 }
             }
@@ -160,12 +160,12 @@ impl Life {
         self.term += 1;
         let vote = Vote::new(self.term, nth as u64);
         model.borrow_mut().votes.push(vote);
-        let (number, life) = (model.borrow().votes.len(), model.borrow().life);
+        let (number, started_in) = (model.borrow().votes.len(), model.borrow().run);
         let mut log = self.machines[nth].replica.log();
         self.env.as_env().spawn(async move {
             if log.save_vote(&vote).await.is_ok() {
                 let mut model = model.borrow_mut();
-                if model.life == life {
+                if model.run == started_in {
                     model.votes_acked = model.votes_acked.max(number);
                 }
             }
@@ -232,32 +232,32 @@ impl Life {
     }
 }
 
-fn live(seed: u64, lives: u64, steps: u64) -> (u64, u64) {
+fn crash_repeatedly(seed: u64, runs: u64, steps: u64) -> (u64, u64) {
     run(async {
         let mut random = Random(seed);
-        let mut life = Life::first().await;
-        for _ in 0..lives {
+        let mut current = Run::first().await;
+        for _ in 0..runs {
             for _ in 0..random.below(steps) {
-                life.step(&mut random).await;
+                current.step(&mut random).await;
             }
-            life = life.next(&mut random).await;
+            current = current.next(&mut random).await;
         }
-        (life.written, life.cleaned)
+        (current.written, current.cleaned)
     })
 }
 
 #[test]
-fn many_short_lives() {
+fn many_short_runs() {
     for seed in 0..20 {
-        live(seed, 12, 60);
+        crash_repeatedly(seed, 12, 60);
     }
 }
 
 #[test]
-fn some_long_lives() {
+fn some_long_runs() {
     let (mut written, mut cleaned) = (0, 0);
     for seed in 100..106 {
-        let (more_written, more_cleaned) = live(seed, 3, 1500);
+        let (more_written, more_cleaned) = crash_repeatedly(seed, 3, 1500);
         written += more_written;
         cleaned += more_cleaned;
     }

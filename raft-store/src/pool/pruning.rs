@@ -1,12 +1,12 @@
 //! The keeper's background work on maps with history: in short steps, so that no host waits for it.
 //!
-//! It frees what deleted snapshots and dropped views held. It also merges the changes of a volume
+//! It frees what deleted snapshots and dropped pins held. It also merges the changes of a volume
 //! with snapshots once that is idle, because only a merge tells what its snapshots take.
 
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::limits::{KEEPER_PERIOD_MS, TIDY_RANGES};
+use crate::limits::{KEEPER_PERIOD_MS, PRUNE_RANGES};
 use crate::pool::CheckpointError;
 use crate::pool::cleaner::map_failed;
 use crate::pool::shared::Shared;
@@ -23,26 +23,26 @@ impl Shared {
     }
 
     /// Does a step for the next replica that needs one, in turn. Returns whether it did.
-    pub(crate) async fn tidy_some(&self) -> bool {
-        let (mut replicas, last) = (self.all(), self.tidied_last.get());
+    pub(crate) async fn prune_some(&self) -> bool {
+        let (mut replicas, last) = (self.all(), self.pruned_last.get());
         let first = replicas.partition_point(|one| one.descriptor.replica <= last);
         replicas.rotate_left(first);
-        let needs_step = |one: &Rc<ReplicaInner>| one.is_untidy() || one.rests_unmerged();
+        let needs_step = |one: &Rc<ReplicaInner>| one.needs_pruning() || one.rests_unmerged();
         let Some(replica) = replicas.into_iter().find(needs_step) else { return false };
-        self.tidied_last.set(replica.descriptor.replica);
-        let done = match replica.is_untidy() {
-            true => replica.tidy().await,
+        self.pruned_last.set(replica.descriptor.replica);
+        let done = match replica.needs_pruning() {
+            true => replica.prune().await,
             false => replica.merge_at_rest().await,
         };
-        done.inspect_err(|error| tracing::error!(%error, "a map can't be tidied")).is_ok()
+        done.inspect_err(|error| tracing::error!(%error, "cannot prune an extent map")).is_ok()
     }
 }
 
 impl ReplicaInner {
-    pub(crate) fn is_untidy(&self) -> bool {
+    pub(crate) fn needs_pruning(&self) -> bool {
         let resync = self.resync.borrow();
-        self.map.borrow().is_untidy()
-            || resync.as_ref().is_some_and(|it| !it.damaged.get() && it.map.is_untidy())
+        self.map.borrow().needs_pruning()
+            || resync.as_ref().is_some_and(|it| !it.damaged.get() && it.map.needs_pruning())
     }
 
     /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
@@ -60,26 +60,26 @@ impl ReplicaInner {
     async fn merge_at_rest(&self) -> Result<(), CheckpointError> {
         let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
         let before = map.mergeable_bytes();
-        let merged = map.merge_step(TIDY_RANGES, dirty).await;
+        let merged = map.merge_step(PRUNE_RANGES, dirty).await;
         let merged = merged.inspect_err(|error| self.note_map_damage(error));
         self.note_merged(before);
         merged.map_err(|error| map_failed(self.descriptor.replica, &error))
     }
 
-    /// One step of tidying, in the replica's map and in that of its resync.
-    pub(crate) async fn tidy(&self) -> Result<(), CheckpointError> {
+    /// One step of pruning, in the replica's map and in that of its resync.
+    pub(crate) async fn prune(&self) -> Result<(), CheckpointError> {
         let (map, dirty) = (self.map(), self.shared.budget.dirty_bytes / STEP_DIRTY_ONE_IN);
         let before = map.mergeable_bytes();
-        let mut tidied = map.tidy(TIDY_RANGES, dirty).await;
-        if let Err(error) = &tidied {
+        let mut pruned = map.prune(PRUNE_RANGES, dirty).await;
+        if let Err(error) = &pruned {
             self.note_map_damage(error);
         }
         let resync = self.resync.borrow().clone();
         if let Some(resync) = resync.filter(|it| !it.damaged.get()) {
-            let aside = resync.map.tidy(TIDY_RANGES, dirty).await;
-            tidied = tidied.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));
+            let aside = resync.map.prune(PRUNE_RANGES, dirty).await;
+            pruned = pruned.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));
         }
         self.note_merged(before);
-        tidied.map_err(|error| map_failed(self.descriptor.replica, &error))
+        pruned.map_err(|error| map_failed(self.descriptor.replica, &error))
     }
 }
