@@ -39,6 +39,7 @@ use tokio::sync::{oneshot, watch};
 use crate::acks::{Acks, NotesAcks};
 use crate::elections::{ElectionHold, guard_elections};
 use crate::machine::{DecodeStateError, Machine, StateMachine};
+use crate::quiesce::Sleep;
 use crate::read_gate::{self, ReadGate, Reads};
 use crate::snapshot::{Checkpoint, GroupSnapshot};
 
@@ -206,13 +207,7 @@ pub(crate) struct Inner {
     pub(crate) heard: Cell<Instant>,
     /// When the group last received a request.
     pub(crate) used: Cell<Instant>,
-    /// Whether ticks and heartbeats are off here (see `quiesce`).
-    pub(crate) asleep: Cell<bool>,
-    pub(crate) sleeps_as_leader: Cell<bool>,
-    /// Whether they have been off since the start.
-    pub(crate) dormant: Cell<bool>,
-    /// When this follower last agreed to sleep, and its last entry then.
-    pub(crate) agreed: Cell<Option<(Instant, Option<LogId>)>>,
+    pub(crate) sleep: Cell<Sleep>,
     _tasks: RefCell<Vec<OwnedTask>>,
 }
 
@@ -270,10 +265,7 @@ impl Group {
             election_holds: Cell::new(0),
             heard: Cell::new(start),
             used: Cell::new(start),
-            asleep: Cell::new(false),
-            sleeps_as_leader: Cell::new(false),
-            dormant: Cell::new(false),
-            agreed: Cell::new(None),
+            sleep: Cell::new(Sleep::Awake),
             _tasks: RefCell::default(),
         };
         let group = Self { inner: Rc::new(inner) };

@@ -11,11 +11,39 @@ use std::time::Duration;
 use ballast_block::NodeId;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Health;
+use ballast_raft_store::types::LogId;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::elections::ElectionHold;
 use crate::group::Group;
 use crate::read_gate::GateShut;
+
+/// Whether a member sleeps, and why. Ticks and heartbeats are on only while it is awake.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Sleep {
+    Awake,
+    /// Asleep since its start. A leader's request to sleep may arrive before its first heartbeat.
+    Dormant(Option<Agreement>),
+    AsLeader,
+    AsFollower(Agreement),
+}
+
+/// When a follower agreed to sleep, and its last entry then.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Agreement {
+    at: Instant,
+    last: Option<LogId>,
+}
+
+impl Sleep {
+    fn agreement(self) -> Option<Agreement> {
+        match self {
+            Sleep::Awake | Sleep::AsLeader => None,
+            Sleep::Dormant(agreement) => agreement,
+            Sleep::AsFollower(agreement) => Some(agreement),
+        }
+    }
+}
 
 impl Group {
     /// Wakes the group if it sleeps, then passes the read gate. Returns the leader's term.
@@ -50,11 +78,9 @@ impl Group {
 
     /// Wakes the group. Returns whether it was asleep.
     pub fn wake(&self) -> bool {
-        if !self.inner.asleep.replace(false) {
+        if self.inner.sleep.replace(Sleep::Awake) == Sleep::Awake {
             return false;
         }
-        self.inner.dormant.set(false);
-        self.inner.sleeps_as_leader.set(false);
         let raft = self.inner.raft.clone();
         raft.runtime_config().heartbeat(true);
         raft.runtime_config().tick(true);
@@ -67,13 +93,13 @@ impl Group {
 
     /// Whether the group sleeps here.
     pub fn is_asleep(&self) -> bool {
-        self.inner.asleep.get()
+        self.inner.sleep.get() != Sleep::Awake
     }
 
     /// On the leader: the term and last index that all members share, if the group has been idle
     /// since `since` and every member has everything.
     pub fn may_sleep(&self, since: Instant) -> Option<(u64, u64)> {
-        if self.inner.asleep.get() || self.was_used_after(since) {
+        if self.is_asleep() || self.was_used_after(since) {
             return None;
         }
         let metrics = self.inner.raft.metrics();
@@ -99,8 +125,11 @@ impl Group {
         // A suspect stays awake: it needs a heartbeat to be cleared.
         let agrees = agrees && self.replica().health() == Health::Good;
         if agrees {
-            self.sleep();
-            self.inner.agreed.set(Some((self.inner.env.now(), self.replica().last())));
+            let agreement = Agreement { at: self.inner.env.now(), last: self.replica().last() };
+            self.sleep(match self.is_dormant() {
+                true => Sleep::Dormant(Some(agreement)),
+                false => Sleep::AsFollower(agreement),
+            });
         }
         agrees
     }
@@ -108,22 +137,23 @@ impl Group {
     /// On the leader, if [`Self::may_sleep`]: sleeps before its members are asked to, so that no
     /// new heartbeat wakes them again. The caller must wake the group unless every member agrees.
     pub fn sleep_as_leader(&self) {
-        self.sleep();
-        self.inner.sleeps_as_leader.set(true);
+        self.sleep(Sleep::AsLeader);
     }
 
     /// Whether it sleeps since [`Self::sleep_as_leader`]. Much cheaper than asking openraft.
     pub fn sleeps_as_leader(&self) -> bool {
-        self.inner.sleeps_as_leader.get()
+        self.inner.sleep.get() == Sleep::AsLeader
     }
 
     /// Wakes a follower that has taken an append which came at `arrived`, unless that brought
     /// nothing new and was on its way when this member agreed to sleep. Nobody would put it to
     /// sleep again, so it would campaign. A leader that is awake wakes it with a later heartbeat.
     pub fn wake_for_append(&self, arrived: Instant) {
-        let is_straggler = self.inner.agreed.get().is_some_and(|(at, last)| {
-            arrived < at.after(2 * self.inner.settings.heartbeat) && last == self.replica().last()
-        });
+        let is_straggler =
+            self.inner.sleep.get().agreement().is_some_and(|Agreement { at, last }| {
+                arrived < at.after(2 * self.inner.settings.heartbeat)
+                    && last == self.replica().last()
+            });
         if !is_straggler {
             self.wake();
         }
@@ -138,13 +168,12 @@ impl Group {
     /// may name is from its last vote. A message or a request wakes it as usual. Otherwise only
     /// [`Self::seek_leader`] does, so the caller must see to that.
     pub fn lie_dormant(&self) {
-        self.sleep();
-        self.inner.dormant.set(true);
+        self.sleep(Sleep::Dormant(self.inner.sleep.get().agreement()));
     }
 
     /// Whether it has slept since its start.
     pub fn is_dormant(&self) -> bool {
-        self.inner.dormant.get()
+        matches!(self.inner.sleep.get(), Sleep::Dormant(_))
     }
 
     /// Whether it has run for long enough to vote and to campaign.
@@ -162,8 +191,8 @@ impl Group {
         }
     }
 
-    fn sleep(&self) {
-        self.inner.asleep.set(true);
+    fn sleep(&self, how: Sleep) {
+        self.inner.sleep.set(how);
         let config = self.inner.raft.runtime_config();
         config.heartbeat(false);
         config.tick(false);
@@ -173,7 +202,7 @@ impl Group {
     /// campaigns only after a full timeout without contact (hazard **election-on-wake**). Jitter
     /// spreads the elections of the node's groups (hazard **election-storm**).
     pub fn lost_node(&self, node: NodeId) {
-        if !self.inner.asleep.get() || self.is_dormant() || self.leader_node() != Some(node) {
+        if !self.is_asleep() || self.is_dormant() || self.leader_node() != Some(node) {
             return;
         }
         let inner = self.inner.clone();
