@@ -55,7 +55,7 @@ async fn answer_all(connection: &mut Connection, association: &Association) {
             event = connection.next_event() => event,
         };
         let Some(Event::Admin(command)) = event else { return };
-        association.heard.set(hosts.env.now());
+        association.activity.note_admin_command(hosts.env.now());
         if let Some(answer) = answer(&hosts, association, &command).await {
             connection.session.answer(command.id(), answer);
         }
@@ -76,8 +76,7 @@ async fn answer(hosts: &Rc<Hosts>, association: &Association, command: &Command)
             association.notify();
             // Usually the host's first ANA log then has the outcome. Without a leader the path
             // stays a standby, and the host waits without errors.
-            let is_decided = |it: &Association| it.decisions.get() > 0 || it.is_over();
-            timeout(&hosts.env, LEADER_MAX, association.until(is_decided)).await;
+            timeout(&hosts.env, LEADER_MAX, association.until(Association::was_decided)).await;
             Some(Answer::Done(0))
         }
         Step::Disabled => {
@@ -86,7 +85,7 @@ async fn answer(hosts: &Rc<Hosts>, association: &Association, command: &Command)
         }
         Step::NeedsSize => {
             let size = Box::pin(size_at_leader(hosts, association)).await;
-            association.size_told.set(Some(size.unwrap_or(0)));
+            association.size.note_told(size);
             Some(association.controller.borrow().namespace(size))
         }
         Step::NeedsPaths => unreachable!("only a discovery controller has that log"),

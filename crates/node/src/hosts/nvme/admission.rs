@@ -142,11 +142,11 @@ pub(super) fn join(
     let fits = |it: &Rc<Association>| {
         (it.target.subsystem, it.host.as_str()) == (subsystem, host)
             && it.controller.borrow().was_enabled()
-            && !it.has_io_queue.get()
+            && !it.activity.has_io_queue()
     };
     let association = hosts.nvme.living.borrow().get(&(group_id, controller)).cloned();
     let association = association.filter(fits).ok_or(ConnectError::NoSuchController)?;
-    association.has_io_queue.set(true);
+    association.activity.note_io_queue();
     association.notify();
     Ok(association)
 }

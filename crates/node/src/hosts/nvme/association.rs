@@ -13,6 +13,8 @@ use ballast_nvme_tcp::names::Subsystem;
 use ballast_nvme_tcp::{AnaState, Controller};
 use tokio::sync::Notify;
 
+use super::activity::Activity;
+use super::size::Size;
 use crate::counter;
 use crate::hosts::Hosts;
 use crate::hosts::client::VolumeClient;
@@ -55,8 +57,17 @@ pub(super) enum Ending {
 }
 
 enum Path {
-    Standby,
-    Open(Rc<VolumeClient>),
+    Standby {
+        /// Whether a leader has decided a request to open the path.
+        was_decided: bool,
+        /// An administrator wants this path open, even if another one lives.
+        takes_over: bool,
+    },
+    Open {
+        client: Rc<VolumeClient>,
+        /// Whether the host has sent I/O on it.
+        was_used: bool,
+    },
     Over,
 }
 
@@ -70,27 +81,12 @@ pub(super) struct Association {
     pub(super) from: String,
     pub(super) controller: RefCell<Controller>,
     path: RefCell<Path>,
-    pub(super) begun: Instant,
-    /// When the host last sent a command.
-    pub(super) heard: Cell<Instant>,
-    pub(super) has_io_queue: Cell<bool>,
-    /// Whether the host has sent I/O since the path opened.
-    pub(super) was_used: Cell<bool>,
-    /// Since when commands are in flight and none has completed.
-    pub(super) waiting_since: Cell<Option<Instant>>,
-    /// The size in bytes that the host was told last; 0 if it asked in vain.
-    pub(super) size_told: Cell<Option<u64>>,
-    /// The size in the cluster's state, and the revision of that state.
-    pub(super) size_known: Cell<u64>,
-    pub(super) revision_seen: Cell<u64>,
-    /// When that size last grew, and how often that has been announced.
-    pub(super) growth: Cell<Option<(Instant, usize)>>,
-    /// How often the leader has decided a request to open the path.
-    pub(super) decisions: Cell<u64>,
-    /// An administrator wants this path open, even if another one lives.
-    pub(super) takes_over: Cell<bool>,
+    pub(super) activity: Activity,
+    pub(super) size: Size,
+    /// The revision of the cluster's state that the lease and the size were last checked against.
+    revision_checked: Cell<u64>,
     /// A standby should check whether the open path lives, and an open path its own state.
-    pub(super) should_look: Cell<bool>,
+    should_poll: Cell<bool>,
     changed: Notify,
 }
 
@@ -101,26 +97,18 @@ impl Association {
         (host, from): (String, String),
         now: Instant,
     ) -> Self {
-        let size_known = Cell::new(target.size);
+        let size = Size::new(target.size);
         Self {
             id,
             target,
             host,
             from,
             controller: RefCell::new(controller),
-            path: RefCell::new(Path::Standby),
-            begun: now,
-            heard: Cell::new(now),
-            has_io_queue: Cell::new(false),
-            was_used: Cell::new(false),
-            waiting_since: Cell::new(None),
-            size_told: Cell::new(None),
-            size_known,
-            growth: Cell::new(None),
-            revision_seen: Cell::new(0),
-            decisions: Cell::new(0),
-            takes_over: Cell::new(false),
-            should_look: Cell::new(false),
+            path: RefCell::new(Path::Standby { was_decided: false, takes_over: false }),
+            activity: Activity::new(now),
+            size,
+            revision_checked: Cell::new(0),
+            should_poll: Cell::new(false),
             changed: Notify::new(),
         }
     }
@@ -140,8 +128,8 @@ impl Association {
     /// The attachment, while the path is open.
     pub(super) fn client(&self) -> Option<Rc<VolumeClient>> {
         match &*self.path.borrow() {
-            Path::Open(client) => Some(client.clone()),
-            Path::Standby | Path::Over => None,
+            Path::Open { client, .. } => Some(client.clone()),
+            Path::Standby { .. } | Path::Over => None,
         }
     }
 
@@ -150,25 +138,80 @@ impl Association {
     }
 
     pub(super) fn is_standby(&self) -> bool {
-        matches!(*self.path.borrow(), Path::Standby)
+        matches!(*self.path.borrow(), Path::Standby { .. })
     }
 
-    pub(super) fn look(&self) {
-        self.should_look.set(true);
+    /// Whether a leader has decided a request to open the path, or none is needed any more.
+    pub(super) fn was_decided(&self) -> bool {
+        !matches!(*self.path.borrow(), Path::Standby { was_decided: false, .. })
+    }
+
+    pub(super) fn note_decision(&self) {
+        if let Path::Standby { was_decided, .. } = &mut *self.path.borrow_mut() {
+            *was_decided = true;
+        }
         self.notify();
+    }
+
+    /// Whether the host has sent I/O on the open path.
+    pub(super) fn was_used(&self) -> bool {
+        matches!(*self.path.borrow(), Path::Open { was_used: true, .. })
+    }
+
+    /// Notes I/O from the host. The first changes the path's ANA state.
+    pub(super) fn note_use(&self) {
+        let is_first = match &mut *self.path.borrow_mut() {
+            Path::Open { was_used, .. } => !std::mem::replace(was_used, true),
+            Path::Standby { .. } | Path::Over => false,
+        };
+        if is_first {
+            self.request_poll();
+        }
+    }
+
+    /// Notes that the cluster's state is being checked at `revision`. Returns whether that is new.
+    pub(super) fn note_revision(&self, revision: u64) -> bool {
+        self.revision_checked.replace(revision) != revision
+    }
+
+    /// Has the task in `opening` check the path again.
+    pub(super) fn request_poll(&self) {
+        self.should_poll.set(true);
+        self.notify();
+    }
+
+    /// Clears the request, so that one that is made during the poll causes another.
+    pub(super) fn begin_poll(&self) {
+        self.should_poll.set(false);
+    }
+
+    pub(super) fn should_poll(&self) -> bool {
+        self.should_poll.get()
     }
 
     /// Asks a standby to open in place of its lease's open path, and waits until it has.
     pub(super) async fn take_over(&self) {
-        self.takes_over.set(true);
+        if let Path::Standby { takes_over, .. } = &mut *self.path.borrow_mut() {
+            *takes_over = true;
+        }
         self.notify();
         self.until(|it| !it.is_standby()).await;
     }
 
+    pub(super) fn takes_over(&self) -> bool {
+        matches!(*self.path.borrow(), Path::Standby { takes_over: true, .. })
+    }
+
+    pub(super) fn cancel_take_over(&self) {
+        if let Path::Standby { takes_over, .. } = &mut *self.path.borrow_mut() {
+            *takes_over = false;
+        }
+    }
+
     /// Opens the path, whose attachment is committed. Only then may the host hear of it.
     pub(super) fn open(&self, client: Rc<VolumeClient>, state: AnaState) {
-        let before = self.path.replace(Path::Open(client));
-        assert!(matches!(before, Path::Standby), "only a standby opens");
+        let before = self.path.replace(Path::Open { client, was_used: false });
+        assert!(matches!(before, Path::Standby { .. }), "only a standby opens");
         tracing::info!(from = self.from, volume = self.target.volume, "NVMe path open");
         self.controller.borrow_mut().set_ana(state);
         self.notify();
@@ -186,8 +229,8 @@ impl Association {
     pub(super) fn end(&self, hosts: &Hosts, why: Ending) {
         match self.path.replace(Path::Over) {
             Path::Over => return,
-            Path::Open(client) => client.release_attachment(),
-            Path::Standby => {}
+            Path::Open { client, .. } => client.release_attachment(),
+            Path::Standby { .. } => {}
         }
         tracing::info!(from = self.from, volume = self.target.volume, %why, "NVMe path ended");
         if matches!(why, Ending::HostSilent | Ending::CutOff) {

@@ -56,11 +56,8 @@ impl IoQueue {
             if self.connection.session.is_over() {
                 return Ending::Unanswerable;
             }
-            let waiting_since = &self.association.waiting_since;
-            if waiting_since.get().is_none() && !self.running.is_empty() {
-                let now = self.connection.hosts.env.now();
-                waiting_since.set(Some(now));
-                self.association.heard.set(now);
+            if !self.running.is_empty() {
+                self.association.activity.note_in_flight(|| self.connection.hosts.env.now());
             }
             if poll_fn(|context| self.poll_progress(context)).await.is_err() {
                 return Ending::HostLeft;
@@ -76,7 +73,7 @@ impl IoQueue {
                 Some(result) => self.connection.session.complete(id, result),
                 None => self.connection.session.refuse(id, Status::INACCESSIBLE),
             }
-            self.association.waiting_since.set(None);
+            self.association.activity.note_completion();
             progress = true;
         }
         progress |= self.connection.poll_socket(context)?.is_ready();
@@ -88,9 +85,7 @@ impl IoQueue {
 
     fn handle(&mut self, event: Event, client: Rc<VolumeClient>) {
         let hosts = &self.connection.hosts;
-        if !self.association.was_used.replace(true) {
-            self.association.look();
-        }
+        self.association.note_use();
         match event {
             Event::PayloadBuffer { length } => {
                 self.connection.session.payload_buffer(hosts.buffers.get(length));

@@ -4,6 +4,7 @@
 //! the others are standbys. docs/internals/nvme-paths.md has the rules, and why they keep a command
 //! that the host has repeated elsewhere from being applied late (hazard **ghost-write**).
 
+mod activity;
 mod admin_queue;
 mod admission;
 mod association;
@@ -12,6 +13,7 @@ mod discovery;
 mod io_queue;
 mod opening;
 mod planted;
+mod size;
 mod sweep;
 
 use std::cell::{Cell, RefCell};
@@ -103,7 +105,7 @@ impl Hosts {
 
     /// Has every standby check whether the open path of its lease still lives.
     pub(crate) fn look_at_paths(&self) {
-        self.nvme.living.borrow().values().for_each(|association| association.look());
+        self.nvme.living.borrow().values().for_each(|association| association.request_poll());
     }
 
     /// Moves a volume's open paths to `node`, for the hosts that have a standby there. Best effort.
@@ -124,7 +126,7 @@ impl Hosts {
         let opened = join_all(all.iter().map(|association| association.take_over()));
         let flag = timeout(&self.env, MOVE_MAX, opened).await.is_some();
         // A wish that outlived the move could take the volume back after the next one.
-        all.iter().for_each(|association| association.takes_over.set(false));
+        all.iter().for_each(|association| association.cancel_take_over());
         FlagV1 { flag }
     }
 }

@@ -76,12 +76,10 @@ async fn open(hosts: &Rc<Hosts>, association: &Association) -> Option<Rc<VolumeC
     association.until(|it| it.controller.borrow().was_enabled()).await;
     loop {
         let mut controlled = subscribe(hosts, association);
-        association.should_look.set(false);
-        let is_first = association.decisions.get() == 0;
-        if is_first || Box::pin(is_wanted(hosts, association)).await {
+        association.begin_poll();
+        if !association.was_decided() || Box::pin(is_wanted(hosts, association)).await {
             let outcome = Box::pin(ask(hosts, association)).await?;
-            association.decisions.set(association.decisions.get() + 1);
-            association.notify();
+            association.note_decision();
             match outcome {
                 Ok(client) => {
                     if !association.target.read_only {
@@ -97,7 +95,7 @@ async fn open(hosts: &Rc<Hosts>, association: &Association) -> Option<Rc<VolumeC
         }
         tokio::select! {
             biased;
-            () = association.until(|it| it.should_look.get() || it.takes_over.get()) => {}
+            () = association.until(|it| it.should_poll() || it.takes_over()) => {}
             () = next_control(&mut controlled) => {}
         }
     }
@@ -109,7 +107,7 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
     let target = &association.target;
     let member = hosts.groups.volume_group(target.group_id);
     let writer = member.and_then(|member| member.state().writer_before(target.subsystem.lease));
-    if !association.takes_over.get() {
+    if !association.takes_over() {
         if let Some(writer) = writer
             && hosts.groups.is_alive_at_its_node(writer).await
         {
@@ -119,10 +117,10 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
             hosts.env.sleep(HEAD_START).await;
         }
     }
-    association.until(|it| it.has_io_queue.get()).await;
+    association.until(|it| it.activity.has_io_queue()).await;
     // Linux sends a keep-alive after half of the limit.
     let limit = association.controller.borrow().keep_alive() * 3 / 4;
-    while !limit.is_zero() && hosts.env.now().since(association.heard.get()) > limit {
+    while !limit.is_zero() && association.activity.is_silent_for(limit, hosts.env.now()) {
         hosts.env.sleep(LISTEN).await;
     }
     true
@@ -137,10 +135,12 @@ async fn ask(
     let (begun, mut backoff) = (hosts.env.now(), Backoff::new());
     loop {
         let turn = hosts.nvme.opening.acquire().await.expect("it is never closed");
-        let takes_over = association.takes_over.get();
+        let takes_over = association.takes_over();
         if let Some(outcome) = client.try_attach(!takes_over).await {
             // Only a volume without a lease can refuse this wish, and would do so again at once.
-            association.takes_over.set(association.takes_over.get() && !takes_over);
+            if takes_over {
+                association.cancel_take_over();
+            }
             return Some(outcome.map(|()| client));
         }
         drop(turn);
@@ -153,14 +153,14 @@ async fn ask(
 async fn watch_open(hosts: &Hosts, association: &Association, client: &VolumeClient) {
     loop {
         let mut controlled = subscribe(hosts, association);
-        association.should_look.set(false);
+        association.begin_poll();
         if client.is_fenced_here() {
             return;
         }
         association.tell(|controller| controller.set_ana(ana_state(hosts, association)));
         tokio::select! {
             biased;
-            () = association.until(|it| it.should_look.get()) => {}
+            () = association.until(Association::should_poll) => {}
             () = next_control(&mut controlled) => {}
         }
     }
@@ -174,7 +174,7 @@ async fn watch_open(hosts: &Hosts, association: &Association, client: &VolumeCli
 fn ana_state(hosts: &Hosts, association: &Association) -> AnaState {
     let is_best = match association.target.read_only {
         true => leads(hosts, association),
-        false => association.was_used.get() || hosts.env.is_planted(PlantedBug::OpensOptimized),
+        false => association.was_used() || hosts.env.is_planted(PlantedBug::OpensOptimized),
     };
     if is_best { AnaState::Optimized } else { AnaState::NonOptimized }
 }

@@ -40,12 +40,6 @@ const CUT_OFF_MAX: Duration = Duration::from_secs(3);
 /// briefly.
 const WITHOUT_REPLICA_MAX: Duration = Duration::from_secs(30);
 
-/// When a new size is announced, in seconds after it is known, whatever the host was told. Linux
-/// switches a path off whose size differs from the last one that any path gave, until it scans that
-/// path again. So a late answer elsewhere can switch this one off, and so can a scan elsewhere
-/// after nvme-cli rather than the kernel has asked here.
-const ANNOUNCEMENTS: [u64; 4] = [0, 2, 10, 40];
-
 impl Hosts {
     pub(crate) async fn run_paths(self: Rc<Self>) {
         let mut without_replica = BTreeMap::new();
@@ -68,7 +62,7 @@ impl Hosts {
                     association.tell(Controller::repeat_ana);
                 }
                 if looks && turn.is_multiple_of(LOOK_ROUNDS) {
-                    association.look();
+                    association.request_poll();
                 }
                 check_volume(&self, association);
             }
@@ -82,10 +76,11 @@ impl Hosts {
 fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
     let keep_alive = association.controller.borrow().keep_alive();
     let handshake = Duration::from_secs(NVME_HANDSHAKE_SECONDS_MAX);
-    let is_stuck = association.waiting_since.get().is_some_and(|it| now.since(it) > CUT_OFF_MAX);
-    if !keep_alive.is_zero() && now.since(association.heard.get()) > keep_alive + GRACE {
+    let activity = &association.activity;
+    let is_stuck = activity.is_stuck_for(CUT_OFF_MAX, now);
+    if !keep_alive.is_zero() && activity.is_silent_for(keep_alive + GRACE, now) {
         association.end(hosts, Ending::HostSilent);
-    } else if !association.has_io_queue.get() && now.since(association.begun) > handshake {
+    } else if activity.lacks_io_queue_for(handshake, now) {
         association.end(hosts, Ending::Incomplete);
     } else if is_stuck && !reaches_majority(hosts, association.target.group_id) {
         association.end(hosts, Ending::CutOff);
@@ -102,26 +97,17 @@ fn reaches_majority(hosts: &Hosts, group_id: GroupId) -> bool {
 /// Ends the association of a lease that is over, and announces a size until the host has it.
 fn check_volume(hosts: &Hosts, association: &Association) {
     let state = hosts.cluster.state();
-    if association.revision_seen.replace(state.revision()) != state.revision() {
+    if association.note_revision(state.revision()) {
         match find(&state, association.target.subsystem) {
-            Ok((volume, _)) => {
-                let before = association.size_known.replace(volume.size_bytes);
-                if before < volume.size_bytes {
-                    association.growth.set(Some((hosts.env.now(), 0)));
-                }
-            }
+            Ok((volume, _)) => association.size.note_known(volume.size_bytes, hosts.env.now()),
             Err(ConnectError::NotNow(_)) => {}
             Err(_) => return association.end(hosts, Ending::LeaseOver),
         }
     }
-    if let Some((grown, announced)) = association.growth.get()
-        && let Some(&due) = ANNOUNCEMENTS.get(announced)
-        && hosts.env.now().since(grown) >= Duration::from_secs(due)
-    {
-        association.growth.set(Some((grown, announced + 1)));
+    if association.size.take_announcement(hosts.env.now()) {
         association.tell(Controller::announce_namespace);
     }
-    if association.size_told.get().is_some_and(|told| told < association.size_known.get()) {
+    if association.size.is_host_behind() {
         // Without a leader the host would ask in vain.
         let group = hosts.groups.group(association.target.group_id);
         if !association.is_standby() || group.is_none_or(|group| group.leader_node().is_some()) {
