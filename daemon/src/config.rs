@@ -1,5 +1,5 @@
-//! The configuration file's schema and parsing. `docs/reference/configuration.md` is the page for users; a
-//! test here parses its example.
+//! The configuration file's schema and parsing. `docs/reference/configuration.md` is the page for
+//! users; a test here parses its example.
 
 use std::path::{Path, PathBuf};
 

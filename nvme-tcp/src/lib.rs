@@ -2,8 +2,8 @@
 //!
 //! A [`Session`] is the target's side of one connection, which carries one queue. A [`Controller`]
 //! answers the commands of an admin queue. [`host`] is the other side, for tests and benchmarks.
-//! Knows no volumes and has no clock: `crates/node/src/hosts/nvme` decides which path may run commands.
-//! `docs/reference/nvme.md` describes what is supported. On the write path it is step 2.
+//! Knows no volumes and has no clock: `crates/node/src/hosts/nvme` decides which path may run
+//! commands. `docs/reference/nvme.md` describes what is supported. On the write path it is step 2.
 
 mod connect;
 mod controller;

@@ -1,8 +1,8 @@
 //! The limits that several crates share, each with its unit and its reason. Every other crate has
 //! its own in its `limits` module.
 //!
-//! A queue, cache or retention that is not bounded by such a constant (or by a setting whose default
-//! is one) is a bug: guarantee **bounded**.
+//! A queue, cache or retention that is not bounded by such a constant (or by a setting whose
+//! default is one) is a bug: guarantee **bounded**.
 
 use crate::geometry::BLOCK_SIZE;
 

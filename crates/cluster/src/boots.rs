@@ -24,9 +24,9 @@ use crate::command::{NodeBooted, PoolStart};
 use crate::error::Refusal;
 use crate::limits::NODE_POOLS_MAX;
 use crate::lineage::{Marks, Past};
+use crate::records::{NodeState, Pool, PoolState};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_node_booted;
-use crate::view::{NodeState, Pool, PoolState};
 
 impl ClusterState {
     pub(crate) fn node_booted(&mut self, command: &NodeBooted) -> Result<Outcome, Refusal> {
@@ -129,7 +129,7 @@ impl ClusterState {
         // one that comes back.
         if shard == ShardId(0) {
             let lost = others.iter().filter(|pool| pool.state == PoolState::Lost);
-            lost.for_each(|pool| self.forget_empty(pool.id));
+            lost.for_each(|pool| self.delete_empty(pool.id));
         }
         Ok(Outcome::done(true))
     }

@@ -13,9 +13,9 @@ use thiserror::Error;
 
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
+use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::codec::snapshots;
 use crate::state::{ClusterState, FIRST_REPLICA};
-use crate::view::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
 use crate::wire::{
     LeaseRecord, NodeRecord, PoolRecord, ReplicaRecord, StateRecord, UnknownNumber, VolumeRecord,
 };
@@ -89,7 +89,7 @@ pub enum StateProblem {
     #[error("a volume's leases contradict each other")]
     LeaseMismatch,
     /// A snapshot stays that nothing needs, one that is needed is being deleted, or a volume's
-    /// phase or views revision does not fit its snapshots.
+    /// phase or snapshot revision does not fit its snapshots.
     #[error("a volume and its snapshots disagree")]
     SnapshotMismatch,
     /// A clone's base is gone, differs from the clone's record of it, or is not on the clone's
@@ -387,8 +387,8 @@ impl From<&Volume> for VolumeRecord {
             last_epoch: Epoch::encode(volume.last_epoch),
             lease_revision: volume.lease_revision,
             snapshots: Vec::new(),
-            views_revision: volume.views_revision,
-            views_reported: volume.views_reported,
+            snapshot_revision: volume.snapshot_revision,
+            snapshots_reported: volume.snapshots_reported,
             headless: volume.headless,
             origin: volume.origin.as_ref().map(|origin| Box::new(origin.into())),
         };
@@ -421,8 +421,8 @@ impl TryFrom<VolumeRecord> for Volume {
             last_epoch: Epoch::new(record.last_epoch),
             lease_revision: record.lease_revision,
             snapshots: snapshots(id, record.snapshots)?,
-            views_revision: record.views_revision,
-            views_reported: record.views_reported,
+            snapshot_revision: record.snapshot_revision,
+            snapshots_reported: record.snapshots_reported,
             headless: record.headless,
             origin: record.origin.map(|origin| (*origin).try_into()).transpose()?,
         })

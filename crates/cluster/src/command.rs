@@ -8,8 +8,8 @@ use ballast_block::{
 use prost::Message;
 use thiserror::Error;
 
-use crate::snapshots::{CloneVolume, CreateSnapshot, ViewsTaken};
-use crate::view::{LeaseMode, PoolSpace, PoolState};
+use crate::records::{LeaseMode, PoolSpace, PoolState};
+use crate::snapshots::{CloneVolume, CreateSnapshot, SnapshotsApplied};
 use crate::wire::{CommandKind, CommandRecord};
 
 /// The highest reader version of commands and states that this build understands.
@@ -115,7 +115,7 @@ pub enum Command {
         /// The pools, lost from then on.
         lost: BTreeSet<PoolId>,
     },
-    /// A recovery has removed lost replicas from a volume's group. Forget them, and place new
+    /// A recovery has removed lost replicas from a volume's group. Delete them, and place new
     /// replicas where possible.
     ReplicasLeft {
         /// The volume's group.
@@ -133,11 +133,11 @@ pub enum Command {
         /// End its readers' leases, which otherwise prevent this.
         force: bool,
     },
-    /// A volume's leader reports what its group has cut and forgotten.
-    ViewsTaken(ViewsTaken),
-    /// A volume's leader has found its group at an older views revision than was reported: the
+    /// A volume's leader reports what its group has cut and deleted.
+    SnapshotsApplied(SnapshotsApplied),
+    /// A volume's leader has found its group at an older snapshot revision than was reported: the
     /// group alone was recovered. Has it report all its snapshots. A no-op if that is due already.
-    DoubtViews {
+    DoubtSnapshots {
         /// The volume.
         volume: VolumeId,
     },
@@ -186,7 +186,7 @@ pub struct RegisterNode {
 /// is lost only if the process is alive to echo it ([`NodeBooted::told`]).
 ///
 /// The counter alone is not enough: it grows with each start, even of a pool that was refused. The
-/// marks do not: see [`crate::view::Pool::mark`] and `docs/internals/disk-format.md`.
+/// marks do not: see [`crate::records::Pool::mark`] and `docs/internals/disk-format.md`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeBooted {
     /// The node.
@@ -313,8 +313,8 @@ impl Command {
             Command::ReplicasLeft { .. } => "replicas-left",
             Command::CreateSnapshot(_) => "create-snapshot",
             Command::DeleteSnapshot { .. } => "delete-snapshot",
-            Command::ViewsTaken(_) => "views-taken",
-            Command::DoubtViews { .. } => "doubt-views",
+            Command::SnapshotsApplied(_) => "views-taken",
+            Command::DoubtSnapshots { .. } => "doubt-views",
             Command::AcquireSnapshotLease { .. } => "acquire-snapshot-lease",
             Command::ReleaseSnapshotLease { .. } => "release-snapshot-lease",
             Command::CloneVolume(_) => "clone-volume",
@@ -334,8 +334,8 @@ impl Command {
             }
             Command::CreateSnapshot(_)
             | Command::DeleteSnapshot { .. }
-            | Command::ViewsTaken(_)
-            | Command::DoubtViews { .. } => Feature::History.since().reader_version(),
+            | Command::SnapshotsApplied(_)
+            | Command::DoubtSnapshots { .. } => Feature::History.since().reader_version(),
             Command::Recover { .. } | Command::ReplicasLeft { .. } => 7,
             Command::AcquireLease(it) if it.unique_epoch || it.seen_revision.is_some() => 6,
             Command::ReleaseLease { seen_revision: Some(_), .. } => 6,

@@ -10,8 +10,8 @@ use crate::codec::StateProblem;
 use crate::command::{
     AcquireLease, Command, CommandError, CreateVolume, NodeBooted, PoolStart, RegisterNode,
 };
+use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::snapshots::wire as snapshots;
-use crate::view::{LeaseMode, PoolSpace, PoolState};
 use crate::wire::{self, CommandKind};
 
 impl From<&Command> for CommandKind {
@@ -64,9 +64,11 @@ impl From<&Command> for CommandKind {
             }
             Command::CreateSnapshot(it) => CommandKind::CreateSnapshot(it.into()),
             Command::DeleteSnapshot { snapshot, force } => delete_snapshot_kind(snapshot, force),
-            Command::ViewsTaken(it) => CommandKind::ViewsTaken(it.into()),
-            Command::DoubtViews { volume } => {
-                CommandKind::DoubtViews(snapshots::DoubtViews { volume: volume.as_bytes().into() })
+            Command::SnapshotsApplied(it) => CommandKind::SnapshotsApplied(it.into()),
+            Command::DoubtSnapshots { volume } => {
+                CommandKind::DoubtSnapshots(snapshots::DoubtSnapshots {
+                    volume: volume.as_bytes().into(),
+                })
             }
             Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
                 acquire_reader_kind(snapshot, host, at_ms)
@@ -154,8 +156,12 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::DeleteSnapshot(it) => {
                 Command::DeleteSnapshot { snapshot: snapshot_id(&it.snapshot)?, force: it.force }
             }
-            CommandKind::ViewsTaken(it) => Command::ViewsTaken(it.try_into().map_err(bad_id)?),
-            CommandKind::DoubtViews(it) => Command::DoubtViews { volume: volume_id(&it.volume)? },
+            CommandKind::SnapshotsApplied(it) => {
+                Command::SnapshotsApplied(it.try_into().map_err(bad_id)?)
+            }
+            CommandKind::DoubtSnapshots(it) => {
+                Command::DoubtSnapshots { volume: volume_id(&it.volume)? }
+            }
             CommandKind::AcquireSnapshotLease(it) => acquire_reader(it)?,
             CommandKind::ReleaseSnapshotLease(it) => release_reader(it)?,
             CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into().map_err(bad_id)?),

@@ -15,8 +15,8 @@ use crate::limits::{
     LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
     NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
 };
+use crate::records::LeaseMode;
 use crate::snapshots::SnapshotRefusal;
-use crate::view::LeaseMode;
 
 /// The kind of a refusal; each is the gRPC status code of the same name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -9,8 +9,8 @@ use ballast_block::{Epoch, VolumeId};
 use crate::command::AcquireLease;
 use crate::error::{Leased, Refusal};
 use crate::limits::{LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX};
+use crate::records::{Lease, LeaseMode, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
-use crate::view::{Lease, LeaseMode, Volume, VolumePhase};
 
 /// Checks a host's name: like a node name, but upper case and `_` are allowed too.
 ///

@@ -12,8 +12,8 @@ use thiserror::Error;
 
 use crate::command::{Command, NodeBooted, PoolStart};
 use crate::error::Refusal;
+use crate::records::{Pool, PoolState};
 use crate::state::{ClusterState, Outcome};
-use crate::view::{Pool, PoolState};
 
 /// What a node reports before the level is raised.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -149,7 +149,7 @@ impl ClusterState {
         }
         if self.generation > 1 && !self.level.has(Feature::History) && to.has(Feature::History) {
             // The log that a recovery lost may have raised the level, and asked for snapshots.
-            self.doubt_views();
+            self.doubt_snapshots();
         }
         self.level = to;
         Ok(Outcome::done(true))

@@ -10,18 +10,19 @@
 //! The cluster group holds *intent*; a volume's own log decides which replicas are members of its
 //! Raft group. Nothing here is deleted before every pool concerned has confirmed it.
 
+mod abandon;
 mod boots;
 mod codec;
 mod command;
 mod command_codec;
 mod error;
-mod giving_up;
 mod leases;
 mod level;
 pub mod limits;
 mod lineage;
 mod nodes;
 mod placement;
+mod records;
 mod recovery;
 mod reply_codec;
 mod shared_map;
@@ -29,7 +30,6 @@ mod size;
 mod snapshots;
 mod state;
 mod validate;
-mod view;
 mod volumes;
 mod wire;
 
@@ -42,14 +42,14 @@ pub use error::{Leased, NodeProblem, Refusal, RefusalCode, SizeProblem};
 pub use leases::{check_host, check_reason};
 pub use level::{Founding, InTheWay, NodeLevel};
 pub use lineage::{Marks, Past};
-pub use reply_codec::ReplyError;
-pub use snapshots::{
-    Base, CloneVolume, CreateSnapshot, CutReport, Listing, Origin, Snapshot, SnapshotContent,
-    SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, Source, Start, ViewsTaken,
-};
-pub use state::{ClusterState, Reply};
-pub use validate::{check_snapshot_name, check_volume_name, check_volume_size, is_node_name};
-pub use view::{
+pub use records::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume,
     VolumePhase,
 };
+pub use reply_codec::ReplyError;
+pub use snapshots::{
+    Base, CloneVolume, CreateSnapshot, CutReport, Listing, Origin, Snapshot, SnapshotContent,
+    SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, SnapshotsApplied, Source, Start,
+};
+pub use state::{ClusterState, Reply};
+pub use validate::{check_snapshot_name, check_volume_name, check_volume_size, is_node_name};

@@ -4,7 +4,7 @@
 //! eventually let it in. Its marks, however, remain those of the old copy.
 
 use crate::command::NodeBooted;
-use crate::view::Pool;
+use crate::records::Pool;
 
 /// What a pool reports about its history; see the superblock in `docs/internals/disk-format.md`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]

@@ -5,11 +5,11 @@ use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use crate::command::RegisterNode;
 use crate::error::Refusal;
 use crate::limits::CLUSTER_NODES_MAX;
-use crate::state::{ClusterState, Outcome, Reply};
-use crate::validate::check_register_node;
-use crate::view::{
+use crate::records::{
     Node, NodeState, Pool, PoolSpace, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
+use crate::state::{ClusterState, Outcome, Reply};
+use crate::validate::check_register_node;
 
 impl ClusterState {
     pub(crate) fn register_node(&mut self, command: RegisterNode) -> Result<Outcome, Refusal> {
@@ -147,9 +147,9 @@ impl ClusterState {
         true
     }
 
-    /// Forgets a lost pool that no replica refers to any more. If the pool starts again, it is
+    /// Deletes a lost pool that no replica refers to any more. If the pool starts again, it is
     /// refused as unknown.
-    pub(crate) fn forget_empty(&mut self, id: PoolId) {
+    pub(crate) fn delete_empty(&mut self, id: PoolId) {
         if !self.replicas.values().any(|replica| replica.pool == id) {
             self.pools.remove(&id);
         }

@@ -9,8 +9,8 @@ use ballast_block::{NodeId, PoolId, ShardId};
 
 use crate::command::CreateVolume;
 use crate::error::Refusal;
+use crate::records::{Pool, PoolState, ReplicaState, Volume};
 use crate::state::ClusterState;
-use crate::view::{Pool, PoolState, ReplicaState, Volume};
 
 /// A pool's sort key; the lowest is best.
 type Rank = (Reverse<u64>, usize, NodeId, PoolId);

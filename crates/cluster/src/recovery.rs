@@ -8,8 +8,8 @@ use std::collections::BTreeSet;
 use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
 use crate::placement;
+use crate::records::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
-use crate::view::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
 /// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
 /// issued some. Far more than fit in the moments that the surviving copy lacks.
@@ -18,8 +18,8 @@ const SKIPPED: u64 = 1 << 20;
 impl Volume {
     /// Whether its group has not reported its snapshots since a recovery, so that any of them may
     /// differ from the cluster's records.
-    pub fn has_views_in_doubt(&self) -> bool {
-        self.views_revision > self.views_reported + SKIPPED / 2
+    pub fn has_snapshots_in_doubt(&self) -> bool {
+        self.snapshot_revision > self.snapshots_reported + SKIPPED / 2
     }
 }
 
@@ -40,7 +40,7 @@ impl ClusterState {
             volume.lease_revision += SKIPPED;
         }
         if self.level.has(Feature::History) {
-            self.doubt_views();
+            self.doubt_snapshots();
         }
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {
@@ -51,20 +51,21 @@ impl ClusterState {
     }
 
     /// Has every volume's group report all its snapshots. The lost tail of the log may have asked
-    /// for some and deleted others, under views revisions that this copy has never seen.
-    pub(crate) fn doubt_views(&mut self) {
+    /// for some and deleted others, under snapshot revisions that this copy has never seen.
+    pub(crate) fn doubt_snapshots(&mut self) {
         for volume in self.volumes.values_mut() {
-            volume.views_revision += SKIPPED;
+            volume.snapshot_revision += SKIPPED;
         }
     }
 
-    /// Like [`Self::doubt_views`], for one volume whose group has lost the tail of its own log.
-    pub(crate) fn doubt_views_of(&mut self, id: VolumeId) -> Outcome {
-        let is_trusted = |it: &&mut Volume| it.views_reported > 0 && !it.has_views_in_doubt();
+    /// Like [`Self::doubt_snapshots`], for one volume whose group has lost the tail of its own log.
+    pub(crate) fn doubt_snapshots_of(&mut self, id: VolumeId) -> Outcome {
+        let is_trusted =
+            |it: &&mut Volume| it.snapshots_reported > 0 && !it.has_snapshots_in_doubt();
         let Some(volume) = self.volumes.get_mut(&id).filter(is_trusted) else {
             return Outcome::done(false);
         };
-        volume.views_revision += SKIPPED;
+        volume.snapshot_revision += SKIPPED;
         Outcome::done(true)
     }
 
@@ -113,7 +114,7 @@ impl ClusterState {
         volume.replicas.iter().copied().filter(move |id| lost(id) && !members.contains(id))
     }
 
-    /// Forgets the lost replicas that have left a volume's group, and places the missing ones.
+    /// Deletes the lost replicas that have left a volume's group, and places the missing ones.
     pub(crate) fn replicas_left(
         &mut self,
         group_id: GroupId,

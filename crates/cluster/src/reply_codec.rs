@@ -8,8 +8,8 @@ use thiserror::Error;
 use crate::codec::StateProblem;
 use crate::command::PoolStart;
 use crate::error::Refusal;
+use crate::records::Volume;
 use crate::state::Reply;
-use crate::view::Volume;
 use crate::wire::{
     DoneReply, GivenUpReply, PoolOlderReply, PoolRolledBackReply, RefusalCodeNumber, RefusedReply,
     ReplacingReply, ReplyKind, ReplyRecord,

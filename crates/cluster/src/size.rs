@@ -1,7 +1,7 @@
 //! Whether the encoded state has reached a length, without encoding it.
 
+use crate::records::{Node, Volume};
 use crate::state::ClusterState;
-use crate::view::{Node, Volume};
 
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
 /// lists: every number at its longest, with tags and lengths.

@@ -9,9 +9,9 @@ use ballast_block::{
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
+use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
 use crate::snapshots::Snapshot;
-use crate::view::{Node, Pool, Replica, Volume};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -144,8 +144,8 @@ impl ClusterState {
             }
             Command::CreateSnapshot(it) => self.create_snapshot(it),
             Command::DeleteSnapshot { snapshot, force } => self.delete_snapshot(snapshot, force),
-            Command::ViewsTaken(it) => Ok(self.views_taken(it)),
-            Command::DoubtViews { volume } => Ok(self.doubt_views_of(volume)),
+            Command::SnapshotsApplied(it) => Ok(self.snapshots_applied(it)),
+            Command::DoubtSnapshots { volume } => Ok(self.doubt_snapshots_of(volume)),
             Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
                 self.acquire_snapshot_lease(snapshot, host, at_ms)
             }

@@ -5,10 +5,10 @@ use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, Snapsh
 use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
 use crate::placement;
+use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::snapshots::{Origin, SnapshotRefusal, Snapshots, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
-use crate::view::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 
 impl ClusterState {
     pub(crate) fn create_volume(&mut self, command: CreateVolume) -> Result<Outcome, Refusal> {
@@ -64,8 +64,8 @@ impl ClusterState {
             last_epoch: None,
             lease_revision: 0,
             snapshots: Snapshots::default(),
-            views_revision: 0,
-            views_reported: 0,
+            snapshot_revision: 0,
+            snapshots_reported: 0,
             headless: false,
             origin,
         };
@@ -145,7 +145,7 @@ impl ClusterState {
         let volume = self.volumes.get_mut(&id).expect("the caller found it");
         self.names.remove(&volume.name);
         volume.headless = true;
-        volume.views_revision += 1;
+        volume.snapshot_revision += 1;
         // Only a volume that a recovery has brought back can have leases here.
         volume.lease_revision += u64::from(!volume.leases.is_empty());
         volume.leases.clear();
@@ -202,8 +202,9 @@ impl ClusterState {
         }
     }
 
-    /// Forgets a deleted volume once all its pools have confirmed. Only then is a clone's base free
-    /// to go, so a pool is never asked to drop a replica on which another one rests.
+    /// Drops the record of a deleted volume once all its pools have confirmed. Only then is a
+    /// clone's base free to go, so a pool is never asked to drop a replica on which another one
+    /// rests.
     pub(crate) fn drop_if_removed(&mut self, group_id: GroupId) {
         let removed = |replica: &Replica| replica.state == ReplicaState::Removed;
         let Some(volume) = self.volume_of_group(group_id) else { return };

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message, Oneof};
 
+use crate::records;
 use crate::snapshots::wire as snapshots;
-use crate::view;
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CommandRecord {
@@ -59,7 +59,7 @@ pub enum CommandKind {
     #[prost(message, tag = "33")]
     DeleteSnapshot(snapshots::DeleteSnapshot),
     #[prost(message, tag = "34")]
-    ViewsTaken(snapshots::ViewsTaken),
+    SnapshotsApplied(snapshots::SnapshotsApplied),
     #[prost(message, tag = "35")]
     AcquireSnapshotLease(snapshots::AcquireSnapshotLease),
     #[prost(message, tag = "36")]
@@ -67,7 +67,7 @@ pub enum CommandKind {
     #[prost(message, tag = "37")]
     CloneVolume(snapshots::CloneVolume),
     #[prost(message, tag = "38")]
-    DoubtViews(snapshots::DoubtViews),
+    DoubtSnapshots(snapshots::DoubtSnapshots),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -362,9 +362,9 @@ pub struct VolumeRecord {
     #[prost(message, repeated, tag = "14")]
     pub snapshots: Vec<snapshots::SnapshotRecord>,
     #[prost(uint64, tag = "15")]
-    pub views_revision: u64,
+    pub snapshot_revision: u64,
     #[prost(uint64, tag = "16")]
-    pub views_reported: u64,
+    pub snapshots_reported: u64,
     #[prost(bool, tag = "17")]
     pub headless: bool,
     #[prost(message, optional, boxed, tag = "18")]
@@ -472,7 +472,7 @@ pub struct RefusedReply {
 pub struct UnknownNumber;
 
 macro_rules! numbers {
-    ($name:ident for $view:ty { $($variant:ident = $number:literal),* $(,)? }) => {
+    ($name:ident for $plain:ty { $($variant:ident = $number:literal),* $(,)? }) => {
         #[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
         #[repr(i32)]
         pub enum $name {
@@ -480,34 +480,34 @@ macro_rules! numbers {
             $($variant = $number),*
         }
 
-        impl From<$view> for $name {
-            fn from(value: $view) -> Self {
+        impl From<$plain> for $name {
+            fn from(value: $plain) -> Self {
                 match value {
-                    $(<$view>::$variant => $name::$variant),*
+                    $(<$plain>::$variant => $name::$variant),*
                 }
             }
         }
 
-        impl TryFrom<$name> for $view {
+        impl TryFrom<$name> for $plain {
             type Error = UnknownNumber;
 
             fn try_from(number: $name) -> Result<Self, UnknownNumber> {
                 match number {
                     $name::Unknown => Err(UnknownNumber),
-                    $($name::$variant => Ok(<$view>::$variant)),*
+                    $($name::$variant => Ok(<$plain>::$variant)),*
                 }
             }
         }
     };
 }
 
-numbers!(NodeStateNumber for view::NodeState { Registered = 1, Active = 2 });
-numbers!(PoolStateNumber for view::PoolState { Ok = 1, Failed = 2, Lost = 3 });
-numbers!(VolumePhaseNumber for view::VolumePhase { Creating = 1, Ready = 2, Deleting = 3 });
-numbers!(ReplicaStateNumber for view::ReplicaState {
+numbers!(NodeStateNumber for records::NodeState { Registered = 1, Active = 2 });
+numbers!(PoolStateNumber for records::PoolState { Ok = 1, Failed = 2, Lost = 3 });
+numbers!(VolumePhaseNumber for records::VolumePhase { Creating = 1, Ready = 2, Deleting = 3 });
+numbers!(ReplicaStateNumber for records::ReplicaState {
     Creating = 1, Ready = 2, Lost = 3, Removing = 4, Removed = 5,
 });
-numbers!(LeaseModeNumber for view::LeaseMode {
+numbers!(LeaseModeNumber for records::LeaseMode {
     SingleNodeWriter = 1, SingleNodeMultiWriter = 2, SingleNodePublisher = 3, Readers = 4,
     Writers = 5,
 });
@@ -520,13 +520,13 @@ numbers!(SnapshotPhaseNumber for crate::snapshots::SnapshotPhase {
 });
 numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 
-impl From<view::PoolSpace> for SpaceRecord {
-    fn from(space: view::PoolSpace) -> Self {
+impl From<records::PoolSpace> for SpaceRecord {
+    fn from(space: records::PoolSpace) -> Self {
         Self { capacity_bytes: space.capacity_bytes, used_bytes: space.used_bytes }
     }
 }
 
-impl From<SpaceRecord> for view::PoolSpace {
+impl From<SpaceRecord> for records::PoolSpace {
     fn from(record: SpaceRecord) -> Self {
         Self { capacity_bytes: record.capacity_bytes, used_bytes: record.used_bytes }
     }

@@ -4,7 +4,7 @@ use ballast_block::limits::CLONE_DEPTH_MAX;
 use ballast_block::{Level, NodeId, PoolId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, Listing, NodeBooted, PoolState, ReplicaState, Reply,
-    SnapshotContent, SnapshotPhase, Source, ViewsTaken, Volume, VolumePhase,
+    SnapshotContent, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
 };
 
 use crate::common::snapshots::*;
@@ -236,8 +236,8 @@ fn a_clone_whose_cut_is_lost_is_deleted() {
     let mut state = with_volume(3);
     let hidden = cloned(&mut state, clone_of(Source::Volume(volume_id(1)), 2)).held();
     let (cuts, absent) = (Vec::new(), hidden.into_iter().collect());
-    let report = ViewsTaken { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::ViewsTaken(report));
+    let report = SnapshotsApplied { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
+    checked(&mut state, Command::SnapshotsApplied(report));
     remove(&mut state, 2);
     take(&mut state, 1, 0);
     assert_eq!((state.volumes().count(), state.snapshots().count()), (1, 0));

@@ -15,7 +15,7 @@ use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, SnapshotId};
 use ballast_cluster::{
     AcquireLease, CloneVolume, ClusterState, Command, CommandError, CutReport, LeaseMode,
     NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply, SnapshotContent,
-    Source, StateError, ViewsTaken,
+    SnapshotsApplied, Source, StateError,
 };
 
 const COMMANDS: &str = include_str!("golden/commands-v1.txt");
@@ -200,7 +200,7 @@ fn commands_v8() {
     let commands = vec![
         snapshot_of(volume, "nightly"),
         Command::DeleteSnapshot { snapshot: SNAPSHOT, force: true },
-        Command::ViewsTaken(ViewsTaken {
+        Command::SnapshotsApplied(SnapshotsApplied {
             volume,
             revision: 4,
             cuts,
@@ -208,7 +208,7 @@ fn commands_v8() {
             ended: true,
             at_ms: 5,
         }),
-        Command::DoubtViews { volume },
+        Command::DoubtSnapshots { volume },
     ];
     assert!(commands.iter().all(|command| command.min_reader() == 8));
     compare_commands(COMMANDS_8, commands);
@@ -244,12 +244,12 @@ fn one_of_each_snapshot() -> ClusterState {
     let mut state = with_volume(3);
     let [blank, base, leased, lost] = [("blank", 0), ("base", 7), ("leased", 8), ("lost", 9)]
         .map(|(name, sequence)| ready_snapshot(&mut state, 1, name, sequence));
-    let report = ViewsTaken { absent: vec![lost], ..all_taken(&volume(&state, 1), 0) };
+    let report = SnapshotsApplied { absent: vec![lost], ..all_taken(&volume(&state, 1), 0) };
     ready_clone(&mut state, blank, 2);
     ready_clone(&mut state, base, 3);
     let awaiting = Command::CloneVolume(clone_of(Source::Volume(volume_id(3)), 4));
     let rest = [read(leased, "n1"), delete(blank), delete(base), delete_volume(1), awaiting];
-    for command in [Command::ViewsTaken(report)].into_iter().chain(rest) {
+    for command in [Command::SnapshotsApplied(report)].into_iter().chain(rest) {
         assert!(!matches!(state.apply(command), Reply::Refused(_)));
     }
     state

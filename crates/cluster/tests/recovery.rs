@@ -71,7 +71,7 @@ fn volumes_regain_replicas_as_pools_are_replaced() {
 }
 
 #[test]
-fn only_lost_replicas_that_left_the_group_are_forgotten() {
+fn only_lost_replicas_that_left_the_group_are_deleted() {
     let mut state = recovered();
     let before = state.clone();
     // The lost replicas are still members; no member is known; there are no members.

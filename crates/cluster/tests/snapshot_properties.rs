@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::{Level, SnapshotId, VolumeId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
-    SnapshotPhase, Source, ViewsTaken, Volume, VolumePhase,
+    SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
@@ -71,7 +71,7 @@ struct Group {
 struct World {
     state: ClusterState,
     groups: BTreeMap<VolumeId, Group>,
-    reports: Vec<ViewsTaken>,
+    reports: Vec<SnapshotsApplied>,
     ever_cut: BTreeSet<SnapshotId>,
     /// The number of the last volume or pool.
     number: u8,
@@ -109,15 +109,15 @@ impl World {
         }
     }
 
-    fn commit(&mut self, volume: &Volume) -> Option<ViewsTaken> {
+    fn commit(&mut self, volume: &Volume) -> Option<SnapshotsApplied> {
         let group = self.groups.entry(volume.id).or_default();
         let sequence = group.writes + u64::from(volume.base().is_some());
         if volume.phase != VolumePhase::Ready {
             return None;
         }
         let (mut cuts, mut absent) = (Vec::new(), Vec::new());
-        let is_newer = group.revision < volume.views_revision;
-        group.revision = volume.views_revision;
+        let is_newer = group.revision < volume.snapshot_revision;
+        group.revision = volume.snapshot_revision;
         for open in volume.snapshots.open() {
             if open.phase == SnapshotPhase::Deleting {
                 group.cuts.remove(&open.id);
@@ -131,7 +131,14 @@ impl World {
             cuts.push(group.cuts[&open.id].clone());
         }
         let (revision, ended) = (group.revision, volume.headless);
-        Some(ViewsTaken { volume: volume.id, revision, cuts, absent, ended, at_ms: CREATED_AT_MS })
+        Some(SnapshotsApplied {
+            volume: volume.id,
+            revision,
+            cuts,
+            absent,
+            ended,
+            at_ms: CREATED_AT_MS,
+        })
     }
 
     fn reconcile(&mut self, volume: &Volume) {
@@ -178,7 +185,7 @@ impl World {
             Step::DeleteSnapshot => delete(snapshot?),
             Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
             Step::Deliver if !self.reports.is_empty() => {
-                Command::ViewsTaken(pick.get(&self.reports).clone())
+                Command::SnapshotsApplied(pick.get(&self.reports).clone())
             }
             Step::ReplicasLeft => {
                 let left =
@@ -204,7 +211,7 @@ impl World {
                 let Some(report) = self.commit(volume) else { return };
                 self.reports.push(report.clone());
                 if matches!(step, Step::CommitAndDeliver) {
-                    self.apply(Command::ViewsTaken(report));
+                    self.apply(Command::SnapshotsApplied(report));
                 }
             }
             Step::Reconcile => self.reconcile(volume),

@@ -4,8 +4,8 @@ use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
 use ballast_cluster::limits::{LEASES_PER_VOLUME_MAX, VOLUME_SNAPSHOTS_MAX};
 use ballast_cluster::{
-    ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply, SnapshotPhase::*, Source,
-    ViewsTaken, VolumePhase,
+    ClusterState, Command, CreateVolume, LeaseMode, PoolState, Reply, SnapshotPhase::*,
+    SnapshotsApplied, Source, VolumePhase,
 };
 
 use crate::common::snapshots::*;
@@ -19,7 +19,7 @@ const KUBERNETES: &str = "snapshot-7f1e0a3c-0000-4000-8000-000000000000";
 fn a_snapshot_is_ready_once_its_group_has_reported_the_cut() {
     let mut state = with_volume(3);
     let first = asked(checked(&mut state, snapshot_of(volume_id(1), KUBERNETES)));
-    assert_eq!((first.phase, volume(&state, 1).views_revision), (Cutting, 1));
+    assert_eq!((first.phase, volume(&state, 1).snapshot_revision), (Cutting, 1));
     assert_eq!(asked(checked(&mut state, snapshot_of(volume_id(1), KUBERNETES))), first);
     take(&mut state, 1, 7);
     let (_, ready) = state.find_snapshot(&first.id.to_string()).expect("found by its id");
@@ -66,18 +66,21 @@ fn a_late_repetition_does_not_reuse_the_id_of_a_deleted_snapshot() {
 }
 
 #[test]
-fn a_snapshot_deleted_while_cutting_stays_until_its_group_has_forgotten_it() {
+fn a_snapshot_deleted_while_cutting_stays_until_its_group_has_deleted_it() {
     let mut state = with_volume(3);
     let id = asked(checked(&mut state, snapshot_of(volume_id(1), "s"))).id;
     let late = all_taken(&volume(&state, 1), 7);
     checked(&mut state, delete(id));
     assert!(state.find_snapshot("s").is_none() && state.find_snapshot(&id.to_string()).is_none());
-    checked(&mut state, Command::ViewsTaken(late.clone()));
+    checked(&mut state, Command::SnapshotsApplied(late.clone()));
     assert_eq!(phase(&state, id), Some(Deleting));
-    checked(&mut state, Command::ViewsTaken(ViewsTaken { absent: vec![id], ..late.clone() }));
+    checked(
+        &mut state,
+        Command::SnapshotsApplied(SnapshotsApplied { absent: vec![id], ..late.clone() }),
+    );
     assert_eq!(phase(&state, id), Some(Deleting), "that revision had not heard of the deletion");
     take(&mut state, 1, 8);
-    checked(&mut state, Command::ViewsTaken(late));
+    checked(&mut state, Command::SnapshotsApplied(late));
     assert_eq!(state.snapshots().count(), 0, "a late report adopts nothing");
 }
 
@@ -87,9 +90,12 @@ fn a_report_says_nothing_about_later_snapshots() {
     checked(&mut state, snapshot_of(volume_id(1), "first"));
     let report = all_taken(&volume(&state, 1), 7);
     let second = asked(checked(&mut state, snapshot_of(volume_id(1), "second"))).id;
-    checked(&mut state, Command::ViewsTaken(ViewsTaken { absent: vec![second], ..report.clone() }));
+    checked(
+        &mut state,
+        Command::SnapshotsApplied(SnapshotsApplied { absent: vec![second], ..report.clone() }),
+    );
     let cuts = vec![cut(second, 7, MIB)];
-    checked(&mut state, Command::ViewsTaken(ViewsTaken { cuts, ..report }));
+    checked(&mut state, Command::SnapshotsApplied(SnapshotsApplied { cuts, ..report }));
     assert_eq!(phase(&state, second), Some(Cutting));
 }
 
@@ -155,7 +161,7 @@ fn a_deleted_volume_stays_headless_for_its_snapshots() {
     assert_eq!(checked(&mut state, delete_volume(1)), Reply::Done);
     let headless = volume(&state, 1);
     assert!(headless.headless && headless.phase == VolumePhase::Ready);
-    assert_eq!((headless.views_revision, phase(&state, id)), (2, Some(Cutting)));
+    assert_eq!((headless.snapshot_revision, phase(&state, id)), (2, Some(Cutting)));
     assert!(state.find_volume("data").or(state.find_volume(&headless.id.to_string())).is_none());
     for command in [
         Command::AcquireLease(acquire(1, "h", LeaseMode::Readers)),
@@ -220,12 +226,12 @@ fn after_a_recovery_the_group_says_which_snapshots_there_are() {
         (ready_snapshot(&mut state, 1, "a", 1), ready_snapshot(&mut state, 1, "b", 2));
     checked(&mut state, read(gone, "h"));
     recover(&mut state);
-    assert!(volume(&state, 1).has_views_in_doubt());
+    assert!(volume(&state, 1).has_snapshots_in_doubt());
     let stray = SnapshotId::from_bytes([9; 16]);
     let (cuts, absent) = (vec![cut(stray, 3, MIB)], vec![gone]);
-    let report = ViewsTaken { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::ViewsTaken(report));
-    assert!(!volume(&state, 1).has_views_in_doubt());
+    let report = SnapshotsApplied { cuts, absent, ..all_taken(&volume(&state, 1), 0) };
+    checked(&mut state, Command::SnapshotsApplied(report));
+    assert!(!volume(&state, 1).has_snapshots_in_doubt());
     assert_eq!([kept, gone].map(|id| phase(&state, id)), [Some(Ready), Some(Lost)]);
     let (_, adopted) = state.find_snapshot(&format!("recovered-{stray}")).expect("it is adopted");
     assert!(adopted.is_readable() && adopted.size_bytes == MIB);
@@ -243,30 +249,30 @@ fn a_volume_whose_deletion_a_recovery_has_lost_is_deleted_again() {
     checked(&mut state, Command::AcquireLease(acquire(1, "h", LeaseMode::Writers)));
     recover(&mut state);
     let cuts = vec![cut(SnapshotId::from_bytes([9; 16]), 3, MIB)];
-    let report = ViewsTaken { cuts, ended: true, ..all_taken(&volume(&state, 1), 0) };
-    checked(&mut state, Command::ViewsTaken(report));
+    let report = SnapshotsApplied { cuts, ended: true, ..all_taken(&volume(&state, 1), 0) };
+    checked(&mut state, Command::SnapshotsApplied(report));
     let headless = volume(&state, 1);
     assert!(headless.headless && headless.leases.is_empty() && headless.snapshots.len() == 1);
 }
 
 #[test]
-fn a_recovery_below_the_level_doubts_views_once_the_level_has_risen() {
+fn a_recovery_below_the_level_doubts_snapshots_once_the_level_has_risen() {
     let mut state = cluster_of(3);
     ready_volume(&mut state, "data", 1, 3);
     recover(&mut state);
-    assert_eq!(volume(&state, 1).views_revision, 0, "older programs read this state");
+    assert_eq!(volume(&state, 1).snapshot_revision, 0, "older programs read this state");
     rise(&mut state, Level(5));
-    assert!(volume(&state, 1).has_views_in_doubt());
+    assert!(volume(&state, 1).has_snapshots_in_doubt());
 }
 
 #[test]
-fn a_group_that_was_recovered_alone_has_its_views_doubted() {
+fn a_group_that_was_recovered_alone_has_its_snapshots_doubted() {
     let mut state = with_volume(3);
     ready_snapshot(&mut state, 1, "s", 1);
-    checked(&mut state, Command::DoubtViews { volume: volume_id(1) });
+    checked(&mut state, Command::DoubtSnapshots { volume: volume_id(1) });
     let once = state.clone();
-    checked(&mut state, Command::DoubtViews { volume: volume_id(1) });
-    assert!(volume(&state, 1).has_views_in_doubt() && state == once);
+    checked(&mut state, Command::DoubtSnapshots { volume: volume_id(1) });
+    assert!(volume(&state, 1).has_snapshots_in_doubt() && state == once);
 }
 
 /// 500 volumes with 30 nightly snapshots each, named as Kubernetes does.
@@ -285,7 +291,7 @@ fn fifteen_thousand_snapshots_fit_the_state_without_encoding_it() {
             asked(state.apply(snapshot_of(id, &format!("snapshot-{:036}", number * 30 + night))));
         }
         let report = all_taken(state.volume(id).expect("it was made"), 1 << 32);
-        state.apply(Command::ViewsTaken(report));
+        state.apply(Command::SnapshotsApplied(report));
     }
     let bytes = state.encode();
     assert!((bytes.len()..CLUSTER_STATE_BYTES_MAX).contains(&state.length_at_most()));

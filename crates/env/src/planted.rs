@@ -34,18 +34,18 @@ pub enum PlantedBug {
     InstallAnew,
     /// A resync carries only the newest version of each block (hazard **resync-without-history**).
     OnlyNewestVersions,
-    /// A resync carries versions that are newer than the offered view.
+    /// A resync carries versions that are newer than the offered pin.
     VersionsBeyondView,
     /// A resync's map learns of the offered snapshots only at the install, after their versions.
     SnapshotsAfterVersions,
-    /// The view of a resync does not hold the snapshots that it offers.
+    /// The pin of a resync does not hold the snapshots that it offers.
     PinWithoutSnapshots,
     /// A volume takes a change of its snapshots whatever its revision, so a leader with an old copy
     /// of the cluster's state cuts a deleted snapshot again.
     StaleCut,
     /// A clone's replica is made before a checkpoint has its base (hazard **missing-base**).
     CloneBeforeCheckpoint,
-    /// A snapshot that its user deletes is forgotten although clones rest on it.
+    /// A snapshot that its user deletes is dropped although clones rest on it.
     BaseForgotten,
     /// A clone's trim leaves no tombstone where the clone has written nothing.
     TrimShowsBase,

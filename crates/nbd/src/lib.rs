@@ -2,8 +2,8 @@
 //!
 //! Owns the protocol: the fixed newstyle handshake, requests, replies and per-client limits. Does
 //! no I/O, knows no volumes and has no clock: the caller reads and writes the socket, looks up
-//! exports and runs the commands. `docs/reference/nbd.md` describes what is supported and how exports are
-//! named.
+//! exports and runs the commands. `docs/reference/nbd.md` describes what is supported and how
+//! exports are named.
 //!
 //! On the write path it is step 2: [`Session`] hands out a `Write` whose payload was read from the
 //! socket straight into its buffer.

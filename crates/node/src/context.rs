@@ -12,7 +12,7 @@ use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
-use ballast_volume::snapshot::Checkpoint;
+use ballast_volume::raft_snapshot::Checkpoint;
 use tokio::sync::watch;
 
 use crate::config::{Founder, NodeConfig};

@@ -54,13 +54,13 @@ pub const SPACE_AHEAD_MS: u64 = 20;
 /// of the keeper.
 pub const SPACE_SPREAD_MS: u64 = 1_000;
 
-/// How long a view is kept after a peer last pulled from it, in seconds: longer than a reconnect
-/// takes. The view pins data that has been overwritten since.
-pub const VIEW_KEPT_SECONDS: u64 = 60;
+/// How long a pin is kept after a peer last pulled from it, in seconds: longer than a reconnect
+/// takes. The pin holds data that has been overwritten since.
+pub const PIN_KEPT_SECONDS: u64 = 60;
 
 /// Longest wait for one replica to apply entries that another has applied, in milliseconds.
 /// Replicas are milliseconds apart, unless one is cut off from the leader.
-pub const VIEW_WAIT_MS_MAX: u64 = 500;
+pub const PIN_WAIT_MS_MAX: u64 = 500;
 
 /// Bytes of a volume that one block status reply covers. Each block is looked up, and the result
 /// must fit one peer message however fragmented the range is.

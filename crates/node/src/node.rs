@@ -114,7 +114,7 @@ impl Node {
     fn run_background(&self) {
         let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.rooms;
         self.spawn(groups.clone().run_reconcile());
-        self.spawn(groups.clone().run_views());
+        self.spawn(groups.clone().run_snapshots());
         self.spawn(space.clone().run_reports());
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());

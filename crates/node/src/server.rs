@@ -99,7 +99,7 @@ impl Handler for Server {
     fn link_down(&self, node: NodeId) {
         if let Some(rooms) = self.rooms.upgrade() {
             rooms.groups.lost_node(node);
-            rooms.space.table().forget(node);
+            rooms.space.table().remove(node);
             rooms.hosts.look_at_paths();
         }
     }
@@ -127,7 +127,7 @@ async fn dispatch(rooms: Rc<Rooms>, peer: Identity, frame: Frame) -> CallReply {
             let (page, payload) = encode_page(repair.answer_page(&frame, decode(body)?).await?);
             Ok((page.encode_to_vec().into(), payload))
         }
-        Tag::View => message(&repair.lend_view(&group()?, frame.from, decode(body)?).await?),
+        Tag::Pin => message(&repair.lend_pin(&group()?, frame.from, decode(body)?).await?),
         Tag::Stretch => message(&repair.answer_stretch(&group()?, decode(body)?).await?),
 
         Tag::Vote | Tag::PreVote | Tag::Transfer | Tag::Append => {

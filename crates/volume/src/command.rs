@@ -35,32 +35,32 @@ pub enum VolumeCommand {
     SetContent(SetContentCommandV1),
     /// Adopts a revision of the volume's snapshots. Needs `Feature::History`.
     #[prost(message, tag = "8")]
-    SetViews(SetViewsV1),
+    SetSnapshots(SetSnapshotsV1),
 }
 
 /// Everything that the cluster group has decided about the volume's snapshots, and that the volume
-/// is not known to have done. Apply cuts, then forgets, then ends.
+/// is not known to have done. Apply cuts, then deletes, then ends.
 #[derive(Clone, PartialEq, Message)]
-pub struct SetViewsV1 {
-    /// The revision of the views. The volume adopts it only if it is newer than its own.
+pub struct SetSnapshotsV1 {
+    /// The snapshot revision. The volume adopts it only if it is newer than its own.
     #[prost(uint64, tag = "1")]
     pub revision: u64,
     /// The ids of snapshots to cut, unless the volume has them.
     #[prost(bytes = "vec", repeated, tag = "2")]
     pub(crate) cut: Vec<Vec<u8>>,
-    /// The ids of snapshots to forget.
+    /// The ids of snapshots to delete.
     #[prost(bytes = "vec", repeated, tag = "3")]
-    pub(crate) forget: Vec<Vec<u8>>,
+    pub(crate) delete: Vec<Vec<u8>>,
     /// The volume is deleted, and only its snapshots stay. Tag 4 is reserved for rollbacks.
     #[prost(bool, tag = "5")]
     pub end: bool,
 }
 
-impl SetViewsV1 {
+impl SetSnapshotsV1 {
     /// The command that does all of this under `revision`.
-    pub fn new(revision: u64, cut: &[SnapshotId], forget: &[SnapshotId], end: bool) -> Self {
+    pub fn new(revision: u64, cut: &[SnapshotId], delete: &[SnapshotId], end: bool) -> Self {
         let bytes = |ids: &[SnapshotId]| ids.iter().map(|id| id.as_bytes().into()).collect();
-        Self { revision, cut: bytes(cut), forget: bytes(forget), end }
+        Self { revision, cut: bytes(cut), delete: bytes(delete), end }
     }
 }
 

@@ -8,7 +8,8 @@
 //!   (hazard **lost-log-tail**).
 //!
 //! Step 4 of a write. Before: `crates/volume/src/batching.rs`. After, through openraft:
-//! `raft-store/src/log/mod.rs` (the local log) and `crates/node/src/peers/raft_net.rs` (the followers).
+//! `raft-store/src/log/mod.rs` (the local log) and `crates/node/src/peers/raft_net.rs` (the
+//! followers).
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -40,8 +41,8 @@ use crate::acks::{Acks, NotesAcks};
 use crate::elections::{ElectionHold, guard_elections};
 use crate::machine::{DecodeStateError, Machine, StateMachine};
 use crate::quiesce::Sleep;
+use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
 use crate::read_gate::{self, ReadGate, Reads};
-use crate::snapshot::{Checkpoint, GroupSnapshot};
 
 /// A Raft handle of a group.
 pub type GroupRaft = Raft<TypeConfig, StateMachine>;

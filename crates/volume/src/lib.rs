@@ -1,8 +1,8 @@
 //! A running volume group: admission, propose, apply, read gate, attachments.
 //!
 //! Steps 3 (admission), 4 (propose) and 7 (apply's decision) of a write, and all of a read except
-//! its disk access. Both enter at `crates/volume/src/volume_group.rs`. This crate knows no sockets or
-//! peers: the node supplies the network.
+//! its disk access. Both enter at `crates/volume/src/volume_group.rs`. This crate knows no sockets
+//! or peers: the node supplies the network.
 
 pub mod acks;
 mod batching;
@@ -18,14 +18,14 @@ pub mod locks;
 pub mod machine;
 pub mod offline;
 pub mod quiesce;
+pub mod raft_snapshot;
 pub mod read;
 pub mod read_gate;
 pub mod retention;
-pub mod snapshot;
+pub mod snapshots;
 pub mod split;
 mod stages;
 pub mod state;
-pub mod views;
 pub mod volume_group;
 pub mod write;
 mod writers;

@@ -24,7 +24,7 @@ use openraft::type_config::alias::{SnapshotMetaOf, SnapshotOf};
 use thiserror::Error;
 use tokio::sync::watch;
 
-use crate::snapshot::{GroupSnapshot, SnapshotBuilder};
+use crate::raft_snapshot::{GroupSnapshot, SnapshotBuilder};
 
 /// The bytes are not a state in a format that this version reads.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -48,8 +48,8 @@ pub enum Decision {
         /// The trim's number.
         sequence: Sequence,
     },
-    /// Cut or forget snapshots.
-    Views {
+    /// Cut or delete snapshots.
+    Snapshots {
         /// What the map must do.
         change: ViewChange,
         /// The answer to the proposer.
@@ -87,7 +87,7 @@ pub struct StateMachine {
     applied: Rc<watch::Sender<Option<LogId>>>,
     /// See [`crate::group::Group::controlled`].
     pub(crate) controlled: Rc<watch::Sender<()>>,
-    checkpoint: crate::snapshot::Checkpoint,
+    checkpoint: crate::raft_snapshot::Checkpoint,
 }
 
 impl StateMachine {
@@ -99,7 +99,7 @@ impl StateMachine {
         replica: Replica,
         machine: Rc<RefCell<M>>,
         applied: Rc<watch::Sender<Option<LogId>>>,
-        checkpoint: crate::snapshot::Checkpoint,
+        checkpoint: crate::raft_snapshot::Checkpoint,
     ) -> Result<Self, DecodeStateError> {
         // Not the checkpoint's state: a start that failed may have applied entries beyond it.
         machine.borrow_mut().restore(&replica.applied_state())?;
@@ -141,7 +141,7 @@ impl StateMachine {
                 self.replica.apply_trim(id, branch, sequence, start, count);
                 Ok(ApplyReply::Applied(sequence))
             }
-            (Decision::Views { change, reply }, Body::Control(_)) => {
+            (Decision::Snapshots { change, reply }, Body::Control(_)) => {
                 self.replica.apply_views(id, &change);
                 Ok(reply)
             }
@@ -206,7 +206,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         snapshot: GroupSnapshot,
     ) -> io::Result<()> {
         let GroupSnapshot::Incoming { resync, state, sequence } = snapshot else {
-            return Err(io::Error::other("a group's own view can't be installed into it"));
+            return Err(io::Error::other("a group's own pin can't be installed into it"));
         };
         let Some(applied) = meta.last_log_id else {
             return Err(io::Error::other("an empty state can't be installed"));
@@ -227,6 +227,6 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     async fn get_current_snapshot(
         &mut self,
     ) -> io::Result<Option<SnapshotOf<TypeConfig, GroupSnapshot>>> {
-        Ok(crate::snapshot::current(&self.replica, &*self.machine.borrow()))
+        Ok(crate::raft_snapshot::current(&self.replica, &*self.machine.borrow()))
     }
 }

@@ -14,8 +14,8 @@ use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
 
 use crate::machine::{DecodeStateError, Machine, StateMachine};
+use crate::snapshots::Snapshots;
 use crate::state::VolumeState;
-use crate::views::Views;
 
 /// A volume as one replica has it.
 #[derive(Clone, Debug)]
@@ -25,7 +25,7 @@ pub struct OfflineVolume {
     /// Its size in bytes.
     pub size: u64,
     /// Its snapshots.
-    pub views: Views,
+    pub snapshots: Snapshots,
     /// The last log entry: the replica has everything up to it.
     pub last: Option<LogId>,
     /// The last entry that the replica knew to be committed. Later ones may or may not have been
@@ -52,11 +52,11 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     let mut log = replica.log();
     let vote = log.read_vote().await.map_err(unreadable)?;
     let committed = log.read_committed().await.map_err(unreadable)?;
-    let (size, views) = (state.borrow().size(), state.borrow().views().clone());
+    let (size, snapshots) = (state.borrow().size(), state.borrow().snapshots().clone());
     Ok(OfflineVolume {
         name: founding.name,
         size,
-        views,
+        snapshots,
         last: replica.applied(),
         committed,
         voted: vote.map_or(0, |vote| vote.leader_id.term),
@@ -77,7 +77,7 @@ pub async fn replay<M: Machine>(
     machine: Rc<RefCell<M>>,
 ) -> Result<Option<String>, DecodeStateError> {
     let (applied, _) = watch::channel(None);
-    let no_checkpoint: crate::snapshot::Checkpoint =
+    let no_checkpoint: crate::raft_snapshot::Checkpoint =
         Rc::new(|| Box::pin(std::future::ready(Err(io::ErrorKind::Unsupported.into()))));
     let machine = StateMachine::new(replica.clone(), machine, Rc::new(applied), no_checkpoint)?;
     let next = replica.applied().map_or(0, |id| id.index + 1);

@@ -83,7 +83,7 @@ impl VolumeGroup {
     }
 
     fn check_snapshot_end(&self, id: SnapshotId, end: Option<u64>) -> Result<(), ExecuteError> {
-        let size = self.state().views().get(id).map(|cut| cut.size.div_ceil(BLOCK_SIZE_U64));
+        let size = self.state().snapshots().get(id).map(|cut| cut.size.div_ceil(BLOCK_SIZE_U64));
         let size = size.ok_or(ExecuteError::NotLeader { hint: None })?;
         if end.is_some_and(|end| end <= size) { Ok(()) } else { Err(IoError::RangeOutside.into()) }
     }
@@ -132,7 +132,7 @@ impl VolumeGroup {
     /// Checks that the volume has not ended, which unmaps its head. Call it after the look-up: the
     /// end may be applied while that waits for a page.
     fn check_head(&self) -> Result<(), ExecuteError> {
-        if self.state().views().has_ended() { Err(IoError::Fenced.into()) } else { Ok(()) }
+        if self.state().snapshots().has_ended() { Err(IoError::Fenced.into()) } else { Ok(()) }
     }
 
     /// Reads one block for a merge. The caller has passed the gate and holds the lock.

@@ -4,8 +4,8 @@
 //! the extra block that this takes. The whole blocks of a trim become one range; its partial blocks
 //! become writes of zeroes, which the leader merges.
 //!
-//! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`, which takes the
-//! operations to the leader.
+//! Before: `crates/node/src/hosts/client/commands.rs`. After: `crates/node/src/hosts/client.rs`,
+//! which takes the operations to the leader.
 
 use std::rc::Rc;
 

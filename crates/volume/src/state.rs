@@ -3,7 +3,8 @@
 //! Pure. Upholds guarantees **fenced** and **linearizable**: generation, duplicates and size are
 //! checked at the entry's log position, identically on every replica.
 //!
-//! Step 7 of a write. Before: `crates/volume/src/machine.rs`. After: `raft-store/src/replica/apply.rs`.
+//! Step 7 of a write. Before: `crates/volume/src/machine.rs`. After:
+//! `raft-store/src/replica/apply.rs`.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AttachmentId, BranchId, Epoch, Generation, NodeId, Sequence};
@@ -16,19 +17,19 @@ use prost::Message;
 
 use crate::command::{
     AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentCommandV1, SetContentV1,
-    SetLeasesV1, SetViewsV1, VolumeCommand, VolumeCommandV1, Writer,
+    SetLeasesV1, SetSnapshotsV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
 use crate::leases::{LeaseTable, LeaseTableV1};
 use crate::machine::{Decision, DecodeStateError, Machine};
-use crate::views::{Cut, Views, ViewsV1};
+use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
 
 /// The branch of a volume that was never rolled back.
 pub const ROOT_BRANCH: BranchId = BranchId(1);
 
-/// A state with views is written as version 4, one that names a formatter as version 3, any other
-/// as version 2.
+/// A state with snapshots is written as version 4, one that names a formatter as version 3, any
+/// other as version 2.
 const STATE_VERSION: u32 = 4;
 
 #[derive(Clone, PartialEq, Message)]
@@ -49,7 +50,7 @@ struct StateV1 {
     #[prost(message, optional, tag = "8")]
     content: Option<ContentV1>,
     #[prost(message, optional, tag = "9")]
-    views: Option<ViewsV1>,
+    snapshots: Option<SnapshotsV1>,
 }
 
 /// The state that a volume is created with, kept in each replica's descriptor.
@@ -83,9 +84,9 @@ pub struct VolumeState {
     writers: Writers,
     leases: LeaseTable,
     content: ContentRecord,
-    views: Views,
+    snapshots: Snapshots,
     /// [`ballast_env::planted::PlantedBug::StaleCut`].
-    pub(crate) takes_stale_views: bool,
+    pub(crate) takes_stale_snapshots: bool,
 }
 
 impl VolumeState {
@@ -120,15 +121,15 @@ impl VolumeState {
             writers: Writers::default(),
             leases: LeaseTable::default(),
             content: birth.content.clone(),
-            views: Views::default(),
-            takes_stale_views: false,
+            snapshots: Snapshots::default(),
+            takes_stale_snapshots: false,
             birth,
         }
     }
 
     /// The volume's snapshots.
-    pub fn views(&self) -> &Views {
-        &self.views
+    pub fn snapshots(&self) -> &Snapshots {
+        &self.snapshots
     }
 
     /// The volume's size in bytes.
@@ -200,8 +201,8 @@ impl VolumeState {
     fn control(&mut self, bytes: &Bytes) -> Option<(ControlReply, Option<ViewChange>)> {
         let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
         let reply = match command {
-            VolumeCommand::SetViews(views) => {
-                let change = self.set_views(&views)?;
+            VolumeCommand::SetSnapshots(snapshots) => {
+                let change = self.set_snapshots(&snapshots)?;
                 return Some((self.reply(Ok(())), Some(change)));
             }
             VolumeCommand::Attach(attach) => match self.attach(&attach) {
@@ -231,13 +232,13 @@ impl VolumeState {
     }
 
     /// A command of an older revision has arrived late, and changes nothing.
-    fn set_views(&mut self, command: &SetViewsV1) -> Option<ViewChange> {
-        if command.revision <= self.views.revision() && !self.takes_stale_views {
+    fn set_snapshots(&mut self, command: &SetSnapshotsV1) -> Option<ViewChange> {
+        if command.revision <= self.snapshots.revision() && !self.takes_stale_snapshots {
             return Some(ViewChange::default());
         }
         let content = self.content.content().clone();
         let now = Cut { sequence: self.sequence, size: self.size, content };
-        let change = self.views.set(command, &now)?;
+        let change = self.snapshots.set(command, &now)?;
         if let Some(sequence) = change.end {
             // Nothing may be written any more: no one would ever free it.
             self.sequence = sequence;
@@ -263,7 +264,7 @@ impl VolumeState {
             return Ok(writer.generation);
         }
         let epoch = Epoch::new(ask.epoch);
-        if self.views.has_ended() {
+        if self.snapshots.has_ended() {
             return Err(Refusal::NotLeased);
         }
         if !self.leases.lets_write(epoch) {
@@ -331,7 +332,7 @@ impl Machine for VolumeState {
                 self.assert_sound();
                 let reply = ApplyReply::Control(reply.encode_to_vec().into());
                 return match change {
-                    Some(change) => Decision::Views { change, reply },
+                    Some(change) => Decision::Snapshots { change, reply },
                     None => Decision::Nothing(reply),
                 };
             }
@@ -350,9 +351,9 @@ impl Machine for VolumeState {
     }
 
     fn encode(&self) -> Bytes {
-        let views = self.views.to_state();
+        let snapshots = self.snapshots.to_state();
         let state = StateV1 {
-            version: match (&views, self.content.is_bound()) {
+            version: match (&snapshots, self.content.is_bound()) {
                 (Some(_), _) => STATE_VERSION,
                 (None, true) => 3,
                 (None, false) => 2,
@@ -363,7 +364,7 @@ impl Machine for VolumeState {
             writers: self.writers.to_state(),
             leases: Some(self.leases.to_state()),
             content: Some(self.content.to_state()),
-            views,
+            snapshots,
         };
         state.encode_to_vec().into()
     }
@@ -371,7 +372,7 @@ impl Machine for VolumeState {
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError> {
         if state.is_empty() {
             *self = Self {
-                takes_stale_views: self.takes_stale_views,
+                takes_stale_snapshots: self.takes_stale_snapshots,
                 ..Self::born(self.birth.clone())
             };
             return Ok(());
@@ -388,9 +389,9 @@ impl Machine for VolumeState {
             None => ContentRecord::default(),
             Some(content) => ContentRecord::from_state(content).ok_or_else(unknown_content)?,
         };
-        self.views = match &state.views {
-            None => Views::default(),
-            Some(views) => Views::from_state(views).ok_or_else(unknown_content)?,
+        self.snapshots = match &state.snapshots {
+            None => Snapshots::default(),
+            Some(snapshots) => Snapshots::from_state(snapshots).ok_or_else(unknown_content)?,
         };
         self.sequence = Sequence(state.sequence);
         self.size = state.size;

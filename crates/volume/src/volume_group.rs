@@ -3,8 +3,8 @@
 //! Steps 3 and 4 of a write begin here (`execute`). A replica that does not lead returns an error
 //! with a hint; nothing is forwarded from here.
 //!
-//! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation from another
-//! node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
+//! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation
+//! from another node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
 
 use std::cell::{OnceCell, Ref, RefCell};
 use std::rc::Rc;
@@ -30,8 +30,8 @@ use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
 use crate::intake::Intake;
 use crate::locks::RangeLocks;
+use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
 use crate::read_gate::GateShut;
-use crate::snapshot::{Checkpoint, GroupSnapshot};
 use crate::split::Operation;
 use crate::stages::Stages;
 use crate::state::{FoundingV1, VolumeState};
@@ -188,7 +188,7 @@ impl VolumeGroup {
         let group_id = replica.group_id();
         let (founding, mut state) = VolumeState::of(&replica.descriptor())
             .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
-        state.takes_stale_views = env.is_planted(PlantedBug::StaleCut);
+        state.takes_stale_snapshots = env.is_planted(PlantedBug::StaleCut);
         let (state, is_clone) = (Rc::new(RefCell::new(state)), replica.descriptor().base.is_some());
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;

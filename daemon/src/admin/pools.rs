@@ -3,7 +3,7 @@
 //! Owns the live checks before a replacement: the pool must not be serving, and without it a
 //! majority of each volume's replicas, and of the cluster group, must be in sync. The cluster's
 //! records show only which replicas exist. They are checked when the command is applied
-//! (`crates/cluster/src/giving_up.rs`), so only one of two concurrent commands passes.
+//! (`crates/cluster/src/abandon.rs`), so only one of two concurrent commands passes.
 
 use std::collections::BTreeSet;
 

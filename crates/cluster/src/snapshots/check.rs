@@ -9,8 +9,8 @@ use super::{Snapshot, SnapshotPhase};
 use crate::codec::StateProblem;
 use crate::leases::check_host;
 use crate::limits::LEASES_PER_VOLUME_MAX;
+use crate::records::{Volume, VolumePhase};
 use crate::state::ClusterState;
-use crate::view::{Volume, VolumePhase};
 
 impl ClusterState {
     /// How many clones hold each snapshot.
@@ -59,7 +59,7 @@ impl ClusterState {
             listed += usize::from(snapshot.is_listed());
         }
         let are_indexed = (all, listed) == (self.snapshot_volumes.len(), self.snapshot_names.len());
-        if !are_indexed || !self.volumes().all(has_sound_views) {
+        if !are_indexed || !self.volumes().all(has_sound_snapshots) {
             return Err(StateProblem::SnapshotMismatch);
         }
         match self.volumes().all(|volume| self.has_sound_start(volume)) {
@@ -103,15 +103,15 @@ impl ClusterState {
 fn is_sound(volume: &Volume, snapshot: &Snapshot) -> bool {
     let is_needed = snapshot.is_listed() || snapshot.clones > 0;
     snapshot.volume == volume.id
-        && snapshot.revision <= volume.views_revision
+        && snapshot.revision <= volume.snapshot_revision
         && is_needed == (snapshot.phase != SnapshotPhase::Deleting)
 }
 
-fn has_sound_views(volume: &Volume) -> bool {
+fn has_sound_snapshots(volume: &Volume) -> bool {
     let fits_phase = match volume.phase {
         VolumePhase::Creating => volume.snapshots.is_empty() && !volume.headless,
         VolumePhase::Ready => !volume.headless || volume.is_needed() && volume.leases.is_empty(),
         VolumePhase::Deleting => volume.snapshots.is_empty(),
     };
-    fits_phase && volume.views_reported <= volume.views_revision
+    fits_phase && volume.snapshots_reported <= volume.snapshot_revision
 }

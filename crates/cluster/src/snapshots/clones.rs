@@ -15,9 +15,9 @@ use super::{
 use crate::command::CreateVolume;
 use crate::error::Refusal;
 use crate::placement;
+use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_name};
-use crate::view::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::volumes::existing_volume;
 
 /// The sequence of a volume with a base until its first write or trim.

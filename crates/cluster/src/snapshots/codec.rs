@@ -5,7 +5,7 @@ use prost::Message;
 
 use super::{
     Base, CloneVolume, CreateSnapshot, CutReport, Origin, Snapshot, SnapshotContent, SnapshotLease,
-    Snapshots, Source, Start, ViewsTaken, wire,
+    Snapshots, SnapshotsApplied, Source, Start, wire,
 };
 use crate::codec::{StateProblem, id_bytes};
 use crate::wire::{ListingNumber, SnapshotPhaseNumber};
@@ -223,8 +223,8 @@ impl TryFrom<wire::CloneVolume> for CloneVolume {
     }
 }
 
-impl From<ViewsTaken> for wire::ViewsTaken {
-    fn from(it: ViewsTaken) -> Self {
+impl From<SnapshotsApplied> for wire::SnapshotsApplied {
+    fn from(it: SnapshotsApplied) -> Self {
         let cut = |cut: &CutReport| wire::CutRecord {
             snapshot: cut.snapshot.as_bytes().to_vec(),
             sequence: cut.sequence.0,
@@ -243,10 +243,10 @@ impl From<ViewsTaken> for wire::ViewsTaken {
     }
 }
 
-impl TryFrom<wire::ViewsTaken> for ViewsTaken {
+impl TryFrom<wire::SnapshotsApplied> for SnapshotsApplied {
     type Error = StateProblem;
 
-    fn try_from(it: wire::ViewsTaken) -> Result<Self, StateProblem> {
+    fn try_from(it: wire::SnapshotsApplied) -> Result<Self, StateProblem> {
         let cut = |cut: wire::CutRecord| {
             snapshot_id(&cut.snapshot).map(|snapshot| CutReport {
                 snapshot,

@@ -2,7 +2,7 @@
 
 use ballast_block::{NodeId, Sequence, SnapshotId, VolumeId};
 
-use super::view::{SnapshotContent, Source};
+use super::records::{SnapshotContent, Source};
 
 /// See [`crate::Command::CreateSnapshot`].
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,12 +41,12 @@ pub struct CloneVolume {
     pub absent: Vec<NodeId>,
 }
 
-/// See [`crate::Command::ViewsTaken`].
+/// See [`crate::Command::SnapshotsApplied`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ViewsTaken {
+pub struct SnapshotsApplied {
     /// The volume.
     pub volume: VolumeId,
-    /// The views revision that its group has applied.
+    /// The snapshot revision that its group has applied.
     pub revision: u64,
     /// The snapshots that the group has, and that the cluster lists as cutting or not at all.
     pub cuts: Vec<CutReport>,

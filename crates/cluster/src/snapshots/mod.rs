@@ -1,7 +1,7 @@
 //! Snapshots in the cluster's state: finding, creating, leasing and deleting them.
 //!
-//! The cluster only states intent. Each request raises the volume's views revision; the volume's
-//! group cuts and forgets under that revision, and its leader reports back (`report`). A record
+//! The cluster only states intent. Each request raises the volume's snapshot revision; the volume's
+//! group cuts and deletes under that revision, and its leader reports back (`report`). A record
 //! stays until its group has reported that it is gone, and is not given up while a clone holds it
 //! (hazard **missing-base**).
 
@@ -9,26 +9,26 @@ mod check;
 mod clones;
 pub(crate) mod codec;
 mod command;
+mod records;
 mod refusal;
 mod report;
-mod view;
 pub(crate) mod wire;
 
 use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 
 pub(crate) use self::clones::check_source;
-pub use self::command::{CloneVolume, CreateSnapshot, CutReport, ViewsTaken};
-pub use self::refusal::SnapshotRefusal;
-pub use self::view::{
+pub use self::command::{CloneVolume, CreateSnapshot, CutReport, SnapshotsApplied};
+pub use self::records::{
     Base, Listing, Origin, Snapshot, SnapshotContent, SnapshotLease, SnapshotPhase, Snapshots,
     Source, Start,
 };
+pub use self::refusal::SnapshotRefusal;
 use crate::error::Refusal;
 use crate::leases::check_host;
 use crate::limits::{LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
+use crate::records::{Pool, PoolState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
-use crate::view::{Pool, PoolState, Volume, VolumePhase};
 
 impl ClusterState {
     /// All snapshots, also hidden and deleted ones, by volume and then by id.
@@ -101,11 +101,11 @@ impl ClusterState {
         Ok(Snapshot::cutting(snapshot, volume, created_at_ms))
     }
 
-    /// Stores a record that the volume's group must act on, under the next views revision.
+    /// Stores a record that the volume's group must act on, under the next snapshot revision.
     fn ask_group(&mut self, snapshot: Snapshot) {
         let volume = self.volumes.get_mut(&snapshot.volume).expect("the caller found it");
-        volume.views_revision += 1;
-        let revision = volume.views_revision;
+        volume.snapshot_revision += 1;
+        let revision = volume.snapshot_revision;
         self.put_snapshot(Snapshot { revision, ..snapshot });
     }
 
@@ -143,7 +143,7 @@ impl ClusterState {
             Snapshot { listing: Listing::Deleted, leases: Vec::new(), ..snapshot.clone() };
         if deleted.clones > 0 {
             // The group has nothing to do yet, but every deletion has a revision.
-            self.volumes.get_mut(&deleted.volume).expect("it was found").views_revision += 1;
+            self.volumes.get_mut(&deleted.volume).expect("it was found").snapshot_revision += 1;
         }
         self.keep_if_needed(deleted);
         Ok(Outcome::done(true))
@@ -207,7 +207,7 @@ impl ClusterState {
 }
 
 impl Snapshot {
-    /// A hidden snapshot that the volume's next views revision asks for.
+    /// A hidden snapshot that the volume's next snapshot revision asks for.
     fn cutting(id: SnapshotId, volume: &Volume, created_at_ms: u64) -> Self {
         Self {
             id,
@@ -222,7 +222,7 @@ impl Snapshot {
             data_bytes: 0,
             clones: 0,
             leases: Vec::new(),
-            revision: volume.views_revision + 1,
+            revision: volume.snapshot_revision + 1,
         }
     }
 }

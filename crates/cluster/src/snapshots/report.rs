@@ -1,24 +1,24 @@
 //! What the cluster makes of a volume's report of its snapshots.
 //!
-//! A report states facts of the volume's log at one views revision. It says nothing about records
-//! that a later revision has changed, and one older than the last is ignored, so a late or repeated
-//! report does no harm.
+//! A report states facts of the volume's log at one snapshot revision. It says nothing about
+//! records that a later revision has changed, and one older than the last is ignored, so a late or
+//! repeated report does no harm.
 
 use ballast_block::{SnapshotId, VolumeId};
 
-use super::{CutReport, Listing, Snapshot, SnapshotPhase, ViewsTaken};
+use super::{CutReport, Listing, Snapshot, SnapshotPhase, SnapshotsApplied};
+use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
-use crate::view::{Volume, VolumePhase};
 
 impl ClusterState {
-    pub(crate) fn views_taken(&mut self, report: ViewsTaken) -> Outcome {
-        let ViewsTaken { volume: id, revision, cuts, absent, ended, at_ms } = report;
+    pub(crate) fn snapshots_applied(&mut self, report: SnapshotsApplied) -> Outcome {
+        let SnapshotsApplied { volume: id, revision, cuts, absent, ended, at_ms } = report;
         let Some(volume) = self.volumes.get_mut(&id) else { return Outcome::done(false) };
-        let is_current = (volume.views_reported..=volume.views_revision).contains(&revision);
+        let is_current = (volume.snapshots_reported..=volume.snapshot_revision).contains(&revision);
         if volume.phase != VolumePhase::Ready || !is_current {
             return Outcome::done(false);
         }
-        let mut changed = std::mem::replace(&mut volume.views_reported, revision) != revision;
+        let mut changed = std::mem::replace(&mut volume.snapshots_reported, revision) != revision;
         for cut in cuts {
             changed |= self.note_cut(id, revision, cut, at_ms);
         }
@@ -71,7 +71,7 @@ impl ClusterState {
         names.find(|name| self.snapshot_by_name(name).is_none()).expect("the names never end")
     }
 
-    /// Drops a snapshot that the group has forgotten. One that it should have is lost.
+    /// Drops a snapshot that the group has deleted. One that it should have is lost.
     fn note_absent(&mut self, id: VolumeId, revision: u64, snapshot: SnapshotId) -> bool {
         let record = self.ready(id).and_then(|volume| volume.snapshots.get(snapshot));
         let Some(record) = record.filter(|it| it.revision <= revision) else { return false };

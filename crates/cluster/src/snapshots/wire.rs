@@ -25,7 +25,7 @@ pub struct DeleteSnapshot {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct ViewsTaken {
+pub struct SnapshotsApplied {
     #[prost(bytes = "vec", tag = "1")]
     pub volume: Vec<u8>,
     #[prost(uint64, tag = "2")]
@@ -41,7 +41,7 @@ pub struct ViewsTaken {
 }
 
 #[derive(Clone, PartialEq, Message)]
-pub struct DoubtViews {
+pub struct DoubtSnapshots {
     #[prost(bytes = "vec", tag = "1")]
     pub volume: Vec<u8>,
 }

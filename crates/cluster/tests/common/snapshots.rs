@@ -3,7 +3,7 @@
 use ballast_block::{Level, ReplicaId, Sequence, SnapshotId, VolumeId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CreateSnapshot, CutReport, PoolStart, Reply, Snapshot,
-    SnapshotContent, SnapshotPhase, Source, ViewsTaken, Volume,
+    SnapshotContent, SnapshotPhase, SnapshotsApplied, Source, Volume,
 };
 
 use super::{CREATED_AT_MS, MIB, cluster_of, created, ready_volume, refused, volume_id};
@@ -57,12 +57,12 @@ pub fn cut(snapshot: SnapshotId, sequence: u64, size_bytes: u64) -> CutReport {
 }
 
 /// The report of a group that has done all that is open, at `sequence`.
-pub fn all_taken(volume: &Volume, sequence: u64) -> ViewsTaken {
+pub fn all_taken(volume: &Volume, sequence: u64) -> SnapshotsApplied {
     let open = |phase| volume.snapshots.open().filter(move |it| it.phase == phase);
     let cuts = open(SnapshotPhase::Cutting).map(|it| cut(it.id, sequence, volume.size_bytes));
-    ViewsTaken {
+    SnapshotsApplied {
         volume: volume.id,
-        revision: volume.views_revision,
+        revision: volume.snapshot_revision,
         cuts: cuts.collect(),
         absent: open(SnapshotPhase::Deleting).map(|it| it.id).collect(),
         ended: volume.headless,
@@ -77,7 +77,7 @@ pub fn volume(state: &ClusterState, id: u8) -> Volume {
 /// Has the group of volume `id` do all that is open, at `sequence`.
 pub fn take(state: &mut ClusterState, id: u8, sequence: u64) {
     let report = all_taken(&volume(state, id), sequence);
-    assert_eq!(checked(state, Command::ViewsTaken(report)), Reply::Done);
+    assert_eq!(checked(state, Command::SnapshotsApplied(report)), Reply::Done);
 }
 
 pub fn ready_snapshot(state: &mut ClusterState, id: u8, name: &str, sequence: u64) -> SnapshotId {

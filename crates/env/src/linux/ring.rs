@@ -339,7 +339,7 @@ impl Drop for Ring {
                 Ok(_) => {}
                 Err(error) if error.raw_os_error() == Some(libc::EINTR) => {}
                 Err(error) => {
-                    tracing::error!(%error, "disk operations still in flight: memory given up");
+                    tracing::error!(%error, "disk operations still in flight: their memory is leaked");
                     std::mem::forget(std::mem::take(&mut state.in_flight));
                 }
             }

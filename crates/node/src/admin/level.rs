@@ -2,9 +2,9 @@
 //!
 //! A pool is raised before it can hold any data of the new level, so that an older version refuses
 //! it with a clear error instead of misreading it. All pools are therefore raised first, and then
-//! the cluster, by an entry in the cluster group (`crates/cluster/src/level.rs` decides). A pool that
-//! joins later is raised when a peer reports the level, before that connection carries anything
-//! else.
+//! the cluster, by an entry in the cluster group (`crates/cluster/src/level.rs` decides). A pool
+//! that joins later is raised when a peer reports the level, before that connection carries
+//! anything else.
 //!
 //! An updated cluster waits for `level_after`, so that it can go back to its old program. A newly
 //! founded one has no such program, and rises as soon as all its nodes are there.

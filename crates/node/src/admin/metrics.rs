@@ -235,7 +235,7 @@ fn peer_name(admin: &Admin, node: NodeId) -> String {
 fn space(admin: &Admin, volume: &str, member: &VolumeGroup) {
     let replica = member.group().replica();
     let labels = [("volume", volume.to_owned())];
-    if !member.state().views().has_ended() {
+    if !member.state().snapshots().has_ended() {
         gauge!("ballast_volume_size_bytes", &labels).set(member.state().size() as f64);
         gauge!("ballast_volume_used_bytes", &labels).set(replica.used_bytes() as f64);
     }

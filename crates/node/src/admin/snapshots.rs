@@ -1,9 +1,9 @@
 //! Creates, finds, leases and deletes snapshots, and clones them and volumes.
 //!
 //! The `cluster` crate decides each request, and the volume's leader carries it out
-//! (`crates/node/src/groups/views.rs`). These functions only wait for the result in the cluster's state,
-//! so they work on any shard unless they say otherwise. On the volume's shard they also call its
-//! leader, which hands over sooner if it is cut off from the cluster group.
+//! (`crates/node/src/groups/snapshots.rs`). These functions only wait for the result in the
+//! cluster's state, so they work on any shard unless they say otherwise. On the volume's shard they
+//! also call its leader, which hands over sooner if it is cut off from the cluster group.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use super::Admin;
 use super::error::AdminError;
 use super::volumes::check_state_size;
 
-/// Longest wait for a volume's group to forget a deleted snapshot. Timing out is safe: the request
+/// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
 /// stays in the cluster's state.
-const FORGOTTEN_MAX: Duration = Duration::from_secs(3);
+const DELETE_MAX: Duration = Duration::from_secs(3);
 
 /// What a clone is to be a copy of, by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -77,10 +77,10 @@ impl Admin {
         let is_over = |state: &ClusterState| {
             let Some(volume) = state.volume(volume) else { return true };
             let is_cutting = |it: &Snapshot| it.is_listed() && it.phase == SnapshotPhase::Cutting;
-            let is_heard = volume.views_revision >= asked.revision;
+            let is_heard = volume.snapshot_revision >= asked.revision;
             is_heard && !volume.snapshots.get(asked.id).is_some_and(is_cutting)
         };
-        if !self.until_views(volume, end.since(self.env.now()), is_over).await {
+        if !self.until_snapshots(volume, end.since(self.env.now()), is_over).await {
             return Err(AdminError::SnapshotNotReady(name.to_owned()));
         }
         match self.cluster_state().snapshot(asked.id).filter(|(_, it)| it.is_listed()) {
@@ -111,7 +111,7 @@ impl Admin {
     /// data stays while clones rest on it. For any shard.
     ///
     /// # Errors
-    /// [`AdminError`]. It is no error if the volume's group does not forget it in time.
+    /// [`AdminError`]. It is no error if the volume's group does not delete it in time.
     pub async fn delete_snapshot(&self, name_or_id: &str, force: bool) -> Result<bool, AdminError> {
         let Snapshot { id, volume, .. } = match self.find_snapshot_surely(name_or_id).await {
             Err(AdminError::SnapshotUnknown(_)) => return Ok(false),
@@ -122,7 +122,7 @@ impl Admin {
         let is_over = |state: &ClusterState| {
             state.snapshot(id).is_none_or(|(_, it)| it.phase != SnapshotPhase::Deleting)
         };
-        self.until_views(volume, FORGOTTEN_MAX, is_over).await;
+        self.until_snapshots(volume, DELETE_MAX, is_over).await;
         Ok(true)
     }
 
@@ -202,7 +202,7 @@ impl Admin {
         if let Some(parent) = parent {
             let is_cut =
                 |state: &ClusterState| !state.volume(clone.id).is_some_and(Volume::awaits_cut);
-            self.until_views(parent, end.since(self.env.now()), is_cut).await;
+            self.until_snapshots(parent, end.since(self.env.now()), is_cut).await;
         }
         self.until_ready(&clone, end).await
     }
@@ -228,7 +228,7 @@ impl Admin {
 
     /// Waits until the cluster's state is `such`, which takes a report of the volume's leader, for
     /// at most `limit`. Returns whether it is.
-    async fn until_views(
+    async fn until_snapshots(
         &self,
         volume: VolumeId,
         limit: Duration,
@@ -238,9 +238,9 @@ impl Admin {
             // The leader also acts on its own copy of the state, so only time is lost without this.
             let known = self.cluster_state().volume(volume).cloned();
             if let Some(volume) = known.filter(|it| it.shard == self.links.identity().shard)
-                && let Err(error) = self.groups.ask_for_views(&volume).await
+                && let Err(error) = self.groups.ask_for_snapshots(&volume).await
             {
-                tracing::debug!(%error, "no leader was asked for the volume's views");
+                tracing::debug!(%error, "no leader was asked for the volume's snapshots");
             }
             std::future::pending().await
         };

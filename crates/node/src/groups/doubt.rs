@@ -2,10 +2,10 @@
 //! the replica joins its group.
 //!
 //! Such a write was either torn by a power loss and never acknowledged, or acknowledged and
-//! corrupted since. The disk can't distinguish the two (docs/internals/disk-format.md, row R5), but the other
-//! members can: one has the payload, or one knows that the entry was committed, or none has it and
-//! it is void. Until they reply, the replica neither votes nor acknowledges. Without it, the
-//! members that lack the entry usually can't form a majority.
+//! corrupted since. The disk can't distinguish the two (docs/internals/disk-format.md, row R5), but
+//! the other members can: one has the payload, or one knows that the entry was committed, or none
+//! has it and it is void. Until they reply, the replica neither votes nor acknowledges. Without it,
+//! the members that lack the entry usually can't form a majority.
 
 use std::time::Duration;
 

@@ -5,8 +5,8 @@
 //! looks intact to itself. A running leader notices: the member reports a conflict at an entry that
 //! it had acknowledged in the same term, before the request was sent. openraft would retry that
 //! position for ever, so the leader notifies the member, which marks itself suspect and catches up
-//! like any other suspect (hazard **lost-log-tail**, `crates/node/src/repair/replicas.rs`). A member whose
-//! version lacks this call returns an error, and stays behind until the next term.
+//! like any other suspect (hazard **lost-log-tail**, `crates/node/src/repair/replicas.rs`). A
+//! member whose version lacks this call returns an error, and stays behind until the next term.
 
 use std::collections::BTreeSet;
 

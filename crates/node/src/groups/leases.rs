@@ -99,8 +99,9 @@ impl Groups {
     }
 
     /// Has the volume's leader catch up with this node's copy of the cluster's state, or hand over,
-    /// and begin at once with the snapshots that are open there (`crates/node/src/groups/views.rs`).
-    pub(crate) async fn ask_for_views(&self, volume: &Volume) -> Result<(), LeaseError> {
+    /// and begin at once with the snapshots that are open there
+    /// (`crates/node/src/groups/snapshots.rs`).
+    pub(crate) async fn ask_for_snapshots(&self, volume: &Volume) -> Result<(), LeaseError> {
         let cluster_revision = self.cluster.state().revision();
         let ask = CommitLeasesV1 { cluster_revision, ..CommitLeasesV1::default() };
         at_leader(self, volume, async |target| {
@@ -124,7 +125,7 @@ impl Groups {
     }
 
     /// The leader's side of [`Self::commit_leases`], [`Self::probe_leader`] and
-    /// [`Self::ask_for_views`].
+    /// [`Self::ask_for_snapshots`].
     pub(crate) async fn commit_leases_here(
         &self,
         group_id: GroupId,
@@ -136,7 +137,7 @@ impl Groups {
         }
         catch_up_or_hand_over(self, &member, ask).await?;
         if ask.cluster_revision > 0 {
-            self.views_asked.notify_one();
+            self.snapshots_asked.notify_one();
         }
         commit_leases_and_size(self, &member).await?;
         let lease = Epoch::new(ask.epoch);

@@ -22,9 +22,9 @@ mod renewal;
 mod report;
 mod report_messages;
 mod snapshot_bytes;
+mod snapshots;
 mod standing;
 mod successor;
-mod views;
 mod volume_groups;
 mod waking;
 
@@ -84,10 +84,10 @@ pub(crate) struct Groups {
     changing: RefCell<BTreeSet<GroupId>>,
     /// Notified when a volume group has started.
     started: Notify,
-    /// Volume groups led here whose views a task is committing right now.
-    taking_views: RefCell<BTreeSet<GroupId>>,
-    /// Starts a round of `views` before its time.
-    views_asked: Notify,
+    /// Volume groups led here whose snapshots a task is committing right now.
+    committing_snapshots: RefCell<BTreeSet<GroupId>>,
+    /// Starts a round of `snapshots` before its time.
+    snapshots_asked: Notify,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
     /// Attachments that a client of this node holds now.
@@ -124,8 +124,8 @@ impl Groups {
             logged_as_inactive: RefCell::default(),
             changing: RefCell::default(),
             started: Notify::new(),
-            taking_views: RefCell::default(),
-            views_asked: Notify::new(),
+            committing_snapshots: RefCell::default(),
+            snapshots_asked: Notify::new(),
             led: Cell::new(None),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),

@@ -1,8 +1,9 @@
 //! The receiving side of Raft: votes, heartbeats and streams of entries from other nodes.
 //!
-//! Step 5 of a write, on a follower: entries come from `crates/node/src/server.rs` and go through openraft
-//! to `raft-store/src/log/append.rs`. A message never creates a missing replica, and a suspect
-//! neither leads nor acknowledges to its old leader (hazards **amnesia**, **lost-log-tail**).
+//! Step 5 of a write, on a follower: entries come from `crates/node/src/server.rs` and go through
+//! openraft to `raft-store/src/log/append.rs`. A message never creates a missing replica, and a
+//! suspect neither leads nor acknowledges to its old leader (hazards **amnesia**,
+//! **lost-log-tail**).
 
 use std::rc::Rc;
 use std::time::Duration;

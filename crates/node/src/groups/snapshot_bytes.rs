@@ -68,8 +68,9 @@ impl Groups {
         group_id: GroupId,
     ) -> Result<SnapshotBytesV1, PeerError> {
         let member = self.volume_group(group_id).ok_or(PeerError::ReplicaNotHere)?;
-        let reported = self.cluster.state().volume_of_group(group_id).map(|it| it.views_reported);
-        if !member.group().is_whole() || Some(member.state().views().revision()) < reported {
+        let reported =
+            self.cluster.state().volume_of_group(group_id).map(|it| it.snapshots_reported);
+        if !member.group().is_whole() || Some(member.state().snapshots().revision()) < reported {
             return Err(refused("its replica is catching up"));
         }
         let charge =

@@ -1,9 +1,10 @@
 //! A host's attachment to a volume, on the node that serves the host. Any node serves any volume.
 //!
 //! Reads and writes arrive from [`commands`], cut into operations. This file routes each to the
-//! leader: to `crates/volume/src/volume_group.rs` on this node, or through `crates/node/src/hosts/operate.rs` to
-//! another. It retries through failovers. A retry carries the same request number, so apply
-//! recognises it and does not write twice (guarantee **linearizable**).
+//! leader: to `crates/volume/src/volume_group.rs` on this node, or through
+//! `crates/node/src/hosts/operate.rs` to another. It retries through failovers. A retry carries the
+//! same request number, so apply recognises it and does not write twice
+//! (guarantee **linearizable**).
 
 mod commands;
 mod snapshot;

@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn commands_are_counted_by_kind_and_volumes_forgotten() {
+    fn commands_are_counted_by_kind_and_volumes_deleted() {
         let meters = Meters::default();
         let meter = meters.volume(GroupId(1));
         meters.note(&meter, (1, 4096), true, Duration::from_micros(300));

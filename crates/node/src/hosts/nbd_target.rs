@@ -1,13 +1,13 @@
 //! NBD clients: the socket, the session, and the commands in flight. Steps 1, 2 and 8 of a write.
 //!
-//! Reads and writes begin and end here. `crates/nbd/src/session.rs` parses the host's bytes into commands,
-//! which continue in `crates/node/src/hosts/client/commands.rs`.
+//! Reads and writes begin and end here. `crates/nbd/src/session.rs` parses the host's bytes into
+//! commands, which continue in `crates/node/src/hosts/client/commands.rs`.
 //!
-//! Each connection has one task; `crates/node/src/hosts/nbd_sessions.rs` has the state that a client's
-//! connections share. Shard 0 accepts a connection, and hands it to the volume's shard when the
-//! client opens an export. The task reads only while the session wants input, which bounds what a
-//! client has in flight. A write's payload goes from the socket straight into an aligned, pooled
-//! buffer.
+//! Each connection has one task; `crates/node/src/hosts/nbd_sessions.rs` has the state that a
+//! client's connections share. Shard 0 accepts a connection, and hands it to the volume's shard
+//! when the client opens an export. The task reads only while the session wants input, which bounds
+//! what a client has in flight. A write's payload goes from the socket straight into an aligned,
+//! pooled buffer.
 
 use std::cell::Cell;
 use std::future::poll_fn;

@@ -1,7 +1,8 @@
 //! Encodes host operations, and their replies, between the serving node and the leader.
 //!
 //! A forwarded read or write comes from `crates/node/src/hosts/client.rs` and leaves through
-//! `crates/node/src/peers/connection.rs`. On the leader, `crates/node/src/hosts/mod.rs` decodes and runs it.
+//! `crates/node/src/peers/connection.rs`. On the leader, `crates/node/src/hosts/mod.rs` decodes and
+//! runs it.
 //!
 //! A frame's checksums do not cover its payload. So the blocks carry their own in both directions,
 //! and the receiver verifies them (guarantee **checked**).

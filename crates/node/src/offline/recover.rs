@@ -169,12 +169,12 @@ impl Plan {
 }
 
 /// The local copy of the cluster state, and the pools that the administrator named as lost.
-struct View {
+struct Facts {
     state: ClusterState,
     named: BTreeSet<PoolId>,
 }
 
-impl View {
+impl Facts {
     fn is_lost(&self, pool: &Pool) -> bool {
         pool.state == PoolState::Lost || self.named.contains(&pool.id)
     }
@@ -251,25 +251,25 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
         .await
         .map_err(|problem| RecoverError::ClusterStateDamaged { path: path.clone(), problem })?;
     let own: BTreeSet<PoolId> = pools.iter().map(|pool| pool.info().pool).collect();
-    let view = View { named: named(&state, first.node, &own, lost)?, state };
+    let facts = Facts { named: named(&state, first.node, &own, lost)?, state };
 
-    let mut groups = vec![cluster_group(&view, &member, (&path, lost)).await?];
+    let mut groups = vec![cluster_group(&facts, &member, (&path, lost)).await?];
     for (shard, pool) in pools.iter().enumerate() {
         for replica in pool.replicas() {
-            groups.extend(volume_group(&view, shard, &replica).await);
+            groups.extend(volume_group(&facts, shard, &replica).await);
         }
     }
     let takes_cluster = matches!(groups[0].fate, Fate::TakenUp(_));
-    let generation = view.state.generation() + 1;
-    let mut after = view.state.clone();
+    let generation = facts.state.generation() + 1;
+    let mut after = facts.state.clone();
     if takes_cluster {
-        after.apply(Command::Recover { generation, lost: view.named.clone() });
+        after.apply(Command::Recover { generation, lost: facts.named.clone() });
     }
     let replaced = after.nodes().filter(|node| node.replacing);
     let replacements = replaced.map(|node| (node.name.clone(), node.cluster_member())).collect();
-    let (gone, elsewhere) = others(&view, &groups);
-    let nodes = view.state.nodes().map(|node| (node.id, node.name.clone())).collect();
-    let (lost, decision) = (view.named, decision_of(&view.state, lost));
+    let (gone, elsewhere) = others(&facts, &groups);
+    let nodes = facts.state.nodes().map(|node| (node.id, node.name.clone())).collect();
+    let (lost, decision) = (facts.named, decision_of(&facts.state, lost));
     Ok(Plan { groups, gone, elsewhere, nodes, replacements, lost, decision, generation })
 }
 
@@ -319,20 +319,20 @@ fn named(
 }
 
 async fn cluster_group(
-    view: &View,
+    facts: &Facts,
     member: &Replica,
     (path, lost): (&str, &[String]),
 ) -> Result<Group, RecoverError> {
     let members = member.last_membership();
-    let fate = view.fate_of(ShardId(0), member);
+    let fate = facts.fate_of(ShardId(0), member);
     let voters = members.voter_ids().count();
     let is_given_up =
-        |pool: &PoolId| view.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
+        |pool: &PoolId| facts.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
     match &fate {
         // Naming pools that are already recorded as lost is no error.
-        Fate::HasMajority if !view.named.iter().all(is_given_up) => {
+        Fate::HasMajority if !facts.named.iter().all(is_given_up) => {
             let is_left = |id: &u64| {
-                members.get_node(id).is_some_and(|it| view.is_left(ShardId(0), ReplicaId(*id), it))
+                members.get_node(id).is_some_and(|it| facts.is_left(ShardId(0), ReplicaId(*id), it))
             };
             let left = members.voter_ids().filter(is_left).count();
             return Err(RecoverError::ClusterHasMajority { left, voters });
@@ -356,14 +356,14 @@ async fn cluster_group(
 }
 
 /// The plan for a volume's group, if both the volume and this replica are ready.
-async fn volume_group(view: &View, shard: usize, replica: &Replica) -> Option<Group> {
-    let known = view.state.replica(replica.id())?;
-    let volume = view.state.volume_of_group(replica.group_id())?;
+async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<Group> {
+    let known = facts.state.replica(replica.id())?;
+    let volume = facts.state.volume_of_group(replica.group_id())?;
     if known.state != ReplicaState::Ready || volume.phase != VolumePhase::Ready {
         return None;
     }
     let members = replica.last_membership();
-    let fate = match view.fate_of(volume.shard, replica) {
+    let fate = match facts.fate_of(volume.shard, replica) {
         Fate::TakenUp(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
@@ -404,19 +404,19 @@ fn fit(replica: &Replica) -> Option<String> {
 /// The volumes without a majority that have no replica here. Returns those with no surviving
 /// replica, and the rest with the nodes that have one.
 #[expect(clippy::type_complexity, reason = "two lists, named where they are taken")]
-fn others(view: &View, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
+fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(String, Vec<String>)>) {
     let (mut gone, mut elsewhere) = (Vec::new(), Vec::new());
-    for volume in view.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
+    for volume in facts.state.volumes().filter(|it| it.phase != VolumePhase::Deleting) {
         if groups.iter().any(|group| group.group_id == volume.group_id) {
             continue;
         }
-        let replicas = || view.state.replicas_of(volume.group_id);
+        let replicas = || facts.state.replicas_of(volume.group_id);
         let is_left = |it: &&ballast_cluster::Replica| {
-            let pool = view.state.pool(it.pool);
-            it.state != ReplicaState::Lost && pool.is_some_and(|pool| !view.is_lost(pool))
+            let pool = facts.state.pool(it.pool);
+            it.state != ReplicaState::Lost && pool.is_some_and(|pool| !facts.is_lost(pool))
         };
         let left: Vec<NodeId> = replicas().filter(is_left).map(|it| it.node).collect();
-        let names = left.iter().filter_map(|&node| view.state.node(node));
+        let names = left.iter().filter_map(|&node| facts.state.node(node));
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
             0 => gone.push((volume.name.clone(), volume.id.to_string())),

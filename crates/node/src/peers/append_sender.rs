@@ -1,8 +1,8 @@
 //! The sending half of a stream of AppendEntries: one frame per request.
 //!
-//! Step 5 of a write: `crates/node/src/peers/append_stream.rs` passes openraft's requests in, and the
-//! frames go to `crates/node/src/peers/connection.rs`. After a small frame the next one waits for the
-//! reply, and so carries more entries. Large frames are pipelined.
+//! Step 5 of a write: `crates/node/src/peers/append_stream.rs` passes openraft's requests in, and
+//! the frames go to `crates/node/src/peers/connection.rs`. After a small frame the next one waits
+//! for the reply, and so carries more entries. Large frames are pipelined.
 
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;

@@ -1,9 +1,9 @@
 //! One stream of AppendEntries to a follower: delivers the replies in order, and times them out.
 //!
-//! Step 5 of a write, after `crates/node/src/peers/raft_net.rs` and before [`super::append_sender`], the
-//! sending half. The stream fails if the follower makes no progress, or has not acknowledged
-//! entries that are due to be purged: only an error lets openraft purge the log (hazard
-//! **unbounded-log**).
+//! Step 5 of a write, after `crates/node/src/peers/raft_net.rs` and before
+//! [`super::append_sender`], the sending half. The stream fails if the follower makes no progress,
+//! or has not acknowledged entries that are due to be purged: only an error lets openraft purge the
+//! log (hazard **unbounded-log**).
 
 use std::rc::Rc;
 use std::time::Duration;

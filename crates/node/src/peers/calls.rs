@@ -54,11 +54,12 @@ pub enum Tag {
     Content = 20,
     /// The receiver has forgotten what it acknowledged.
     Forgotten = 21,
-    /// Lend a view of the applied state to pull from: see `crates/node/src/repair/refill.rs`.
-    View = 22,
+    /// Lend a pin of the applied state to pull from: see `crates/node/src/repair/refill.rs`.
+    Pin = 22,
     /// Raise the receiver's pools to a feature level, and report its levels.
     Level = 23,
-    /// A replica's block versions in a range, for comparison: see `crates/node/src/repair/compare.rs`.
+    /// A replica's block versions in a range, for comparison: see
+    /// `crates/node/src/repair/compare.rs`.
     Stretch = 24,
     /// The end of the leader's log, for a suspect that does not know where its own ended.
     LogEnd = 25,
@@ -99,7 +100,7 @@ impl Tag {
             CommitLeases,
             Content,
             Forgotten,
-            View,
+            Pin,
             Level,
             Stretch,
             LogEnd,

@@ -2,8 +2,8 @@
 //! streams by id.
 //!
 //! Owns the queue's byte bound (guarantee **bounded**) and the pending calls. Leaves retries to the
-//! caller. Entries come from `crates/node/src/peers/append_sender.rs`, forwarded reads and writes from
-//! `crates/node/src/hosts/client.rs`; both continue in `crates/node/src/peers/wire.rs`.
+//! caller. Entries come from `crates/node/src/peers/append_sender.rs`, forwarded reads and writes
+//! from `crates/node/src/hosts/client.rs`; both continue in `crates/node/src/peers/wire.rs`.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -158,7 +158,7 @@ impl Connection {
         (self.register(Waiting::Stream(sender)), receiver)
     }
 
-    /// Forgets a stream; later answers to it are dropped.
+    /// Removes a stream; later answers to it are dropped.
     pub fn close_stream(&self, id: u64) {
         self.state.borrow_mut().waiting.remove(&id);
     }

@@ -1,8 +1,9 @@
 //! Raft messages as frame bodies: a frozen binary encoding (docs/internals/peer-wire.md).
 //!
 //! The body holds the entries' headers. The frame's payload holds their blocks, back to back, so
-//! that each lands block-aligned at the receiver. For a write, `crates/node/src/peers/append_sender.rs`
-//! encodes and `crates/node/src/groups/raft_server.rs` decodes.
+//! that each lands block-aligned at the receiver. For a write,
+//! `crates/node/src/peers/append_sender.rs` encodes and `crates/node/src/groups/raft_server.rs`
+//! decodes.
 
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;

@@ -14,7 +14,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{Replica, SnapshotV1};
 use ballast_raft_store::types::{LogId, Member, TypeConfig, Vote};
 use ballast_volume::acks::{Acks, Answer, NotesAcks};
-use ballast_volume::snapshot::GroupSnapshot;
+use ballast_volume::raft_snapshot::GroupSnapshot;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::LocalBoxStream;
@@ -55,7 +55,7 @@ pub struct RaftNet {
     links: Rc<Links>,
     /// This node's replica of the group.
     replica: Replica,
-    /// Where views are kept while a peer pulls them.
+    /// Where pins are kept while a peer pulls them.
     transfers: Rc<Transfers>,
     /// The members' acknowledgements, while this replica leads.
     acks: Acks,

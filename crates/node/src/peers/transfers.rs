@@ -1,4 +1,4 @@
-//! Views of a replica that its leader has offered to followers, pinned while they pull from them.
+//! Pins of a replica that its leader has offered to followers, kept while they pull from them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -11,7 +11,7 @@ use prost::Message;
 /// Offers the sender's state.
 #[derive(Clone, PartialEq, Message)]
 pub struct OfferV1 {
-    /// Names the pinned view for the pages to come.
+    /// Names the pin for the pages to come.
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
     /// Vote and snapshot description.
@@ -28,7 +28,7 @@ pub struct OfferV1 {
     pub snapshots: Vec<SnapshotV1>,
 }
 
-/// Views that are being pulled by peers, by transfer id.
+/// Pins that are being pulled by peers, by transfer id.
 pub struct Transfers {
     pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
     next: Cell<u64>,
@@ -41,13 +41,13 @@ impl Default for Transfers {
 }
 
 impl Transfers {
-    /// The view of a transfer that still runs.
+    /// The pin of a transfer that still runs.
     pub fn get(&self, transfer: u64) -> Option<Rc<Pin>> {
         self.pins.borrow().get(&transfer).cloned()
     }
 
-    /// Drops views that fill the pool, because host writes take priority over a resync. The peer
-    /// keeps what it has pulled, and is offered a newer view.
+    /// Drops pins that fill the pool, because host writes take priority over a resync. The peer
+    /// keeps what it has pulled, and is offered a newer pin.
     pub fn evict(&self) {
         self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
     }

@@ -1,8 +1,8 @@
 //! Frames between nodes: layout, reading, writing. docs/internals/peer-wire.md describes it.
 //!
 //! Step 5 of a write, between `crates/node/src/peers/connection.rs` on the leader and
-//! `crates/node/src/peers/inbound.rs` on a follower. A frame is a fixed header, a body (protobuf or a
-//! frozen binary encoding) and a payload of whole blocks, which lands in block-aligned memory so
+//! `crates/node/src/peers/inbound.rs` on a follower. A frame is a fixed header, a body (protobuf or
+//! a frozen binary encoding) and a payload of whole blocks, which lands in block-aligned memory so
 //! that it goes to the disk without a copy. Never interprets a body.
 
 use std::collections::VecDeque;

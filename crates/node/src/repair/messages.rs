@@ -12,7 +12,7 @@ use crate::peers::connection::PeerError;
 /// Asks for one page of a resync.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct ResyncPageAskV1 {
-    /// The view's transfer id, from the offer.
+    /// The pin's transfer id, from the offer.
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
     /// Changes with a greater sequence are wanted.
@@ -34,7 +34,7 @@ pub struct ResyncPageAskV1 {
 }
 
 impl ResyncPageAskV1 {
-    /// Asks for the data and trims of a view since `since`, from `from` on.
+    /// Asks for the data and trims of a pin since `since`, from `from` on.
     pub fn new(transfer: u64, since: Sequence, from: DiffCursor) -> Self {
         let (from_block, partly) = (from.block, from.partly.map(|sequence| sequence.0));
         Self { transfer, since: since.0, from_block, holes: false, history: true, partly }
@@ -83,7 +83,7 @@ pub struct ChangeV1 {
     pub damaged: bool,
 }
 
-/// The snapshots that come with a view.
+/// The snapshots that come with a pin.
 ///
 /// # Errors
 /// [`PeerError::Refused`] when an id is malformed.

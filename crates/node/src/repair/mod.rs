@@ -34,7 +34,7 @@ use crate::peers::transfers::Transfers;
 pub use self::compare::{Difference, Side};
 pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
-use self::refill::Views;
+use self::refill::LentPins;
 use self::resync::Incoming;
 pub use self::scrub::ScrubNow;
 use self::scrub::Scrubs;
@@ -60,8 +60,8 @@ pub(crate) struct Repair {
     transfers: Rc<Transfers>,
     cluster: Rc<ClusterGroup>,
     groups: Rc<Groups>,
-    /// Views that peers pull from to repair their maps.
-    views: Views,
+    /// Pins that peers pull from to repair their maps.
+    lent_pins: LentPins,
     /// Interrupted resyncs, kept so that they can resume.
     broken: RefCell<BTreeMap<ReplicaId, Incoming>>,
     /// The scrub findings.
@@ -92,7 +92,7 @@ impl Repair {
             transfers: transfers.clone(),
             cluster: cluster.clone(),
             groups: groups.clone(),
-            views: Views::default(),
+            lent_pins: LentPins::default(),
             broken: RefCell::default(),
             scrubs: Scrubs::default(),
             rebuilds: Rebuilds::default(),

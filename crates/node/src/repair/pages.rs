@@ -1,4 +1,4 @@
-//! The sending side of a resync: the pages of a view that a peer pulls.
+//! The sending side of a resync: the pages of a pin that a peer pulls.
 //!
 //! Damaged blocks are repaired from other replicas first. One that no replica has any more travels
 //! as damaged, or it would keep every new replica out for as long as a snapshot holds it.
@@ -22,27 +22,27 @@ use crate::peers::wire::Frame;
 const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
-/// overwritten, so that no peer has the old version; the next view no longer includes it.
+/// overwritten, so that no peer has the old version; the next pin no longer includes it.
 const REPAIR_ROUNDS_MAX: u32 = 3;
 
-/// The refusal of a page whose view was dropped. Part of the wire format: the receiver matches on
+/// The refusal of a page whose pin was dropped. Part of the wire format: the receiver matches on
 /// this text.
-pub(super) const VIEW_DROPPED: &str = "transfer is over";
+pub(super) const PIN_DROPPED: &str = "transfer is over";
 
 impl Repair {
-    /// Returns one page of a view to a peer.
+    /// Returns one page of a pin to a peer.
     ///
     /// A peer may keep pulling after this process has restarted and reused the transfer id for
-    /// another volume. So the view must belong to the replica that the call addresses.
+    /// another volume. So the pin must belong to the replica that the call addresses.
     pub(crate) async fn answer_page(
         &self,
         call: &Frame,
         ask: ResyncPageAskV1,
     ) -> Result<DiffPage, PeerError> {
-        let lent = || self.views.get(ask.transfer, self.env.now());
+        let lent = || self.lent_pins.get(ask.transfer, self.env.now());
         let pin = self.transfers.get(ask.transfer).or_else(lent);
         let pin = pin.filter(|pin| pin.replica().id() == call.to);
-        let pin = pin.ok_or_else(|| refused(VIEW_DROPPED))?;
+        let pin = pin.ok_or_else(|| refused(PIN_DROPPED))?;
         if !ask.history && !pin.snapshots().is_empty() {
             return Err(refused("the volume has snapshots: upgrade the node that asks"));
         }

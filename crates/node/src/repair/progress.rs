@@ -62,7 +62,7 @@ pub(crate) struct Given {
     pub(crate) next: Option<u64>,
 }
 
-/// Notes a page of the view `pin`.
+/// Notes a page of `pin`.
 pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
     let &Given { to, ask, bytes, next } = page;
     let mut all = repair.rebuilds.0.borrow_mut();

@@ -1,4 +1,4 @@
-//! Tracks a resync's progress across interruptions and newer views. Pure bookkeeping for
+//! Tracks a resync's progress across interruptions and newer pins. Pure bookkeeping for
 //! `crates/node/src/repair/resync.rs`.
 
 use std::collections::BTreeMap;
@@ -69,7 +69,7 @@ mod tests {
         assert_eq!(reach.gap(Sequence(9)), Some(all));
         reach.filled(all, Some(100), Sequence(9));
         assert_eq!(reach, sequences([(0, 9), (100, 5)]));
-        // The resync was interrupted, and the next view is newer.
+        // The resync was interrupted, and the next pin is newer.
         let again = Gap { from: 0, end: Some(100), since: Sequence(9) };
         assert_eq!(reach.gap(Sequence(12)), Some(again));
         reach.filled(again, Some(40), Sequence(12));

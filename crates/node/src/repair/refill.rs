@@ -1,7 +1,7 @@
-//! Restores the blocks of a damaged map page from a view that a peer lends.
+//! Restores the blocks of a damaged map page from a pin that a peer lends.
 //!
 //! Applied data is committed, so any replica that has applied as much as the caller can lend a
-//! view. No leader is needed, and replicas that have lost different pages can repair each other.
+//! pin. No leader is needed, and replicas that have lost different pages can repair each other.
 //! The local replica keeps following the log meanwhile (`ballast_raft_store::replica::ResyncBase`).
 
 use std::cell::{Cell, RefCell};
@@ -19,14 +19,14 @@ use prost::Message;
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::resync::Source;
-use crate::limits::{VIEW_KEPT_SECONDS, VIEW_WAIT_MS_MAX};
+use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX};
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
-/// Longest wait for a view: the peer may first have to catch up with the caller.
-const VIEW_MAX: Duration = Duration::from_millis(2 * VIEW_WAIT_MS_MAX);
+/// Longest wait for a pin: the peer may first have to catch up with the caller.
+const PIN_MAX: Duration = Duration::from_millis(2 * PIN_WAIT_MS_MAX);
 
 /// Pause between sweeps of a replica whose map is complete. The space still to be freed lies among
 /// retained log entries, and a sweep reads the header of every batch in the pool.
@@ -35,24 +35,24 @@ const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
 /// Pause after an attempt that ran out of space. Each attempt costs all the data that it pulled.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
 
-/// The first id of lent views. The ids of offered views start at 1.
+/// The first id of lent pins. The ids of offered pins start at 1.
 const NAMES: u64 = 1 << 63;
 
-/// Asks for a view of a group's volume.
+/// Asks for a pin of a group's volume.
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct ViewAskV1 {
+pub struct PinAskV1 {
     /// The log index that the lender must have applied.
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
 
-/// A view that is lent.
+/// A pin that is lent.
 #[derive(Clone, PartialEq, Message)]
-pub struct ViewV1 {
-    /// The view's id, for use as [`ResyncPageAskV1::transfer`].
+pub struct PinV1 {
+    /// The pin's id, for use as [`ResyncPageAskV1::transfer`].
     #[prost(uint64, tag = "1")]
     pub transfer: u64,
-    /// The volume's sequence in this view.
+    /// The volume's sequence in this pin.
     #[prost(uint64, tag = "2")]
     pub sequence: u64,
     /// The snapshots whose versions its pages have.
@@ -60,8 +60,8 @@ pub struct ViewV1 {
     pub snapshots: Vec<SnapshotV1>,
 }
 
-/// The views lent to peers, one per requesting replica.
-pub(crate) struct Views {
+/// The pins lent to peers, one per requesting replica.
+pub(crate) struct LentPins {
     lent: RefCell<BTreeMap<ReplicaId, Lent>>,
     next: Cell<u64>,
 }
@@ -72,13 +72,13 @@ struct Lent {
     used: Instant,
 }
 
-impl Default for Views {
+impl Default for LentPins {
     fn default() -> Self {
         Self { lent: RefCell::default(), next: Cell::new(NAMES) }
     }
 }
 
-impl Views {
+impl LentPins {
     fn lend(&self, to: ReplicaId, pin: Rc<Pin>, now: Instant) -> u64 {
         let name = self.next.get();
         self.next.set(name + 1);
@@ -86,36 +86,36 @@ impl Views {
         name
     }
 
-    /// The view of that name, if it is still lent.
+    /// The pin of that name, if it is still lent.
     pub(crate) fn get(&self, name: u64, now: Instant) -> Option<Rc<Pin>> {
         let mut lent = self.lent.borrow_mut();
-        let view = lent.values_mut().find(|view| view.name == name)?;
-        view.used = now;
-        Some(view.pin.clone())
+        let loan = lent.values_mut().find(|loan| loan.name == name)?;
+        loan.used = now;
+        Some(loan.pin.clone())
     }
 
-    /// Drops views that are idle or fill the pool: a view pins the data overwritten since it was
+    /// Drops pins that are idle or fill the pool: a pin holds the data overwritten since it was
     /// taken.
     pub(crate) fn evict(&self, now: Instant) {
-        let kept = Duration::from_secs(VIEW_KEPT_SECONDS);
+        let kept = Duration::from_secs(PIN_KEPT_SECONDS);
         self.lent
             .borrow_mut()
-            .retain(|_, view| now.since(view.used) < kept && !view.pin.fills_pool());
+            .retain(|_, loan| now.since(loan.used) < kept && !loan.pin.fills_pool());
     }
 }
 
 impl Repair {
-    /// Lends a view of the local replica, once it has applied as much as the caller.
-    pub(crate) async fn lend_view(
+    /// Lends a pin of the local replica, once it has applied as much as the caller.
+    pub(crate) async fn lend_pin(
         &self,
         group: &Group,
         to: ReplicaId,
-        ask: ViewAskV1,
-    ) -> Result<ViewV1, PeerError> {
+        ask: PinAskV1,
+    ) -> Result<PinV1, PeerError> {
         let replica = group.replica();
         let reached = || replica.applied().is_some_and(|id| id.index >= ask.index);
         let mut applied = group.applied();
-        let waited = self.env.sleep(Duration::from_millis(VIEW_WAIT_MS_MAX));
+        let waited = self.env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
         let mut waited = std::pin::pin!(waited);
         while !reached() {
             tokio::select! {
@@ -129,7 +129,7 @@ impl Repair {
         }
         let pin = Rc::new(replica.pin());
         let (sequence, snapshots) = (pin.sequence().0, SnapshotV1::list(pin.snapshots()));
-        Ok(ViewV1 { transfer: self.views.lend(to, pin, self.env.now()), sequence, snapshots })
+        Ok(PinV1 { transfer: self.lent_pins.lend(to, pin, self.env.now()), sequence, snapshots })
     }
 }
 
@@ -195,7 +195,7 @@ async fn refill(repair: &Repair, group: &Group) -> Result<(), ResyncError> {
     for (peer, to) in repair.groups.other_members(group) {
         let Some(lost) = replica.lost() else { break };
         tracing::warn!(replica = %replica.id(), ?lost, %peer, "asks for what its map has lost");
-        let frame = Frame::plain(Kind::Call, 0, Tag::View.message(&ViewAskV1 { index }));
+        let frame = Frame::plain(Kind::Call, 0, Tag::Pin.message(&PinAskV1 { index }));
         let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..frame };
         match fill(repair, group, &resync, peer, frame).await {
             Ok(()) => {}
@@ -225,12 +225,12 @@ async fn fill(
     ask: Frame,
 ) -> Result<(), Stopped> {
     let source = Source::behind(repair, peer, &ask);
-    let reply = repair.links.call(peer, Lane::Control, ask, VIEW_MAX).await;
-    let reply = reply.and_then(|reply| decode::<ViewV1>(reply.body));
-    let ViewV1 { transfer, sequence, snapshots } = reply.map_err(Stopped::Peer)?;
+    let reply = repair.links.call(peer, Lane::Control, ask, PIN_MAX).await;
+    let reply = reply.and_then(|reply| decode::<PinV1>(reply.body));
+    let PinV1 { transfer, sequence, snapshots } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
     if sequence < resync.since() {
-        return Err(Stopped::Peer(refused("its view is older than what is here")));
+        return Err(Stopped::Peer(refused("its pin is older than what is here")));
     }
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, sequence);
     reach(repair, group, sequence).await;
@@ -246,7 +246,7 @@ async fn fill(
         resync.put(page.records).await.map_err(Stopped::Here)?;
         let next = page.next.unwrap_or(u64::MAX);
         if (next, page.partly) <= (from.block, from.partly) {
-            return Err(Stopped::Peer(refused("its view goes back")));
+            return Err(Stopped::Peer(refused("its pin goes back")));
         }
         if !resync.found(next) {
             // More of the map was lost meanwhile. A later attempt must fetch that too.
@@ -257,10 +257,10 @@ async fn fill(
 }
 
 /// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,
-/// a replica refilled from that view mixes different points in time and can't be read.
+/// a replica refilled from that pin mixes different points in time and can't be read.
 pub(crate) async fn reach(repair: &Repair, group: &Group, sequence: Sequence) -> bool {
     let mut applied = group.applied();
-    let waited = repair.env.sleep(Duration::from_millis(VIEW_WAIT_MS_MAX));
+    let waited = repair.env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
     let mut waited = std::pin::pin!(waited);
     while group.replica().applied_sequence() < sequence {
         tokio::select! {

@@ -1,8 +1,8 @@
 //! Delta resync of a replica that is too far behind to catch up from the leader's log (hazards
 //! **unbounded-log**, **incomplete-resync**).
 //!
-//! The receiver pulls pages of the changes since its own sequence, from a view that the leader has
-//! pinned. It stages them, then installs them all with one record. If the connection breaks, it
+//! The receiver pulls pages of the changes since its own sequence, from a pin that the leader
+//! holds. It stages them, then installs them all with one record. If the connection breaks, it
 //! keeps the staged pages for a while, and the next resync resumes from them. If the pool has no
 //! space for staging, changes replace the old data as they arrive
 //! (docs/decisions/0004-resync-in-place.md).
@@ -17,13 +17,13 @@ use ballast_raft_store::replica::{
 };
 use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
-use ballast_volume::snapshot::GroupSnapshot;
+use ballast_volume::raft_snapshot::GroupSnapshot;
 use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
-use super::pages::{VIEW_DROPPED, page_bytes};
+use super::pages::{PIN_DROPPED, page_bytes};
 use super::reach::Reach;
 use crate::counter;
 use crate::peers::calls::{Tag, decode, refused};
@@ -131,7 +131,7 @@ pub(crate) struct Incoming {
     /// The block from which trims remain to be pulled. An in-place resync pulls trims first, to
     /// free space. One pass is enough, as the data pages include them too.
     holes_from: Option<u64>,
-    /// The sequence of the view that was pulled last.
+    /// The sequence of the pin that was pulled last.
     sequence: Sequence,
     /// When an interrupted resync is dropped, unless it has resumed.
     kept_until: Instant,
@@ -212,16 +212,16 @@ struct Pulling<'a> {
     repair: &'a Repair,
     source: Source<'a>,
     transfer: u64,
-    /// The view's sequence.
+    /// The pin's sequence.
     sequence: Sequence,
-    /// The view's snapshots.
+    /// The pin's snapshots.
     snapshots: Snapshots,
     /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
 }
 
 impl Pulling<'_> {
-    /// Pulls until `replica` has all of the view. Falls back to replacing in place when the pool is
+    /// Pulls until `replica` has all of the pin. Falls back to replacing in place when the pool is
     /// full, and to a full copy when the sender no longer knows what changed.
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
         let (repair, from, sequence) = (self.repair, self.source.node, self.sequence);
@@ -316,7 +316,7 @@ impl Pulling<'_> {
         let ask = ResyncPageAskV1 { holes, ..ResyncPageAskV1::new(self.transfer, since, from) };
         match self.source.pull(ask).await {
             Err(PeerError::Refused(reason))
-                if is_first && since > Sequence(0) && !reason.contains(VIEW_DROPPED) =>
+                if is_first && since > Sequence(0) && !reason.contains(PIN_DROPPED) =>
             {
                 Err(Stopped::NoDelta(reason))
             }
@@ -325,7 +325,7 @@ impl Pulling<'_> {
     }
 }
 
-/// Where the pages of a view come from.
+/// Where the pages of a pin come from.
 pub(crate) struct Source<'a> {
     repair: &'a Repair,
     node: NodeId,

@@ -1,4 +1,4 @@
-//! Bounds what is kept only for peers that are behind: log entries and pinned views.
+//! Bounds what is kept only for peers that are behind: log entries and pins.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -9,13 +9,13 @@ use super::Repair;
 const RETENTION_INTERVAL: Duration = Duration::from_secs(1);
 
 impl Repair {
-    /// Bounds what is kept only for peers that are behind: log entries, and views.
+    /// Bounds what is kept only for peers that are behind: log entries, and pins.
     pub(crate) async fn run_retention(self: Rc<Self>) {
         loop {
             let env = &self.env;
             let keep = self.config.retention_bytes;
             self.transfers.evict();
-            self.views.evict(env.now());
+            self.lent_pins.evict(env.now());
             let (groups, all) = (self.groups.all(), self.pool.retained_bytes());
             let wanted = self.pool.purge_wanted();
             // Concurrently, so that a hung group does not keep the others from trimming their logs.

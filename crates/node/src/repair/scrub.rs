@@ -2,9 +2,9 @@
 //! followers' copies and cold blocks.
 //!
 //! Damage is repaired from peers, at once or by `crates/node/src/repair/replicas.rs` and
-//! `crates/node/src/repair/refill.rs`. Each stretch read is compared with another replica. Owns order and
-//! pace. The position is not persisted: a pass starts at a random replica and block, so that a node
-//! that restarts often skips nothing for ever.
+//! `crates/node/src/repair/refill.rs`. Each stretch read is compared with another replica. Owns
+//! order and pace. The position is not persisted: a pass starts at a random replica and block, so
+//! that a node that restarts often skips nothing for ever.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;

@@ -1,8 +1,9 @@
 //! Space in the pools of this node and its peers: reports to the peers, and reservations for
 //! writes.
 //!
-//! Step 3 of a write: `crates/volume/src/write.rs` calls in through `crates/node/src/groups/volume_groups.rs`.
-//! The rules follow in [`table`]; this file connects them with clock, pool and links.
+//! Step 3 of a write: `crates/volume/src/write.rs` calls in through
+//! `crates/node/src/groups/volume_groups.rs`. The rules follow in [`table`]; this file connects
+//! them with clock, pool and links.
 
 mod queue;
 mod table;

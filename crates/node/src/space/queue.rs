@@ -1,8 +1,8 @@
 //! The writes that wait for space, in order of arrival.
 //!
 //! Owns their positions and results. `crates/node/src/space/mod.rs` enqueues a write, and
-//! `crates/node/src/space/table.rs` grants it space. Writes take turns regardless of size and volume, so
-//! none starves.
+//! `crates/node/src/space/table.rs` grants it space. Writes take turns regardless of size and
+//! volume, so none starves.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -117,7 +117,7 @@ impl SpaceQueue {
     }
 
     /// Drops the positions of writes that were not retried in time.
-    pub(crate) fn forget_absent(&mut self, now: Instant) {
+    pub(crate) fn remove_absent(&mut self, now: Instant) {
         let kept = Duration::from_millis(SPACE_PLACE_MS);
         let is_kept = |left: Instant| now.since(left) <= kept;
         self.places.retain(|_, waiter| waiter.left.get().is_none_or(is_kept));

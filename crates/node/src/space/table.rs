@@ -11,9 +11,9 @@
 //!
 //! A pool is full when live data fills it. Writes that add blocks are then held until a trim or a
 //! deletion frees space, or until they time out. Overwrites continue and can't stall: they add no
-//! live data, so the keeper always finds partly dead segments (docs/internals/disk-format.md, "Space"), and
-//! it moves their live data to segments that no write may use. Trims reserve no space here, and
-//! also have segments of their own.
+//! live data, so the keeper always finds partly dead segments (docs/internals/disk-format.md,
+//! "Space"), and it moves their live data to segments that no write may use. Trims reserve no space
+//! here, and also have segments of their own.
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -138,7 +138,7 @@ impl SpaceTable {
 
     /// Drops the report of a node whose link is down, so that writes do not wait for it. The node
     /// reports again as soon as it is back.
-    pub fn forget(&self, node: NodeId) {
+    pub fn remove(&self, node: NodeId) {
         self.heard.borrow_mut().remove(&node);
     }
 
@@ -203,7 +203,7 @@ impl SpaceTable {
         let mut shares = self.shares.borrow_mut();
         let mut queue = self.queue.borrow_mut();
         let mut awaited = BTreeSet::new();
-        queue.forget_absent(now);
+        queue.remove_absent(now);
         for waiter in queue.present() {
             if waiter.answer.get().is_none() {
                 let tables = (&mut *heard, &mut *shares, &mut awaited);
@@ -442,7 +442,7 @@ mod tests {
         let table = table();
         table.note(NodeId(1), report(MIB / 2, false), NOW);
         assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Wait);
-        table.forget(NodeId(1));
+        table.remove(NodeId(1));
         assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken, "it is gone");
         table.note(NodeId(1), report(10 * MIB, false), NOW);
         assert_eq!(table.reserve(&[NodeId(1)], ask(1, MIB), NOW), Reservation::Taken);

@@ -44,7 +44,7 @@ fn is_written(decision: Decision) -> bool {
 fn control(state: &mut VolumeState, command: VolumeCommand) -> ControlReply {
     match state.decide(&Command::control(command.to_log())) {
         Decision::Nothing(ApplyReply::Control(bytes))
-        | Decision::Views { reply: ApplyReply::Control(bytes), .. } => {
+        | Decision::Snapshots { reply: ApplyReply::Control(bytes), .. } => {
             ControlReply::decode(bytes).unwrap()
         }
         other => panic!("{other:?}"),
@@ -314,11 +314,11 @@ fn snapshot(number: u8) -> SnapshotId {
     SnapshotId::from_bytes([number; 16])
 }
 
-fn set_views(state: &mut VolumeState, revision: u64, ids: [&[u8]; 2], end: bool) -> ViewChange {
-    let [cut, forget] = ids.map(|all| all.iter().copied().map(snapshot).collect::<Vec<_>>());
-    let command = VolumeCommand::SetViews(SetViewsV1::new(revision, &cut, &forget, end));
+fn set_snapshots(state: &mut VolumeState, revision: u64, ids: [&[u8]; 2], end: bool) -> ViewChange {
+    let [cut, delete] = ids.map(|all| all.iter().copied().map(snapshot).collect::<Vec<_>>());
+    let command = VolumeCommand::SetSnapshots(SetSnapshotsV1::new(revision, &cut, &delete, end));
     match state.decide(&Command::control(command.to_log())) {
-        Decision::Views { change, .. } => change,
+        Decision::Snapshots { change, .. } => change,
         other => panic!("{other:?}"),
     }
 }
@@ -328,14 +328,14 @@ fn a_snapshot_is_cut_once_and_never_again_by_an_older_revision() {
     let mut state = fresh();
     attach(&mut state, 7, 0);
     write(&mut state, 7, 1, 1);
-    assert_eq!(set_views(&mut state, 1, [&[1], &[]], false).cut, [snapshot(1)]);
+    assert_eq!(set_snapshots(&mut state, 1, [&[1], &[]], false).cut, [snapshot(1)]);
     write(&mut state, 7, 1, 2);
-    assert_eq!(set_views(&mut state, 2, [&[1, 2], &[]], false).cut, [snapshot(2)]);
-    let cuts: Vec<_> = state.views().iter().map(|(_, cut)| cut.sequence.0).collect();
+    assert_eq!(set_snapshots(&mut state, 2, [&[1, 2], &[]], false).cut, [snapshot(2)]);
+    let cuts: Vec<_> = state.snapshots().iter().map(|(_, cut)| cut.sequence.0).collect();
     assert_eq!(cuts, [1, 2]);
-    assert_eq!(set_views(&mut state, 4, [&[], &[1, 9]], false).forget, [snapshot(1)]);
-    assert_eq!(set_views(&mut state, 3, [&[1], &[]], false), ViewChange::default());
-    assert_eq!((state.views().revision(), state.views().get(snapshot(1))), (4, None));
+    assert_eq!(set_snapshots(&mut state, 4, [&[], &[1, 9]], false).forget, [snapshot(1)]);
+    assert_eq!(set_snapshots(&mut state, 3, [&[1], &[]], false), ViewChange::default());
+    assert_eq!((state.snapshots().revision(), state.snapshots().get(snapshot(1))), (4, None));
 }
 
 #[test]
@@ -343,17 +343,17 @@ fn the_end_comes_after_the_cuts_of_its_entry_and_fences_every_writer() {
     let mut state = fresh();
     attach(&mut state, 7, 0);
     write(&mut state, 7, 1, 1);
-    let change = set_views(&mut state, 2, [&[1], &[]], true);
+    let change = set_snapshots(&mut state, 2, [&[1], &[]], true);
     assert_eq!((change.cut, change.end), (vec![snapshot(1)], Some(Sequence(2))));
     assert_eq!(write(&mut state, 7, 1, 2), rejected(Rejection::StaleGeneration));
     assert!(attach(&mut state, 8, 1).refusal().is_some());
-    assert_eq!(set_views(&mut state, 3, [&[2], &[]], true), ViewChange::default());
+    assert_eq!(set_snapshots(&mut state, 3, [&[2], &[]], true), ViewChange::default());
 
     let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("../golden/state-v4.txt").trim());
     let mut again = fresh();
     again.restore(&state.encode()).unwrap();
-    assert_eq!(again.views(), state.views());
+    assert_eq!(again.snapshots(), state.snapshots());
 }
 
 #[test]

@@ -10,7 +10,7 @@ use ballast_api::v1 as api;
 pub struct Onsets(Mutex<BTreeMap<(String, String), u64>>);
 
 impl Onsets {
-    /// Fills in `since_ms`, and forgets reasons that have cleared.
+    /// Fills in `since_ms`, and drops reasons that have cleared.
     pub fn date(&self, status: &mut api::GetStatusResponse, now_ms: u64) {
         let mut onsets = self.0.lock().expect("a panic ends the process");
         let before = std::mem::take(&mut *onsets);

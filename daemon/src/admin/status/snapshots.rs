@@ -71,7 +71,8 @@ fn bases(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 mod tests {
     use ballast_block::{NodeId, Sequence, ShardId, SnapshotId, VolumeId};
     use ballast_node::cluster::{
-        CloneVolume, ClusterState, Command, CutReport, Reply, SnapshotContent, Source, ViewsTaken,
+        CloneVolume, ClusterState, Command, CutReport, Reply, SnapshotContent, SnapshotsApplied,
+        Source,
     };
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
@@ -86,15 +87,21 @@ mod tests {
     }
 
     /// Also returns the report that made it ready.
-    fn with_a_ready_snapshot() -> (ClusterState, ViewsTaken) {
+    fn with_a_ready_snapshot() -> (ClusterState, SnapshotsApplied) {
         let mut state = with_snapshots(1, 1);
         let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
         let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
         let cuts =
             vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
-        let taken =
-            ViewsTaken { volume, revision: 1, cuts, absent: Vec::new(), ended: false, at_ms: 0 };
-        state.apply(Command::ViewsTaken(taken.clone()));
+        let taken = SnapshotsApplied {
+            volume,
+            revision: 1,
+            cuts,
+            absent: Vec::new(),
+            ended: false,
+            at_ms: 0,
+        };
+        state.apply(Command::SnapshotsApplied(taken.clone()));
         (state, taken)
     }
 
@@ -113,10 +120,10 @@ mod tests {
         let (mut state, taken) = with_a_ready_snapshot();
         let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
         assert_eq!(said(&state, NodeReportV1::default(), "snapshot-lost"), None);
-        state.apply(Command::DoubtViews { volume });
-        let revision = state.volume(volume).unwrap().views_revision;
-        let lost = ViewsTaken { revision, cuts: Vec::new(), absent: vec![snapshot], ..taken };
-        state.apply(Command::ViewsTaken(lost));
+        state.apply(Command::DoubtSnapshots { volume });
+        let revision = state.volume(volume).unwrap().snapshot_revision;
+        let lost = SnapshotsApplied { revision, cuts: Vec::new(), absent: vec![snapshot], ..taken };
+        state.apply(Command::SnapshotsApplied(lost));
         let reason = said(&state, NodeReportV1::default(), "snapshot-lost").unwrap();
         assert_eq!(reason.object, "v-000-0");
     }

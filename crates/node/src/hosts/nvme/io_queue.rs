@@ -1,8 +1,8 @@
 //! The task of an association's I/O queue: the commands in flight. Steps 2 and 8 of a write.
 //!
 //! `nvme-tcp/src/io_queue.rs` parses the host's bytes into commands, which continue in
-//! `crates/node/src/hosts/client/commands.rs`. Closing the queue is how a host learns that its path is
-//! over.
+//! `crates/node/src/hosts/client/commands.rs`. Closing the queue is how a host learns that its path
+//! is over.
 
 use std::future::poll_fn;
 use std::io;

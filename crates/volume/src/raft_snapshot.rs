@@ -1,8 +1,8 @@
 //! Raft snapshots of a group, transferred by delta resync and never as a byte stream.
 //!
-//! These are not the snapshots of users, which [`crate::views`] has.
+//! These are not the snapshots of users, which [`crate::snapshots`] has.
 //!
-//! On the leader a snapshot is a pinned view. On the follower it is a resync, staged beside the map
+//! On the leader a snapshot is a pin. On the follower it is a resync, staged beside the map
 //! and installed by a single record (hazard **incomplete-resync**). Building a snapshot only names
 //! the last durable checkpoint, which lets openraft purge the log (hazard **unbounded-log**).
 
@@ -35,7 +35,7 @@ pub enum GroupSnapshot {
         sequence: Sequence,
     },
     /// A position that a checkpoint covers, which lets openraft purge the log. Never sent, so it
-    /// holds no view: dropping one would have the map tidied after every purge.
+    /// holds no pin: dropping one would have the map pruned after every purge.
     Checkpointed,
     /// A peer's state, pulled and staged for installation.
     Incoming {
@@ -48,7 +48,7 @@ pub enum GroupSnapshot {
     },
 }
 
-/// The view of `replica` as it is now; `None` before anything was applied.
+/// A pin of `replica` as it is now; `None` before anything was applied.
 pub fn current(
     replica: &Replica,
     machine: &dyn Machine,

@@ -6,9 +6,9 @@
 use ballast_block::ShardId;
 
 use crate::error::Refusal;
+use crate::records::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
 use crate::state::ClusterState;
-use crate::view::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 
 impl ClusterState {
     /// Refuses if losing `pool` would leave a ready volume, or the cluster group, without a

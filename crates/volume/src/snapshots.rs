@@ -10,7 +10,7 @@ use ballast_block::{Sequence, SnapshotId};
 use ballast_raft_store::replica::ViewChange;
 use prost::Message;
 
-use crate::command::{SetContentV1, SetViewsV1};
+use crate::command::{SetContentV1, SetSnapshotsV1};
 use crate::content::Content;
 
 /// The volume as it was when a snapshot was cut.
@@ -26,15 +26,15 @@ pub struct Cut {
 
 /// The snapshots that a volume's group has.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Views {
+pub struct Snapshots {
     revision: u64,
     snapshots: BTreeMap<SnapshotId, Cut>,
     has_ended: bool,
 }
 
-/// The views as stored in the volume's state.
+/// The snapshots as stored in the volume's state.
 #[derive(Clone, PartialEq, Message)]
-pub(crate) struct ViewsV1 {
+pub(crate) struct SnapshotsV1 {
     #[prost(uint64, tag = "1")]
     revision: u64,
     #[prost(message, repeated, tag = "2")]
@@ -59,8 +59,8 @@ fn id_of(bytes: &[u8]) -> Option<SnapshotId> {
     bytes.try_into().ok().map(SnapshotId::from_bytes)
 }
 
-impl Views {
-    /// The cluster group's revision that these views reflect; 0 = there never was a snapshot.
+impl Snapshots {
+    /// The cluster group's revision that these snapshots reflect; 0 = there never was a snapshot.
     pub fn revision(&self) -> u64 {
         self.revision
     }
@@ -82,9 +82,9 @@ impl Views {
 
     /// Carries out a command on a volume that is as `now` says, whatever the command's revision.
     /// Returns what has changed; `None` if an id is malformed, and then nothing has.
-    pub(crate) fn set(&mut self, command: &SetViewsV1, now: &Cut) -> Option<ViewChange> {
+    pub(crate) fn set(&mut self, command: &SetSnapshotsV1, now: &Cut) -> Option<ViewChange> {
         let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
-        let (mut cut, mut forget) = (ids(&command.cut)?, ids(&command.forget)?);
+        let (mut cut, mut forget) = (ids(&command.cut)?, ids(&command.delete)?);
         self.revision = self.revision.max(command.revision);
         // After the end there is nothing left to cut: a snapshot would be empty.
         cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
@@ -95,7 +95,7 @@ impl Views {
     }
 
     /// `None` if there never was a snapshot: older versions can read such a state.
-    pub(crate) fn to_state(&self) -> Option<ViewsV1> {
+    pub(crate) fn to_state(&self) -> Option<SnapshotsV1> {
         let stored = |(id, cut): (SnapshotId, &Cut)| CutV1 {
             id: id.as_bytes().into(),
             sequence: cut.sequence.0,
@@ -104,10 +104,10 @@ impl Views {
         };
         let (revision, has_ended) = (self.revision, self.has_ended);
         let snapshots = self.iter().map(stored).collect();
-        (revision > 0).then_some(ViewsV1 { revision, snapshots, has_ended })
+        (revision > 0).then_some(SnapshotsV1 { revision, snapshots, has_ended })
     }
 
-    pub(crate) fn from_state(state: &ViewsV1) -> Option<Self> {
+    pub(crate) fn from_state(state: &SnapshotsV1) -> Option<Self> {
         let cut = |stored: &CutV1| {
             let content = Content::from_kind(stored.content.kind, &stored.content.fs_type)?;
             let cut = Cut { sequence: Sequence(stored.sequence), size: stored.size, content };

@@ -1,9 +1,9 @@
-//! Has each volume's group cut and forget the snapshots that the cluster group asks for.
+//! Has each volume's group cut and delete the snapshots that the cluster group asks for.
 //!
-//! The volume's leader proposes all that is open in one entry, under the cluster's views revision,
-//! and reports the result to the cluster group. Both are idempotent, so the next leader goes on
-//! where one has stopped. Each group has its own task: one without a majority delays no other.
-//! Never decides which snapshots there are to be.
+//! The volume's leader proposes all that is open in one entry, under the cluster's snapshot
+//! revision, and reports the result to the cluster group. Both are idempotent, so the next leader
+//! goes on where one has stopped. Each group has its own task: one without a majority delays no
+//! other. Never decides which snapshots there are to be.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -11,14 +11,14 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, SnapshotId};
 use ballast_cluster::{
-    Command, CutReport, Listing, Snapshot, SnapshotContent, SnapshotPhase, ViewsTaken, Volume,
-    VolumePhase,
+    Command, CutReport, Listing, Snapshot, SnapshotContent, SnapshotPhase, SnapshotsApplied,
+    Volume, VolumePhase,
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_volume::command::{SetViewsV1, VolumeCommand};
+use ballast_volume::command::{SetSnapshotsV1, VolumeCommand};
 use ballast_volume::content::Content;
-use ballast_volume::views::{Cut, Views};
+use ballast_volume::snapshots::{Cut, Snapshots};
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::{Groups, leases};
@@ -27,7 +27,7 @@ use crate::peers::redirect::Redirect;
 /// How long a round waits for a change of the cluster's state before it looks anyway.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
-/// The same while a volume here has open views: this node may become its leader at any time.
+/// The same while a volume here has open snapshots: this node may become its leader at any time.
 const BUSY_ROUND_MAX: Duration = Duration::from_millis(100);
 
 /// Longest wait for a volume's entry and the report of it. A later round begins again.
@@ -38,7 +38,7 @@ const STEP_MAX: Duration = Duration::from_secs(15);
 const PROBE_AFTER: Duration = Duration::from_secs(5);
 
 impl Groups {
-    pub(crate) async fn run_views(self: Rc<Self>) {
+    pub(crate) async fn run_snapshots(self: Rc<Self>) {
         let mut changes = self.cluster.changes();
         let mut open = BTreeMap::new();
         loop {
@@ -48,30 +48,31 @@ impl Groups {
             tokio::select! {
                 biased;
                 going_on = changes.next() => if !going_on { return },
-                () = self.views_asked.notified() => {}
+                () = self.snapshots_asked.notified() => {}
                 () = self.env.sleep(pause) => {}
             }
         }
     }
 }
 
-/// Starts a task for each group led here that has open views. Returns all groups here that have
+/// Starts a task for each group led here that has open snapshots. Returns all groups here that have
 /// some, each with its next probe; `before` is the last round's result.
 fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<GroupId, Instant> {
     let (now, state) = (groups.env.now(), groups.cluster.state());
     let mut open = BTreeMap::new();
-    for volume in state.volumes().filter(|it| it.views_revision > 0 && it.shard == groups.shard) {
+    for volume in state.volumes().filter(|it| it.snapshot_revision > 0 && it.shard == groups.shard)
+    {
         let Some(member) = groups.volume_group(volume.group_id) else { continue };
-        if !is_due(volume, member.state().views()) {
+        if !is_due(volume, member.state().snapshots()) {
             continue;
         }
         let id = volume.group_id;
         let mut probe = before.get(&id).copied().unwrap_or(now.after(PROBE_AFTER));
         if member.group().leading_term().is_some() {
-            if groups.taking_views.borrow_mut().insert(id) {
+            if groups.committing_snapshots.borrow_mut().insert(id) {
                 groups.env.spawn(take_all(groups.clone(), member));
             }
-        } else if volume.views_reported == volume.views_revision {
+        } else if volume.snapshots_reported == volume.snapshot_revision {
             // This follower only lags.
             continue;
         } else if let Some(leader) = member.group().leader_node().filter(|_| now >= probe) {
@@ -86,9 +87,9 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
 
 /// Whether the group has not taken the cluster's revision, or the cluster does not know that it
 /// has.
-fn is_due(volume: &Volume, views: &Views) -> bool {
+fn is_due(volume: &Volume, applied: &Snapshots) -> bool {
     volume.phase == VolumePhase::Ready
-        && volume.views_reported.min(views.revision()) < volume.views_revision
+        && volume.snapshots_reported.min(applied.revision()) < volume.snapshot_revision
 }
 
 /// Takes steps until the cluster asks for nothing newer, or one fails.
@@ -99,11 +100,15 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
         let mut done = 0;
         loop {
             let known = groups.cluster.state().volume_of_group(id).cloned();
-            let Some(volume) = known.filter(|it| it.views_revision > done) else { return };
+            let Some(volume) = known.filter(|it| it.snapshot_revision > done) else { return };
             match timeout(&groups.env, STEP_MAX, step(&groups, &member, &volume)).await {
-                Some(Ok(())) => done = volume.views_revision,
+                Some(Ok(())) => done = volume.snapshot_revision,
                 outcome => {
-                    tracing::debug!(volume = volume.name, ?outcome, "views are not taken yet");
+                    tracing::debug!(
+                        volume = volume.name,
+                        ?outcome,
+                        "snapshot changes are not committed yet"
+                    );
                     // Keeps a change of the cluster's state from starting the next attempt at once.
                     return groups.env.sleep(BUSY_ROUND_MAX).await;
                 }
@@ -115,55 +120,60 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
         _ = stopping.wait_for(|&stop| stop) => {}
         () = steps => {}
     }
-    groups.taking_views.borrow_mut().remove(&id);
+    groups.committing_snapshots.borrow_mut().remove(&id);
 }
 
-/// Commits the views of `volume`, a copy of the cluster's record, and reports the result.
+/// Commits the open snapshots of `volume`, a copy of the cluster's record, and reports the result.
 async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
-    if !is_due(volume, member.state().views()) {
+    if !is_due(volume, member.state().snapshots()) {
         return Ok(());
     }
     // From here on this replica has applied all that earlier leaders have committed.
     member.group().wake_and_pass_gate().await?;
-    let taken = member.state().views().revision();
-    if taken < volume.views_reported && !volume.has_views_in_doubt() {
+    let taken = member.state().snapshots().revision();
+    if taken < volume.snapshots_reported && !volume.has_snapshots_in_doubt() {
         // The next entry would hide this, so the cluster must know it first.
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
-        return tell(groups, &Command::DoubtViews { volume: volume.id }).await;
+        return tell(groups, &Command::DoubtSnapshots { volume: volume.id }).await;
     }
     if member.state().size() < volume.size_bytes {
         leases::commit_leases_and_size(groups, member).await?;
     }
     // Before the entry, which frees the data of a headless volume.
     let data_bytes = member.group().replica().used_bytes_max();
-    if taken < volume.views_revision || groups.env.is_planted(PlantedBug::StaleCut) {
-        member.control(VolumeCommand::SetViews(open_views(groups, volume))).await?;
+    if taken < volume.snapshot_revision || groups.env.is_planted(PlantedBug::StaleCut) {
+        member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume))).await?;
     }
-    let report = report(volume, member.state().views(), data_bytes, groups.env.wall_ms());
+    let report = report(volume, member.state().snapshots(), data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
-    tell(groups, &Command::ViewsTaken(report.ok_or(Redirect::Unavailable)?)).await
+    tell(groups, &Command::SnapshotsApplied(report.ok_or(Redirect::Unavailable)?)).await
 }
 
 async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
     groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
-fn open_views(groups: &Groups, volume: &Volume) -> SetViewsV1 {
+fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
     let ids = |phase| -> Vec<SnapshotId> {
         volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
     };
-    let (cut, mut forget) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
+    let (cut, mut delete) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
     if groups.env.is_planted(PlantedBug::BaseForgotten) {
         let deleted = volume.snapshots.iter().filter(|it| it.listing == Listing::Deleted);
-        forget.extend(deleted.map(|it| it.id));
+        delete.extend(deleted.map(|it| it.id));
     }
-    SetViewsV1::new(volume.views_revision, &cut, &forget, volume.headless)
+    SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless)
 }
 
-/// How the group's `views` differ from `volume`; `None` unless both are of one revision. Only after
-/// a recovery can more than the open snapshots differ.
-fn report(volume: &Volume, views: &Views, data_bytes: u64, at_ms: u64) -> Option<ViewsTaken> {
-    if views.revision() != volume.views_revision {
+/// How the group's snapshots differ from `volume`; `None` unless both are of one revision. Only
+/// after a recovery can more than the open snapshots differ.
+fn report(
+    volume: &Volume,
+    applied: &Snapshots,
+    data_bytes: u64,
+    at_ms: u64,
+) -> Option<SnapshotsApplied> {
+    if applied.revision() != volume.snapshot_revision {
         return None;
     }
     let cut = |(snapshot, cut): (SnapshotId, &Cut)| CutReport {
@@ -175,16 +185,16 @@ fn report(volume: &Volume, views: &Views, data_bytes: u64, at_ms: u64) -> Option
     };
     let cutting = volume.snapshots.open().filter(|it| it.phase == SnapshotPhase::Cutting);
     let mut cuts: Vec<CutReport> =
-        cutting.filter_map(|it| Some((it.id, views.get(it.id)?))).map(cut).collect();
-    let absent = |it: &Snapshot| views.get(it.id).is_none().then_some(it.id);
-    let absent = if volume.has_views_in_doubt() {
-        cuts.extend(views.iter().filter(|(id, _)| volume.snapshots.get(*id).is_none()).map(cut));
+        cutting.filter_map(|it| Some((it.id, applied.get(it.id)?))).map(cut).collect();
+    let absent = |it: &Snapshot| applied.get(it.id).is_none().then_some(it.id);
+    let absent = if volume.has_snapshots_in_doubt() {
+        cuts.extend(applied.iter().filter(|(id, _)| volume.snapshots.get(*id).is_none()).map(cut));
         volume.snapshots.iter().filter_map(absent).collect()
     } else {
         volume.snapshots.open().filter_map(absent).collect()
     };
-    let (revision, ended) = (views.revision(), views.has_ended());
-    Some(ViewsTaken { volume: volume.id, revision, cuts, absent, ended, at_ms })
+    let (revision, ended) = (applied.revision(), applied.has_ended());
+    Some(SnapshotsApplied { volume: volume.id, revision, cuts, absent, ended, at_ms })
 }
 
 /// Nobody can finish a format that a cut has interrupted, so that is data of an unknown kind.

@@ -33,7 +33,7 @@ pub struct Snapshot {
     pub clones: u32,
     /// Its readers' leases, sorted by host.
     pub leases: Vec<SnapshotLease>,
-    /// The volume's views revision that asked for its cut or, once it is being deleted, for its
+    /// The volume's snapshot revision that asked for its cut or, once it is being deleted, for its
     /// removal.
     pub revision: u64,
 }

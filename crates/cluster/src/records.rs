@@ -135,9 +135,9 @@ pub struct Volume {
     pub snapshots: Snapshots,
     /// Raised by every snapshot that is asked for, deleted or no longer needed, and when it becomes
     /// headless.
-    pub views_revision: u64,
-    /// The newest views revision that its group has reported as applied.
-    pub views_reported: u64,
+    pub snapshot_revision: u64,
+    /// The newest snapshot revision that its group has reported as applied.
+    pub snapshots_reported: u64,
     /// Its user has deleted it, and it stays only for its snapshots. It remains in phase `Ready`
     /// until they are gone, so that its replicas are repaired like any others.
     pub headless: bool,
