@@ -18,7 +18,7 @@ use metrics_exporter_prometheus::{
 };
 use metrics_util::MetricKindMask;
 
-use crate::admin::{Access, Promise};
+use crate::admin::{Access, Provisioning};
 use crate::process::Usage;
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};
@@ -102,8 +102,9 @@ async fn collect(shard: &Shard) {
         node.admin().collect_metrics();
         counter!("ballast_heap_allocations_total").absolute(CountingAllocator::allocations());
         if node.shard() == ShardId(0) {
-            let Promise { promised, capacity } = Promise::of(&node.admin().cluster_state());
-            gauge!("ballast_cluster_promised_bytes").set(promised as f64);
+            let Provisioning { provisioned, capacity } =
+                Provisioning::of(&node.admin().cluster_state());
+            gauge!("ballast_cluster_promised_bytes").set(provisioned as f64);
             gauge!("ballast_cluster_capacity_bytes").set(capacity as f64);
         }
     });

@@ -81,7 +81,7 @@ fn tell(plan: &Plan) -> String {
                  Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
                  form the old cluster beside this one.\n";
     }
-    if matches!(plan.groups[0].fate, Fate::TakenUp(_)) {
+    if matches!(plan.groups[0].fate, Fate::Recovered(_)) {
         text += "The cluster is at feature level 2 or higher afterwards, whatever `level_max` says: programs that know \
                  only level 1 can't open its pools.\n";
     }
@@ -91,7 +91,7 @@ fn tell(plan: &Plan) -> String {
 fn fate(plan: &Plan, group: &Group) -> String {
     match &group.fate {
         Fate::HasMajority => "goes on by itself".to_owned(),
-        Fate::TakenUp(left) => {
+        Fate::Recovered(left) => {
             let names = left.values().filter_map(|member| plan.nodes.get(&member.node));
             let names: Vec<&str> = names.map(String::as_str).collect();
             let (left, voters) = (left.len(), group.voters);

@@ -161,8 +161,8 @@ pub fn start(
     let (stop, stopping) = watch::channel(false);
     let main = move || {
         let _recorder = metrics::set_default_local_recorder(&recorder);
-        let life = Life { queue, tell: tell.clone(), stopping };
-        let ran = LinuxShard::run(|env| life.run(env, config, wiring));
+        let shard_run = ShardRun { queue, tell: tell.clone(), stopping };
+        let ran = LinuxShard::run(|env| shard_run.run(env, config, wiring));
         let last = match ran {
             Ok(Ok(())) => Condition::Stopped,
             Ok(Err(error)) => Condition::Ended(Arc::new(error)),
@@ -186,13 +186,13 @@ pub fn start(
     Ok(Shard { id, jobs, condition, stop })
 }
 
-struct Life {
+struct ShardRun {
     queue: mpsc::Receiver<Job>,
     tell: watch::Sender<Condition>,
     stopping: watch::Receiver<bool>,
 }
 
-impl Life {
+impl ShardRun {
     async fn run(
         mut self,
         env: Env,

@@ -75,7 +75,7 @@ pub const NAME_BYTES_MAX: usize = 63;
 /// Length of a host's name in a lease, in bytes: a DNS name, as Kubernetes nodes have.
 pub const HOST_NAME_BYTES_MAX: usize = 253;
 
-/// Length of a peer address, in bytes: a DNS name, a colon and a port, with room for brackets.
+/// Length of a peer address, in bytes: a DNS name, a colon and a port, with space for brackets.
 pub const PEER_ADDRESS_BYTES_MAX: usize = 264;
 
 /// Pools that one node serves at a time, each with its own shard and thread: more disks than most

@@ -13,7 +13,7 @@ use crate::state::ClusterState;
 impl ClusterState {
     /// Refuses if losing `pool` would leave a ready volume, or the cluster group, without a
     /// majority. There would be no way left to know which writes were acknowledged.
-    pub(crate) fn check_can_be_given_up(&self, pool: &Pool) -> Result<(), Refusal> {
+    pub(crate) fn check_can_be_abandoned(&self, pool: &Pool) -> Result<(), Refusal> {
         for volume in self.volumes.values() {
             let replicas = || volume.replicas.iter().map(|id| &self.replicas[id]);
             if volume.phase != VolumePhase::Ready

@@ -390,7 +390,7 @@ impl From<&Volume> for VolumeRecord {
             snapshot_revision: volume.snapshot_revision,
             snapshots_reported: volume.snapshots_reported,
             headless: volume.headless,
-            origin: volume.origin.as_ref().map(|origin| Box::new(origin.into())),
+            ancestry: volume.ancestry.as_ref().map(|ancestry| Box::new(ancestry.into())),
         };
         record.set_phase(volume.phase.into());
         record
@@ -424,7 +424,7 @@ impl TryFrom<VolumeRecord> for Volume {
             snapshot_revision: record.snapshot_revision,
             snapshots_reported: record.snapshots_reported,
             headless: record.headless,
-            origin: record.origin.map(|origin| (*origin).try_into()).transpose()?,
+            ancestry: record.ancestry.map(|ancestry| (*ancestry).try_into()).transpose()?,
         })
     }
 }

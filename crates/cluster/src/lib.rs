@@ -48,7 +48,7 @@ pub use records::{
 };
 pub use reply_codec::ReplyError;
 pub use snapshots::{
-    Base, CloneVolume, CreateSnapshot, CutReport, Listing, Origin, Snapshot, SnapshotContent,
+    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Listing, Snapshot, SnapshotContent,
     SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, SnapshotsApplied, Source, Start,
 };
 pub use state::{ClusterState, Reply};

@@ -64,16 +64,16 @@ impl ClusterState {
             return Ok(Outcome::done(false));
         }
         if guarded && serves(pool) {
-            self.check_can_be_given_up(pool)?;
+            self.check_can_be_abandoned(pool)?;
         }
         let pool = *pool;
-        Ok(self.give_up(&pool))
+        Ok(self.abandon(&pool))
     }
 
     /// Marks a pool as lost. On shard 0, also allocates the member id for its replacement.
-    pub(crate) fn give_up(&mut self, pool: &Pool) -> Outcome {
+    pub(crate) fn abandon(&mut self, pool: &Pool) -> Outcome {
         if pool.shard != ShardId(0) {
-            return Outcome { changed: self.lose_pool(pool.id), reply: Reply::GivenUp };
+            return Outcome { changed: self.lose_pool(pool.id), reply: Reply::Abandoned };
         }
         let next = ReplicaId(self.next_replica);
         let node = self.nodes.get_mut(&pool.node).expect("pools and nodes agree");

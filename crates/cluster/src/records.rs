@@ -5,7 +5,7 @@ use std::num::NonZeroU64;
 
 use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
 
-use crate::snapshots::{Base, Origin, SnapshotPhase, Snapshots, Start};
+use crate::snapshots::{Ancestry, Base, SnapshotPhase, Snapshots, Start};
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -142,7 +142,7 @@ pub struct Volume {
     /// until they are gone, so that its replicas are repaired like any others.
     pub headless: bool,
     /// What it was made from, if it is a clone.
-    pub origin: Option<Origin>,
+    pub ancestry: Option<Ancestry>,
 }
 
 impl Volume {
@@ -153,7 +153,7 @@ impl Volume {
 
     /// The snapshot that it reads wherever it has not written.
     pub fn base(&self) -> Option<&Base> {
-        match &self.origin.as_ref()?.start {
+        match &self.ancestry.as_ref()?.start {
             Start::Based(base) => Some(base),
             Start::Awaited(_) | Start::Blank => None,
         }
@@ -166,12 +166,12 @@ impl Volume {
 
     /// Whether it is a clone that waits for the cut of its source.
     pub fn awaits_cut(&self) -> bool {
-        self.origin.as_ref().is_some_and(|origin| matches!(origin.start, Start::Awaited(_)))
+        self.ancestry.as_ref().is_some_and(|ancestry| matches!(ancestry.start, Start::Awaited(_)))
     }
 
     /// The snapshot that it rests on or waits for.
     pub fn held(&self) -> Option<SnapshotId> {
-        self.origin.as_ref()?.start.held()
+        self.ancestry.as_ref()?.start.held()
     }
 
     /// Whether a user or a clone needs one of its snapshots.

@@ -44,7 +44,7 @@ impl ClusterState {
         }
         for pool in lost {
             if let Some(&pool) = self.pools.get(pool).filter(|pool| pool.state != PoolState::Lost) {
-                self.give_up(&pool);
+                self.abandon(&pool);
             }
         }
         Outcome::done(true)

@@ -11,8 +11,8 @@ use crate::error::Refusal;
 use crate::records::Volume;
 use crate::state::Reply;
 use crate::wire::{
-    DoneReply, GivenUpReply, PoolOlderReply, PoolRolledBackReply, RefusalCodeNumber, RefusedReply,
-    ReplacingReply, ReplyKind, ReplyRecord,
+    AbandonedReply, DoneReply, PoolOlderReply, PoolRolledBackReply, RefusalCodeNumber,
+    RefusedReply, ReplacingReply, ReplyKind, ReplyRecord,
 };
 
 /// Bytes that are not a reply this build understands.
@@ -50,7 +50,7 @@ impl Reply {
             Reply::Replacing { member } => {
                 ReplyKind::Replacing(ReplacingReply { member: member.0 })
             }
-            Reply::GivenUp => ReplyKind::GivenUp(GivenUpReply {}),
+            Reply::Abandoned => ReplyKind::Abandoned(AbandonedReply {}),
             Reply::PoolOlder { known } => ReplyKind::PoolOlder(PoolOlderReply {
                 boot_counter: known.boot_counter,
                 incarnation: known.incarnation,
@@ -81,7 +81,7 @@ impl Reply {
                 lost: it.lost.into_iter().map(ReplicaId).collect(),
             },
             ReplyKind::Replacing(it) => Reply::Replacing { member: ReplicaId(it.member) },
-            ReplyKind::GivenUp(GivenUpReply {}) => Reply::GivenUp,
+            ReplyKind::Abandoned(AbandonedReply {}) => Reply::Abandoned,
             ReplyKind::PoolOlder(PoolOlderReply { boot_counter, incarnation }) => {
                 Reply::PoolOlder { known: PoolStart { boot_counter, incarnation } }
             }

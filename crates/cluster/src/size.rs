@@ -11,7 +11,7 @@ const LABEL_BYTES: usize = 16;
 const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 144;
 const LEASE_BYTES: usize = 48;
-const ORIGIN_BYTES: usize = 256;
+const ANCESTRY_BYTES: usize = 256;
 /// With its id in the volume's list.
 const REPLICA_BYTES: usize = 64;
 
@@ -39,7 +39,7 @@ fn node_bytes(node: &Node) -> usize {
 
 fn volume_bytes(volume: &Volume) -> usize {
     let leases = volume.leases.iter().map(|it| LEASE_BYTES + it.host.len() + it.reason.len());
-    let origin = volume.origin.as_ref().map_or(0, |_| ORIGIN_BYTES);
+    let ancestry = volume.ancestry.as_ref().map_or(0, |_| ANCESTRY_BYTES);
     let snapshots = volume.snapshots.encoded_bytes();
-    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + origin + snapshots
+    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + ancestry + snapshots
 }

@@ -78,7 +78,7 @@ pub enum Reply {
         member: ReplicaId,
     },
     /// The pool is abandoned. It is not on shard 0, so its replacement has no cluster group member.
-    GivenUp,
+    Abandoned,
     /// Nothing was changed.
     Refused(Refusal),
 }

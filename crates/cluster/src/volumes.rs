@@ -6,7 +6,7 @@ use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
-use crate::snapshots::{Origin, SnapshotRefusal, Snapshots, check_source};
+use crate::snapshots::{Ancestry, SnapshotRefusal, Snapshots, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
 
@@ -35,7 +35,7 @@ impl ClusterState {
         command: CreateVolume,
         shard: ShardId,
         places: Vec<(NodeId, PoolId)>,
-        origin: Option<Origin>,
+        ancestry: Option<Ancestry>,
     ) -> Volume {
         let group_id = GroupId(self.next_group);
         self.next_group += 1;
@@ -67,7 +67,7 @@ impl ClusterState {
             snapshot_revision: 0,
             snapshots_reported: 0,
             headless: false,
-            origin,
+            ancestry,
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);

@@ -368,7 +368,7 @@ pub struct VolumeRecord {
     #[prost(bool, tag = "17")]
     pub headless: bool,
     #[prost(message, optional, boxed, tag = "18")]
-    pub origin: Option<Box<snapshots::OriginRecord>>,
+    pub ancestry: Option<Box<snapshots::AncestryRecord>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -420,7 +420,7 @@ pub enum ReplyKind {
     #[prost(message, tag = "5")]
     Replacing(ReplacingReply),
     #[prost(message, tag = "6")]
-    GivenUp(GivenUpReply),
+    Abandoned(AbandonedReply),
     #[prost(message, tag = "7")]
     PoolOlder(PoolOlderReply),
     #[prost(message, tag = "8")]
@@ -442,7 +442,7 @@ pub struct ReplacingReply {
 }
 
 #[derive(Clone, Copy, PartialEq, Message)]
-pub struct GivenUpReply {}
+pub struct AbandonedReply {}
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct DoneReply {}

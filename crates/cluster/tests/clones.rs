@@ -23,7 +23,7 @@ fn pools(state: &ClusterState, id: u8) -> Vec<PoolId> {
     pools
 }
 
-/// Gives up the pool of `node`, and starts pool `new` in its place.
+/// Abandons the pool of `node`, and starts pool `new` in its place.
 fn replace_pool(state: &mut ClusterState, node: u32, new: u8) {
     let pool = pool_id(node as u8);
     let replace = Command::ReplacePool { node: NodeId(node), pool, guarded: false };

@@ -311,7 +311,7 @@ fn replies_v2() {
     state.apply(create("pvc-1", 3, 3));
     let volume = state.apply(create("pvc-2", 4, 3));
     let known = PoolStart { boot_counter: 9, incarnation: 0x1122_3344 };
-    let replies = [Reply::GivenUp, volume, Reply::PoolOlder { known }];
+    let replies = [Reply::Abandoned, volume, Reply::PoolOlder { known }];
     let now: String = replies.iter().map(|reply| hex(&reply.encode()) + "\n").collect();
     assert_eq!(REPLIES_2, now);
     for (line, reply) in REPLIES_2.lines().zip(replies) {

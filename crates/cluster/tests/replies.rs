@@ -12,7 +12,7 @@ fn replies_round_trip() {
         Reply::PoolRolledBack { pool, known: 5, reported: 4, lost: vec![ReplicaId(1000)] };
     let volume = state.apply(create("a", 1, 3));
     assert!(matches!(volume, Reply::Volume(_)));
-    for reply in [Reply::Done, volume, rolled_back, Reply::GivenUp] {
+    for reply in [Reply::Done, volume, rolled_back, Reply::Abandoned] {
         assert_eq!(Reply::decode(&reply.encode()), Ok(reply));
     }
 }

@@ -91,15 +91,15 @@ fn no_second_pool_stands_in_for_one_that_may_serve() {
 fn a_shards_lost_pool_is_replaced_without_a_member() {
     let (mut state, volumes) = with_volumes(3);
     let node = state.node(NODE).cloned();
-    assert_eq!(state.apply(replace(21)), Reply::GivenUp);
+    assert_eq!(state.apply(replace(21)), Reply::Abandoned);
     let revision = state.revision();
-    assert_eq!(state.apply(replace(21)), Reply::GivenUp);
+    assert_eq!(state.apply(replace(21)), Reply::Abandoned);
     assert_eq!(state.revision(), revision);
     assert_eq!(state.node(NODE).cloned(), node, "no member is involved");
     assert_eq!(state.pool(pool_id(21)).map(|it| it.state), Some(PoolState::Lost));
     assert_eq!(refused(state.apply(start(1, 21, 2))), Refusal::PoolLost { pool: pool_id(21) });
     // Lose another shard's pool too: its replicas must wait for that shard's own new pool.
-    assert_eq!(state.apply(replace(22)), Reply::GivenUp);
+    assert_eq!(state.apply(replace(22)), Reply::Abandoned);
 
     assert_eq!(state.apply(start(1, 99, 1)), Reply::Done);
     // The lost pool stays on record, so that it can't return as new if its successor is lost too.
@@ -129,14 +129,14 @@ fn replacing_an_already_replaced_pool_changes_nothing() {
         }
     };
     let forced = Command::ReplacePool { node: NODE, pool: pool_id(21), guarded: false };
-    assert_eq!(state.apply(forced), Reply::GivenUp);
+    assert_eq!(state.apply(forced), Reply::Abandoned);
     assert_eq!(state.apply(start(1, 99, 1)), Reply::Done);
     assert_eq!(state.apply(replace(21)), Reply::Done);
     assert_eq!(state.replica(single.replicas[0]).unwrap().state, ReplicaState::Lost);
     assert_eq!(ids(&state, 1), [pool_id(21), pool_id(99)]);
     // The successor can be abandoned in turn, and then determines the reply for both pools.
-    assert_eq!(state.apply(replace(99)), Reply::GivenUp);
-    assert_eq!(state.apply(replace(21)), Reply::GivenUp);
+    assert_eq!(state.apply(replace(99)), Reply::Abandoned);
+    assert_eq!(state.apply(replace(21)), Reply::Abandoned);
 }
 
 #[test]

@@ -182,7 +182,7 @@ fn a_deleted_volume_stays_headless_for_its_snapshots() {
 }
 
 #[test]
-fn snapshots_of_a_deleted_volume_keep_a_pool_from_being_given_up() {
+fn snapshots_of_a_deleted_volume_keep_a_pool_from_being_abandoned() {
     let mut state = with_volume(5);
     ready_snapshot(&mut state, 1, "s", 7);
     checked(&mut state, delete_volume(1));

@@ -1,4 +1,4 @@
-//! What every room of a shard is built from: environment, configuration and the open pool.
+//! What every module of a shard is built from: environment, configuration and the open pool.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -18,7 +18,7 @@ use tokio::sync::watch;
 use crate::config::{Founder, NodeConfig};
 use crate::error::StartNodeError;
 
-/// Each room copies the handles that it needs from here.
+/// Each module copies the handles that it needs from here.
 pub(crate) struct ShardContext {
     pub(crate) env: Env,
     pub(crate) config: Rc<NodeConfig>,

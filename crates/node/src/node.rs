@@ -18,23 +18,23 @@ use crate::admin::Admin;
 use crate::config::{Founder, NodeConfig};
 use crate::context::{ShardContext, check};
 use crate::error::StartNodeError;
+use crate::modules::Modules;
 use crate::peers::identity::Identity;
 use crate::peers::inbound;
 use crate::peers::links::Handler;
-use crate::rooms::Rooms;
 use crate::server::Server;
 use crate::shards::{self, HandOver, ShardRole, ShardWiring};
 
 /// A running node, or one shard of it. Clones share it.
 pub struct Node {
-    rooms: Rc<Rooms>,
-    /// The background tasks. No room holds them, so they end with the last clone.
+    modules: Rc<Modules>,
+    /// The background tasks. No module holds them, so they end with the last clone.
     tasks: Rc<RefCell<Vec<OwnedTask>>>,
 }
 
 impl Clone for Node {
     fn clone(&self) -> Self {
-        Self { rooms: self.rooms.clone(), tasks: self.tasks.clone() }
+        Self { modules: self.modules.clone(), tasks: self.tasks.clone() }
     }
 }
 
@@ -63,12 +63,12 @@ impl Node {
         let ShardWiring { shard, channels, hand_overs, role, levels } = wiring;
         let context = ShardContext::open(env, config, shard).await?;
         let channels = Rc::new(channels);
-        let rooms = Rc::new(Rooms::build(context, &channels, &role, &levels).await?);
-        let node = Self { rooms, tasks: Rc::default() };
+        let modules = Rc::new(Modules::build(context, &channels, &role, &levels).await?);
+        let node = Self { modules, tasks: Rc::default() };
         node.connect(&own, hand_overs).await?;
         channels.open(shard);
         if let ShardRole::First { publish, proposals } = role {
-            let Rooms { cluster, context, .. } = &*node.rooms;
+            let Modules { cluster, context, .. } = &*node.modules;
             let (env, stopping) = (context.env.clone(), context.stopping.subscribe());
             node.spawn(cluster.clone().serve_other_shards(env, stopping, publish, proposals));
         }
@@ -82,12 +82,12 @@ impl Node {
         own: &Founder,
         hand_overs: mpsc::Receiver<HandOver>,
     ) -> Result<(), StartNodeError> {
-        let Rooms { cluster, links, context, .. } = &*self.rooms;
-        let handler = Server::of(&self.rooms);
+        let Modules { cluster, links, context, .. } = &*self.modules;
+        let handler = Server::of(&self.modules);
         if cluster.member().is_some() {
             self.listen(own, &handler).await?;
         }
-        self.spawn(adopt_connections(self.rooms.clone(), hand_overs, handler.clone()));
+        self.spawn(adopt_connections(self.modules.clone(), hand_overs, handler.clone()));
         for founder in context.config.founders.iter().filter(|founder| founder.node != own.node) {
             links.dial(own, founder, &handler);
         }
@@ -95,7 +95,7 @@ impl Node {
     }
 
     async fn listen(&self, own: &Founder, handler: &Rc<dyn Handler>) -> Result<(), StartNodeError> {
-        let Rooms { hosts, links, context, .. } = &*self.rooms;
+        let Modules { hosts, links, context, .. } = &*self.modules;
         let bind = async |address: &Address| {
             let failed = |problem| StartNodeError::Listen { address: address.clone(), problem };
             context.env.listen(address).await.map_err(failed)
@@ -112,7 +112,7 @@ impl Node {
     }
 
     fn run_background(&self) {
-        let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.rooms;
+        let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.modules;
         self.spawn(groups.clone().run_reconcile());
         self.spawn(groups.clone().run_snapshots());
         self.spawn(space.clone().run_reports());
@@ -134,12 +134,12 @@ impl Node {
     }
 
     fn spawn(&self, future: impl Future<Output = ()> + 'static) {
-        self.tasks.borrow_mut().push(OwnedTask(self.rooms.context.env.spawn(future)));
+        self.tasks.borrow_mut().push(OwnedTask(self.modules.context.env.spawn(future)));
     }
 
     /// Stops serving, stops the groups, checkpoints and closes the pool.
     pub async fn stop(&self) {
-        let Rooms { hosts, groups, links, context, .. } = &*self.rooms;
+        let Modules { hosts, groups, links, context, .. } = &*self.modules;
         context.stopping.send_replace(true);
         self.tasks.borrow_mut().clear();
         hosts.all_closed().await;
@@ -152,48 +152,48 @@ impl Node {
 
     /// What an administrator can ask of this shard.
     pub fn admin(&self) -> &Admin {
-        &self.rooms.admin
+        &self.modules.admin
     }
 
     /// Turns `Some` when the pool fails: the node must then end.
     pub fn failure(&self) -> watch::Receiver<Option<PoolFailed>> {
-        self.rooms.context.pool.failure()
+        self.modules.context.pool.failure()
     }
 
     /// Where NBD clients connect.
     pub fn nbd_addresses(&self) -> Vec<Address> {
-        self.rooms.hosts.nbd_addresses()
+        self.modules.hosts.nbd_addresses()
     }
 
     /// The identity that this process presents to its peers.
     pub fn identity(&self) -> Identity {
-        self.rooms.links.identity()
+        self.modules.links.identity()
     }
 
     /// What opening the pool found.
     pub fn recovery(&self) -> &RecoveryReport {
-        &self.rooms.context.recovery
+        &self.modules.context.recovery
     }
 
     /// The pool.
     pub fn pool(&self) -> &Pool {
-        &self.rooms.context.pool
+        &self.modules.context.pool
     }
 
     /// The volume group's member on this node, if it runs.
     pub fn volume_group(&self, group_id: GroupId) -> Option<VolumeGroup> {
-        self.rooms.groups.volume_group(group_id)
+        self.modules.groups.volume_group(group_id)
     }
 
     /// Which shard of its node it is.
     pub fn shard(&self) -> ShardId {
-        self.rooms.context.shard
+        self.modules.context.shard
     }
 }
 
 /// Adopts the connections that other shards of the node hand over to this one.
 async fn adopt_connections(
-    rooms: Rc<Rooms>,
+    modules: Rc<Modules>,
     mut hand_overs: mpsc::Receiver<HandOver>,
     handler: Rc<dyn Handler>,
 ) {
@@ -204,17 +204,17 @@ async fn adopt_connections(
         let source = source.clone();
         let taken = match hand_over {
             HandOver::Peer { stream, hello, from } => stream.adopt().map(|stream| {
-                let links = rooms.links.clone();
+                let links = modules.links.clone();
                 let served = inbound::adopt_connection(links, stream, hello, from, handler.clone());
-                rooms.context.env.spawn(served);
+                modules.context.env.spawn(served);
             }),
             HandOver::Nbd { stream, handshake, open, from } => {
                 let adopted = stream.adopt();
-                adopted.map(|stream| rooms.hosts.resume_nbd(stream, *handshake, open, from))
+                adopted.map(|stream| modules.hosts.resume_nbd(stream, *handshake, open, from))
             }
             HandOver::Nvme { stream, session, connect, from } => {
                 let adopted = stream.adopt();
-                adopted.map(|stream| rooms.hosts.resume_nvme(stream, *session, connect, from))
+                adopted.map(|stream| modules.hosts.resume_nvme(stream, *session, connect, from))
             }
         };
         if let Err(error) = taken {

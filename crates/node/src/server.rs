@@ -1,4 +1,4 @@
-//! Hands each call of a peer to the room that answers it. Decides nothing itself.
+//! Hands each call of a peer to the module that answers it. Decides nothing itself.
 //!
 //! Frames come from `crates/node/src/peers/inbound.rs`. Forwarded reads and writes continue in
 //! `crates/node/src/hosts/mod.rs`, and entries in `crates/node/src/groups/raft_server.rs`.
@@ -18,6 +18,7 @@ use crate::groups::{
     AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
     SleepV1, answer_about_log, serve_append_stream,
 };
+use crate::modules::Modules;
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::identity::{Identity, Refusal};
@@ -25,20 +26,19 @@ use crate::peers::links::Handler;
 use crate::peers::raft_codec as codec;
 use crate::peers::wire::Frame;
 use crate::repair::encode_page;
-use crate::rooms::Rooms;
 
 /// The node as its peers see it.
 pub(crate) struct Server {
-    rooms: Weak<Rooms>,
+    modules: Weak<Modules>,
 }
 
 impl Server {
-    pub(crate) fn of(rooms: &Rc<Rooms>) -> Rc<dyn Handler> {
-        Rc::new(Self { rooms: Rc::downgrade(rooms) })
+    pub(crate) fn of(modules: &Rc<Modules>) -> Rc<dyn Handler> {
+        Rc::new(Self { modules: Rc::downgrade(modules) })
     }
 
-    fn rooms(&self) -> Result<Rc<Rooms>, PeerError> {
-        self.rooms.upgrade().ok_or_else(|| PeerError::Refused("node is stopping".into()))
+    fn modules(&self) -> Result<Rc<Modules>, PeerError> {
+        self.modules.upgrade().ok_or_else(|| PeerError::Refused("node is stopping".into()))
     }
 }
 
@@ -48,36 +48,36 @@ fn message(message: &impl Message) -> CallReply {
 
 impl Handler for Server {
     fn known(&self, node: NodeId) -> Vec<Pool> {
-        let Some(rooms) = self.rooms.upgrade() else { return Vec::new() };
-        rooms.cluster.state().pools_of(node, rooms.context.shard).copied().collect()
+        let Some(modules) = self.modules.upgrade() else { return Vec::new() };
+        modules.cluster.state().pools_of(node, modules.context.shard).copied().collect()
     }
 
     fn admit(&self, peer: &Identity, asked_with: Option<&[Pool]>) -> Result<(), Refusal> {
-        let rooms = self.rooms.upgrade().ok_or_else(|| "node is stopping".to_owned())?;
-        if let Some(reason) = rooms.groups.refusal() {
+        let modules = self.modules.upgrade().ok_or_else(|| "node is stopping".to_owned())?;
+        if let Some(reason) = modules.groups.refusal() {
             return Err(format!("this node is refused itself: {reason}").into());
         }
-        let declare_lost = |pool: &Pool| rooms.groups.declare_lost(pool);
-        rooms.admission.admit(&rooms.cluster.state(), peer, asked_with, declare_lost)
+        let declare_lost = |pool: &Pool| modules.groups.declare_lost(pool);
+        modules.admission.admit(&modules.cluster.state(), peer, asked_with, declare_lost)
     }
 
     fn level(&self) -> Level {
-        self.rooms.upgrade().map_or(Level::FIRST, |rooms| rooms.cluster.state().level())
+        self.modules.upgrade().map_or(Level::FIRST, |modules| modules.cluster.state().level())
     }
 
     fn raise_pool(&self, level: Level) -> LocalBoxFuture<'static, Result<(), String>> {
-        let rooms = self.rooms.upgrade();
-        Box::pin(async move { rooms.ok_or("node is stopping")?.admin.raise_pool(level).await })
+        let modules = self.modules.upgrade();
+        Box::pin(async move { modules.ok_or("node is stopping")?.admin.raise_pool(level).await })
     }
 
     fn lost(&self, reason: &str) {
-        if let Some(rooms) = self.rooms.upgrade() {
-            rooms.groups.refuse(reason);
+        if let Some(modules) = self.modules.upgrade() {
+            modules.groups.refuse(reason);
         }
     }
 
     fn call(self: Rc<Self>, peer: Identity, frame: Frame) -> LocalBoxFuture<'static, CallReply> {
-        Box::pin(async move { dispatch(self.rooms()?, peer, frame).await })
+        Box::pin(async move { dispatch(self.modules()?, peer, frame).await })
     }
 
     fn stream(
@@ -86,7 +86,7 @@ impl Handler for Server {
         frames: mpsc::Receiver<Frame>,
         reply: Box<dyn Fn(Bytes)>,
     ) -> LocalBoxFuture<'static, Result<(), PeerError>> {
-        let (groups, first) = (self.rooms().map(|rooms| rooms.groups.clone()), first.clone());
+        let (groups, first) = (self.modules().map(|modules| modules.groups.clone()), first.clone());
         Box::pin(async move {
             let group = groups?.addressed_soon(&first).await?;
             drop(first);
@@ -97,16 +97,16 @@ impl Handler for Server {
     fn link_up(&self, _peer: &Identity) {}
 
     fn link_down(&self, node: NodeId) {
-        if let Some(rooms) = self.rooms.upgrade() {
-            rooms.groups.lost_node(node);
-            rooms.space.table().remove(node);
-            rooms.hosts.look_at_paths();
+        if let Some(modules) = self.modules.upgrade() {
+            modules.groups.lost_node(node);
+            modules.space.table().remove(node);
+            modules.hosts.poll_paths();
         }
     }
 }
 
-async fn dispatch(rooms: Rc<Rooms>, peer: Identity, frame: Frame) -> CallReply {
-    let Rooms { admin, hosts, repair, groups, space, cluster, context, .. } = &*rooms;
+async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallReply {
+    let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*modules;
     let tag = frame.body.first().copied().and_then(Tag::from_byte);
     let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
     let (id, body) = (frame.group_id, frame.body.slice(1..));

@@ -280,7 +280,7 @@ mod tests {
 
         holder.settle(OWN + 4096);
         assert_eq!((large_woken.taken(), small_woken.taken()), (1, 0));
-        assert!(!small.grow(OWN + 1), "there is room, but others came first");
+        assert!(!small.grow(OWN + 1), "there is space, but others came first");
         assert!(!large.grow(OWN + LARGEST), "not yet enough");
         assert!(large.poll_capacity(&Waker::from(large_woken.clone())).is_pending());
         assert_eq!(memory.waiting(), 2);

@@ -75,7 +75,7 @@ mod tests {
             while let Ok(permits) = intake.permits.try_acquire_many(WRITE as u32) {
                 under_way.push_back((now, permits));
             }
-            let (began, permits) = under_way.pop_front().expect("there is always room for one");
+            let (began, permits) = under_way.pop_front().expect("there is always space for one");
             let took = Duration::from_secs_f64(
                 ((now + 1 - began) * WRITE) as f64 / blocks_per_second as f64,
             );

@@ -44,7 +44,7 @@ impl Access {
         if !self.is_serving() {
             return Err("the node is starting or stopping".into());
         }
-        let look = async move |node: Node| {
+        let check = async move |node: Node| {
             let problem = match node.admin().refused() {
                 Some(reason) => return Err(format!("this node is refused: {reason}")),
                 None if !node.admin().is_ready() => {
@@ -57,6 +57,6 @@ impl Access {
             };
             Err(format!("{problem}; check that most nodes run and see each other"))
         };
-        self.first().ask(look).await.map_err(|ended| ended.to_string())?
+        self.first().ask(check).await.map_err(|ended| ended.to_string())?
     }
 }

@@ -10,7 +10,7 @@ use ballast_node::node::Node;
 use tonic::Status;
 
 use super::errors::status;
-use super::picture::api_lease;
+use super::status_report::api_lease;
 use crate::limits::FS_TYPE_BYTES_MAX;
 
 /// Lets a host use a volume, on the volume's shard.

@@ -4,16 +4,16 @@
 //! cluster group.
 
 mod access;
+mod ancestry;
 mod change;
 mod errors;
 mod leases;
-mod lineage;
-mod picture;
 mod pools;
-mod promise;
+mod provisioning;
 mod service;
 mod snapshots;
 mod status;
+mod status_report;
 mod verify;
 mod volumes;
 
@@ -26,7 +26,7 @@ use tonic::transport::server::TcpIncoming;
 
 pub use access::Access;
 pub use change::CHANGES;
-pub use promise::Promise;
+pub use provisioning::Provisioning;
 use service::Service;
 
 use crate::limits::ADMIN_REQUEST_BYTES_MAX;

@@ -14,22 +14,23 @@ use ballast_node::cluster::{ClusterState, Pool, PoolState, VolumePhase};
 use ballast_node::node::Node;
 use tonic::Status;
 
+use super::ancestry::handle;
 use super::errors;
-use super::lineage::handle;
-use super::picture::{Picture, find_node};
 use super::status::answering_and_needed;
+use super::status_report::{StatusReport, find_node};
 
 /// The pools of all nodes, or of one.
 pub fn list(
-    picture: &Picture,
+    status_report: &StatusReport,
     request: &api::ListPoolsRequest,
 ) -> Result<api::ListPoolsResponse, Status> {
     let node = match request.node.as_str() {
         "" => None,
-        name => Some(find_node(picture, name)?),
+        name => Some(find_node(status_report, name)?),
     };
-    let wanted = picture.state.pools().filter(|pool| node.is_none_or(|node| node == pool.node));
-    let mut pools: Vec<api::Pool> = wanted.map(|pool| picture.pool(pool)).collect();
+    let wanted =
+        status_report.state.pools().filter(|pool| node.is_none_or(|node| node == pool.node));
+    let mut pools: Vec<api::Pool> = wanted.map(|pool| status_report.pool(pool)).collect();
     pools.sort_by(|a, b| (a.node, a.shard, &a.id).cmp(&(b.node, b.shard, &b.id)));
     Ok(api::ListPoolsResponse { pools })
 }
@@ -44,15 +45,18 @@ pub struct Asked {
 }
 
 /// Finds the pool that the request names and checks that the cluster can do without it.
-pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Result<Asked, Status> {
+pub fn to_replace(
+    status_report: &StatusReport,
+    request: &api::ReplacePoolRequest,
+) -> Result<Asked, Status> {
     let api::ReplacePoolRequest { node, pool_id, force, reason } = request;
-    let node = find_node(picture, node)?;
-    let id = pool_to_replace(&picture.state, node, pool_id)?;
-    let pool = *picture.state.pool(id).expect("it was found there");
+    let node = find_node(status_report, node)?;
+    let id = pool_to_replace(&status_report.state, node, pool_id)?;
+    let pool = *status_report.state.pool(id).expect("it was found there");
     if *force && reason.is_empty() {
         return Err(Status::invalid_argument("force needs a reason: say why the loss is taken"));
     }
-    let (answering, needed) = answering_and_needed(picture);
+    let (answering, needed) = answering_and_needed(status_report);
     if answering < needed && pool.state != PoolState::Lost {
         return Err(Status::failed_precondition(format!(
             "no pool can be given up, not even by force, while the cluster has no majority: {answering} of the {needed} \
@@ -61,11 +65,11 @@ pub fn to_replace(picture: &Picture, request: &api::ReplacePoolRequest) -> Resul
         )));
     }
     if *force {
-        check_is_no_last_copy(picture, &pool)?;
+        check_is_no_last_copy(status_report, &pool)?;
         tracing::warn!(pool = %id, %node, reason, "pool is given up by force");
     } else if pool.state != PoolState::Lost {
-        check_does_not_serve(picture, &pool)?;
-        check_can_be_missed(picture, &pool)?;
+        check_does_not_serve(status_report, &pool)?;
+        check_can_be_missed(status_report, &pool)?;
     }
     Ok(Asked { node, pool: id, shard: pool.shard, force: *force })
 }
@@ -89,8 +93,8 @@ fn unseen_here(pool: &Pool) -> Status {
 }
 
 /// Refuses a serving pool: a node number is easy to mistype, and replacement is irreversible.
-fn check_does_not_serve(picture: &Picture, pool: &Pool) -> Result<(), Status> {
-    let reports = match picture.reports.get(&pool.shard) {
+fn check_does_not_serve(status_report: &StatusReport, pool: &Pool) -> Result<(), Status> {
+    let reports = match status_report.reports.get(&pool.shard) {
         Some(reports) => reports,
         None if pool.state == PoolState::Ok => return Err(unseen_here(pool)),
         None => return Ok(()),
@@ -108,9 +112,11 @@ fn check_does_not_serve(picture: &Picture, pool: &Pool) -> Result<(), Status> {
 
 /// Refuses, even with force, a pool that serves a volume's only good replica. That must be a
 /// mistake, and would lose the volume for good.
-fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
-    let reports = picture.reports.get(&pool.shard);
-    if reports.is_none() && pool.state == PoolState::Ok && picture.node_report(pool.node).is_some()
+fn check_is_no_last_copy(status_report: &StatusReport, pool: &Pool) -> Result<(), Status> {
+    let reports = status_report.reports.get(&pool.shard);
+    if reports.is_none()
+        && pool.state == PoolState::Ok
+        && status_report.node_report(pool.node).is_some()
     {
         return Err(unseen_here(pool));
     }
@@ -118,14 +124,14 @@ fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     if pool.state == PoolState::Lost || !report.is_some_and(|it| it.pool_failure.is_empty()) {
         return Ok(());
     }
-    for volume in picture.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-        let is_here = picture.state.replicas_of(volume.group_id).any(|it| it.pool == pool.id);
-        if is_here && picture.in_sync_without(volume, pool.id) == 0 {
+    for volume in status_report.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
+        let is_here = status_report.state.replicas_of(volume.group_id).any(|it| it.pool == pool.id);
+        if is_here && status_report.in_sync_without(volume, pool.id) == 0 {
             return Err(Status::failed_precondition(format!(
                 "pool {} of {} serves, and no other replica of volume {:?} is known to have its data: it is not given \
                  up before its node is stopped",
                 pool.id,
-                picture.name_of(pool.node),
+                status_report.name_of(pool.node),
                 handle(volume)
             )));
         }
@@ -133,14 +139,14 @@ fn check_is_no_last_copy(picture: &Picture, pool: &Pool) -> Result<(), Status> {
     Ok(())
 }
 
-fn check_can_be_missed(picture: &Picture, pool: &Pool) -> Result<(), Status> {
+fn check_can_be_missed(status_report: &StatusReport, pool: &Pool) -> Result<(), Status> {
     let (id, force) = (pool.id, "or take its loss with --force and --reason");
-    for volume in picture.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
-        let mut replicas = picture.state.replicas_of(volume.group_id);
+    for volume in status_report.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
+        let mut replicas = status_report.state.replicas_of(volume.group_id);
         if !replicas.any(|replica| replica.pool == id) {
             continue;
         }
-        let (left, all) = (picture.in_sync_without(volume, id), volume.replicas.len());
+        let (left, all) = (status_report.in_sync_without(volume, id), volume.replicas.len());
         if left * 2 <= all {
             let name = handle(volume);
             return Err(Status::failed_precondition(format!(
@@ -150,7 +156,8 @@ fn check_can_be_missed(picture: &Picture, pool: &Pool) -> Result<(), Status> {
             )));
         }
     }
-    let (left, all) = (picture.members_in_sync_without(pool.node), picture.configured.len());
+    let (left, all) =
+        (status_report.members_in_sync_without(pool.node), status_report.configured.len());
     if pool.shard == ShardId(0) && left * 2 <= all {
         return Err(Status::failed_precondition(format!(
             "pool {id} can't be given up: without it {left} of the {all} nodes are in sync in the \

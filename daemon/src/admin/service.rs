@@ -14,8 +14,8 @@ use tonic::{Request, Response, Status};
 use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::picture::{Picture, find_node};
 use super::status::{Onsets, status};
+use super::status_report::{StatusReport, find_node};
 use super::{leases, pools, snapshots, verify, volumes};
 use crate::shard::{Shard, ShardEnded};
 
@@ -78,26 +78,26 @@ impl Service {
 
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
-        let picture = self.picture().await?;
-        let mut status = status(&picture);
-        self.onsets.date(&mut status, picture.wall_ms());
+        let status_report = self.status_report().await?;
+        let mut status = status(&status_report);
+        self.onsets.date(&mut status, status_report.wall_ms());
         Ok(status)
     }
 
-    async fn picture(&self) -> Result<Picture, Status> {
-        self.picture_of(Cover::All).await
+    async fn status_report(&self) -> Result<StatusReport, Status> {
+        self.status_report_of(Cover::All).await
     }
 
     /// A volume with its health, without a report on all the others.
     async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
-        Ok(self.picture_of(Cover::Group(volume.group_id)).await?.volume(volume))
+        Ok(self.status_report_of(Cover::Group(volume.group_id)).await?.volume(volume))
     }
 
-    async fn picture_of(&self, cover: Cover) -> Result<Picture, Status> {
+    async fn status_report_of(&self, cover: Cover) -> Result<StatusReport, Status> {
         if !self.access.is_serving() {
             return Err(Status::unavailable("the node is starting or stopping: try again"));
         }
-        Picture::take(&self.access, cover).await.map_err(unavailable)
+        StatusReport::take(&self.access, cover).await.map_err(unavailable)
     }
 }
 
@@ -113,25 +113,25 @@ fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Vol
 }
 
 fn list_replicas(
-    picture: &Picture,
+    status_report: &StatusReport,
     request: &api::ListReplicasRequest,
 ) -> Result<api::ListReplicasResponse, Status> {
     let node = match request.node.as_str() {
         "" => None,
-        name => Some(find_node(picture, name)?),
+        name => Some(find_node(status_report, name)?),
     };
     let group_id = match request.volume.as_str() {
         "" => None,
         name => {
-            let volume = picture.state.find_any_volume(name);
+            let volume = status_report.state.find_any_volume(name);
             Some(volume.ok_or_else(|| volume_unknown(name))?.group_id)
         }
     };
-    let wanted = picture.state.replicas().filter(|replica| {
+    let wanted = status_report.state.replicas().filter(|replica| {
         node.is_none_or(|node| node == replica.node)
             && group_id.is_none_or(|group_id| group_id == replica.group_id)
     });
-    let replicas = wanted.map(|replica| picture.replica(replica)).collect();
+    let replicas = wanted.map(|replica| status_report.replica(replica)).collect();
     Ok(api::ListReplicasResponse { replicas })
 }
 
@@ -187,13 +187,13 @@ impl Admin for Service {
         };
         let found = self.ask(find).await?;
         let Volume { id, group_id, .. } = found.map_err(errors::status)?;
-        let picture = self.picture_of(Cover::Group(group_id)).await?;
-        let volume = picture.state.find_any_volume(&name).filter(|it| it.id == id);
+        let status_report = self.status_report_of(Cover::Group(group_id)).await?;
+        let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == id);
         let volume = volume.ok_or_else(|| volume_unknown(&name))?;
         Ok(Response::new(api::GetVolumeResponse {
-            volume: Some(picture.volume(volume)),
-            replicas: picture.replicas_of(volume),
-            writers: picture.writers_of(volume),
+            volume: Some(status_report.volume(volume)),
+            replicas: status_report.replicas_of(volume),
+            writers: status_report.writers_of(volume),
         }))
     }
 
@@ -201,7 +201,7 @@ impl Admin for Service {
         &self,
         request: Request<api::ListVolumesRequest>,
     ) -> Result<Response<api::ListVolumesResponse>, Status> {
-        volumes::list(&self.picture().await?, request.get_ref()).map(Response::new)
+        volumes::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
     async fn delete_volume(
@@ -400,15 +400,15 @@ impl Admin for Service {
         &self,
         request: Request<api::ListReplicasRequest>,
     ) -> Result<Response<api::ListReplicasResponse>, Status> {
-        list_replicas(&self.picture().await?, request.get_ref()).map(Response::new)
+        list_replicas(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
     async fn list_nodes(
         &self,
         _request: Request<api::ListNodesRequest>,
     ) -> Result<Response<api::ListNodesResponse>, Status> {
-        let picture = self.picture_of(Cover::NODE).await?;
-        let nodes = picture.state.nodes().map(|node| picture.node(node)).collect();
+        let status_report = self.status_report_of(Cover::NODE).await?;
+        let nodes = status_report.state.nodes().map(|node| status_report.node(node)).collect();
         Ok(Response::new(api::ListNodesResponse { nodes }))
     }
 
@@ -417,19 +417,19 @@ impl Admin for Service {
         request: Request<api::GetNodeRequest>,
     ) -> Result<Response<api::GetNodeResponse>, Status> {
         let name = request.into_inner().node;
-        let picture = self.picture().await?;
-        let node = picture.state.find_node(&name).ok_or_else(|| node_unknown(&name))?;
-        let pools = picture.state.pools_on(node.id).map(|pool| picture.pool(pool));
+        let status_report = self.status_report().await?;
+        let node = status_report.state.find_node(&name).ok_or_else(|| node_unknown(&name))?;
+        let pools = status_report.state.pools_on(node.id).map(|pool| status_report.pool(pool));
         let mut pools: Vec<api::Pool> = pools.collect();
         pools.sort_by(|a, b| (a.shard, &a.id).cmp(&(b.shard, &b.id)));
-        Ok(Response::new(api::GetNodeResponse { node: Some(picture.node(node)), pools }))
+        Ok(Response::new(api::GetNodeResponse { node: Some(status_report.node(node)), pools }))
     }
 
     async fn list_pools(
         &self,
         request: Request<api::ListPoolsRequest>,
     ) -> Result<Response<api::ListPoolsResponse>, Status> {
-        pools::list(&self.picture().await?, request.get_ref()).map(Response::new)
+        pools::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
     async fn replace_pool(
@@ -438,7 +438,7 @@ impl Admin for Service {
     ) -> Result<Response<api::ReplacePoolResponse>, Status> {
         let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
         let what = if *force { "give pool up by force" } else { "give pool up" };
-        let asked = pools::to_replace(&self.picture().await?, request.get_ref());
+        let asked = pools::to_replace(&self.status_report().await?, request.get_ref());
         let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
         let change = Change::asked(&request, what, format!("{pool} of {node}").trim());
         let change = change.because(reason);

@@ -1,4 +1,4 @@
-//! Snapshot operations. None takes a picture of the cluster, so their time does not grow with it.
+//! Snapshot operations. None collects a status report, so their time does not grow with it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,8 +13,8 @@ use tonic::Status;
 use uuid::Uuid;
 
 use super::access::Access;
+use super::ancestry::{Clones, api_reader};
 use super::errors::{snapshot_unknown, status, volume_unknown};
-use super::lineage::{Clones, api_reader};
 use super::volumes::{ready_max, surely};
 
 /// The most snapshots in one page, and the most clones and leases before its last snapshot. Keeps a
@@ -64,12 +64,12 @@ pub async fn get(
     if request.fresh {
         node.admin().hear_all().await.map_err(status)?;
     }
-    let look = |state: &ClusterState| {
+    let find = |state: &ClusterState| {
         let found = state.find_snapshot(&request.snapshot);
         let (volume, snapshot) = found.ok_or_else(|| snapshot_unknown(&request.snapshot))?;
         Ok((shown(state, snapshot)?, [(volume.id, volume.shard)].into()))
     };
-    surely(&node, look).await
+    surely(&node, find).await
 }
 
 /// One page of the list of snapshots, without their space.

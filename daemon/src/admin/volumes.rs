@@ -10,10 +10,10 @@ use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::Status;
 
+use super::ancestry::{Clones, listed};
 use super::errors::{node_unknown, snapshot_unknown, status, volume_unknown};
-use super::lineage::{Clones, listed};
-use super::picture::{Picture, count};
-use super::promise;
+use super::provisioning;
+use super::status_report::{StatusReport, count};
 
 /// Replicas of a volume when the request names no number.
 const REPLICAS_DEFAULT: u32 = 3;
@@ -50,8 +50,8 @@ pub async fn create(
             Some(_) if state.volume_by_name(name).is_some() => return Ok(()),
             Some(source) => measure(state, source)?,
         };
-        let promised = (size_bytes.unwrap_or(default.0), replicas.unwrap_or(default.1));
-        promise::check_new(state, overcommit_percent, name, promised)
+        let provisioned = (size_bytes.unwrap_or(default.0), replicas.unwrap_or(default.1));
+        provisioning::check_new(state, overcommit_percent, name, provisioned)
     };
     surely(&node, may).await?;
     let created = match source {
@@ -104,21 +104,21 @@ fn measure(state: &ClusterState, source: &CloneSource) -> Result<(u64, u32), Sta
     }
 }
 
-/// Runs `look` on the cluster state. If it fails, catches up with the cluster group and tries
+/// Runs `find` on the cluster state. If it fails, catches up with the cluster group and tries
 /// again, since the local state may be stale.
 ///
 /// # Errors
-/// Those of `look`, or `UNAVAILABLE`.
+/// Those of `find`, or `UNAVAILABLE`.
 pub async fn surely<T>(
     node: &Node,
-    look: impl Fn(&ClusterState) -> Result<T, Status>,
+    find: impl Fn(&ClusterState) -> Result<T, Status>,
 ) -> Result<T, Status> {
-    let known = look(&node.admin().cluster_state());
+    let known = find(&node.admin().cluster_state());
     if known.is_ok() {
         return known;
     }
     node.admin().hear_all().await.map_err(status)?;
-    look(&node.admin().cluster_state())
+    find(&node.admin().cluster_state())
 }
 
 /// Resolves node names or numbers, dropping duplicates. An unknown node is the caller's error; a
@@ -167,7 +167,7 @@ pub async fn resize(
 ) -> Result<Volume, Status> {
     let (volume, bytes) = (&request.volume, request.size_bytes);
     let may =
-        |state: &ClusterState| promise::check_growth(state, overcommit_percent, volume, bytes);
+        |state: &ClusterState| provisioning::check_growth(state, overcommit_percent, volume, bytes);
     surely(&node, may).await?;
     node.admin().resize_volume(&request.volume, request.size_bytes).await.map_err(status)
 }
@@ -201,11 +201,12 @@ pub async fn move_leader(
 /// # Errors
 /// `INVALID_ARGUMENT` for a malformed page token.
 pub fn list(
-    picture: &Picture,
+    status_report: &StatusReport,
     request: &api::ListVolumesRequest,
 ) -> Result<api::ListVolumesResponse, Status> {
     let key = |volume: &Volume| (volume.name.clone(), volume.id.to_string());
-    let mut volumes: Vec<&Volume> = picture.state.volumes().filter(|it| !it.headless).collect();
+    let mut volumes: Vec<&Volume> =
+        status_report.state.volumes().filter(|it| !it.headless).collect();
     volumes.sort_by_key(|volume| key(volume));
     if !request.page_token.is_empty() {
         let (name, id) = request.page_token.split_once('/').ok_or_else(|| {
@@ -229,7 +230,7 @@ pub fn list(
     volumes.truncate(wanted);
     let last = volumes.last().filter(|_| more).map(|volume| key(volume));
     Ok(api::ListVolumesResponse {
-        volumes: volumes.into_iter().map(|volume| picture.volume(volume)).collect(),
+        volumes: volumes.into_iter().map(|volume| status_report.volume(volume)).collect(),
         next_page_token: last.map(|(name, id)| format!("{name}/{id}")).unwrap_or_default(),
     })
 }
@@ -322,8 +323,8 @@ pub(super) mod tests {
         state
     }
 
-    pub fn picture(state: ClusterState) -> Picture {
-        Picture {
+    pub fn status_report(state: ClusterState) -> StatusReport {
+        StatusReport {
             own: NodeId(1),
             configured: Vec::new(),
             overcommit_percent: None,
@@ -336,12 +337,12 @@ pub(super) mod tests {
 
     #[test]
     fn pages_are_bounded_by_volumes_and_by_leases() {
-        let picture = picture(leased(130, 64));
+        let status_report = status_report(leased(130, 64));
         let mut request = api::ListVolumesRequest::default();
         let mut pages = Vec::new();
         let mut seen = Vec::new();
         loop {
-            let page = list(&picture, &request).unwrap();
+            let page = list(&status_report, &request).unwrap();
             pages.push(page.volumes.len());
             seen.extend(page.volumes.into_iter().map(|volume| (volume.name, volume.leases.len())));
             request.page_token = page.next_page_token;
@@ -352,7 +353,7 @@ pub(super) mod tests {
         assert_eq!(pages, [62, 62, 6]);
         assert!(seen.is_sorted() && seen.iter().all(|(_, leases)| *leases == 64));
         request = api::ListVolumesRequest { page_size: 5, ..Default::default() };
-        assert_eq!(list(&picture, &request).unwrap().volumes.len(), 5);
+        assert_eq!(list(&status_report, &request).unwrap().volumes.len(), 5);
     }
 
     #[test]

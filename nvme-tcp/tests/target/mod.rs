@@ -38,7 +38,8 @@ impl Target {
         }
     }
 
-    /// Takes up to `most` bytes of `input`. Returns whether there was any to take, and room for it.
+    /// Takes up to `most` bytes of `input`. Returns whether there was any to take, and space for
+    /// it.
     pub fn receive(&mut self, input: &mut &[u8], most: usize) -> bool {
         self.handle_events();
         let Want::Read { first, .. } = self.session.want() else { return false };

@@ -10,7 +10,8 @@ use ballast_block::limits::{CLONE_DEPTH_MAX, POOL_REPLICAS_MAX};
 use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
 
 use super::{
-    Base, CloneVolume, Origin, Snapshot, SnapshotPhase, SnapshotRefusal, Source, Start, check_fill,
+    Ancestry, Base, CloneVolume, Snapshot, SnapshotPhase, SnapshotRefusal, Source, Start,
+    check_fill,
 };
 use crate::command::CreateVolume;
 use crate::error::Refusal;
@@ -56,8 +57,8 @@ impl ClusterState {
             self.ask_group(snapshot);
         }
         self.hold(&start);
-        let origin = Origin { source, source_name, asked_bytes: create.size_bytes, start };
-        let volume = self.add_volume(create, shard, places, Some(origin));
+        let ancestry = Ancestry { source, source_name, asked_bytes: create.size_bytes, start };
+        let volume = self.add_volume(create, shard, places, Some(ancestry));
         Ok(Outcome { reply: Reply::Volume(volume), changed: true })
     }
 
@@ -126,7 +127,7 @@ impl ClusterState {
             return;
         }
         let awaited = Start::Awaited(snapshot.id);
-        let waits = |it: &&Volume| it.origin.as_ref().is_some_and(|it| it.start == awaited);
+        let waits = |it: &&Volume| it.ancestry.as_ref().is_some_and(|it| it.start == awaited);
         let waiting: Vec<VolumeId> = self.volumes().filter(waits).map(|it| it.id).collect();
         let start = start_from(&self.volumes[&snapshot.volume], snapshot);
         for id in waiting {
@@ -141,7 +142,7 @@ impl ClusterState {
             // The source may have grown since the clone was asked for.
             clone.size_bytes = clone.size_bytes.max(snapshot.size_bytes);
             clone.founded_bytes = clone.size_bytes;
-            clone.origin.as_mut().expect("it was found by it").start = start.clone();
+            clone.ancestry.as_mut().expect("it was found by it").start = start.clone();
             self.hold(&start);
             self.release_hold(snapshot.id);
         }
@@ -196,7 +197,7 @@ fn as_creation(
 
 fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Refusal> {
     check_source(volume, Some(command.source))?;
-    let first = volume.origin.as_ref().map(|origin| origin.asked_bytes);
+    let first = volume.ancestry.as_ref().map(|ancestry| ancestry.asked_bytes);
     let size_bytes = command.size_bytes.filter(|&asked| Some(asked) != first);
     let replicas = command.replicas.unwrap_or(volume.replica_count);
     existing_volume(volume, size_bytes.unwrap_or(volume.size_bytes), replicas)
@@ -204,11 +205,11 @@ fn existing_clone(volume: &Volume, command: &CloneVolume) -> Result<Outcome, Ref
 
 /// Refuses unless an existing volume was made from `source`.
 pub(crate) fn check_source(volume: &Volume, source: Option<Source>) -> Result<(), SnapshotRefusal> {
-    let origin = volume.origin.as_ref();
-    if origin.map(|origin| origin.source) == source {
+    let ancestry = volume.ancestry.as_ref();
+    if ancestry.map(|ancestry| ancestry.source) == source {
         return Ok(());
     }
-    let made = match origin.map(|origin| (origin.source, &origin.source_name)) {
+    let made = match ancestry.map(|ancestry| (ancestry.source, &ancestry.source_name)) {
         None => "it was created empty".to_owned(),
         Some((Source::Snapshot(id), name)) => format!("it is a clone of snapshot {name:?} ({id})"),
         Some((Source::Volume(id), name)) => format!("it is a clone of volume {name:?} ({id})"),

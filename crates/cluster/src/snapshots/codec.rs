@@ -1,11 +1,11 @@
-//! Converts snapshots, origins and their commands to and from `wire`. Decides nothing.
+//! Converts snapshots, ancestries and their commands to and from `wire`. Decides nothing.
 
 use ballast_block::{Epoch, NodeId, Sequence, SnapshotId, VolumeId};
 use prost::Message;
 
 use super::{
-    Base, CloneVolume, CreateSnapshot, CutReport, Origin, Snapshot, SnapshotContent, SnapshotLease,
-    Snapshots, SnapshotsApplied, Source, Start, wire,
+    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Snapshot, SnapshotContent,
+    SnapshotLease, Snapshots, SnapshotsApplied, Source, Start, wire,
 };
 use crate::codec::{StateProblem, id_bytes};
 use crate::wire::{ListingNumber, SnapshotPhaseNumber};
@@ -128,8 +128,8 @@ impl TryFrom<wire::SnapshotReply> for Snapshot {
     }
 }
 
-impl From<&Origin> for wire::OriginRecord {
-    fn from(it: &Origin) -> Self {
+impl From<&Ancestry> for wire::AncestryRecord {
+    fn from(it: &Ancestry) -> Self {
         let mut record = Self {
             source: source_record(it.source),
             source_name: it.source_name.clone(),
@@ -153,10 +153,10 @@ impl From<&Origin> for wire::OriginRecord {
     }
 }
 
-impl TryFrom<wire::OriginRecord> for Origin {
+impl TryFrom<wire::AncestryRecord> for Ancestry {
     type Error = StateProblem;
 
-    fn try_from(it: wire::OriginRecord) -> Result<Self, StateProblem> {
+    fn try_from(it: wire::AncestryRecord) -> Result<Self, StateProblem> {
         let start = match it.base {
             Some(base) => Start::Based(Base {
                 volume: volume_id(&base.volume)?,

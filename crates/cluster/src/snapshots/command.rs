@@ -52,7 +52,7 @@ pub struct SnapshotsApplied {
     pub cuts: Vec<CutReport>,
     /// Snapshots that the cluster lists and the group does not have.
     pub absent: Vec<SnapshotId>,
-    /// Whether the group has given up its head.
+    /// Whether the group has dropped its head.
     pub ended: bool,
     /// The proposer's wall clock, milliseconds since 1970: the time of adopted snapshots.
     pub at_ms: u64,

@@ -2,7 +2,7 @@
 //!
 //! The cluster only states intent. Each request raises the volume's snapshot revision; the volume's
 //! group cuts and deletes under that revision, and its leader reports back (`report`). A record
-//! stays until its group has reported that it is gone, and is not given up while a clone holds it
+//! stays until its group has reported that it is gone, and is not deleted while a clone holds it
 //! (hazard **missing-base**).
 
 mod check;
@@ -19,7 +19,7 @@ use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 pub(crate) use self::clones::check_source;
 pub use self::command::{CloneVolume, CreateSnapshot, CutReport, SnapshotsApplied};
 pub use self::records::{
-    Base, Listing, Origin, Snapshot, SnapshotContent, SnapshotLease, SnapshotPhase, Snapshots,
+    Ancestry, Base, Listing, Snapshot, SnapshotContent, SnapshotLease, SnapshotPhase, Snapshots,
     Source, Start,
 };
 pub use self::refusal::SnapshotRefusal;

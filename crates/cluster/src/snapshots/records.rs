@@ -1,4 +1,4 @@
-//! Snapshots and the origins of clones, as plain types.
+//! Snapshots and the ancestries of clones, as plain types.
 
 use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
 
@@ -29,7 +29,7 @@ pub struct Snapshot {
     pub content: SnapshotContent,
     /// Approximate bytes that were written and not trimmed, those of the volume's base included.
     pub data_bytes: u64,
-    /// The volumes that rest on it or wait for its cut. Derived from their origins.
+    /// The volumes that rest on it or wait for its cut. Derived from their ancestries.
     pub clones: u32,
     /// Its readers' leases, sorted by host.
     pub leases: Vec<SnapshotLease>,
@@ -177,7 +177,7 @@ impl Snapshots {
 
 /// What a clone was made from. It outlives the source, so that a repeated request is recognised.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Origin {
+pub struct Ancestry {
     /// What was asked for. It need not be the base.
     pub source: Source,
     /// The name that the source had.

@@ -155,7 +155,7 @@ pub struct ReaderRecord {
 
 /// With neither `awaited` nor `base`, the clone began blank.
 #[derive(Clone, PartialEq, Message)]
-pub struct OriginRecord {
+pub struct AncestryRecord {
     #[prost(message, optional, tag = "1")]
     pub source: Option<SourceRecord>,
     #[prost(string, tag = "2")]

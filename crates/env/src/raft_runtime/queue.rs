@@ -1,6 +1,6 @@
 //! The consensus library's message queues, for one thread.
 //!
-//! Tokio's queue allocates room for 32 messages at once, which comes to 40 KiB for each group, and
+//! Tokio's queue allocates space for 32 messages at once, which comes to 40 KiB for each group, and
 //! locks for every message. This one grows with its use.
 
 use std::cell::{Cell, RefCell};
@@ -26,7 +26,7 @@ struct Shared<T> {
     has_receiver: Cell<bool>,
     receiver: Cell<Option<Waker>>,
     /// Notified when the queue is no longer full, or has lost its receiver.
-    room: Notify,
+    space: Notify,
 }
 
 impl<T> Shared<T> {
@@ -63,9 +63,10 @@ impl Mpsc for LocalQueue {
 
     fn channel<T>(limit: usize) -> (Sender<T>, Receiver<T>) {
         assert!(limit > 0, "a queue holds a message");
-        let (messages, receiver, room) = Default::default();
+        let (messages, receiver, space) = Default::default();
         let (has_senders, has_receiver) = (Cell::new(true), Cell::new(true));
-        let shared = Rc::new(Shared { messages, limit, has_senders, has_receiver, receiver, room });
+        let shared =
+            Rc::new(Shared { messages, limit, has_senders, has_receiver, receiver, space });
         (Sender(Rc::new(Senders(shared.clone()))), Receiver(shared))
     }
 }
@@ -80,7 +81,7 @@ impl<T> MpscSender<LocalQueue, T> for Sender<T> {
     async fn send(&self, message: T) -> Result<(), SendError<T>> {
         let shared = &self.0.0;
         while shared.messages.borrow().len() >= shared.limit {
-            shared.room.notified().await;
+            shared.space.notified().await;
         }
         if !shared.has_receiver.get() {
             return Err(SendError(message));
@@ -125,7 +126,7 @@ impl<T> MpscReceiver<T> for Receiver<T> {
         let was_full = self.0.messages.borrow().len() >= self.0.limit;
         let message = self.0.messages.borrow_mut().pop_front();
         if was_full {
-            self.0.room.notify_waiters();
+            self.0.space.notify_waiters();
         }
         let open = self.0.has_senders.get();
         message.ok_or(if open { TryRecvError::Empty } else { TryRecvError::Disconnected })
@@ -137,6 +138,6 @@ impl<T> Drop for Receiver<T> {
     fn drop(&mut self) {
         self.0.has_receiver.set(false);
         drop((self.0.messages.take(), self.0.receiver.take()));
-        self.0.room.notify_waiters();
+        self.0.space.notify_waiters();
     }
 }

@@ -1,4 +1,4 @@
-//! Marks allocations that only reserve room, so that the allocator keeps them out of memory.
+//! Marks allocations that only reserve space, so that the allocator keeps them out of memory.
 //!
 //! The consensus library reserves 1.7 MB of queues for each group, and an idle group touches little
 //! of it. But heap that was used before is resident already. Never allocates anything itself: see

@@ -27,9 +27,9 @@ use crate::peers::wire::{Frame, Kind};
 use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
-const LOOKS: u32 = 24;
+const POLLS: u32 = 24;
 /// How often a new cluster is checked while its state does not change.
-const FOUNDING_LOOK: Duration = Duration::from_secs(1);
+const FOUNDING_POLL: Duration = Duration::from_secs(1);
 /// Longest wait for a process to raise its pools. A hung disk is then reported as blocking the
 /// rise.
 const POOLS_MAX: Duration = Duration::from_secs(2);
@@ -209,7 +209,7 @@ impl Admin {
         let (env, after) = (&self.env, self.config.level_after);
         let after_updates = async {
             loop {
-                env.sleep(after / LOOKS).await;
+                env.sleep(after / POLLS).await;
                 if self.leads_cluster()
                     && let Err(error) = raise(&self, after).await
                 {
@@ -249,7 +249,7 @@ impl Admin {
                     }
                 }
             }
-            if timeout(&self.env, FOUNDING_LOOK, changes.next()).await == Some(false) {
+            if timeout(&self.env, FOUNDING_POLL, changes.next()).await == Some(false) {
                 return;
             }
         }

@@ -50,7 +50,7 @@ pub enum Replacement {
     Serves,
 }
 
-/// The administrative operations of one shard. Keeps no state: it delegates to the rooms below.
+/// The administrative operations of one shard. Keeps no state: it delegates to the modules below.
 pub struct Admin {
     env: Env,
     config: Rc<NodeConfig>,
@@ -70,7 +70,7 @@ pub struct Admin {
 }
 
 impl Admin {
-    #[allow(clippy::too_many_arguments, reason = "the top room asks all the others")]
+    #[allow(clippy::too_many_arguments, reason = "the top module asks all the others")]
     pub(crate) fn new(
         context: &ShardContext,
         levels: &PoolLevels,
@@ -174,7 +174,7 @@ impl Admin {
         let replace = Command::ReplacePool { node, pool, guarded: !force };
         match self.cluster.propose(&replace).await? {
             Reply::Replacing { member } => Ok(Replacement::Member(member)),
-            Reply::GivenUp => Ok(Replacement::NoMember),
+            Reply::Abandoned => Ok(Replacement::NoMember),
             Reply::Done => Ok(Replacement::Serves),
             Reply::Refused(refusal) => Err(refusal.into()),
             reply => unreachable!("replacing a pool was answered {reply:?}"),

@@ -251,17 +251,17 @@ impl Admin {
         }
     }
 
-    /// Runs `look` on the cluster's state. If that fails, catches up with the cluster group and
-    /// looks again.
+    /// Runs `find` on the cluster's state. If that fails, catches up with the cluster group and
+    /// tries again.
     pub(super) async fn surely<T>(
         &self,
-        look: impl Fn(&ClusterState) -> Result<T, AdminError>,
+        find: impl Fn(&ClusterState) -> Result<T, AdminError>,
     ) -> Result<T, AdminError> {
-        if let Ok(found) = look(&self.cluster_state()) {
+        if let Ok(found) = find(&self.cluster_state()) {
             return Ok(found);
         }
         self.hear_all().await?;
-        look(&self.cluster_state())
+        find(&self.cluster_state())
     }
 
     async fn propose_about_snapshot(&self, command: &Command) -> Result<Snapshot, AdminError> {
@@ -316,12 +316,14 @@ fn source_to_clone(
         }
     };
     found.or_else(|unknown| {
-        let origin = state.volume_by_name(name).and_then(|clone| clone.origin.as_ref());
-        let origin = origin.filter(|origin| match (asked, origin.source) {
-            (CloneSource::Snapshot(it), Source::Snapshot(id)) => names(it, &origin.source_name, id),
-            (CloneSource::Volume(it), Source::Volume(id)) => names(it, &origin.source_name, id),
+        let ancestry = state.volume_by_name(name).and_then(|clone| clone.ancestry.as_ref());
+        let ancestry = ancestry.filter(|ancestry| match (asked, ancestry.source) {
+            (CloneSource::Snapshot(it), Source::Snapshot(id)) => {
+                names(it, &ancestry.source_name, id)
+            }
+            (CloneSource::Volume(it), Source::Volume(id)) => names(it, &ancestry.source_name, id),
             _ => false,
         });
-        origin.map(|origin| origin.source).ok_or(unknown)
+        ancestry.map(|ancestry| ancestry.source).ok_or(unknown)
     })
 }

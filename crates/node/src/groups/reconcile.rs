@@ -17,7 +17,7 @@ use super::standing::{self, announce, space};
 use super::{Groups, birth, forming, leases, successor};
 use crate::cluster_group::cluster_replica;
 
-/// How long a round waits for a change of the cluster's state before it looks anyway.
+/// How long a round waits for a change of the cluster's state before it polls anyway.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
@@ -437,7 +437,7 @@ mod tests {
         }
         state.apply(Command::GroupFormed { group_id: before.group_id });
         let replace = Command::ReplacePool { node: NODE, pool: pool(1), guarded: true };
-        assert_eq!(state.apply(replace), Reply::GivenUp);
+        assert_eq!(state.apply(replace), Reply::Abandoned);
         boots(&mut state, NODE, 9, (1, 200));
         assert!(knows(&state, pool(9), (1, 200)));
         let wanted = on_pool(&state, 9);

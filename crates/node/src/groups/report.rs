@@ -60,7 +60,8 @@ pub(crate) fn pool_space(space: Space) -> PoolSpace {
 }
 
 impl Groups {
-    /// This shard's report, without what only the rooms above know: rebuilds, scrubs and addresses.
+    /// This shard's report, without what only the modules above know: rebuilds, scrubs and
+    /// addresses.
     pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
         let space = self.pool.space();
         let volume_groups = match cover {

@@ -24,7 +24,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use super::{Groups, leases};
 use crate::peers::redirect::Redirect;
 
-/// How long a round waits for a change of the cluster's state before it looks anyway.
+/// How long a round waits for a change of the cluster's state before it polls anyway.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// The same while a volume here has open snapshots: this node may become its leader at any time.

@@ -14,11 +14,11 @@ use futures_util::StreamExt;
 use super::Groups;
 use super::quiesce::put_to_sleep;
 
-/// Time between two looks for groups that could not be woken yet.
+/// Time between two polls for groups that could not be woken yet.
 const ROUND: Duration = Duration::from_millis(100);
 
-/// Time between two looks at a group that has been woken.
-const LOOK: Duration = Duration::from_millis(25);
+/// Time between two polls of a group that has been woken.
+const POLL: Duration = Duration::from_millis(25);
 
 /// How many election timeouts a group may keep the next one waiting. Its own timer goes on.
 const PATIENCE_ELECTIONS: u32 = 3;
@@ -67,7 +67,7 @@ impl Groups {
         let end = begun.after(group.settings().election_max * PATIENCE_ELECTIONS);
         group.seek_leader().await;
         while !group.is_asleep() && self.env.now() < end {
-            self.env.sleep(LOOK).await;
+            self.env.sleep(POLL).await;
             let is_whole = self.other_members(group).iter().all(|&(node, _)| is_linked(node));
             if group.followed_term() > term && (!is_whole || group.was_used_after(begun)) {
                 // It has to stay awake.

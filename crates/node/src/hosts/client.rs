@@ -136,7 +136,7 @@ impl VolumeClient {
         Self {
             group_id: volume.group_id,
             snapshot: None,
-            is_clone: volume.origin.is_some(),
+            is_clone: volume.ancestry.is_some(),
             attachment: AttachmentId(hosts.env.random_u64() | 1),
             generation: None,
             epoch,

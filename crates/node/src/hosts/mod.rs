@@ -43,7 +43,7 @@ pub(crate) use self::meters::KINDS;
 use self::meters::Meters;
 use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
-use self::operate::{Look, OperateV1};
+use self::operate::{OperateV1, SnapshotQuery};
 use self::socket::CLOSING_MAX;
 
 /// The hosts that one shard serves.
@@ -152,8 +152,8 @@ impl Hosts {
     /// Runs an operation that another node routed here, if this node leads the volume or has the
     /// snapshot.
     pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
-        let result = if let Some((snapshot, look)) = operate::decode_look(&ask)? {
-            self.look_here(frame.group_id, snapshot, look).await
+        let result = if let Some((snapshot, query)) = operate::decode_query(&ask)? {
+            self.query_here(frame.group_id, snapshot, query).await
         } else {
             let (origin, operation) = operate::decode(&ask, &frame.payload)?;
             match self.groups.volume_group(frame.group_id) {
@@ -166,16 +166,16 @@ impl Hosts {
     }
 
     /// Asks this node's replica about a snapshot.
-    async fn look_here(
+    async fn query_here(
         &self,
         group_id: GroupId,
         snapshot: SnapshotId,
-        look: Look,
+        query: SnapshotQuery,
     ) -> Result<OperationReply, ExecuteError> {
         let member = self.groups.volume_group(group_id).ok_or(ExecuteError::Stopped)?;
-        match look {
-            Look::Read(range) => member.read_snapshot(snapshot, range).await,
-            Look::Status(range) => member.snapshot_status(snapshot, range).await,
+        match query {
+            SnapshotQuery::Read(range) => member.read_snapshot(snapshot, range).await,
+            SnapshotQuery::Status(range) => member.snapshot_status(snapshot, range).await,
         }
     }
 }

@@ -85,18 +85,18 @@ pub struct OperateV1 {
 
 /// What a host asks of a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Look {
+pub enum SnapshotQuery {
     /// Read bytes.
     Read(ByteRange),
     /// Which parts hold data.
     Status(BlockRange),
 }
 
-impl From<Look> for Operation {
-    fn from(look: Look) -> Self {
-        match look {
-            Look::Read(range) => Operation::Read(range),
-            Look::Status(range) => Operation::Status(range),
+impl From<SnapshotQuery> for Operation {
+    fn from(query: SnapshotQuery) -> Self {
+        match query {
+            SnapshotQuery::Read(range) => Operation::Read(range),
+            SnapshotQuery::Status(range) => Operation::Status(range),
         }
     }
 }
@@ -161,28 +161,28 @@ pub fn encode(origin: &Origin, operation: &Operation) -> (OperateV1, Vec<Bytes>)
     (message, payload)
 }
 
-/// A look at a snapshot as a message. Its reply is that of the same operation on a volume.
-pub fn encode_look(snapshot: SnapshotId, look: Look) -> OperateV1 {
-    let (operation, start, length) = match look {
-        Look::Read(range) => (SNAPSHOT_READ, range.offset, range.length),
-        Look::Status(range) => (SNAPSHOT_STATUS, range.start, u64::from(range.count)),
+/// A query of a snapshot as a message. Its reply is that of the same operation on a volume.
+pub fn encode_query(snapshot: SnapshotId, query: SnapshotQuery) -> OperateV1 {
+    let (operation, start, length) = match query {
+        SnapshotQuery::Read(range) => (SNAPSHOT_READ, range.offset, range.length),
+        SnapshotQuery::Status(range) => (SNAPSHOT_STATUS, range.start, u64::from(range.count)),
     };
     let snapshot = snapshot.as_bytes().to_vec();
     OperateV1 { operation, start, length, snapshot, ..OperateV1::default() }
 }
 
-/// The reverse of [`encode_look`]; `None` for any other operation.
+/// The reverse of [`encode_query`]; `None` for any other operation.
 ///
 /// # Errors
-/// [`PeerError::Refused`] for a malformed look.
-pub fn decode_look(message: &OperateV1) -> Result<Option<(SnapshotId, Look)>, PeerError> {
-    let look = match message.operation {
-        SNAPSHOT_READ => Look::Read(ByteRange::new(message.start, message.length)),
-        SNAPSHOT_STATUS => Look::Status(blocks_of(message)?),
+/// [`PeerError::Refused`] for a malformed query.
+pub fn decode_query(message: &OperateV1) -> Result<Option<(SnapshotId, SnapshotQuery)>, PeerError> {
+    let query = match message.operation {
+        SNAPSHOT_READ => SnapshotQuery::Read(ByteRange::new(message.start, message.length)),
+        SNAPSHOT_STATUS => SnapshotQuery::Status(blocks_of(message)?),
         _ => return Ok(None),
     };
     let id = message.snapshot[..].try_into().map_err(|_| invalid("snapshot"))?;
-    Ok(Some((SnapshotId::from_bytes(id), look)))
+    Ok(Some((SnapshotId::from_bytes(id), query)))
 }
 
 fn blocks_of(message: &OperateV1) -> Result<BlockRange, PeerError> {
@@ -374,16 +374,19 @@ mod tests {
     }
 
     #[test]
-    fn a_look_at_a_snapshot_is_never_taken_for_one_at_the_head() {
+    fn a_query_of_a_snapshot_is_never_taken_for_one_of_the_head() {
         let id = SnapshotId::from_bytes([7; 16]);
-        for look in [Look::Read(ByteRange::new(5, 6)), Look::Status(BlockRange::new(9, 10))] {
-            let mut message = encode_look(id, look);
-            assert_eq!(decode_look(&message).unwrap(), Some((id, look)));
+        for query in [
+            SnapshotQuery::Read(ByteRange::new(5, 6)),
+            SnapshotQuery::Status(BlockRange::new(9, 10)),
+        ] {
+            let mut message = encode_query(id, query);
+            assert_eq!(decode_query(&message).unwrap(), Some((id, query)));
             assert!(decode(&message, &[]).is_err());
             message.snapshot.pop();
-            assert!(decode_look(&message).is_err());
-            let (of_head, _) = encode(&Origin::default(), &look.into());
-            assert_eq!(decode_look(&of_head).unwrap(), None);
+            assert!(decode_query(&message).is_err());
+            let (of_head, _) = encode(&Origin::default(), &query.into());
+            assert_eq!(decode_query(&of_head).unwrap(), None);
         }
     }
 

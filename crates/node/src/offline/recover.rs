@@ -118,7 +118,7 @@ pub enum Fate {
     /// A majority survives, so the group resumes by itself when the nodes start.
     HasMajority,
     /// The group is recovered with these surviving members.
-    TakenUp(BTreeMap<ReplicaId, Member>),
+    Recovered(BTreeMap<ReplicaId, Member>),
     /// The local replica can't serve the volume, for this reason.
     Unfit(String),
 }
@@ -164,7 +164,7 @@ pub struct Plan {
 impl Plan {
     /// Whether anything would be written.
     pub fn does_something(&self) -> bool {
-        self.groups.iter().any(|group| matches!(group.fate, Fate::TakenUp(_)))
+        self.groups.iter().any(|group| matches!(group.fate, Fate::Recovered(_)))
     }
 }
 
@@ -212,7 +212,7 @@ impl Facts {
         }
         let left = members.voter_ids().filter(left);
         let member = |id| (ReplicaId(id), *members.get_node(&id).expect("voters are members"));
-        Fate::TakenUp(left.map(member).collect())
+        Fate::Recovered(left.map(member).collect())
     }
 
     /// The fate of a local replica's group. A sole voter that has lost part of its log has no peer
@@ -224,7 +224,7 @@ impl Facts {
         match self.fate(shard, &members) {
             Fate::HasMajority if is_stuck => {
                 let member = *members.get_node(&own.0).expect("a voter is a member");
-                Fate::TakenUp(BTreeMap::from([(own, member)]))
+                Fate::Recovered(BTreeMap::from([(own, member)]))
             }
             fate => fate,
         }
@@ -259,7 +259,7 @@ pub async fn plan(env: &Env, shards: &[NodeConfig], lost: &[String]) -> Result<P
             groups.extend(volume_group(&facts, shard, &replica).await);
         }
     }
-    let takes_cluster = matches!(groups[0].fate, Fate::TakenUp(_));
+    let takes_cluster = matches!(groups[0].fate, Fate::Recovered(_));
     let generation = facts.state.generation() + 1;
     let mut after = facts.state.clone();
     if takes_cluster {
@@ -326,27 +326,27 @@ async fn cluster_group(
     let members = member.last_membership();
     let fate = facts.fate_of(ShardId(0), member);
     let voters = members.voter_ids().count();
-    let is_given_up =
+    let is_abandoned =
         |pool: &PoolId| facts.state.pool(*pool).is_some_and(|pool| pool.state == PoolState::Lost);
     match &fate {
         // Naming pools that are already recorded as lost is no error.
-        Fate::HasMajority if !facts.named.iter().all(is_given_up) => {
+        Fate::HasMajority if !facts.named.iter().all(is_abandoned) => {
             let is_left = |id: &u64| {
                 members.get_node(id).is_some_and(|it| facts.is_left(ShardId(0), ReplicaId(*id), it))
             };
             let left = members.voter_ids().filter(is_left).count();
             return Err(RecoverError::ClusterHasMajority { left, voters });
         }
-        Fate::TakenUp(left) if lost.is_empty() && left.len() < voters => {
+        Fate::Recovered(left) if lost.is_empty() && left.len() < voters => {
             return Err(RecoverError::NothingNamed(voters - left.len()));
         }
         _ => {}
     }
     let problem = match &fate {
-        Fate::TakenUp(left) if !left.contains_key(&member.id()) => {
+        Fate::Recovered(left) if !left.contains_key(&member.id()) => {
             Some("its pool was given up, and may lack what was decided since".to_owned())
         }
-        Fate::TakenUp(_) => fit(member),
+        Fate::Recovered(_) => fit(member),
         _ => None,
     };
     if let Some(problem) = problem {
@@ -364,7 +364,7 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
     }
     let members = replica.last_membership();
     let fate = match facts.fate_of(volume.shard, replica) {
-        Fate::TakenUp(left) if !left.contains_key(&replica.id()) => {
+        Fate::Recovered(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
         // A replica writes its first entry itself: with only that, it would serve zeroes instead of
@@ -372,7 +372,7 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
         _ if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) => {
             Fate::Unfit("it was still being made: it has nothing of the volume".to_owned())
         }
-        Fate::TakenUp(left) => fit(replica).map_or(Fate::TakenUp(left), Fate::Unfit),
+        Fate::Recovered(left) => fit(replica).map_or(Fate::Recovered(left), Fate::Unfit),
         fate => fate,
     };
     let voters = members.voter_ids().count();
@@ -432,7 +432,7 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
 /// # Errors
 /// [`RecoverError`].
 pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<(), RecoverError> {
-    let takes_cluster = matches!(plan.groups[0].fate, Fate::TakenUp(_));
+    let takes_cluster = matches!(plan.groups[0].fate, Fate::Recovered(_));
     if takes_cluster {
         check_silent(env, &shards[0]).await?;
     }
@@ -441,7 +441,7 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
     for (shard, config) in shards.iter().enumerate().rev() {
         let mut here: Vec<(&Group, &BTreeMap<ReplicaId, Member>)> = Vec::new();
         for group in plan.groups.iter().rev().filter(|group| group.shard == shard) {
-            if let Fate::TakenUp(left) = &group.fate {
+            if let Fate::Recovered(left) = &group.fate {
                 here.push((group, left));
             }
         }

@@ -109,7 +109,7 @@ async fn repair_entries(
         }
     }
     if let Some(id) = applied {
-        give_up(repair, group, id).await;
+        abandon_entry(repair, group, id).await;
     }
     let before = held_up.remove(&replica.id());
     if let Some((id, others_can_elect)) = ahead {
@@ -124,7 +124,7 @@ async fn repair_entries(
 /// leader can't send that entry, nor any later one to a member not known to have it, so that member
 /// could never acknowledge again. After the purge the member gets a resync, whose blocks any
 /// replica's map can supply.
-async fn give_up(repair: &Repair, group: &Group, id: LogId) {
+async fn abandon_entry(repair: &Repair, group: &Group, id: LogId) {
     let replica = group.replica();
     let is_covered = replica.checkpointed().is_some_and(|(covered, _)| covered >= id);
     if !is_covered && let Err(error) = repair.pool.checkpoint().await {

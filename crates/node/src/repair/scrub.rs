@@ -27,7 +27,7 @@ use crate::limits::{SCRUB_BYTES_PER_SECOND_MAX, SCRUB_BYTES_PER_SECOND_MIN, SCRU
 const BEGIN_AFTER: Duration = Duration::from_secs(10);
 
 /// How often unrepaired and differing blocks are rechecked.
-const LOOK_AGAIN: Duration = Duration::from_secs(300);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(300);
 
 /// Pause before retrying a replica that has lost part of its map and is being refilled.
 const TRY_AGAIN: Duration = Duration::from_secs(30);
@@ -189,7 +189,7 @@ async fn compare_with_next(
 struct Pace {
     bytes_per_second: u64,
     /// When the findings were last rechecked.
-    looked: Instant,
+    rechecked: Instant,
 }
 
 impl Pace {
@@ -197,7 +197,7 @@ impl Pace {
     fn new(bytes: u64, period: Duration, now: Instant) -> Self {
         let wanted = bytes / (period / 2).as_secs().max(1);
         let range = SCRUB_BYTES_PER_SECOND_MIN..=SCRUB_BYTES_PER_SECOND_MAX;
-        Self { bytes_per_second: wanted.clamp(*range.start(), *range.end()), looked: now }
+        Self { bytes_per_second: wanted.clamp(*range.start(), *range.end()), rechecked: now }
     }
 
     fn time_of(&self, bytes: u64) -> Duration {
@@ -227,8 +227,8 @@ impl Repair {
             let begun = env.now();
             pass(&self, period).await;
             while env.now().since(begun) < period {
-                env.sleep(LOOK_AGAIN.min(period)).await;
-                look_again(&self).await;
+                env.sleep(RECHECK_INTERVAL.min(period)).await;
+                recheck(&self).await;
             }
         }
     }
@@ -291,9 +291,9 @@ async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
             let Some(replica) = repair.pool.replica(id) else { return true };
             let begun = env.now();
             let seen = examine(repair, &replica, (at, end), pace.patience()).await;
-            if env.now().since(pace.looked) >= LOOK_AGAIN {
-                pace.looked = env.now();
-                look_again(repair).await;
+            if env.now().since(pace.rechecked) >= RECHECK_INTERVAL {
+                pace.rechecked = env.now();
+                recheck(repair).await;
             }
             drop(replica);
             match seen {
@@ -317,7 +317,7 @@ async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
 
 /// Rechecks unrepaired and differing blocks: a host may have overwritten them, or a peer may be
 /// back.
-async fn look_again(repair: &Repair) {
+async fn recheck(repair: &Repair) {
     let scrubs = &repair.scrubs;
     let places: BTreeSet<_> = {
         let (unrepaired, differing) = (scrubs.unrepaired.borrow(), scrubs.differing.borrow());
@@ -330,7 +330,7 @@ async fn look_again(repair: &Repair) {
             continue;
         };
         if let Err(error) = examine(repair, &replica, (block, block + 1), Duration::ZERO).await {
-            tracing::debug!(replica = %id, block, %error, "not looked at again");
+            tracing::debug!(replica = %id, block, %error, "damaged block could not be checked again");
         }
     }
 }

@@ -12,42 +12,42 @@ use ballast_block::{GroupId, ShardId};
 use ballast_node::cluster::{PoolState, ReplicaState};
 use ballast_node::config::Founder;
 
-use super::lineage::listed;
-use super::picture::{Picture, count};
-use super::promise::Promise;
+use super::ancestry::listed;
+use super::provisioning::Provisioning;
+use super::status_report::{StatusReport, count};
 pub use onsets::Onsets;
 
 /// The answer to `GetStatus`.
-pub fn status(picture: &Picture) -> api::GetStatusResponse {
+pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
     let mut reasons = Vec::new();
-    nodes::own_shards(picture, &mut reasons);
+    nodes::own_shards(status_report, &mut reasons);
     // A refused node gets no reports, so it can't judge the other nodes.
-    if !picture.refused.contains_key(&ShardId(0)) {
+    if !status_report.refused.contains_key(&ShardId(0)) {
         // List causes before their effects.
-        quorum(picture, &mut reasons);
-        nodes::configured(picture, &mut reasons);
-        nodes::absent(picture, &mut reasons);
-        nodes::links(picture, &mut reasons);
-        for pool in picture.state.pools() {
-            pools::pool(picture, pool, &mut reasons);
+        quorum(status_report, &mut reasons);
+        nodes::configured(status_report, &mut reasons);
+        nodes::absent(status_report, &mut reasons);
+        nodes::links(status_report, &mut reasons);
+        for pool in status_report.state.pools() {
+            pools::pool(status_report, pool, &mut reasons);
         }
-        pools::promised(picture, &mut reasons);
-        snapshots::all(picture, &mut reasons);
-        volumes::all(picture, &mut reasons);
+        pools::provisioned(status_report, &mut reasons);
+        snapshots::all(status_report, &mut reasons);
+        volumes::all(status_report, &mut reasons);
     }
     reasons.sort_by_key(|reason| std::cmp::Reverse(reason.severity));
     let worst = reasons.first().map(|reason| reason.severity);
-    let leader = picture.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
+    let leader = status_report.leader(GroupId::CLUSTER).map_or(0, |(node, _)| node.0);
     api::GetStatusResponse {
         health: worst.unwrap_or(api::ClusterHealth::Ok.into()),
         reasons,
-        cluster_id: picture.state.cluster().to_string(),
-        generation: picture.state.generation(),
+        cluster_id: status_report.state.cluster().to_string(),
+        generation: status_report.state.generation(),
         leader_node: leader,
-        revision: picture.state.revision(),
-        answering_node: picture.own.0,
-        counts: Some(counts(picture)),
-        notes: notes::all(picture),
+        revision: status_report.state.revision(),
+        answering_node: status_report.own.0,
+        counts: Some(counts(status_report)),
+        notes: notes::all(status_report),
     }
 }
 
@@ -62,47 +62,50 @@ fn reason(
 }
 
 /// How many nodes answer, and how many the cluster group needs.
-pub fn answering_and_needed(picture: &Picture) -> (usize, usize) {
-    let answering = picture.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
-    let leader = picture.leader(GroupId::CLUSTER);
+pub fn answering_and_needed(status_report: &StatusReport) -> (usize, usize) {
+    let answering = status_report.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
+    let leader = status_report.leader(GroupId::CLUSTER);
     // After a recovery, some nodes have no member in the cluster group.
     let voters = leader.map_or(0, |(_, report)| report.voters.len());
-    let members = if voters == 0 { picture.configured.len() } else { voters };
+    let members = if voters == 0 { status_report.configured.len() } else { voters };
     (answering, members / 2 + 1)
 }
 
-fn quorum(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, wanted) = answering_and_needed(picture);
-    if answering >= wanted && picture.leader(GroupId::CLUSTER).is_some() {
+fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, wanted) = answering_and_needed(status_report);
+    if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
     let message = format!(
         "the cluster group has no leader among the {answering} of {} nodes that answer; {wanted} \
          must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
          format nothing and see docs/guide/recover.md",
-        picture.configured.len()
+        status_report.configured.len()
     );
     reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
 }
 
-fn counts(picture: &Picture) -> api::Counts {
-    let state = &picture.state;
+fn counts(status_report: &StatusReport) -> api::Counts {
+    let state = &status_report.state;
     let shown = state.volumes().filter(|volume| !volume.headless).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
     let health = |wanted: api::VolumeHealth| {
-        count(living().filter(|volume| picture.health(volume) == wanted).count())
+        count(living().filter(|volume| status_report.health(volume) == wanted).count())
     };
     let is_missing = |founder: &&Founder| state.node(founder.node).is_none();
-    let missing = picture.configured.iter().filter(is_missing).count();
-    let up = state.nodes().filter(|node| picture.node_report(node.id).is_some()).count();
-    let working = || state.pools().filter(|pool| picture.pool_state(pool) == api::PoolState::Ok);
+    let missing = status_report.configured.iter().filter(is_missing).count();
+    let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
+    let working =
+        || state.pools().filter(|pool| status_report.pool_state(pool) == api::PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
     let known = state.pools().filter(|pool| pool.state != PoolState::Lost).count();
     api::Counts {
         nodes: count(state.nodes().count() + missing),
         nodes_up: count(up),
         pools: count(known),
-        pools_ok: count(working().filter(|it| picture.node_report(it.node).is_some()).count()),
+        pools_ok: count(
+            working().filter(|it| status_report.node_report(it.node).is_some()).count(),
+        ),
         volumes: count(shown),
         volumes_ok: health(api::VolumeHealth::Ok),
         volumes_degraded: health(api::VolumeHealth::Degraded),
@@ -110,8 +113,8 @@ fn counts(picture: &Picture) -> api::Counts {
         volumes_deleting: count(shown - living().count()),
         replicas: count(kept.count()),
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),
-        used_bytes: working().map(|pool| picture.used_bytes(pool)).sum(),
-        promised_bytes: Promise::of(state).promised,
+        used_bytes: working().map(|pool| status_report.used_bytes(pool)).sum(),
+        promised_bytes: Provisioning::of(state).provisioned,
         snapshots: count(state.volumes().map(listed).sum()),
     }
 }
@@ -124,12 +127,12 @@ mod tests {
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
     use super::*;
-    use crate::admin::volumes::tests::{leased, picture};
+    use crate::admin::volumes::tests::{leased, status_report};
 
     #[test]
     fn scrub_findings_and_stalled_writes_are_reported() {
-        let mut picture = picture(leased(1, 0));
-        let replica = *picture.state.replicas().next().expect("the volume has one");
+        let mut status_report = status_report(leased(1, 0));
+        let replica = *status_report.state.replicas().next().expect("the volume has one");
         let mut said = |differing, unrepaired, waits_ms| {
             let (group_id, replica_id) = (replica.group_id.0, replica.id.0);
             let report = ReplicaReportV1 {
@@ -141,8 +144,8 @@ mod tests {
                 ..ReplicaReportV1::default()
             };
             let report = NodeReportV1 { replicas: vec![report], ..NodeReportV1::default() };
-            picture.reports.insert(ShardId(0), [(replica.node, report)].into());
-            let codes = status(&picture).reasons.into_iter().map(|reason| reason.code);
+            status_report.reports.insert(ShardId(0), [(replica.node, report)].into());
+            let codes = status(&status_report).reasons.into_iter().map(|reason| reason.code);
             let known = ["replicas-differ", "blocks-damaged", "writes-wait"];
             codes.filter(|code| known.contains(&&**code)).collect::<Vec<_>>()
         };
@@ -158,10 +161,10 @@ mod tests {
         let (pool, state_of_pool) = (PoolId::from_bytes([1; 16]), PoolState::Ok);
         let space = PoolSpace { capacity_bytes: 1 << 20, used_bytes: 0 };
         state.apply(Command::ReportPool { pool, space, state: state_of_pool });
-        let mut picture = picture(state);
+        let mut status_report = status_report(state);
         let mut told = |percent| {
-            picture.overcommit_percent = percent;
-            let status = status(&picture);
+            status_report.overcommit_percent = percent;
+            let status = status(&status_report);
             assert_eq!(status.counts.expect("counts").promised_bytes, 3 << 20);
             let is_fault = status.reasons.iter().any(|reason| reason.code == "overcommitted");
             assert_ne!(is_fault, status.notes.iter().any(|note| note.code == "thin-provisioned"));
@@ -172,15 +175,15 @@ mod tests {
 
     /// The status message with this code, given these reports from nodes 1 and 2.
     fn said(code: &str, reports: [NodeReportV1; 2]) -> Option<String> {
-        let mut picture = picture(leased(0, 0));
-        picture.state.apply(Command::RegisterNode(RegisterNode {
+        let mut status_report = status_report(leased(0, 0));
+        status_report.state.apply(Command::RegisterNode(RegisterNode {
             node: NodeId(2),
             name: "n2".to_owned(),
             peer_address: "10.0.0.2:7430".to_owned(),
             labels: [].into(),
         }));
-        picture.reports.insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
-        let status = status(&picture);
+        status_report.reports.insert(ShardId(0), (1..).map(NodeId).zip(reports).collect());
+        let status = status(&status_report);
         let mut all = status.reasons.into_iter().chain(status.notes);
         all.find(|reason| reason.code == code).map(|reason| reason.message)
     }
@@ -211,16 +214,16 @@ mod tests {
 
     #[test]
     fn a_node_that_never_joined_is_reported_missing() {
-        let mut picture = picture(leased(1, 0));
-        let known = picture.state.nodes().next().expect("a node").clone();
+        let mut status_report = status_report(leased(1, 0));
+        let known = status_report.state.nodes().next().expect("a node").clone();
         let founder = |node, name: &str| Founder {
             node,
             name: name.to_owned(),
             peer_address: "127.0.0.1:7430".parse().map(Address::Tcp).expect("an address"),
         };
         let mut said = |configured| {
-            picture.configured = configured;
-            let status = status(&picture);
+            status_report.configured = configured;
+            let status = status(&status_report);
             let codes = status.reasons.into_iter().map(|reason| reason.code);
             let codes: Vec<_> = codes.filter(|code| code.starts_with("node-")).collect();
             (codes, status.counts.expect("counts").nodes)

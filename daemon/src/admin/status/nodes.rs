@@ -7,12 +7,12 @@ use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::Volume;
 
 use super::{answering_and_needed, reason};
-use crate::admin::picture::Picture;
+use crate::admin::status_report::StatusReport;
 
 /// Reports the shards that this node does not serve: refused, ended or absent.
-pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    let object = picture.own.to_string();
-    for (shard, why) in &picture.refused {
+pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let object = status_report.own.to_string();
+    for (shard, why) in &status_report.refused {
         let (severity, code, message) = match *shard {
             ShardId(0) => (
                 api::ClusterHealth::Unavailable,
@@ -30,18 +30,18 @@ pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
         };
         reasons.push(reason(severity, code, &object, message));
     }
-    for (shard, why) in &picture.ended {
+    for (shard, why) in &status_report.ended {
         let message = format!(
             "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
              restart the node, or give its pool up: `ballastctl pool replace`"
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
     }
-    let unseen = |volume: &&Volume| !picture.reports.contains_key(&volume.shard);
+    let unseen = |volume: &&Volume| !status_report.reports.contains_key(&volume.shard);
     let unseen: BTreeSet<_> =
-        picture.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
+        status_report.state.volumes().filter(unseen).map(|volume| volume.shard).collect();
     for shard in unseen {
-        let count = picture.state.volumes().filter(|volume| volume.shard == shard).count();
+        let count = status_report.state.volumes().filter(|volume| volume.shard == shard).count();
         let message = format!(
             "this node does not serve {shard} and can't tell how its {count} volumes are: ask a \
              node that does"
@@ -51,21 +51,24 @@ pub fn own_shards(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 }
 
 /// Reports configured nodes that have not joined, or joined under another name.
-pub fn configured(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     // Until it has joined, this node knows nothing about the others.
-    let has_joined = picture.state.node(picture.own).is_some();
-    let known = picture.configured.iter().filter(|it| has_joined || it.node == picture.own);
+    let has_joined = status_report.state.node(status_report.own).is_some();
+    let known =
+        status_report.configured.iter().filter(|it| has_joined || it.node == status_report.own);
     for founder in known {
         let (name, id) = (&founder.name, founder.node);
-        let (code, message) = match picture.state.node(id) {
-            None if id == picture.own => {
-                let why = picture.configured.iter().find_map(|it| refusal(picture, it.node));
+        let (code, message) = match status_report.state.node(id) {
+            None if id == status_report.own => {
+                let why =
+                    status_report.configured.iter().find_map(|it| refusal(status_report, it.node));
                 let why = why.unwrap_or("if that lasts, its log says why");
                 ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
             }
             None => {
                 let address = &founder.peer_address;
-                let why = refusal(picture, id).unwrap_or("start it, or check the network between");
+                let why =
+                    refusal(status_report, id).unwrap_or("start it, or check the network between");
                 ("node-missing", format!("node {name}, at {address}, has never joined: {why}"))
             }
             Some(known) if known.name != *name => (
@@ -83,14 +86,15 @@ pub fn configured(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 }
 
 /// Reports live nodes that can't reach each other: one more failure may then cost the majority.
-pub fn links(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    let Some(reports) = picture.reports.get(&ShardId(0)) else { return };
+pub fn links(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let Some(reports) = status_report.reports.get(&ShardId(0)) else { return };
     for (&from, report) in reports {
         let lacks = |to: &&NodeId| **to != from && !report.links.contains(&to.0);
-        let joined = reports.keys().filter(|to| picture.state.node(**to).is_some());
-        let lacking: Vec<&str> = joined.filter(lacks).map(|&to| picture.name_of(to)).collect();
-        if !lacking.is_empty() && picture.state.node(from).is_some() {
-            let (name, others) = (picture.name_of(from), lacking.join(" and "));
+        let joined = reports.keys().filter(|to| status_report.state.node(**to).is_some());
+        let lacking: Vec<&str> =
+            joined.filter(lacks).map(|&to| status_report.name_of(to)).collect();
+        if !lacking.is_empty() && status_report.state.node(from).is_some() {
+            let (name, others) = (status_report.name_of(from), lacking.join(" and "));
             let message = format!(
                 "node {name} has no link to {others}, and both answer: see the addresses in its configuration, its \
                  log, and the network between"
@@ -101,17 +105,17 @@ pub fn links(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 }
 
 /// Why this node has no link to a node that accepts its connections.
-fn refusal(picture: &Picture, node: NodeId) -> Option<&str> {
-    picture.node_report(picture.own)?.refusals.get(&node.0).map(String::as_str)
+fn refusal(status_report: &StatusReport, node: NodeId) -> Option<&str> {
+    status_report.node_report(status_report.own)?.refusals.get(&node.0).map(String::as_str)
 }
 
 /// Reports nodes that have joined but are now down or refused.
-pub fn absent(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, needed) = answering_and_needed(picture);
-    for node in picture.state.nodes() {
+pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let (answering, needed) = answering_and_needed(status_report);
+    for node in status_report.state.nodes() {
         let (name, address) = (&node.name, &node.peer_address);
-        let is_configured = picture.configured.iter().any(|it| it.node == node.id);
-        let (code, problem) = match (picture.node_report(node.id), refusal(picture, node.id)) {
+        let is_configured = status_report.configured.iter().any(|it| it.node == node.id);
+        let (code, problem) = match (status_report.node_report(node.id), refusal(status_report, node.id)) {
             (Some(report), _) if report.not_accepted.is_empty() => continue,
             (Some(report), _) => {
                 ("node-refused", format!("runs, and is not accepted: {}", report.not_accepted))

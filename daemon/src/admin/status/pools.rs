@@ -6,26 +6,26 @@ use ballast_block::show::show_size;
 use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
 
 use super::reason;
-use crate::admin::picture::Picture;
-use crate::admin::promise::Promise;
+use crate::admin::provisioning::Provisioning;
+use crate::admin::status_report::StatusReport;
 
 /// A pool with less free space than this percentage is nearly full. Matches the alert rule.
 const NEARLY_FULL_PERCENT: u64 = 15;
 
 /// The remedy for volumes whose lost replica on a replaced pool has not been rebuilt.
-fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
+fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
     let mut gone = Vec::new();
     let mut left = Vec::new();
     let mut serving = Vec::new();
-    for volume in picture.state.volumes() {
-        let all: Vec<&Replica> = picture.state.replicas_of(volume.group_id).collect();
+    for volume in status_report.state.volumes() {
+        let all: Vec<&Replica> = status_report.state.replicas_of(volume.group_id).collect();
         let is_lost = |it: &&&Replica| it.state == ReplicaState::Lost;
         if !all.iter().any(|it| it.pool == pool.id && it.state == ReplicaState::Lost) {
             continue;
         }
         match all.iter().filter(is_lost).count() {
             lost if lost == all.len() => gone.push(volume.name.as_str()),
-            lost if lost * 2 >= all.len() && picture.leader(volume.group_id).is_none() => {
+            lost if lost * 2 >= all.len() && status_report.leader(volume.group_id).is_none() => {
                 left.push(volume.name.as_str())
             }
             _ => serving.push(volume.name.as_str()),
@@ -50,8 +50,8 @@ fn lost_volumes(picture: &Picture, pool: &Pool) -> String {
 }
 
 /// The remedy for a lost pool that has no successor yet.
-fn next_pool(picture: &Picture, pool: &Pool) -> String {
-    let node = picture.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
+fn next_pool(status_report: &StatusReport, pool: &Pool) -> String {
+    let node = status_report.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
     match node.filter(|node| node.replacing) {
         Some(node) => format!(
             "it was given up; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
@@ -64,28 +64,28 @@ fn next_pool(picture: &Picture, pool: &Pool) -> String {
 }
 
 /// Reports a pool that is lost, failed, full or nearly full.
-pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
+pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::HealthReason>) {
     let id = pool.id.to_string();
-    let (on, shard) = (picture.name_of(pool.node), pool.shard);
+    let (on, shard) = (status_report.name_of(pool.node), pool.shard);
     let mut add = |code: &str, message: String| {
         reasons.push(reason(api::ClusterHealth::Degraded, code, &id, message));
     };
-    match picture.pool_state(pool) {
+    match status_report.pool_state(pool) {
         api::PoolState::Lost => {
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;
-            let remedy = match picture.state.pools_of(pool.node, pool.shard).any(serves) {
+            let remedy = match status_report.state.pools_of(pool.node, pool.shard).any(serves) {
                 // The pool was replaced. Any replicas left in it are of volumes without a majority.
-                true if !picture.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
-                true => lost_volumes(picture, pool),
-                false => next_pool(picture, pool),
+                true if !status_report.state.replicas_on(pool.node).any(|r| lost(&r)) => return,
+                true => lost_volumes(status_report, pool),
+                false => next_pool(status_report, pool),
             };
             let text = format!("pool {id} of {on} is lost and never serves again: {remedy}");
             add("pool-lost", text);
             return;
         }
         api::PoolState::Failed => {
-            let text = match picture.is_silent(pool) && pool.state == PoolState::Ok {
+            let text = match status_report.is_silent(pool) && pool.state == PoolState::Ok {
                 true => format!(
                     "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
                      opened, or was refused, or has failed; that node's log and `ballastctl \
@@ -101,8 +101,8 @@ pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>
         }
         _ => {}
     }
-    let free = picture.free_bytes(pool);
-    let held = match picture.snapshot_bytes(pool) {
+    let free = status_report.free_bytes(pool);
+    let held = match status_report.snapshot_bytes(pool) {
         0 => String::new(),
         bytes => format!(
             "; snapshots hold {} of it, and keep what is overwritten or trimmed: delete the oldest (HELD in \
@@ -125,14 +125,15 @@ pub fn pool(picture: &Picture, pool: &Pool, reasons: &mut Vec<api::HealthReason>
 }
 
 /// Reports overcommitment beyond the limit, which follows from losing pools or lowering the limit.
-pub fn promised(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    let now = Promise::of(&picture.state);
-    let Some(percent) = picture.overcommit_percent.filter(|&percent| now.is_beyond(percent)) else {
+pub fn provisioned(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    let now = Provisioning::of(&status_report.state);
+    let Some(percent) = status_report.overcommit_percent.filter(|&percent| now.is_beyond(percent))
+    else {
         return;
     };
-    let (promised, capacity) = (show_size(now.promised), show_size(now.capacity));
+    let (provisioned, capacity) = (show_size(now.provisioned), show_size(now.capacity));
     let message = format!(
-        "volumes were promised {promised} on pools of {capacity}, and volumes.overcommit_percent is {percent}: \
+        "volumes are provisioned with {provisioned} on pools of {capacity}, and volumes.overcommit_percent is {percent}: \
          add pools or delete volumes before they fill up"
     );
     reasons.push(reason(api::ClusterHealth::Degraded, "overcommitted", "", message));

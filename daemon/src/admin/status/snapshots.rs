@@ -7,19 +7,19 @@ use ballast_block::show::show_seconds;
 use ballast_node::cluster::SnapshotPhase;
 
 use super::reason;
-use crate::admin::lineage::handle;
-use crate::admin::picture::Picture;
+use crate::admin::ancestry::handle;
+use crate::admin::status_report::StatusReport;
 
 /// How long a snapshot must wait for its cut to be reported. Far more than an election takes, and
 /// than clocks differ unnoticed.
 const CUTTING_MIN_MS: u64 = 30_000;
 
 /// Adds the status reasons for snapshots and bases.
-pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    bases(picture, reasons);
-    for (volume, snapshot) in picture.state.snapshots().filter(|(_, it)| it.is_listed()) {
+pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    bases(status_report, reasons);
+    for (volume, snapshot) in status_report.state.snapshots().filter(|(_, it)| it.is_listed()) {
         let (name, waits_ms) =
-            (&snapshot.name, picture.wall_ms().saturating_sub(snapshot.created_at_ms));
+            (&snapshot.name, status_report.wall_ms().saturating_sub(snapshot.created_at_ms));
         let (code, message) = match snapshot.phase {
             SnapshotPhase::Cutting if waits_ms >= CUTTING_MIN_MS => (
                 "snapshot-waits",
@@ -44,14 +44,15 @@ pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 }
 
 /// Reports each replica of a source that clones beside it wait for.
-fn bases(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
+fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     let mut waiting = BTreeMap::new();
-    for clone in picture.state.volumes() {
-        let Some(source) = clone.base().and_then(|base| picture.state.volume(base.volume)) else {
+    for clone in status_report.state.volumes() {
+        let Some(source) = clone.base().and_then(|base| status_report.state.volume(base.volume))
+        else {
             continue;
         };
-        for replica in picture.state.replicas_of(clone.group_id) {
-            if picture.report(replica).is_some_and(|report| report.base_missing) {
+        for replica in status_report.state.replicas_of(clone.group_id) {
+            if status_report.report(replica).is_some_and(|report| report.base_missing) {
                 *waiting.entry((handle(source), replica.node)).or_insert(0_u32) += 1;
             }
         }
@@ -61,7 +62,7 @@ fn bases(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
             "clones of volume {source} ({clones}) can't be read on {} until its replica there is rebuilt, which \
              happens by itself: keep its other nodes running. If a recovery has lost their snapshot \
              (`ballastctl snapshot list --all`), delete them instead",
-            picture.name_of(node)
+            status_report.name_of(node)
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "base-missing", &source, message));
     }
@@ -78,12 +79,12 @@ mod tests {
 
     use super::super::status;
     use super::*;
-    use crate::admin::volumes::tests::{picture, with_snapshots};
+    use crate::admin::volumes::tests::{status_report, with_snapshots};
 
     fn said(state: &ClusterState, report: NodeReportV1, code: &str) -> Option<api::HealthReason> {
-        let mut picture = picture(state.clone());
-        picture.reports.insert(ShardId(0), [(NodeId(1), report)].into());
-        status(&picture).reasons.into_iter().find(|reason| reason.code == code)
+        let mut status_report = status_report(state.clone());
+        status_report.reports.insert(ShardId(0), [(NodeId(1), report)].into());
+        status(&status_report).reasons.into_iter().find(|reason| reason.code == code)
     }
 
     /// Also returns the report that made it ready.
@@ -159,7 +160,7 @@ mod tests {
             panic!("not a volume")
         };
         state.apply(Command::DeleteVolume { volume });
-        let counts = status(&picture(state.clone())).counts.unwrap();
+        let counts = status(&status_report(state.clone())).counts.unwrap();
         assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
 
         let (group_id, replica) = (clone.group_id.0, clone.replicas[0].0);

@@ -6,33 +6,33 @@ use ballast_api::v1 as api;
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
 
 use super::reason;
-use crate::admin::lineage::handle;
-use crate::admin::picture::{Picture, count};
+use crate::admin::ancestry::handle;
+use crate::admin::status_report::{StatusReport, count};
 
 /// How long a write must wait for space to be reported. Shorter waits are normal in a busy pool.
 const WAITS_MIN: Duration = Duration::from_secs(5);
 
 /// Adds the status reasons for every volume.
-pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
-    for volume in picture.state.volumes() {
+pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
+    for volume in status_report.state.volumes() {
         let (name, first) = (&handle(volume), reasons.len());
-        match picture.health(volume) {
+        match status_report.health(volume) {
             api::VolumeHealth::Unavailable => reasons.push(reason(
                 api::ClusterHealth::Unavailable,
                 "volume-unavailable",
                 name,
-                unavailable(picture, volume),
+                unavailable(status_report, volume),
             )),
             api::VolumeHealth::Degraded => reasons.push(reason(
                 api::ClusterHealth::Degraded,
                 "volume-degraded",
                 name,
-                degraded(picture, volume),
+                degraded(status_report, volume),
             )),
             api::VolumeHealth::Ok | api::VolumeHealth::Unspecified => {}
         }
-        waiting(picture, volume, reasons);
-        scrubbed(picture, volume, reasons);
+        waiting(status_report, volume, reasons);
+        scrubbed(status_report, volume, reasons);
         if volume.headless {
             for reason in &mut reasons[first..] {
                 reason.message +=
@@ -43,22 +43,22 @@ pub fn all(picture: &Picture, reasons: &mut Vec<api::HealthReason>) {
 }
 
 /// Describes a volume's missing or lagging replicas and their progress.
-fn degraded(picture: &Picture, volume: &Volume) -> String {
-    let is_well = |it: &Replica| it.state == ReplicaState::Ready && picture.in_sync(it);
+fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
+    let is_well = |it: &Replica| it.state == ReplicaState::Ready && status_report.in_sync(it);
     let describe = |replica: &Replica| {
-        let how = match (picture.rebuild(replica), picture.node_report(replica.node)) {
+        let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
             (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
             (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
-            (None, Some(_)) if picture.report(replica).is_none() => "does not run".to_owned(),
-            _ if picture.report(replica).is_some_and(|it| it.base_missing) => {
+            (None, Some(_)) if status_report.report(replica).is_none() => "does not run".to_owned(),
+            _ if status_report.report(replica).is_some_and(|it| it.base_missing) => {
                 "waits for the replica of its source there".to_owned()
             }
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
-        format!("its replica on {} {how}", picture.name_of(replica.node))
+        format!("its replica on {} {how}", status_report.name_of(replica.node))
     };
-    let lacking = picture.state.replicas_of(volume.group_id).filter(|it| !is_well(it));
+    let lacking = status_report.state.replicas_of(volume.group_id).filter(|it| !is_well(it));
     let mut parts: Vec<String> = lacking.map(describe).collect();
     let (has, wanted) = (count(volume.replicas.len()), volume.replica_count);
     if has < wanted {
@@ -70,8 +70,8 @@ fn degraded(picture: &Picture, volume: &Volume) -> String {
 }
 
 /// What keeps a volume from being used.
-fn unavailable(picture: &Picture, volume: &Volume) -> String {
-    let all: Vec<&Replica> = picture.state.replicas_of(volume.group_id).collect();
+fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
+    let all: Vec<&Replica> = status_report.state.replicas_of(volume.group_id).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
     let name = &handle(volume);
     if lost == all.len() {
@@ -88,10 +88,11 @@ fn unavailable(picture: &Picture, volume: &Volume) -> String {
             all.len()
         );
     }
-    let is_filling = |it: &&&Replica| picture.report(it).is_some_and(|it| it.role == "learner");
+    let is_filling =
+        |it: &&&Replica| status_report.report(it).is_some_and(|it| it.role == "learner");
     let filling = all.iter().filter(is_filling).count();
-    let away = all.iter().filter(|it| picture.report(it).is_none());
-    let away: Vec<&str> = away.map(|it| picture.name_of(it.node)).collect();
+    let away = all.iter().filter(|it| status_report.report(it).is_none());
+    let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
     let (answer, all) = (all.len() - away.len(), all.len());
     match answer * 2 > all {
         true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
@@ -113,10 +114,10 @@ fn unavailable(picture: &Picture, volume: &Volume) -> String {
 }
 
 /// Reports a volume whose writes are stalled for lack of space.
-fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
-    let replicas = picture.state.replicas_of(volume.group_id);
+fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let replicas = status_report.state.replicas_of(volume.group_id);
     let waits =
-        replicas.filter_map(|replica| picture.report(replica)).map(|report| report.waits_ms);
+        replicas.filter_map(|replica| status_report.report(replica)).map(|report| report.waits_ms);
     let waits = Duration::from_millis(waits.max().unwrap_or_default());
     if waits < WAITS_MIN {
         return;
@@ -130,10 +131,10 @@ fn waiting(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReas
 }
 
 /// Reports differing or unrepaired blocks found by scrubbing a volume.
-fn scrubbed(picture: &Picture, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &handle(volume);
-    let replicas = picture.state.replicas_of(volume.group_id);
-    let found = replicas.filter_map(|replica| picture.report(replica));
+    let replicas = status_report.state.replicas_of(volume.group_id);
+    let found = replicas.filter_map(|replica| status_report.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
     let (differing, unrepaired) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));
     let mut add = |code: &str, message: String| {

@@ -17,7 +17,7 @@ use futures_util::future::join_all;
 
 use super::VolumeClient;
 use crate::hosts::meters;
-use crate::hosts::operate::Look;
+use crate::hosts::operate::SnapshotQuery;
 use crate::limits::{CLONE_TRIM_BLOCKS_MAX, STATUS_BYTES_MAX};
 
 /// Minimum time that a request waits before a full pool ends its session.
@@ -82,14 +82,14 @@ impl VolumeClient {
 
     async fn read(&self, range: ByteRange) -> Result<IoReply, IoError> {
         if split::is_one_piece(range, self.level()) {
-            let reply = self.look(Look::Read(range)).await?;
+            let reply = self.query(SnapshotQuery::Read(range)).await?;
             let OperationReply::Data(parts, _) = reply else {
                 unreachable!("a read is answered with data");
             };
             return Ok(IoReply::Data(parts));
         }
         let operations =
-            split::pieces(range, self.level()).map(|piece| self.look(Look::Read(piece)));
+            split::pieces(range, self.level()).map(|piece| self.query(SnapshotQuery::Read(piece)));
         let mut parts: Vec<ReadPart> = Vec::new();
         for reply in join_all(operations).await {
             let OperationReply::Data(mut more, _) = reply? else {
@@ -129,7 +129,7 @@ impl VolumeClient {
         // A larger request gets the first part, and the client asks again for the rest.
         let range = ByteRange { length: range.length.min(STATUS_BYTES_MAX), ..range };
         let blocks = range.covering_blocks();
-        let reply = self.look(Look::Status(blocks)).await?;
+        let reply = self.query(SnapshotQuery::Status(blocks)).await?;
         let OperationReply::Status(runs) = reply else {
             unreachable!("a status is answered with runs");
         };

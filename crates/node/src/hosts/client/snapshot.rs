@@ -13,7 +13,7 @@ use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
 use super::VolumeClient;
 use crate::hosts::Hosts;
-use crate::hosts::operate::{self, Look};
+use crate::hosts::operate::{self, SnapshotQuery};
 use crate::peers::leader_search::Backoff;
 
 /// The snapshot that a client reads.
@@ -38,10 +38,10 @@ impl VolumeClient {
     }
 
     /// Runs a read or a status on what the client has opened.
-    pub(super) async fn look(&self, look: Look) -> Result<OperationReply, IoError> {
+    pub(super) async fn query(&self, query: SnapshotQuery) -> Result<OperationReply, IoError> {
         match &self.snapshot {
-            None => self.run_at_leader(look.into()).await,
-            Some(snapshot) => Box::pin(self.run_at_any_replica(snapshot, look)).await,
+            None => self.run_at_leader(query.into()).await,
+            Some(snapshot) => Box::pin(self.run_at_any_replica(snapshot, query)).await,
         }
     }
 
@@ -50,7 +50,7 @@ impl VolumeClient {
     async fn run_at_any_replica(
         &self,
         snapshot: &OpenSnapshot,
-        look: Look,
+        query: SnapshotQuery,
     ) -> Result<OperationReply, IoError> {
         let start = self.hosts.env.now();
         let mut backoff = Backoff::new();
@@ -58,7 +58,7 @@ impl VolumeClient {
             self.may_read(snapshot.id)?;
             let mut failed = None;
             for target in self.replica_nodes(snapshot) {
-                match self.look_at(target, snapshot, look).await {
+                match self.query_at(target, snapshot, query).await {
                     Ok(reply) => return Ok(reply),
                     Err(ExecuteError::Failed(error)) => failed = Some(error),
                     Err(_) => {}
@@ -92,17 +92,17 @@ impl VolumeClient {
         nodes
     }
 
-    async fn look_at(
+    async fn query_at(
         &self,
         target: NodeId,
         snapshot: &OpenSnapshot,
-        look: Look,
+        query: SnapshotQuery,
     ) -> Result<OperationReply, ExecuteError> {
         if target == self.hosts.config.node {
-            return self.hosts.look_here(self.group_id, snapshot.id, look).await;
+            return self.hosts.query_here(self.group_id, snapshot.id, query).await;
         }
-        let message = operate::encode_look(snapshot.id, look);
-        let reply = self.forward(target, &look.into(), &message, Vec::new()).await?;
+        let message = operate::encode_query(snapshot.id, query);
+        let reply = self.forward(target, &query.into(), &message, Vec::new()).await?;
         snapshot.answered.set(Some(target));
         Ok(reply)
     }

@@ -111,8 +111,8 @@ async fn trim(client: &VolumeClient, ranges: Vec<ByteRange>) -> Result<IoReply, 
     let mut running = FuturesUnordered::new();
     let (mut waiting, mut worst) = (ranges.into_iter(), None);
     loop {
-        let room = if worst.is_some() { 0 } else { NVME_TRIMS_AT_ONCE_MAX - running.len() };
-        let more = waiting.by_ref().take(room);
+        let free = if worst.is_some() { 0 } else { NVME_TRIMS_AT_ONCE_MAX - running.len() };
+        let more = waiting.by_ref().take(free);
         running.extend(more.map(|range| client.run_holding(IoCommand::Trim { range })));
         match running.next().await {
             Some(Err(error)) if worst.is_none() || Status::of(&error).is_none() => {

@@ -1,4 +1,4 @@
-//! NVMe/TCP hosts: this shard's associations, and what other rooms ask about them.
+//! NVMe/TCP hosts: this shard's associations, and what other modules ask about them.
 //!
 //! A host has one path to each node with a replica. Only one path of a writing lease is open, and
 //! the others are standbys. docs/internals/nvme-paths.md has the rules, and why they keep a command
@@ -13,8 +13,8 @@ mod discovery;
 mod io_queue;
 mod opening;
 mod planted;
+mod poll;
 mod size;
-mod sweep;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -104,7 +104,7 @@ impl Hosts {
     }
 
     /// Has every standby check whether the open path of its lease still lives.
-    pub(crate) fn look_at_paths(&self) {
+    pub(crate) fn poll_paths(&self) {
         self.nvme.living.borrow().values().for_each(|association| association.request_poll());
     }
 

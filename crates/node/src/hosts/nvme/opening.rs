@@ -1,8 +1,8 @@
 //! Opens a standby path when its lease has no living open one, and detaches it at its end.
 //!
-//! The volume's leader decides (`crates/node/src/groups/attach.rs`). A standby looks whenever its
+//! The volume's leader decides (`crates/node/src/groups/attach.rs`). A standby polls whenever its
 //! replica applies a control entry or a link goes down, which makes a failover quick, and every few
-//! seconds (`sweep`), which makes it certain. Never runs a command.
+//! seconds (`poll`), which makes it certain. Never runs a command.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -33,7 +33,7 @@ const SUCCESSOR_MAX: Duration = Duration::from_millis(500);
 /// Runs for as long as the association, and until its attachment has ended.
 pub(super) async fn attend(hosts: &Rc<Hosts>, association: &Association) {
     let mut attached = None;
-    let life = async {
+    let serve = async {
         let client = attached.insert(open(hosts, association).await?);
         watch_open(hosts, association, client).await;
         Some(Ending::Fenced)
@@ -41,7 +41,7 @@ pub(super) async fn attend(hosts: &Rc<Hosts>, association: &Association) {
     tokio::select! {
         biased;
         () = association.until(Association::is_over) => {}
-        why = life => association.end(hosts, why.unwrap_or(Ending::LeaseOver)),
+        why = serve => association.end(hosts, why.unwrap_or(Ending::LeaseOver)),
     }
     let Some(client) = attached.filter(|_| !association.target.read_only) else { return };
     if !client.is_fenced_here() {
@@ -187,7 +187,7 @@ fn subscribe(hosts: &Hosts, association: &Association) -> Option<watch::Receiver
     hosts.groups.group(association.target.group_id).map(|group| group.controlled())
 }
 
-/// Never returns if the replica does not run. The next look subscribes again.
+/// Never returns if the replica does not run. The next poll subscribes again.
 async fn next_control(controlled: &mut Option<watch::Receiver<()>>) {
     if let Some(controlled) = controlled
         && controlled.changed().await.is_ok()

@@ -1,5 +1,5 @@
-//! This node's view of the cluster at one moment, converted to the administration interface's
-//! types.
+//! A status report: what this node knows of the cluster at one moment, converted to the
+//! administration interface's types.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,8 +16,8 @@ use ballast_node::node;
 use tonic::Status;
 
 use super::access::Access;
+use super::ancestry::{api_origin, listed, shared_bytes};
 use super::errors::node_unknown;
-use super::lineage::{api_origin, listed, shared_bytes};
 use crate::shard::{Condition, ShardEnded};
 
 /// Timeout for the reports of each shard other than 0, so that a hung shard can't hide the rest.
@@ -27,7 +27,7 @@ const FURTHER_MAX: Duration = Duration::from_secs(3);
 type Reports = BTreeMap<NodeId, NodeReportV1>;
 
 /// The cluster's state and what every node that answered reports of itself.
-pub struct Picture {
+pub struct StatusReport {
     /// This node.
     pub own: NodeId,
     /// All nodes in this node's configuration.
@@ -45,7 +45,7 @@ pub struct Picture {
     pub reports: BTreeMap<ShardId, Reports>,
 }
 
-impl Picture {
+impl StatusReport {
     /// Collects the current state, and reports on the replicas in `cover`.
     ///
     /// # Errors
@@ -55,7 +55,7 @@ impl Picture {
         let heard = async move |node: node::Node| {
             (node.admin().refused(), node.admin().reports_on(cover).await)
         };
-        let looked = first.ask(async move |node: node::Node| {
+        let of_first = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;
             let state = node.admin().cluster_state().clone();
             (state, refused, reports)
@@ -65,9 +65,9 @@ impl Picture {
             Some((shard.id(), asked.ok()?.ok()?))
         });
         let others = futures_util::future::join_all(others);
-        let (looked, others) = futures_util::future::join(looked, others).await;
-        let (state, refused, reports) = looked?;
-        let mut picture = Self {
+        let (of_first, others) = futures_util::future::join(of_first, others).await;
+        let (state, refused, reports) = of_first?;
+        let mut status_report = Self {
             own: access.node,
             configured: access.configured.to_vec(),
             overcommit_percent: access.overcommit_percent,
@@ -80,19 +80,19 @@ impl Picture {
         for (shard, (refused, reports)) in heard.chain(others.into_iter().flatten()) {
             // A refused shard has no peer links, so its lack of reports means nothing.
             if refused.is_none() || shard == first.id() {
-                picture.reports.insert(shard, reports);
+                status_report.reports.insert(shard, reports);
             }
-            picture.refused.extend(refused.map(|reason| (shard, reason)));
+            status_report.refused.extend(refused.map(|reason| (shard, reason)));
         }
         for shard in further {
             if let Condition::Ended(error) = shard.condition() {
-                picture.ended.insert(shard.id(), error.to_string());
+                status_report.ended.insert(shard.id(), error.to_string());
             }
         }
-        for report in picture.reports.values_mut().flat_map(Reports::values_mut) {
+        for report in status_report.reports.values_mut().flat_map(Reports::values_mut) {
             report.replicas.sort_by_key(|replica| replica.group_id);
         }
-        Ok(picture)
+        Ok(status_report)
     }
 
     /// The report of a node's shard 0, which answers whenever the node is up.
@@ -107,7 +107,7 @@ impl Picture {
         name.map_or("a node that is not known", |name| name)
     }
 
-    /// When the picture was taken, by this node's wall clock.
+    /// When the report was made, by this node's wall clock.
     pub fn wall_ms(&self) -> u64 {
         self.node_report(self.own).map_or(0, |report| report.wall_ms)
     }
@@ -396,7 +396,7 @@ impl Picture {
     }
 }
 
-/// Finds a group's replica. A shard runs at most one, and [`Picture::take`] has sorted them.
+/// Finds a group's replica. A shard runs at most one, and [`StatusReport::take`] has sorted them.
 fn of_group(report: &NodeReportV1, group_id: GroupId) -> Option<&ReplicaReportV1> {
     let at = report.replicas.binary_search_by_key(&group_id.0, |replica| replica.group_id).ok()?;
     report.replicas.get(at)
@@ -418,8 +418,8 @@ pub fn count(number: usize) -> u32 {
 }
 
 /// The node of that name or number.
-pub fn find_node(picture: &Picture, name_or_id: &str) -> Result<NodeId, Status> {
-    let node = picture.state.find_node(name_or_id);
+pub fn find_node(status_report: &StatusReport, name_or_id: &str) -> Result<NodeId, Status> {
+    let node = status_report.state.find_node(name_or_id);
     node.map(|node| node.id).ok_or_else(|| node_unknown(name_or_id))
 }
 

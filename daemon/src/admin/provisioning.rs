@@ -6,28 +6,28 @@ use tonic::Status;
 
 /// Provisioned bytes and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Promise {
+pub struct Provisioning {
     /// The sizes of all volumes, once for each replica.
-    pub promised: u64,
+    pub provisioned: u64,
     /// The total capacity of the pools that are not lost.
     pub capacity: u64,
 }
 
-impl Promise {
+impl Provisioning {
     /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
-        let promised = volumes.map(|it| times(it.size_bytes, it.replica_count));
+        let provisioned = volumes.map(|it| times(it.size_bytes, it.replica_count));
         let pools = state.pools().filter(|pool| pool.state != PoolState::Lost);
         Self {
-            promised: promised.fold(0, u64::saturating_add),
+            provisioned: provisioned.fold(0, u64::saturating_add),
             capacity: pools.map(|pool| pool.space.capacity_bytes).fold(0, u64::saturating_add),
         }
     }
 
     /// Whether the provisioned bytes exceed `percent` of the capacity.
     pub fn is_beyond(self, percent: u64) -> bool {
-        u128::from(self.promised) * 100 > u128::from(self.capacity) * u128::from(percent)
+        u128::from(self.provisioned) * 100 > u128::from(self.capacity) * u128::from(percent)
     }
 }
 
@@ -69,14 +69,14 @@ pub fn check_growth(
 }
 
 fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), Status> {
-    let now = Promise::of(state);
-    let then = Promise { promised: now.promised.saturating_add(more), ..now };
+    let now = Provisioning::of(state);
+    let then = Provisioning { provisioned: now.provisioned.saturating_add(more), ..now };
     match percent.filter(|&percent| then.is_beyond(percent)) {
         None => Ok(()),
         Some(percent) => Err(Status::resource_exhausted(format!(
-            "volumes would be promised {} on pools of {}, and volumes.overcommit_percent is {percent}: delete \
+            "volumes would be provisioned with {} on pools of {}, and volumes.overcommit_percent is {percent}: delete \
              volumes, add pools, or raise it",
-            show_size(then.promised),
+            show_size(then.provisioned),
             show_size(then.capacity)
         ))),
     }
@@ -88,10 +88,13 @@ mod tests {
     use crate::admin::volumes::tests::leased;
 
     #[test]
-    fn no_more_is_promised_than_the_limit_allows() {
+    fn no_more_is_provisioned_than_the_limit_allows() {
         // Ten volumes of 1 MiB on a pool of 1 TiB.
         let state = leased(10, 0);
-        assert_eq!(Promise::of(&state), Promise { promised: 10 << 20, capacity: 1 << 40 });
+        assert_eq!(
+            Provisioning::of(&state),
+            Provisioning { provisioned: 10 << 20, capacity: 1 << 40 }
+        );
         let new = |percent, bytes| check_new(&state, percent, "new", (bytes, 2)).is_ok();
         let half = (1 << 39) - (5 << 20);
         assert!(new(Some(100), half) && !new(Some(100), half + 1));

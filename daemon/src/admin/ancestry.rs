@@ -1,4 +1,4 @@
-//! Snapshots and the origins of clones, converted to the administration interface's types.
+//! Snapshots and the ancestries of clones, converted to the administration interface's types.
 //!
 //! Reads only the cluster's state, and never asks a node.
 
@@ -81,18 +81,18 @@ pub fn api_reader(lease: &SnapshotLease) -> api::SnapshotLease {
 
 /// What a clone was made from.
 pub fn api_origin(state: &ClusterState, clone: &Volume) -> Option<api::VolumeOrigin> {
-    let origin = clone.origin.as_ref()?;
+    let ancestry = clone.ancestry.as_ref()?;
     let mut shown = api::VolumeOrigin {
         size_bytes: clone.base().map_or(0, |base| base.size_bytes),
         depth: clone.depth(),
         ..Default::default()
     };
-    match origin.source {
+    match ancestry.source {
         Source::Volume(id) => {
-            (shown.volume_id, shown.volume) = (id.to_string(), origin.source_name.clone());
+            (shown.volume_id, shown.volume) = (id.to_string(), ancestry.source_name.clone());
         }
         Source::Snapshot(id) => {
-            (shown.snapshot_id, shown.snapshot) = (id.to_string(), origin.source_name.clone());
+            (shown.snapshot_id, shown.snapshot) = (id.to_string(), ancestry.source_name.clone());
             if let Some((volume, _)) = state.snapshot(id) {
                 (shown.volume_id, shown.volume) = (volume.id.to_string(), volume.name.clone());
             }

@@ -26,8 +26,8 @@ const LATE: Duration = Duration::from_secs(1);
 /// Rounds between two announcements of an ANA state that the host has not read.
 const REPEAT_ROUNDS: u64 = 5;
 
-/// Rounds between two looks of a standby.
-const LOOK_ROUNDS: u64 = 25;
+/// Rounds between two polls of a standby.
+const POLL_ROUNDS: u64 = 25;
 
 /// Added to a host's limit for keep-alives: they may have queued behind a command for this long.
 const GRACE: Duration = Duration::from_secs(1);
@@ -54,19 +54,19 @@ impl Hosts {
             if now.since(before) < LATE {
                 all.iter().for_each(|association| check_times(&self, association, now));
             }
-            let looks = !self.env.is_planted(PlantedBug::NobodyLooks);
+            let polls = !self.env.is_planted(PlantedBug::NobodyLooks);
             for association in &all {
                 // Spreads the volumes over the rounds.
                 let turn = round + association.target.group_id.0;
                 if turn.is_multiple_of(REPEAT_ROUNDS) {
                     association.tell(Controller::repeat_ana);
                 }
-                if looks && turn.is_multiple_of(LOOK_ROUNDS) {
+                if polls && turn.is_multiple_of(POLL_ROUNDS) {
                     association.request_poll();
                 }
                 check_volume(&self, association);
             }
-            if round.is_multiple_of(LOOK_ROUNDS) {
+            if round.is_multiple_of(POLL_ROUNDS) {
                 without_replica = check_replicas(&self, &all, &without_replica);
             }
         }

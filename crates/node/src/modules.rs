@@ -1,4 +1,4 @@
-//! Builds the rooms of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see
+//! Builds the modules of a shard from the bottom up. Only [`crate::node`] and [`crate::server`] see
 //! all.
 
 use std::rc::Rc;
@@ -26,8 +26,8 @@ use crate::space::Space;
 /// The shard that has the cluster group's member and listens.
 const FIRST_SHARD: ShardId = ShardId(0);
 
-/// The rooms of one shard, from the top down.
-pub(crate) struct Rooms {
+/// The modules of one shard, from the top down.
+pub(crate) struct Modules {
     pub(crate) admin: Rc<Admin>,
     pub(crate) hosts: Rc<Hosts>,
     pub(crate) repair: Rc<Repair>,
@@ -39,7 +39,7 @@ pub(crate) struct Rooms {
     pub(crate) context: ShardContext,
 }
 
-impl Rooms {
+impl Modules {
     /// Starts shard 0's member of the cluster group, or waits for it on another shard. Starts no
     /// other task.
     pub(crate) async fn build(
