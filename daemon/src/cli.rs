@@ -146,7 +146,7 @@ pub struct FormatArguments {
     /// added, or takes the place of one.
     #[arg(long, value_name = "SHARD")]
     pub shard: Option<u32>,
-    /// Make only shard 0's pool, in the place of one that was given up: the number that
+    /// Make only shard 0's pool, in the place of one that was abandoned: the number that
     /// `ballastctl pool replace` has printed.
     #[arg(long, value_name = "NUMBER")]
     pub replacement: Option<u64>,
@@ -162,7 +162,7 @@ pub struct RecoverArguments {
     #[arg(long, value_name = "FILE")]
     pub config: PathBuf,
     /// A node, by name or number, or a pool, by id, that never comes back; may be given more than
-    /// once. Not needed for what was given up already with `ballastctl pool replace --force`.
+    /// once. Not needed for what was abandoned already with `ballastctl pool replace --force`.
     #[arg(long, value_name = "NODE|POOL")]
     pub lost: Vec<String>,
     /// Why, for the log.

@@ -24,7 +24,7 @@ pub enum DaemonError {
     StartNode(#[from] StartNodeError),
     /// The pool does not exist. Only an administrator creates pool files, and only once.
     #[error(
-        "the pool {0} is not there: see why its disk is missing. On a new node make it with `ballastd format \
+        "the pool {0} is not there: find out why its disk is missing. On a new node make it with `ballastd format \
          --config FILE --create SIZE`; where one was before, and is gone for good, run `ballastctl pool replace` on another node \
          first, and add --create SIZE to the command that it prints"
     )]

@@ -71,7 +71,7 @@ pub async fn renew() {
         tokio::time::sleep(Duration::from_secs(60)).await;
         let left_out = accounts().end_minute();
         if !left_out.is_empty() {
-            tracing::warn!(?left_out, "lines that repeat were left out in the last minute");
+            tracing::warn!(?left_out, "repeated log lines were suppressed in the last minute");
         }
     }
 }

@@ -25,7 +25,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
     let plan = plan.map_err(DaemonError::system("start a shard"))??;
     if arguments.lost.is_empty() {
         say(
-            "No --lost was given: this plan assumes that every disk that was not given up is still there.\n",
+            "No --lost was given: this plan assumes that every disk that was not abandoned is still there.\n",
         );
     }
     say(tell(&plan).trim_end());
@@ -44,7 +44,7 @@ pub fn run(arguments: &RecoverArguments) -> Result<(), DaemonError> {
         );
         return Ok(());
     };
-    tracing::warn!(reason, lost = ?arguments.lost, "the cluster is taken up without its majority");
+    tracing::warn!(reason, lost = ?arguments.lost, "recovering the cluster from a minority");
     let done = LinuxShard::run(async |env| recover::execute(&env, shards, &plan).await);
     done.map_err(DaemonError::system("start a shard"))??;
     say(&format!(
@@ -75,7 +75,7 @@ fn tell(plan: &Plan) -> String {
                  It has no data: delete it once the cluster runs.\n";
     }
     if plan.does_something() {
-        text += "\nWhat is taken up goes back to its last entry here, or on another node that is left. What was \
+        text += "\nWhat is recovered goes back to its last entry here, or on another node that is left. What was \
                  written after that, and was answered by lost nodes alone, is missing: check file systems and \
                  databases as after a power loss.\nLeases go back, too: a host that was fenced since then may hold one again. \
                  Keep such hosts off until `ballastctl lease list` is right.\nThe lost disks must never be started again: they would \
@@ -95,7 +95,7 @@ fn fate(plan: &Plan, group: &Group) -> String {
             let names = left.values().filter_map(|member| plan.nodes.get(&member.node));
             let names: Vec<&str> = names.map(String::as_str).collect();
             let (left, voters) = (left.len(), group.voters);
-            format!("taken up from {left} of {voters} replicas ({})", names.join(", "))
+            format!("recovered from {left} of {voters} replicas ({})", names.join(", "))
         }
         Fate::Unfit(why) => {
             format!("stays as it is: {why}; read it out with `ballast-inspect export`")

@@ -168,9 +168,8 @@ async fn tell(node: NodeId, shard: Shard, first: Shard) {
     if let Some(reason) = shard.end().await
         && !is_first
     {
-        tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other \
-            shards go on: fix what the reason says and restart the node; if its disk is gone for \
-            good, give its pool up with `ballastctl pool replace`");
+        tracing::error!(%node, shard = %id, %reason, "a shard has ended, and the node's other shards continue: fix what the reason says and restart the node; if its disk is gone for \
+            good, abandon its pool with `ballastctl pool replace`");
         report_ended(&first, id).await;
     }
 }
@@ -192,7 +191,7 @@ async fn stop(shards: &[Shard]) -> Result<(), DaemonError> {
         further.iter().for_each(Shard::stop);
         let ended = futures_util::future::join_all(further.iter().map(Shard::end));
         if tokio::time::timeout(FURTHER_STOP_MAX, ended).await.is_err() {
-            tracing::warn!("a further shard does not stop in time: its disk may hang");
+            tracing::warn!("a shard did not stop in time: its disk may hang");
         }
         first.stop();
         first.end().await

@@ -27,7 +27,7 @@ const HEADER_BYTES: usize = MAGIC.len() + 4;
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 pub enum StateError {
     /// The bytes are too short, or have the wrong magic number.
-    #[error("cluster state is not one (its first bytes are wrong): give the right file")]
+    #[error("this is not a cluster state (its first bytes are wrong): give the right file")]
     NotAState,
     /// Damaged.
     #[error("cluster state fails its checksum: it is damaged; take it from another node")]

@@ -210,14 +210,14 @@ pub enum Refusal {
     NotReplaceable { pool: PoolId, nodes: usize },
     /// See the message.
     #[error(
-        "pool {pool} can't be given up: {left} of the {replicas} replicas of volume {name:?} would be \
+        "pool {pool} can't be abandoned: {left} of the {replicas} replicas of volume {name:?} would be \
          left, which is no majority, and without one nobody can say what it held; bring back its other \
          nodes first, delete the volume, or take its loss by force (docs/guide/recover.md)"
     )]
     PoolHoldsMajority { pool: PoolId, name: String, left: usize, replicas: usize },
     /// See the message.
     #[error(
-        "pool {pool} can't be given up: {left} of the {nodes} nodes would be left in the cluster group, \
+        "pool {pool} can't be abandoned: {left} of the {nodes} nodes would be left in the cluster group, \
          which is no majority; bring back the others, or finish replacing their pools, first, or take the \
          loss by force"
     )]
@@ -254,8 +254,8 @@ pub enum Refusal {
     TooManyLeases { name: String },
     /// See the message.
     #[error(
-        "leases of volume {name:?} have changed since the asker looked (revision {now}, not {seen}): \
-         look at them again"
+        "leases of volume {name:?} have changed since the caller read them (revision {now}, not {seen}): \
+         read them again"
     )]
     LeasesMovedOn { name: String, seen: u64, now: u64 },
     /// See the message.
@@ -266,7 +266,7 @@ pub enum Refusal {
     LevelTooLow { command: &'static str, level: Level },
     /// See the message.
     #[error(
-        "{node} was started anew with pool {pool} while the cluster was to rise to {to}: ask again"
+        "{node} restarted with pool {pool} while the cluster was being raised to {to}: try again"
     )]
     StartedAnew { node: NodeId, pool: PoolId, to: Level },
     /// See the message.

@@ -63,7 +63,7 @@ pub enum InTheWay {
     #[error("{0} allows {1} at most: see `level_max` in its configuration")]
     Configured(NodeId, Level),
     /// The node's process has not opened the pool, or another process has.
-    #[error("pool {1} of {0} does not serve: see to its disk, or give it up")]
+    #[error("pool {1} of {0} does not serve: check its disk, or abandon the pool")]
     PoolAway(NodeId, PoolId),
 }
 

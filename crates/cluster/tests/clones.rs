@@ -27,7 +27,9 @@ fn pools(state: &ClusterState, id: u8) -> Vec<PoolId> {
 fn replace_pool(state: &mut ClusterState, node: u32, new: u8) {
     let pool = pool_id(node as u8);
     let replace = Command::ReplacePool { node: NodeId(node), pool, guarded: false };
-    let Reply::Replacing { member } = checked(state, replace) else { panic!("not replaced") };
+    let Reply::Replacing { member } = checked(state, replace) else {
+        panic!("the cluster refused to replace the replica")
+    };
     let Command::NodeBooted(start) = booted_with(node, new, 1, 1, 1 << 30) else { unreachable!() };
     let start = NodeBooted { member: Some(member), level: Level(5), ..start };
     assert_eq!(checked(state, Command::NodeBooted(start)), Reply::Done);

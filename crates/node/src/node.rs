@@ -218,7 +218,7 @@ async fn adopt_connections(
             }
         };
         if let Err(error) = taken {
-            tracing::warn!(from = source, %error, "can't take a connection in");
+            tracing::warn!(from = source, %error, "can't adopt a connection from another shard");
         }
     }
 }

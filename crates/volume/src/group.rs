@@ -526,7 +526,7 @@ impl Group {
             VoteRequest::new(Vote::new(term + 1, suspect.0), Some(log_id(term + 1, 0)));
         request.leadership_transfer = true;
         tracing::warn!(replica = %self.inner.replica.id(), term, %suspect,
-            "no majority follows, and a suspect waits for a newer leader: steps down");
+            "the leader steps down: no majority follows it, and a suspect replica waits for a newer term");
         // A group that has stopped leads nothing.
         let _ = self.inner.raft.vote(request).await;
     }
@@ -547,7 +547,7 @@ impl Group {
         let (done, stopped) = oneshot::channel::<()>();
         self.inner.env.spawn(async move {
             if let Err(error) = raft.shutdown().await {
-                tracing::error!(family = %group_id, %error, "group ended badly");
+                tracing::error!(family = %group_id, %error, "the group did not shut down cleanly");
             }
             drop(done);
         });

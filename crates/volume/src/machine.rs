@@ -154,7 +154,7 @@ impl StateMachine {
                 Ok(reply)
             }
             (Decision::Halt(reason), _) => {
-                tracing::error!(replica = %self.replica.id(), index = id.index, reason, "halted");
+                tracing::error!(replica = %self.replica.id(), index = id.index, reason, "the replica halts at a log entry that it can't apply");
                 Err(io::Error::other(reason))
             }
             (decision, body) => unreachable!("decision {decision:?} does not fit {body:?}"),

@@ -61,6 +61,6 @@ pub async fn serve(listener: TcpListener, access: Access) {
         .serve_with_incoming(incoming)
         .await;
     if let Err(error) = served {
-        tracing::error!(%error, "administration is not served any more");
+        tracing::error!(%error, "the administration server has stopped");
     }
 }

@@ -59,14 +59,14 @@ pub fn to_replace(
     let (answering, needed) = answering_and_needed(status_report);
     if answering < needed && pool.state != PoolState::Lost {
         return Err(Status::failed_precondition(format!(
-            "no pool can be given up, not even by force, while the cluster has no majority: {answering} of the {needed} \
+            "no pool can be abandoned, not even by force, while the cluster has no majority: {answering} of the {needed} \
              nodes that it needs answer. Start the others; if their disks are gone for good, format nothing and use \
              `ballastd recover` (docs/guide/recover.md)"
         )));
     }
     if *force {
         check_is_no_last_copy(status_report, &pool)?;
-        tracing::warn!(pool = %id, %node, reason, "pool is given up by force");
+        tracing::warn!(pool = %id, %node, reason, "abandoning the pool by force");
     } else if pool.state != PoolState::Lost {
         check_does_not_serve(status_report, &pool)?;
         check_can_be_missed(status_report, &pool)?;
@@ -105,7 +105,7 @@ fn check_does_not_serve(status_report: &StatusReport, pool: &Pool) -> Result<(),
     }
     let (id, node) = (pool.id, pool.node);
     Err(Status::failed_precondition(format!(
-        "pool {id} of {node} serves: stop the node first, if it is to be given up (see `ballastctl \
+        "pool {id} of {node} serves: stop the node first, if it is to be abandoned (see `ballastctl \
          pool list` for the pool that you mean)"
     )))
 }
@@ -150,7 +150,7 @@ fn check_can_be_missed(status_report: &StatusReport, pool: &Pool) -> Result<(), 
         if left * 2 <= all {
             let name = handle(volume);
             return Err(Status::failed_precondition(format!(
-                "pool {id} can't be given up: without it {left} of the {all} replicas of volume \
+                "pool {id} can't be abandoned: without it {left} of the {all} replicas of volume \
                  {name:?} are in sync, which is no majority; wait until the others are (`ballastctl \
                  volume show {name}`), {force}"
             )));
@@ -160,7 +160,7 @@ fn check_can_be_missed(status_report: &StatusReport, pool: &Pool) -> Result<(), 
         (status_report.members_in_sync_without(pool.node), status_report.configured.len());
     if pool.shard == ShardId(0) && left * 2 <= all {
         return Err(Status::failed_precondition(format!(
-            "pool {id} can't be given up: without it {left} of the {all} nodes are in sync in the \
+            "pool {id} can't be abandoned: without it {left} of the {all} nodes are in sync in the \
              cluster group, which is no majority; bring the others back first, {force}"
         )));
     }

@@ -437,7 +437,7 @@ impl Admin for Service {
         request: Request<api::ReplacePoolRequest>,
     ) -> Result<Response<api::ReplacePoolResponse>, Status> {
         let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
-        let what = if *force { "give pool up by force" } else { "give pool up" };
+        let what = if *force { "abandon pool by force" } else { "abandon pool" };
         let asked = pools::to_replace(&self.status_report().await?, request.get_ref());
         let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
         let change = Change::asked(&request, what, format!("{pool} of {node}").trim());

@@ -66,7 +66,7 @@ pub enum SnapshotRefusal {
     VolumeHasSnapshots { volume: String },
     /// See the message.
     #[error(
-        "pool {pool} can't be given up: the snapshots of the deleted volume {volume:?} would be left \
+        "pool {pool} can't be abandoned: the snapshots of the deleted volume {volume:?} would be left \
          without a majority of their replicas; bring back their other nodes first, delete them and \
          their clones (`ballastctl snapshot list --all`), or take their loss by force \
          (docs/guide/recover.md)"

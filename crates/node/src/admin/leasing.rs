@@ -127,7 +127,7 @@ impl Admin {
                 () = self.env.sleep(RELEASED_MAX) => Ok(()),
             };
             if let Err(error) = taken_over {
-                tracing::info!(volume = volume.name, host, %error, "lease ended, not taken over yet");
+                tracing::info!(volume = volume.name, host, %error, "the lease has ended, but the volume's group has not committed that yet");
             }
         }
         Ok(held.is_some_and(|held| volume.lease_of_epoch(held).is_none()))

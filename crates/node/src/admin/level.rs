@@ -165,7 +165,7 @@ impl Admin {
             changes.seen();
             let wanted = asked.borrow_and_update().wanted.max(self.cluster.state().level());
             if let Err(problem) = self.raise_pool(wanted).await {
-                return tracing::error!(%wanted, problem, "pool can't rise to its feature level");
+                return tracing::error!(%wanted, problem, "can't raise the pool to the cluster's feature level");
             }
             tokio::select! {
                 biased;

@@ -152,7 +152,7 @@ impl ClusterMember {
         };
         self.wait_applied(reply.index).await;
         Reply::decode(&reply.bytes).map_err(|error| {
-            tracing::error!(%error, "reply of a newer cluster group");
+            tracing::error!(%error, "can't decode the reply of the cluster group's leader");
             ProposeClusterError::NoQuorum
         })
     }

@@ -34,8 +34,7 @@ pub enum LeaseError {
     NoQuorum(String),
     /// The caller tried to set a volume's content under a lease that does not allow writing.
     #[error(
-        "lease {} of volume {volume:?} is not in force, or only reads: what it says of the content \
-         is not taken", .epoch.get()
+        "lease {} of volume {volume:?} is not in force, or only reads: its statement about the content is ignored", .epoch.get()
     )]
     NotLeased {
         /// The volume's name.

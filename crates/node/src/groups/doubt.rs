@@ -38,7 +38,7 @@ pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
     while let Some(id) = replica.doubtful_entry() {
         let settled = match verdict_on(groups, replica, id).await {
             Verdict::Payload(payload) => {
-                tracing::info!(replica = %own, %id, "last write is had from a peer");
+                tracing::info!(replica = %own, %id, "fetched the damaged last log entry from a peer");
                 replica.repair_entry(id, payload).await.map_err(|error| error.to_string())
             }
             Verdict::Committed => {
@@ -46,7 +46,7 @@ pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
                 Ok(())
             }
             Verdict::Void => {
-                tracing::info!(replica = %own, %id, "last write was torn: nobody has it");
+                tracing::info!(replica = %own, %id, "the last log entry is torn, and no peer has it");
                 replica.void_from(id).await.map_err(|error| error.to_string())
             }
             Verdict::Open => {
@@ -56,7 +56,7 @@ pub(crate) async fn is_settled(groups: &Groups, replica: &Replica) -> bool {
             }
         };
         if let Err(error) = settled {
-            tracing::error!(replica = %own, %id, error, "last write is not repaired yet");
+            tracing::error!(replica = %own, %id, error, "can't repair the last log entry yet; retrying");
             return false;
         }
     }

@@ -112,7 +112,7 @@ impl Groups {
                     }
                 }
                 Err(error) => {
-                    tracing::warn!(%node, %error, "no copy of a damaged block");
+                    tracing::warn!(%node, %error, "can't fetch a copy of a damaged block from this peer");
                     // A replica that is lost, or not made yet, has nothing.
                     if state == ReplicaState::Ready && Some(to) != receiver {
                         why = NoCopy::InReach;

@@ -214,7 +214,7 @@ async fn release_revived(
     member.group().wake_and_pass_gate().await?;
     revived.retain(|lease| member.state().leases().grant(lease.epoch).is_none());
     let Some(Lease { host, epoch, .. }) = revived.pop() else { return Ok(()) };
-    tracing::warn!(volume = volume.name, host, %epoch, "a recovery revived a lease: it is released");
+    tracing::warn!(volume = volume.name, host, %epoch, "releasing a lease that a recovery has revived");
     let release =
         Command::ReleaseLease { volume: volume.id, host, epoch: Some(epoch), seen_revision: None };
     let _ = groups.cluster.propose(&release).await;

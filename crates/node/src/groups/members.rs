@@ -89,10 +89,10 @@ async fn tell_who_is_left(groups: &Groups, group: &Group) -> bool {
     if group.wake_and_pass_gate().await.is_err() {
         return true;
     }
-    tracing::warn!(family = %group_id, ?members, "tells the cluster which replicas are left");
+    tracing::warn!(family = %group_id, ?members, "reporting the volume's surviving replicas to the cluster");
     match groups.cluster.propose(&Command::ReplicasLeft { group_id, members }).await {
         Ok(Reply::Refused(refusal)) => {
-            tracing::error!(family = %group_id, %refusal, "no replica is added")
+            tracing::error!(family = %group_id, %refusal, "the cluster refused to add replicas to the volume")
         }
         Ok(_) => {}
         Err(error) => tracing::debug!(family = %group_id, %error, "the cluster is not told yet"),
@@ -214,21 +214,21 @@ async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
         // The leader that began this change has checked it, so finish it instead of reverting it.
         let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
         if let Err(error) = group.raft().change_membership(finish, false).await {
-            tracing::warn!(family = %group_id, %error, "change of members not finished");
+            tracing::warn!(family = %group_id, %error, "can't finish the membership change; retrying");
         }
         return;
     }
     if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
         tracing::warn!(family = %group_id, replica = next, "a replacement joins as a learner");
         if let Err(error) = group.raft().add_learner(next, member, false).await {
-            tracing::warn!(family = %group_id, replica = next, %error, "learner not added");
+            tracing::warn!(family = %group_id, replica = next, %error, "can't add the replacement as a learner; retrying");
         }
         return;
     }
     if !lost_learners.is_empty() {
         let change = ChangeMembers::RemoveNodes(lost_learners);
         if let Err(error) = group.raft().change_membership(change, false).await {
-            tracing::warn!(family = %group_id, %error, "lost learners not removed");
+            tracing::warn!(family = %group_id, %error, "can't remove lost learners; retrying");
         }
         return;
     }
@@ -252,8 +252,10 @@ async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
     }
     match group.raft().change_membership(target.clone(), false).await {
         Ok(_) => {
-            tracing::warn!(family = %group_id, before = ?voters, after = ?target, "lost replicas are replaced")
+            tracing::warn!(family = %group_id, before = ?voters, after = ?target, "replaced lost replicas")
         }
-        Err(error) => tracing::warn!(family = %group_id, %error, "members not changed"),
+        Err(error) => {
+            tracing::warn!(family = %group_id, %error, "can't change the group's members; retrying")
+        }
     }
 }

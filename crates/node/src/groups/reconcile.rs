@@ -267,7 +267,7 @@ async fn create(
                 groups.start_group(stored).await;
             }
         }
-        Err(reason) => tracing::error!(replica = %replica.id, reason, "replica can't be made"),
+        Err(reason) => tracing::error!(replica = %replica.id, reason, "can't create the replica"),
     }
 }
 
@@ -317,7 +317,7 @@ async fn update_led_group(groups: &Rc<Groups>, volume: &Volume) {
 async fn stop_lost(groups: &Rc<Groups>, replica: &Replica) {
     let member = groups.volume_groups.borrow_mut().remove(&replica.group_id);
     if let Some(member) = member {
-        tracing::error!(replica = %replica.id, "the cluster calls this replica lost: stopped");
+        tracing::error!(replica = %replica.id, "stopping a replica that the cluster has declared lost");
         member.stop().await;
     }
 }

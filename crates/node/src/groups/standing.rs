@@ -102,7 +102,7 @@ async fn is_taken(groups: &Rc<Groups>, command: &Command) -> bool {
                 other => format!("{other:?}"),
             };
             if groups.not_accepted.replace(Some(reason.clone())).as_ref() != Some(&reason) {
-                tracing::error!(reason, "the cluster does not take this node");
+                tracing::error!(reason, "the cluster refuses this node");
             }
             REFUSED_PAUSE
         }
@@ -172,7 +172,7 @@ impl Groups {
             let lost = Command::ReportPool { pool: id, space, state: PoolState::Lost };
             match cluster.propose(&lost).await {
                 Ok(_) => {
-                    tracing::error!(pool = %id, node = %pool.node, "pool was rolled back: lost")
+                    tracing::error!(pool = %id, node = %pool.node, "the pool was rolled back, and is declared lost")
                 }
                 // The peer will reconnect and be refused again, which retries this.
                 Err(error) => tracing::debug!(pool = %id, %error, "loss of a pool not noted yet"),

@@ -58,7 +58,7 @@ impl Groups {
         let (group_id, replica) = (group.replica().group_id(), group.replica().id());
         if group_id == GroupId::CLUSTER {
             tracing::error!(%replica, "the vote of the cluster group's replica may be lost: it takes no \
-                part any more; give this pool up with `ballastctl pool replace`");
+                part any more; abandon this pool with `ballastctl pool replace`");
             return;
         }
         ask(self, group_id, replica, "its vote may be lost").await;
@@ -92,17 +92,18 @@ pub(crate) async fn of_missing(groups: &Groups, replica: &Replica, volume: &Volu
 async fn ask(groups: &Groups, group_id: GroupId, replica: ReplicaId, why: &str) {
     let others = Others::of(groups, group_id, replica).await;
     if groups.logged_as_inactive.borrow_mut().insert(replica) {
-        tracing::error!(%replica, why, ?others, "a replica takes no part any more: it is replaced as \
-            soon as a majority is in sync without it");
+        tracing::error!(%replica, why, ?others, "a replica is out of service, and will be replaced as soon as a majority is in sync without it");
     }
     let ask = RetireV1 { replica: replica.0, remove: false };
     if !others.have_majority() || !retire(groups, group_id, &others, ask).await {
-        return tracing::debug!(%replica, ?others, "is still needed");
+        return tracing::debug!(%replica, ?others, "the replica is still needed");
     }
     match groups.cluster.propose(&Command::ReplaceReplica { replica }).await {
-        Ok(Reply::Refused(refusal)) => tracing::warn!(%replica, %refusal, "not replaced"),
-        Ok(_) => tracing::warn!(%replica, "is replaced"),
-        Err(error) => tracing::debug!(%replica, %error, "not replaced yet"),
+        Ok(Reply::Refused(refusal)) => {
+            tracing::warn!(%replica, %refusal, "the cluster refused to replace the replica")
+        }
+        Ok(_) => tracing::warn!(%replica, "the cluster is replacing the replica"),
+        Err(error) => tracing::debug!(%replica, %error, "the replica is not replaced yet"),
     }
 }
 
@@ -126,7 +127,7 @@ pub(crate) async fn free_predecessors(groups: &Groups, replica: &Replica) {
         if is_needed && !retire_early_for_space(groups, &successor, &old).await {
             continue;
         }
-        tracing::warn!(replica = %old.id(), successor = %replica.id, "a replaced replica is freed");
+        tracing::warn!(replica = %old.id(), successor = %replica.id, "freeing a replaced replica");
         if let Err(error) = groups.pool.drop_replica(old.id()).await {
             tracing::error!(replica = %old.id(), %error, "replica can't be removed");
         }

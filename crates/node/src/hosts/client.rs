@@ -59,7 +59,7 @@ pub enum AttachError {
     #[error("volume is attached for writing by a client of {0}")]
     Held(NodeId),
     /// The client's lease is not in force, or does not let its holder write.
-    #[error("{0} is not in force for this")]
+    #[error("{0} is not in force for this access")]
     NotLeased(Epoch),
     /// The volume is leased, and the client names no lease.
     #[error("volume is leased")]

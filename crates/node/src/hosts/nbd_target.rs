@@ -269,8 +269,12 @@ impl Connection {
                 let handshake = Box::new(session.suspend());
                 channel.send(HandOver::Nbd { stream, handshake, open, from });
             }
-            Ok((_, Err(error))) => tracing::warn!(from, %error, "NBD client not handed over"),
-            Err(error) => tracing::warn!(from, %error, "NBD client not handed over"),
+            Ok((_, Err(error))) => {
+                tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard")
+            }
+            Err(error) => {
+                tracing::warn!(from, %error, "can't hand an NBD client to its volume's shard")
+            }
         }
     }
 

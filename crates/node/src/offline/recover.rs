@@ -49,13 +49,13 @@ pub enum RecoverError {
     /// The node's first pool has no copy of the cluster's state.
     #[error(
         "{0} has no copy of the cluster's state: name the node's pools in their order. If its first pool is \
-         lost, only another node can take the cluster up; read volumes out of this pool with \
+         lost, only another node can recover the cluster; read volumes out of this pool with \
          `ballast-inspect export`"
     )]
     NoClusterState(String),
     /// The copy of the cluster's state is damaged.
     #[error(
-        "the copy of the cluster's state in {path} is damaged ({problem}): take the cluster up on another \
+        "the copy of the cluster's state in {path} is damaged ({problem}): recover the cluster on another \
          node that is left, or read volumes out with `ballast-inspect export`"
     )]
     ClusterStateDamaged {
@@ -77,9 +77,8 @@ pub enum RecoverError {
     Own(String),
     /// The cluster group still has a majority, so replacing the pools online is the safe way.
     #[error(
-        "most nodes are left ({left} of {voters} have the cluster's state): start them, then give up the \
-         lost pools with `ballastctl pool replace`, with --force if it has to be. Volumes that have no majority after that \
-         are taken up by this command without --lost. If they run and the cluster has no leader, one of them has lost a part \
+        "most nodes are left ({left} of {voters} have the cluster's state): start them, then abandon the lost pools with `ballastctl pool replace`, with --force if it has to be. Volumes that have no majority after that \
+         are recovered by this command without --lost. If they run and the cluster has no leader, one of them has lost a part \
          of its log: name it with --lost, too (docs/guide/recover.md)"
     )]
     ClusterHasMajority {
@@ -105,10 +104,10 @@ pub enum RecoverError {
         address: String,
     },
     /// The pool failed while it was written.
-    #[error("{0}: nothing that was decided is half done; run the same command again")]
+    #[error("{0}: the recovery is safe to repeat; run the same command again")]
     Write(#[from] PoolFailure),
     /// The pool failed during the final checkpoint.
-    #[error("{0}: nothing that was decided is half done; run the same command again")]
+    #[error("{0}: the recovery is safe to repeat; run the same command again")]
     Checkpoint(#[from] CheckpointError),
 }
 
@@ -344,7 +343,7 @@ async fn cluster_group(
     }
     let problem = match &fate {
         Fate::Recovered(left) if !left.contains_key(&member.id()) => {
-            Some("its pool was given up, and may lack what was decided since".to_owned())
+            Some("its pool was abandoned, and may lack what was decided since".to_owned())
         }
         Fate::Recovered(_) => fit(member),
         _ => None,
@@ -459,7 +458,7 @@ pub async fn execute(env: &Env, shards: &[NodeConfig], plan: &Plan) -> Result<()
                 payloads.push(EntryPayload::Normal(LogCommand::control(command.into())));
             }
             let end = replica.force(plan.decision, payloads).await?;
-            tracing::warn!(name = group.name, replica = %group.replica, %end, "taken up");
+            tracing::warn!(name = group.name, replica = %group.replica, %end, "recovered the group");
         }
         // The checkpoint moves past the damage in the log. Found again at the next start, it would
         // make the replica suspect again.

@@ -147,7 +147,7 @@ impl Dialler {
         let mut peers = self.links.peers.borrow_mut();
         let Some(peer) = peers.get_mut(&self.node) else { return };
         if refusal.is_some() && refusal != peer.refusal {
-            tracing::warn!(node = %self.node, refusal, "peer answers, and there is no link");
+            tracing::warn!(node = %self.node, refusal, "the peer answers, but the handshake was refused");
         }
         peer.refusal = refusal;
     }

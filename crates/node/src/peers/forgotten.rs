@@ -36,9 +36,9 @@ pub(crate) async fn tell(links: &Links, node: NodeId, frame: Frame, (term, entry
     let message = ForgottenV1 { term, entry_term: term_of(&entry), entry_index: entry.index };
     let (group_id, replica) = (frame.group_id, frame.to);
     tracing::error!(family = %group_id, %replica, %node, term, %entry,
-        "a member has forgotten what it acknowledged: it counts for nothing until it has caught up");
+        "a member has lost entries that it acknowledged, and does not count towards a majority until it has caught up");
     let frame = Frame { body: Tag::Forgotten.message(&message), ..frame };
     if let Err(error) = links.call(node, Lane::Control, frame, ANSWER_MAX).await {
-        tracing::warn!(family = %group_id, %replica, %node, %error, "a member was not told what it has forgotten");
+        tracing::warn!(family = %group_id, %replica, %node, %error, "can't tell a member that it has lost acknowledged entries");
     }
 }

@@ -47,7 +47,7 @@ pub(super) async fn accept_one(
         Ok(read) => read,
         Err(error) => {
             if matches!(error, PeerError::Refused(_)) {
-                tracing::warn!(from, %error, "connection is no peer");
+                tracing::warn!(from, %error, "closing a connection that did not send a peer's handshake");
             }
             return connection.close();
         }
@@ -60,9 +60,11 @@ pub(super) async fn accept_one(
         Ok((channel, Ok(stream))) => channel.send(HandOver::Peer { stream, hello, from }),
         Ok((_, Err(error))) => tracing::warn!(from, %error, "can't hand a peer to its shard"),
         Err(error @ HandOverError::ShardNotHere(_)) => {
-            tracing::debug!(from, peer = %peer.node, %error, "peer not served");
+            tracing::debug!(from, peer = %peer.node, %error, "can't serve the peer's shard");
         }
-        Err(error) => tracing::warn!(from, peer = %peer.node, %error, "peer not served"),
+        Err(error) => {
+            tracing::warn!(from, peer = %peer.node, %error, "can't serve the peer's shard")
+        }
     }
     connection.close();
 }

@@ -194,19 +194,19 @@ async fn refill(repair: &Repair, group: &Group) -> Result<(), ResyncError> {
     let index = replica.applied().map_or(0, |id| id.index);
     for (peer, to) in repair.groups.other_members(group) {
         let Some(lost) = replica.lost() else { break };
-        tracing::warn!(replica = %replica.id(), ?lost, %peer, "asks for what its map has lost");
+        tracing::warn!(replica = %replica.id(), ?lost, %peer, "the extent map has lost blocks: fetching them from peers");
         let frame = Frame::plain(Kind::Call, 0, Tag::Pin.message(&PinAskV1 { index }));
         let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..frame };
         match fill(repair, group, &resync, peer, frame).await {
             Ok(()) => {}
             Err(Stopped::Peer(error)) => {
-                tracing::warn!(replica = %replica.id(), %peer, %error, "not all of it");
+                tracing::warn!(replica = %replica.id(), %peer, %error, "the peer did not supply all blocks that the extent map has lost");
             }
             Err(Stopped::Here(error)) => return Err(error),
         }
     }
     if replica.lost().is_none() {
-        tracing::warn!(replica = %replica.id(), "its extent map is whole again");
+        tracing::warn!(replica = %replica.id(), "the replica's extent map is repaired");
     }
     Ok(())
 }

@@ -104,7 +104,7 @@ async fn repair_entries(
         match replica.repair_entry(id, payload).await {
             Ok(()) => tracing::warn!(replica = %replica.id(), %id, "damaged log entry repaired"),
             Err(error) => {
-                tracing::error!(replica = %replica.id(), %id, %error, "log entry not repaired");
+                tracing::error!(replica = %replica.id(), %id, %error, "can't repair a damaged log entry");
             }
         }
     }
@@ -128,7 +128,7 @@ async fn abandon_entry(repair: &Repair, group: &Group, id: LogId) {
     let replica = group.replica();
     let is_covered = replica.checkpointed().is_some_and(|(covered, _)| covered >= id);
     if !is_covered && let Err(error) = repair.pool.checkpoint().await {
-        tracing::warn!(replica = %replica.id(), %id, %error, "damaged log entry not given up");
+        tracing::warn!(replica = %replica.id(), %id, %error, "can't purge the log past a damaged entry");
         return;
     }
     if group.leading_term().is_some() {
@@ -136,7 +136,7 @@ async fn abandon_entry(repair: &Repair, group: &Group, id: LogId) {
     }
     if group.purge_log(id).await {
         tracing::warn!(replica = %replica.id(), %id,
-            "nobody has a damaged log entry: the log is given up to there");
+            "no peer has a copy of a damaged log entry: purging the log up to it");
     }
 }
 
@@ -150,11 +150,11 @@ async fn step_aside(group: &Group, id: LogId, others_can_elect: bool) {
         // A member that comes back may have the entry, and a leader can't take its resignation
         // back.
         return tracing::error!(%replica, term, %id,
-            "leads with a log entry that is damaged and not applied: waits for the other replicas");
+            "the leader has a damaged log entry that is not applied: waiting for the other replicas");
     }
     match group.resign(id.index).await {
         Ok(()) => tracing::error!(%replica, term, %id,
-            "leads with a log entry that is damaged and not applied: steps aside"),
+            "the leader has a damaged log entry that is not applied: resigning"),
         Err(error) => tracing::debug!(%replica, term, %error, "does not step aside"),
     }
 }
@@ -204,7 +204,7 @@ async fn refill(repair: &Rc<Repair>, group: &Group, refills: &mut Refills) {
     if let Some(term) = group.leading_term()
         && lost.end - lost.start > SOON_BLOCKS
     {
-        tracing::warn!(replica = %group.replica().id(), term, ?lost, "leads with half a map: hands over");
+        tracing::warn!(replica = %group.replica().id(), term, ?lost, "the leader's extent map has lost blocks: transferring the leadership");
         repair.groups.pass_lead_on(group).await;
     }
 }
@@ -214,7 +214,7 @@ async fn refill(repair: &Rc<Repair>, group: &Group, refills: &mut Refills) {
 async fn leave_lead_without_base(repair: &Repair, group: &Group) {
     if group.leading_term().is_some() && !group.replica().has_base() {
         let heir = repair.groups.pass_lead_on(group).await;
-        tracing::warn!(replica = %group.replica().id(), ?heir, "leads a clone without its base: hands over");
+        tracing::warn!(replica = %group.replica().id(), ?heir, "the leader of a clone lacks its base: transferring the leadership");
     }
 }
 
@@ -235,8 +235,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
         return;
     }
     if replica.last_membership().voter_ids().eq([replica.id().0]) {
-        tracing::error!(replica = %replica.id(), "the only copy has lost a part of its log, so it leads nothing: \
-            stop the node, and let `ballastd recover` take it up");
+        tracing::error!(replica = %replica.id(), "the only copy has lost a part of its log, and can't lead: stop the node, and run `ballastd recover`");
     } else if others.is_empty() {
         tracing::error!(replica = %replica.id(), "the only copy has lost its whole log, and serves nothing");
     }
@@ -244,7 +243,7 @@ async fn ask_for_newer_term(repair: &Rc<Repair>, group: &Group) {
         // A leader that is left with this replica alone refuses it as its heir, and steps down.
         let heir = others.iter().copied().find(|&node| node != leader);
         let heir = heir.unwrap_or(repair.config.node);
-        tracing::warn!(replica = %replica.id(), term, ?end, %heir, "suspect: asks for a newer leader");
+        tracing::warn!(replica = %replica.id(), term, ?end, %heir, "a suspect replica asks for a new election, because it may catch up only in a newer term");
         if ask_to_hand_over(repair, group, leader, heir).await || is_brought_up() {
             return;
         }

@@ -191,7 +191,7 @@ async fn not_taken(repair: &Repair, replica: &Replica, error: ResyncError) -> Pe
         ResyncError::Full(_) => tracing::error!(replica = %replica.id(), %error,
             "replica can't catch up; if this repeats, delete or trim volumes that are on this pool, or replace it by \
             a larger one (`ballastctl pool replace`)"),
-        error => tracing::warn!(replica = %replica.id(), %error, "resync not taken"),
+        error => tracing::warn!(replica = %replica.id(), %error, "can't complete the resync"),
     }
     repair.env.sleep(FULL_PAUSE).await;
     refused(error)
@@ -240,7 +240,7 @@ impl Pulling<'_> {
             };
             let base = match (stopped, incoming.base) {
                 (Stopped::NoDelta(reason), base) if goes_on => {
-                    tracing::warn!(replica = %replica.id(), reason, ?base, "does not go on: begins anew");
+                    tracing::warn!(replica = %replica.id(), reason, ?base, "can't resume the resync: starting it again");
                     goes_on = false;
                     first_base(replica, sequence)
                 }

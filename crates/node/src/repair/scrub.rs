@@ -240,7 +240,7 @@ async fn pass(repair: &Repair, period: Duration) {
     let damaged = repair.scrubs.damaged.get();
     // Data that only start-up reads is rewritten instead of scrubbed.
     if let Err(error) = repair.pool.checkpoint().await {
-        tracing::warn!(%error, "no checkpoint before a scrub");
+        tracing::warn!(%error, "can't write a checkpoint before the scrub");
     }
     let mut pace = Pace::new(repair.pool.space().live, period, env.now());
     let mut replicas: Vec<ReplicaId> = repair.pool.replicas().iter().map(Replica::id).collect();
@@ -267,7 +267,7 @@ async fn read_log(repair: &Repair, id: ReplicaId, pace: &Pace) -> bool {
         let seen = match replica.scrub_log(from, pace.patience()).await {
             Ok(seen) => seen,
             Err(error) => {
-                tracing::warn!(replica = %id, from, %error, "a log is not read whole");
+                tracing::warn!(replica = %id, from, %error, "the scrub can't read all of a replica's log");
                 return false;
             }
         };
@@ -306,7 +306,7 @@ async fn read_blocks(repair: &Repair, id: ReplicaId, pace: &mut Pace) -> bool {
                     env.sleep(TRY_AGAIN).await;
                 }
                 Err(error) => {
-                    tracing::warn!(replica = %id, %error, "not scrubbed to its end");
+                    tracing::warn!(replica = %id, %error, "the scrub can't read all of a replica's data");
                     return false;
                 }
             }

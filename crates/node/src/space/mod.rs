@@ -128,7 +128,7 @@ impl Space {
                     "the pool is full: writes that add blocks are held; \
                     delete volumes, or trim the file systems on them"
                 ),
-                (true, false) => tracing::info!("the pool has space again: writes go on"),
+                (true, false) => tracing::info!("the pool has space again: writes continue"),
                 _ => {}
             }
             let own = self.config.node;

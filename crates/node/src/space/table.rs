@@ -273,7 +273,7 @@ fn note_refusal(
     if !std::mem::replace(&mut one.refuses, true) {
         let seconds = waited.as_secs();
         tracing::error!(%node, family = %group_id, seconds,
-            "its pool has had no space for this volume for so long: writes are refused");
+            "a node's pool has had no space for this volume for too long, so writes are refused: delete or trim volumes on that pool");
     }
 }
 

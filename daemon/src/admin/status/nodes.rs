@@ -33,7 +33,7 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
     for (shard, why) in &status_report.ended {
         let message = format!(
             "{shard} of this node has ended, its other shards go on: {why}. See to its disk and \
-             restart the node, or give its pool up: `ballastctl pool replace`"
+             restart the node, or abandon its pool: `ballastctl pool replace`"
         );
         reasons.push(reason(api::ClusterHealth::Degraded, "shard-ended", &object, message));
     }

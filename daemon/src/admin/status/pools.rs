@@ -43,7 +43,7 @@ fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
             gone.join(", ")
         ),
         false => format!(
-            "a copy is left of {}: take it up again with `ballastd recover` (docs/guide/recover.md), and delete nothing",
+            "a copy is left of {}: recover it with `ballastd recover` (docs/guide/recover.md), and delete nothing",
             left.join(", ")
         ),
     }
@@ -54,7 +54,7 @@ fn next_pool(status_report: &StatusReport, pool: &Pool) -> String {
     let node = status_report.state.node(pool.node).filter(|_| pool.shard == ShardId(0));
     match node.filter(|node| node.replacing) {
         Some(node) => format!(
-            "it was given up; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
+            "it was abandoned; on {}, with the disk that is to take its place: `ballastd format --config FILE --replacement \
              {}`, then start the node",
             node.name,
             node.cluster_member().0
@@ -93,7 +93,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
                 ),
                 false => format!(
                     "pool {id} ({shard}) of {on} failed: check its disk and the node's log, then \
-                     restart the node; if the disk is gone for good, give the pool up: \
+                     restart the node; if the disk is gone for good, abandon the pool: \
                      `ballastctl pool replace`"
                 ),
             };

@@ -83,7 +83,7 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     }
     if lost * 2 >= all.len() {
         return format!(
-            "{lost} of {} replicas of volume {name} are lost for good, and hosts wait: take it up again from what is left \
+            "{lost} of {} replicas of volume {name} are lost for good, and hosts wait: recover it from what is left \
              with `ballastd recover` (docs/guide/recover.md), and delete nothing",
             all.len()
         );
@@ -124,7 +124,7 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
     }
     let (name, waits) = (&handle(volume), waits.as_secs());
     let message = format!(
-        "writes of volume {name} have been waiting for room in a pool for {waits} s (pods wait on, other \
+        "writes of volume {name} have been waiting for space in a pool for {waits} s (pods wait on, other \
          clients may be refused in the end): delete or trim (`ballastctl pool list` says where)"
     );
     reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));

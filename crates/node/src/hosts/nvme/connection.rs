@@ -150,8 +150,12 @@ impl Connection {
                 let session = Box::new(session.suspend());
                 channel.send(HandOver::Nvme { stream, session, connect, from });
             }
-            (Err(error), _) => tracing::warn!(from, %error, "NVMe host not handed over"),
-            (_, Err(error)) => tracing::warn!(from, %error, "NVMe host not handed over"),
+            (Err(error), _) => {
+                tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard")
+            }
+            (_, Err(error)) => {
+                tracing::warn!(from, %error, "can't hand an NVMe host to its volume's shard")
+            }
         }
     }
 
