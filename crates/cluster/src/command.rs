@@ -32,7 +32,7 @@ pub enum Command {
         /// The pool to abandon.
         pool: PoolId,
         /// Refuse if a volume or the cluster group would have no majority without the pool. False
-        /// if the caller accepts that loss, and in all entries before reader version 5.
+        /// if the caller accepts that loss.
         guarded: bool,
     },
     /// Replace a replica that can't be repaired, because its vote or extent map is lost, by one
@@ -262,8 +262,9 @@ pub struct AcquireLease {
     pub reason: String,
     /// The proposer's wall clock, milliseconds since 1970. For display only.
     pub at_ms: u64,
-    /// Whether the epoch must be unique in the whole cluster; always set since reader version 6. An
-    /// older entry gets its volume's next epoch, as it would on the version that wrote it.
+    /// Whether the epoch must be unique in the whole cluster. Always set, and always sent: a
+    /// released version that finds it unset grants the volume's next epoch instead, and so does
+    /// this one. Only the simulator clears it, to prove that it finds a reused epoch.
     pub unique_epoch: bool,
     /// The [`crate::Volume::lease_revision`] that the caller saw. If it has changed, nothing is
     /// granted, so a delayed request has no effect once others have followed it. `None` = grant

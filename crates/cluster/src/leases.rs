@@ -74,7 +74,7 @@ impl ClusterState {
         check_seen(volume, command.seen_revision)?;
         volume.leases.retain(|lease| lease.mode.goes_with(mode));
         // Every grant raises the state's revision, so the revision is an epoch that is unique in
-        // the cluster for ever. No epoch that an older version granted is higher.
+        // the cluster for ever.
         let number =
             if command.unique_epoch { revision } else { Epoch::encode(volume.last_epoch) + 1 };
         let epoch = Epoch::new(number).expect("one was added");

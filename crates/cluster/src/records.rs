@@ -200,8 +200,7 @@ pub struct Lease {
     /// Whether its writes are refused.
     pub read_only: bool,
     /// The fencing token. It is unique in the cluster for ever, even after the volume is deleted:
-    /// any later lease of any volume has a higher epoch. Epochs from before reader version 6 are
-    /// unique only within their volume.
+    /// any later lease of any volume has a higher epoch.
     pub epoch: Epoch,
     /// When it was requested, milliseconds since 1970 by the proposer's wall clock. For display
     /// only.

@@ -131,7 +131,7 @@ pub fn seen(revision: u64, command: Command) -> Command {
     }
 }
 
-/// The request as made before reader version 6, for a per-volume epoch.
+/// The request for a per-volume epoch.
 pub fn of_volume(lease: AcquireLease) -> AcquireLease {
     AcquireLease { unique_epoch: false, ..lease }
 }
