@@ -4,7 +4,7 @@ use std::io::{ErrorKind, IoSlice};
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::network::{Address, Listener};
+use crate::network::Address;
 use crate::{AnyStream, Env};
 
 /// Runs every connection check, listening on `address` (port 0 for TCP).

@@ -22,7 +22,7 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::{GroupId, ShardId, SnapshotId};
-use ballast_env::network::{Address, Listener};
+use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
 use ballast_session::RequestMemory;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};

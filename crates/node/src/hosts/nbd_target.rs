@@ -17,7 +17,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use ballast_block::{IoError, IoReply, ShardId};
-use ballast_env::network::Listener;
 use ballast_env::{AnyListener, AnyStream};
 use ballast_nbd::{
     Access, CommandId, Event, OpenExport, Purpose, Session, SuspendedHandshake, Want,

@@ -14,7 +14,7 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::{Level, NodeId};
 use ballast_cluster::{Marks, Pool};
 use ballast_env::clock::Instant;
-use ballast_env::network::{Address, Listener};
+use ballast_env::network::Address;
 use ballast_env::spawn::OwnedTask;
 use ballast_env::{AnyListener, Env};
 use bytes::Bytes;

@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_env::clock::timeout;
-use ballast_env::network::Listener;
 use ballast_env::{AnyListener, AnyStream};
 use ballast_nvme_tcp::names::{DISCOVERY, Subsystem};
 use ballast_nvme_tcp::{Connect, ConnectError, Event, Session, SuspendedSession};
