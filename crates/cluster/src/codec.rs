@@ -6,7 +6,7 @@ use std::num::NonZeroU64;
 use ballast_block::checksum::crc32;
 use ballast_block::limits::NODE_SHARDS_MAX;
 use ballast_block::{
-    ClusterId, Epoch, Feature, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
+    ClusterId, Epoch, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId,
 };
 use prost::Message;
 use thiserror::Error;
@@ -129,7 +129,7 @@ impl ClusterState {
 
     fn without_volumes(&self) -> StateRecord {
         StateRecord {
-            min_reader: self.min_reader(),
+            min_reader: self.level.reader_version(),
             cluster: self.cluster.as_bytes().to_vec(),
             generation: self.generation,
             revision: self.revision,
@@ -140,31 +140,6 @@ impl ClusterState {
             volumes: Vec::new(),
             replicas: self.replicas.values().map(ReplicaRecord::from).collect(),
             level: self.level.number(),
-        }
-    }
-
-    /// The oldest reader version that can load this state without dropping any of it.
-    fn min_reader(&self) -> u32 {
-        let marked = self.pools.values().any(|pool| pool.mark.is_some());
-        let replaced = self.nodes.values().any(|node| node.member.is_some());
-        // Checking the pools' shards is enough, since a volume has the shard of its pools. Readers
-        // before version 6 assume that an epoch counts the leases of one volume.
-        if self.level.has(Feature::RaisedLevel) {
-            self.level.reader_version()
-        } else if self
-            .volumes
-            .values()
-            .any(|volume| Epoch::encode(volume.last_epoch) > volume.lease_revision)
-        {
-            6
-        } else if self.volumes.values().any(|volume| volume.lease_revision != 0) {
-            4
-        } else if self.pools.values().any(|pool| pool.shard != ShardId(0)) {
-            3
-        } else if marked || replaced {
-            2
-        } else {
-            1
         }
     }
 

@@ -323,7 +323,7 @@ impl Command {
     }
 
     /// The oldest reader version that applies the command correctly; an older node halts at it. A
-    /// command whose meaning changes gets a higher version. From 7 on, a command is proposed only
+    /// command whose meaning changes gets a higher version. A command is proposed only
     /// once the feature level shows that all nodes understand it
     /// ([`crate::ClusterState::check_level`]).
     pub fn min_reader(&self) -> u32 {
@@ -337,17 +337,10 @@ impl Command {
             | Command::DeleteSnapshot { .. }
             | Command::SnapshotsApplied(_)
             | Command::DoubtSnapshots { .. } => Feature::History.since().reader_version(),
-            Command::Recover { .. } | Command::ReplicasLeft { .. } => 7,
-            Command::AcquireLease(it) if it.unique_epoch || it.seen_revision.is_some() => 6,
-            Command::ReleaseLease { seen_revision: Some(_), .. } => 6,
-            Command::AcquireLease(_) | Command::ReleaseLease { .. } => 4,
-            Command::CreateVolume(it) if !it.absent.is_empty() => 5,
-            Command::CreateVolume(it) if !it.preferred.is_empty() => 4,
-            Command::NodeBooted(it) if it.shard != ShardId(0) || it.told.is_some() => 3,
-            Command::NodeBooted(it) if it.offered != 0 || it.member.is_some() => 2,
-            Command::ReplacePool { guarded: true, .. } => 5,
-            Command::ReplacePool { .. } | Command::ReplaceReplica { .. } => 2,
-            _ => 1,
+            Command::Recover { .. } | Command::ReplicasLeft { .. } => {
+                Feature::RaisedLevel.since().reader_version()
+            }
+            _ => Level::FIRST.reader_version(),
         }
     }
 

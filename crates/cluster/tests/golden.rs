@@ -11,6 +11,7 @@ use crate::common::{
     acquire, booted, booted_with, cluster_of, cluster_of_shards, create, forced, of_volume,
     on_shard, pool_id, preferring, ready_volume, register, release, report, seen, volume_id,
 };
+use ballast_block::checksum::crc32;
 use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, SnapshotId};
 use ballast_cluster::{
     AcquireLease, CloneVolume, ClusterState, Command, CommandError, CutReport, LeaseMode,
@@ -91,11 +92,31 @@ fn unhex(line: &str) -> Vec<u8> {
     (0..line.len()).step_by(2).map(digit).collect()
 }
 
+/// Released versions stamp a record with a reader version from 1 up. This one begins at that of the
+/// first level, which all of them read. The stamp is a record's first field.
+fn restamped(record: &str) -> Vec<u8> {
+    let mut bytes = unhex(record);
+    assert_eq!(bytes[0], 0x08, "the tag of field 1");
+    bytes[1] = bytes[1].max(Level::FIRST.reader_version() as u8);
+    bytes
+}
+
+fn command_as_written_now(line: &str) -> String {
+    let (name, record) = line.split_once(' ').expect("name and bytes");
+    format!("{name} {}\n", hex(&restamped(record)))
+}
+
+/// A state begins with 8 bytes of magic and 4 of its record's checksum.
+fn state_as_written_now(golden: &str) -> String {
+    let record = restamped(&golden[24..]);
+    [&golden[..16], &hex(&crc32(&record).to_le_bytes()), &hex(&record)].concat()
+}
+
 fn compare_commands(golden: &str, now: Vec<Command>) {
     // Build the whole file, so that a failure prints the contents to save for a new format.
     let file: String =
         now.iter().map(|it| format!("{} {}\n", it.name(), hex(&it.encode()))).collect();
-    assert_eq!(golden, file);
+    assert_eq!(golden.lines().map(command_as_written_now).collect::<String>(), file);
     for (line, command) in golden.lines().zip(now) {
         let (_, bytes) = line.split_once(' ').expect("name and bytes");
         assert_eq!(Command::decode(&unhex(bytes)), Ok(command));
@@ -116,11 +137,9 @@ fn commands_v2() {
 #[test]
 fn commands_v3() {
     let booted = on_shard(1, booted(2, 7, 0x1122_3344_5566_7788, 1 << 40));
-    assert_eq!(booted.min_reader(), 3);
     let Command::NodeBooted(older) = booted_with(2, 2, 7, 5, 1 << 40) else { unreachable!() };
     let told = Some(PoolStart { boot_counter: 9, incarnation: 0x1122_3344 });
     let older = Command::NodeBooted(NodeBooted { told, ..older });
-    assert_eq!(older.min_reader(), 3);
     compare_commands(COMMANDS_3, vec![booted, older]);
 }
 
@@ -135,7 +154,6 @@ fn commands_v4() {
         release(3, "n1", 0),
         release(3, "n1", 7),
     ];
-    assert!(commands.iter().all(|command| command.min_reader() == 4));
     compare_commands(COMMANDS_4, commands);
 }
 
@@ -146,7 +164,6 @@ fn commands_v5() {
     let Command::CreateVolume(mut create) = create("pvc-1", 3, 3) else { unreachable!() };
     create.absent = vec![NodeId(3), NodeId(1)];
     let commands = vec![guarded, Command::CreateVolume(create)];
-    assert!(commands.iter().all(|command| command.min_reader() == 5));
     compare_commands(COMMANDS_5, commands);
 }
 
@@ -177,7 +194,7 @@ fn risen() -> Command {
 fn commands_v7() {
     let Command::NodeBooted(booted) = booted(2, 7, 5, 1 << 40) else { unreachable!() };
     let start = Command::NodeBooted(NodeBooted { level: Level(2), ..booted });
-    assert_eq!((risen().min_reader(), start.min_reader()), (7, 1), "older programs ignore it");
+    assert_eq!((risen().min_reader(), start.min_reader()), (7, 6), "older programs ignore it");
     let recover = Command::Recover { generation: 2, lost: [pool_id(1), pool_id(2)].into() };
     let members = [ReplicaId(1001), ReplicaId(1004)].into();
     let left = Command::ReplicasLeft { group_id: GroupId(3), members };
@@ -259,7 +276,7 @@ fn one_of_each_snapshot() -> ClusterState {
 fn state_v10() {
     let state = one_of_each_snapshot();
     let golden: String = STATE_10.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
@@ -301,7 +318,7 @@ fn replies_v1() {
 fn state_v1() {
     let state = one_of_everything();
     let golden: String = STATE.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
@@ -325,7 +342,7 @@ fn state_v3() {
     ready_volume(&mut state, "first", 1, 3);
     ready_volume(&mut state, "second", 2, 3);
     let golden: String = STATE_3.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
@@ -353,7 +370,7 @@ fn state_v4() {
     let state = one_of_each_lease(of_volume);
     assert_eq!(state.volumes().map(|it| it.leases.len()).collect::<Vec<_>>(), [1, 1, 1, 2, 2, 0]);
     let golden: String = STATE_4.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
@@ -361,7 +378,7 @@ fn state_v4() {
 fn state_v6() {
     let state = one_of_each_lease(|asked| asked);
     let golden: String = STATE_6.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
@@ -370,7 +387,7 @@ fn state_v7() {
     let mut state = cluster_of(3);
     assert_eq!(state.apply(risen()), Reply::Done);
     let golden: String = STATE_7.lines().collect();
-    assert_eq!(golden, hex(&state.encode()));
+    assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 
