@@ -1,6 +1,7 @@
 //! Checks that run third-party NBD clients against a given URI.
 //!
-//! `tests/e2e/tests/peers.rs` validates the checks on nbdkit; the other tests apply them to Ballast.
+//! `tests/e2e/tests/long/peers.rs` validates the checks on nbdkit; the other tests apply them to
+//! Ballast.
 
 use std::fs::File;
 use std::io::Read;

@@ -2,19 +2,19 @@
 //!
 //! Uses only public interfaces: the command line, `dev.json`, the admin API and metrics.
 
-use std::collections::BTreeMap;
-use std::fs::File;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+mod queries;
 
-use ballast_api::v1 as api;
+use std::collections::BTreeMap;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+
 use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::network::Island;
 use crate::process::{self, Running};
 use crate::scratch::{self, Scratch};
-use crate::{http, ports, wait};
+use crate::{ports, wait};
 
 /// Seconds within which nodes and volumes must be ready.
 const READY: u64 = 60;
@@ -22,7 +22,7 @@ const READY: u64 = 60;
 pub const MIB: u64 = 1 << 20;
 
 /// Just enough for most tests, because pools are allocated in full.
-const POOL_SIZE: &str = "1536MiB";
+const POOL_SIZE: &str = "512MiB";
 
 /// Options for starting a cluster.
 #[derive(Debug, Clone)]
@@ -37,7 +37,22 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Options {
-        Options { nodes: 3, volume_mib: 1024, more: Vec::new() }
+        Options { nodes: 3, volume_mib: 128, more: Vec::new() }
+    }
+}
+
+impl Options {
+    /// Three nodes with a volume `demo` of this size.
+    pub fn volume(volume_mib: u64) -> Options {
+        Options { volume_mib, ..Options::default() }
+    }
+
+    /// With pools for a test that stores hundreds of MiB, or measures and must not meet a pool that
+    /// is short of space.
+    #[must_use]
+    pub fn large_pools(mut self) -> Options {
+        self.more.extend(["--pool-size", "1536MiB"].map(str::to_owned));
+        self
     }
 }
 
@@ -68,10 +83,11 @@ pub struct Cluster {
     programs: BTreeMap<u32, PathBuf>,
     islands: BTreeMap<u32, Island>,
     runtime: tokio::runtime::Runtime,
+    _ports: TcpListener,
 }
 
 impl Cluster {
-    /// Starts three nodes with a volume `demo` of 1 GiB and waits until they serve it.
+    /// Starts three nodes with a volume `demo` of 128 MiB and waits until they serve it.
     ///
     /// # Panics
     /// When they do not come up.
@@ -104,13 +120,15 @@ impl Cluster {
     /// When the nodes do not come up.
     #[track_caller]
     pub fn of_program(scratch: Scratch, options: &Options, program: &Path) -> Cluster {
-        let starting = one_at_a_time();
-        ports::renew(&scratch.path().join("data"));
+        // Held until the nodes listen: a cluster picks free ports a moment before it binds them.
+        let starting = (scratch::lock("starting"), ports::shield_others());
+        let _ports = ports::renew(&scratch.path().join("data"));
         let supervisor = start_dev(&scratch, options, program);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let runtime = runtime.expect("a runtime can be made");
         let (restarted, programs, islands) = Default::default();
-        let mut cluster = Cluster { scratch, supervisor, restarted, programs, islands, runtime };
+        let mut cluster =
+            Cluster { scratch, supervisor, restarted, programs, islands, runtime, _ports };
         cluster.wait_nodes(options.nodes);
         drop(starting);
         cluster.wait_ready(options.nodes);
@@ -144,6 +162,18 @@ impl Cluster {
     /// The folder given as `--data`.
     pub fn data(&self) -> PathBuf {
         self.scratch.path().join("data")
+    }
+
+    /// The configuration file of a node.
+    pub fn config(&self, id: u32) -> String {
+        self.scratch.file(&format!("data/node-{id}/config.toml"))
+    }
+
+    /// Puts an empty disk in the place of a stopped node's first pool.
+    pub fn give_new_disk(&self, id: u32) {
+        let pool = self.scratch.file(&format!("data/node-{id}/pool"));
+        process::run("rm", &["-f", &pool]);
+        process::run("fallocate", &["--length", POOL_SIZE, &pool]);
     }
 
     /// All nodes, as `dev.json` has them now.
@@ -302,195 +332,6 @@ impl Cluster {
     }
 }
 
-/// Queries to the admin API.
-impl Cluster {
-    /// Calls a node's admin API. Returns `None` if the node is unreachable.
-    pub fn ask<T>(
-        &self,
-        id: u32,
-        call: impl AsyncFnOnce(&mut api::admin_client::AdminClient<tonic::transport::Channel>) -> T,
-    ) -> Option<T> {
-        let node = self.nodes().into_iter().find(|node| node.id == id)?;
-        if !process::is_alive(node.pid) {
-            return None;
-        }
-        let address = tonic::transport::Endpoint::from_shared(node.grpc).ok()?;
-        let address = address.timeout(Duration::from_secs(5));
-        self.runtime.block_on(async {
-            let channel = address.connect().await.ok()?;
-            Some(call(&mut api::admin_client::AdminClient::new(channel)).await)
-        })
-    }
-
-    /// Whether a node says that it is ready.
-    pub fn is_ready(&self, id: u32) -> bool {
-        let answer = self.ask(id, async |client| client.health(api::HealthRequest {}).await);
-        matches!(answer, Some(Ok(health)) if health.get_ref().ready)
-    }
-
-    /// The replicas of a volume, as the first node that answers sees them.
-    pub fn replicas(&self, volume: &str) -> Vec<api::Replica> {
-        self.replicas_seen(volume).unwrap_or_default()
-    }
-
-    fn replicas_seen(&self, volume: &str) -> Option<Vec<api::Replica>> {
-        let request = || api::ListReplicasRequest { volume: volume.into(), node: String::new() };
-        self.nodes().iter().find_map(|node| {
-            let answer = self.ask(node.id, async |client| client.list_replicas(request()).await);
-            Some(answer?.ok()?.into_inner().replicas)
-        })
-    }
-
-    /// The node that leads a volume.
-    ///
-    /// # Panics
-    /// When no leader appears in time.
-    #[track_caller]
-    pub fn leader(&self, volume: &str) -> u32 {
-        let leads = |replica: &api::Replica| {
-            replica.live && replica.role == api::ReplicaRole::Leader as i32
-        };
-        wait::until("a leader", READY, || {
-            let leaders = self.replicas(volume).into_iter().filter(leads);
-            // A deposed leader still claims the role until it sees the new term.
-            leaders.max_by_key(|replica| replica.term).map(|replica| replica.node)
-        })
-    }
-
-    /// Moves the leader of a volume to a node.
-    ///
-    /// # Panics
-    /// When it does not go there.
-    #[track_caller]
-    pub fn move_leader(&self, volume: &str, node: u32) {
-        wait::until_true(&format!("the leader on node {node}"), READY, || {
-            let request =
-                || api::MoveLeaderRequest { volume: volume.into(), node: node.to_string() };
-            let moved = self.ask(node, async |client| client.move_leader(request()).await);
-            matches!(moved, Some(Ok(answer)) if answer.get_ref().leader_node == node)
-        });
-    }
-
-    /// Waits until a volume has a leader and every replica is live and in sync.
-    ///
-    /// # Panics
-    /// On timeout.
-    #[track_caller]
-    pub fn wait_in_sync(&self, volume: &str) {
-        wait::until_true(&format!("replicas of {volume} in sync"), 2 * READY, || {
-            let replicas = self.replicas(volume);
-            let leads = |r: &api::Replica| r.role == api::ReplicaRole::Leader as i32;
-            !replicas.is_empty()
-                && replicas.iter().any(leads)
-                && replicas.iter().all(|replica| replica.live && replica.in_sync)
-        });
-    }
-
-    /// Waits until every running node sees the volume as ready. Creation returns as soon as one
-    /// node does, and the others might still refuse a client because they do not know the volume.
-    ///
-    /// # Panics
-    /// On timeout.
-    #[track_caller]
-    pub fn wait_known(&self, volume: &str) {
-        let is_ready =
-            |it: &api::Volume| it.name == volume && it.phase == api::VolumePhase::Ready as i32;
-        for node in self.nodes().iter().filter(|node| process::is_alive(node.pid)) {
-            wait::until_true(&format!("node {} knows {volume}", node.id), READY, || {
-                let request = api::ListVolumesRequest::default;
-                let answer = self.ask(node.id, async |it| it.list_volumes(request()).await);
-                matches!(answer, Some(Ok(list)) if list.get_ref().volumes.iter().any(is_ready))
-            });
-        }
-    }
-
-    /// Waits until node 1's status lists a reason with this code and object.
-    ///
-    /// # Panics
-    /// On timeout.
-    #[track_caller]
-    pub fn wait_for_reason(&self, code: &str, object: &str) {
-        let is_it = |it: &api::HealthReason| it.code == code && it.object == object;
-        wait::until_true(&format!("{code} of {object}"), 2 * READY, || {
-            let answer = self.ask(1, async |it| it.get_status(api::GetStatusRequest {}).await);
-            matches!(answer, Some(Ok(status)) if status.get_ref().reasons.iter().any(is_it))
-        });
-    }
-
-    /// Reads the whole of `demo` from each node's own replica and compares.
-    ///
-    /// # Panics
-    /// When two replicas differ.
-    #[track_caller]
-    pub fn assert_replicas_are_equal(&self) {
-        self.sum_of("demo");
-    }
-
-    /// The SHA-256 of a volume, read whole from each node's own replica, by letting each lead in
-    /// turn.
-    ///
-    /// # Panics
-    /// When two replicas differ.
-    #[track_caller]
-    pub fn sum_of(&self, volume: &str) -> String {
-        let nodes: Vec<u32> = self.replicas(volume).iter().map(|replica| replica.node).collect();
-        let mut sums = Vec::new();
-        for node in nodes {
-            self.wait_in_sync(volume);
-            self.move_leader(volume, node);
-            let read = format!("nbdcopy '{}' - | sha256sum", self.uri_of(node, volume));
-            let sum = process::run("bash", &["-o", "pipefail", "-c", &read]);
-            sums.push((node, sum.split(' ').next().unwrap_or_default().to_owned()));
-            assert_eq!(self.leader(volume), node, "the leader moved during the comparison");
-        }
-        assert!(sums.windows(2).all(|pair| pair[0].1 == pair[1].1), "replicas differ: {sums:?}");
-        sums.pop().expect("a volume has a replica").1
-    }
-
-    /// The metrics page of a node.
-    ///
-    /// # Panics
-    /// When it is not served.
-    #[track_caller]
-    pub fn metrics(&self, id: u32) -> String {
-        let url = self.node(id).metrics;
-        let (status, body) = http::get(&url).unwrap_or_else(|error| panic!("{url}: {error}"));
-        assert_eq!(status, 200, "{url}: {body}");
-        body
-    }
-
-    /// The metrics page of a node, if it answers.
-    pub fn try_metrics(&self, id: u32) -> Option<String> {
-        http::get(&self.node(id).metrics).ok().map(|(_, body)| body)
-    }
-
-    /// The sum of a metric of a node over all its labels; 0 where it has none.
-    ///
-    /// # Panics
-    /// When the page is not served.
-    #[track_caller]
-    pub fn metric(&self, id: u32, name: &str) -> u64 {
-        let page = self.metrics(id);
-        let of = |line: &str| {
-            let rest = line.strip_prefix(name)?;
-            let labelled = rest.starts_with(' ') || rest.starts_with('{');
-            if labelled { rest.rsplit(' ').next()?.parse::<f64>().ok() } else { None }
-        };
-        page.lines().filter_map(of).sum::<f64>() as u64
-    }
-
-    /// Runs `ballastctl` against a node and returns what it printed.
-    ///
-    /// # Panics
-    /// When it fails.
-    #[track_caller]
-    pub fn ballastctl(&self, id: u32, arguments: &[&str]) -> String {
-        let program = scratch::program("ballastctl").display().to_string();
-        let grpc = self.node(id).grpc;
-        process::run(&program, &[&["--endpoint", &grpc], arguments].concat())
-    }
-}
-
 impl Drop for Cluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
@@ -529,15 +370,6 @@ impl Drop for Cluster {
 fn print_end(name: &str, log: &str) {
     let tail: Vec<&str> = log.lines().rev().take(40).collect();
     eprintln!("the end of {name}'s log, last line first:\n{}", tail.join("\n"));
-}
-
-/// Takes a lock to hold until the nodes listen, because a cluster picks free ports a moment before
-/// it binds them. A file lock, since two test binaries may run at once.
-fn one_at_a_time() -> File {
-    let path = scratch::root().join("starting");
-    let file = File::create(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    file.lock().unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    file
 }
 
 fn start_dev(scratch: &Scratch, options: &Options, program: &Path) -> Running {

@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod commits;
 pub mod disk;
 pub mod filesystem;
+pub mod guide;
 pub mod http;
 pub mod kubernetes;
 pub mod machine;
@@ -24,6 +25,7 @@ pub mod ports;
 pub mod postgres;
 pub mod process;
 pub mod scratch;
+pub mod skip;
 pub mod slow_link;
 pub mod verify;
 pub mod vm;
@@ -35,7 +37,7 @@ pub fn repository() -> &'static std::path::Path {
     package.ancestors().nth(2).expect("the crate lies in tests/e2e")
 }
 
-/// A repetition count: `long` if `BALLAST_E2E_LONG` is set, else `short`.
+/// A repetition count: `long` if `BALLAST_LONG` is set, else `short`.
 pub fn times(short: usize, long: usize) -> usize {
-    if std::env::var_os("BALLAST_E2E_LONG").is_some() { long } else { short }
+    if std::env::var_os("BALLAST_LONG").is_some() { long } else { short }
 }

@@ -117,6 +117,11 @@ impl Plain {
         self.running[node - 1] = Some(Running::start(&log, &command, false));
     }
 
+    /// Takes over a node's process that the test has started.
+    pub fn adopt(&mut self, node: usize, process: Running) {
+        self.running[node - 1] = Some(process);
+    }
+
     /// A node's process.
     pub fn process(&self, node: usize) -> &Running {
         self.running[node - 1].as_ref().expect("it runs")

@@ -1,16 +1,24 @@
 //! Folders for one test each, most of them below `target/e2e`, gone when the test ends well.
 //!
-//! What an interrupted run left behind (processes, mounts, loop devices, folders) is removed
-//! before the first test of the next run, and only if its owner is dead.
+//! What an interrupted test left behind (processes, mounts, loop devices, folders) is removed when
+//! the next process makes its first folder, and only if its owner is dead.
 
-use std::fs;
+use std::fs::{self, File};
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Once;
+use std::time::Duration;
 
 use crate::process;
 
-static SWEEP: Once = Once::new();
+static CLEAN_UP: Once = Once::new();
+
+/// Marks the folder of a failed test.
+const FAILED: &str = "test-failed";
+
+/// How long a failed test's folder is kept. Each test may be a process of its own, so the next one
+/// begins before anybody has read the logs.
+const KEEP_FAILED: Duration = Duration::from_secs(3600);
 
 /// A folder of its own for one test.
 #[derive(Debug)]
@@ -24,7 +32,7 @@ impl Scratch {
     /// # Panics
     /// When the file system refuses.
     pub fn new(test: &str) -> Scratch {
-        SWEEP.call_once(sweep);
+        CLEAN_UP.call_once(clean_up);
         Scratch::below(&root(), test)
     }
 
@@ -33,7 +41,7 @@ impl Scratch {
     /// # Panics
     /// When the file system refuses.
     pub fn public(test: &str) -> Scratch {
-        SWEEP.call_once(sweep);
+        CLEAN_UP.call_once(clean_up);
         Scratch::below(&public_root(), test)
     }
 
@@ -58,7 +66,9 @@ impl Drop for Scratch {
     /// Keeps the folder of a failed test: its logs say why.
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("left for you to look at: {}", self.path.display());
+            // Without the mark the folder is only removed earlier.
+            let _ = File::create(self.path.join(FAILED));
+            eprintln!("kept for an hour: {}", self.path.display());
         } else if let Err(error) = fs::remove_dir_all(&self.path) {
             eprintln!("{} stays: {error}", self.path.display());
         }
@@ -68,6 +78,18 @@ impl Drop for Scratch {
 /// The build's `target/e2e`.
 pub fn root() -> PathBuf {
     binaries().parent().expect("binaries lie in target/PROFILE").join("e2e")
+}
+
+/// Waits for the lock of this name, which all test processes share, and holds it until the file is
+/// dropped.
+///
+/// # Panics
+/// When the file system refuses.
+pub fn lock(name: &str) -> File {
+    let path = root().join(format!("{name}.lock"));
+    let file = fs::create_dir_all(root()).and_then(|()| File::create(&path));
+    let locked = file.and_then(|file| file.lock().map(|()| file));
+    locked.unwrap_or_else(|error| panic!("{}: {error}", path.display()))
 }
 
 fn public_root() -> PathBuf {
@@ -95,15 +117,22 @@ pub fn program(name: &str) -> PathBuf {
 }
 
 /// Cleans up after interrupted runs.
-fn sweep() {
+fn clean_up() {
+    // A second process might detach a loop device whose number a running test has got meanwhile.
+    let _alone = lock("clean-up");
     let entries = [root(), public_root()].into_iter().filter_map(|root| fs::read_dir(root).ok());
     for entry in entries.flatten().flatten() {
         let name = entry.file_name().to_string_lossy().into_owned();
         let owner = name.rsplit('-').next().and_then(|pid| pid.parse().ok());
-        if owner.is_some_and(|pid| !process::is_alive(pid)) {
+        if owner.is_some_and(|pid| !process::is_alive(pid)) && !has_just_failed(&entry.path()) {
             clear(&entry.path());
         }
     }
+}
+
+fn has_just_failed(folder: &Path) -> bool {
+    let failed = fs::metadata(folder.join(FAILED)).and_then(|mark| mark.modified());
+    failed.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < KEEP_FAILED))
 }
 
 fn clear(folder: &Path) {
@@ -127,14 +156,16 @@ pub fn unmount_below(folder: &Path) {
         .map(|(device, _)| device)
         .collect();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
+    // Detach first, which takes effect at the last close. Unmounting may free a device by itself,
+    // and its number may then be another test's.
+    for device in &ours {
+        let _ = Command::new("losetup").args(["-d", device]).status();
+    }
     for line in mounts.lines().rev() {
         let mut words = line.split(' ');
         let (source, target) = (words.next().unwrap_or(""), words.next().unwrap_or(""));
         if ours.contains(&source) || target.starts_with(&folder) {
             let _ = Command::new("umount").args(["-l", target]).status();
         }
-    }
-    for device in ours {
-        let _ = Command::new("losetup").args(["-d", device]).status();
     }
 }

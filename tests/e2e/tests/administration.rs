@@ -91,115 +91,120 @@ fn status_reports_the_cause_and_start_of_an_outage() {
     assert!(log.contains("node=host-3") && !log.contains("node-3"), "{log}");
 }
 
-#[test]
-fn status_leads_through_the_replacement_of_a_disk() {
-    let mut plain = Plain::running("rebuild", 3);
-    plain.create(1, "db", "3");
-    plain.io(1, "db", "write -P 7 0 32M");
-    wait_used(&plain, 32);
-    plain.kill(3);
-    // A new machine, at a new address.
-    move_peer(&plain, 3, 3, plain.ports(4).peer);
-    plain.format(3, &[]);
-    plain.start(3);
-    let status = plain.wait_status(1, "is not the one that host-3 is known by");
-    assert_has(&status, &["node host-3 runs", "ballastctl pool replace"]);
-    plain.kill(3);
-    plain.wait_status(1, "Health:      degraded");
-    let number = plain.json(1, "pool replace --node host-3 --yes")["replacement"].to_string();
-    assert_has(&plain.wait_status(1, &format!("--replacement {number}")), &["pool-lost"]);
-    for other in [1, 2] {
-        let slow = slow_link::from(&format!("127.0.0.1:{}", plain.ports(other).peer), 3 << 20);
-        move_peer(&plain, 3, other, slow);
-        let is_short = |page: &str| {
-            let kept = page.lines().find(|line| line.starts_with("ballast_retained_bytes"));
-            kept.and_then(|line| line.rsplit(' ').next()?.parse().ok()) < Some(16_u64 << 20)
+mod long {
+    use super::*;
+
+    #[test]
+    fn status_leads_through_the_replacement_of_a_disk() {
+        let mut plain = Plain::running("rebuild", 3);
+        plain.create(1, "db", "3");
+        plain.io(1, "db", "write -P 7 0 32M");
+        wait_used(&plain, 32);
+        plain.kill(3);
+        // A new machine, at a new address.
+        move_peer(&plain, 3, 3, plain.ports(4).peer);
+        plain.format(3, &[]);
+        plain.start(3);
+        let status = plain.wait_status(1, "is not the one that host-3 is known by");
+        assert_has(&status, &["node host-3 runs", "ballastctl pool replace"]);
+        plain.kill(3);
+        plain.wait_status(1, "Health:      degraded");
+        let number = plain.json(1, "pool replace --node host-3 --yes")["replacement"].to_string();
+        assert_has(&plain.wait_status(1, &format!("--replacement {number}")), &["pool-lost"]);
+        for other in [1, 2] {
+            let slow = slow_link::from(&format!("127.0.0.1:{}", plain.ports(other).peer), 3 << 20);
+            move_peer(&plain, 3, other, slow);
+            let is_short = |page: &str| {
+                let kept = page.lines().find(|line| line.starts_with("ballast_retained_bytes"));
+                kept.and_then(|line| line.rsplit(' ').next()?.parse().ok()) < Some(16_u64 << 20)
+            };
+            until_true("the log is given up", 60, || is_short(&plain.page(other, "/metrics").1));
+        }
+        plain.format(3, &["--replacement", &number]);
+        plain.start(3);
+        assert_has(
+            &plain.wait_status(1, "on host-3 is being rebuilt"),
+            &["of 32 MiB", "/s, ", "s left"],
+        );
+        assert_has(&plain.say(2, "volume show db"), &["Rebuilding: on host-3", "of 32 MiB"]);
+        let replicas = plain.json(1, "volume show db")["replicas"].clone();
+        let new =
+            replicas.as_array().and_then(|all| all.iter().find(|it| it["rebuild"].is_object()));
+        assert!(new.is_some_and(|it| it["lag_bytes"] == it["rebuild"]["left_bytes"]), "{replicas}");
+        let pages = plain.page(1, "/metrics").1 + &plain.page(2, "/metrics").1;
+        assert_has(&pages, &["ballast_rebuild_left_bytes{volume=\"db\",peer=\"host-3\""]);
+        plain.wait_well(1, 3);
+        assert_eq!(plain.json(1, "node show host-3")["node"]["pools"], 1);
+    }
+
+    #[test]
+    fn host_names_resolve_and_peers_follow_an_address_change() {
+        let mut plain = Plain::described("moves", 3);
+        (1..=3).for_each(|node| plain.edit(node, "127.0.0.1", "localhost"));
+        plain.install(3);
+        plain.wait_well(1, 3);
+        assert_has(&run(&ballastd(), &["check", "--config", &plain.file(1)]), &[": answers"]);
+        plain.create(1, "db", "3");
+        plain.stop(3);
+        let port = plain.ports(4).peer;
+        move_peer(&plain, 3, 3, port);
+        plain.start(3);
+        plain.wait_well(1, 3);
+        plain.kill(2);
+        plain.io(1, "db", "write 0 1M");
+        let moved = format!("localhost:{port}");
+        until_true("the new address", 60, || plain.say(1, "node list").contains(&moved));
+    }
+
+    #[test]
+    fn peers_report_a_misconfigured_node_and_log_it_once() {
+        let mut plain = Plain::described("wrong-file", 3);
+        plain.edit(3, "0f2b5c3e", "0f2b5c3f");
+        plain.install(3);
+        plain.wait_status(1, "has never joined: node belongs to cluster 0f2b5c3f");
+        plain.wait_status(3, "has not joined yet: node belongs to cluster 0f2b5c3e");
+        plain.wait_status(1, "2 of 3 up");
+        let checked = output(&ballastd(), &["check", "--config", &plain.file(2)]);
+        assert_has(&String::from_utf8_lossy(&checked.stdout), &["a node of cluster 0f2b5c3f"]);
+        plain.stop(2);
+        plain.edit(2, "host-2", "other");
+        plain.start(2);
+        assert_has(&plain.wait_status(1, "node-refused"), &["a node keeps its name"]);
+        // By now both nodes have dialled each other several times on each lane.
+        let log = plain.process(1).log();
+        assert_eq!(log.matches("0f2b5c3f").count(), 2, "once for each direction: {log}");
+    }
+
+    #[test]
+    fn the_log_is_rate_limited_and_reports_sighup_and_a_grown_disk() {
+        let mut plain = Plain::running("log", 1);
+        plain.stop(1);
+        run("truncate", &["-s", "+1G", &plain.scratch.file("pool-1")]);
+        plain.start(1);
+        plain.wait_well(1, 1);
+        for _ in 0..600 {
+            let mut stranger =
+                TcpStream::connect(("127.0.0.1", plain.ports(1).peer)).expect("it listens");
+            stranger.write_all(&[b'?'; 256]).expect("it reads");
+            assert!(!matches!(stranger.read(&mut [0]), Ok(1)), "it is cut off");
+        }
+        plain.process(1).signal(Signal::SIGHUP);
+        let log = wait_log(&plain, 1, "SIGHUP changes nothing");
+        assert!((200..220).contains(&log.matches("connection is no peer").count()), "{log}");
+        assert_has(&log, &["the disk has grown", "1 GiB"]);
+        plain.wait_well(1, 1);
+    }
+
+    #[test]
+    fn format_explains_a_foreign_disk_and_a_non_utf8_config() {
+        let plain = Plain::described("foreign", 1);
+        let refusal = || {
+            let refused = output(&ballastd(), &["format", "--config", &plain.file(1)]);
+            String::from_utf8_lossy(&refused.stderr).into_owned()
         };
-        until_true("the log is given up", 60, || is_short(&plain.page(other, "/metrics").1));
+        run("mkfs.ext4", &["-q", "-L", "photos", &plain.scratch.file("pool-1"), "384M"]);
+        assert_has(&refusal(), &["TYPE=ext4", "LABEL=photos", "--overwrite-foreign"]);
+        std::fs::write(plain.file(1), b"node = 1\n# Gr\xf6\xdfe\n").expect("it can be written");
+        assert_has(&refusal(), &["in line 2: save it as UTF-8"]);
     }
-    plain.format(3, &["--replacement", &number]);
-    plain.start(3);
-    assert_has(
-        &plain.wait_status(1, "on host-3 is being rebuilt"),
-        &["of 32 MiB", "/s, ", "s left"],
-    );
-    assert_has(&plain.say(2, "volume show db"), &["Rebuilding: on host-3", "of 32 MiB"]);
-    let replicas = plain.json(1, "volume show db")["replicas"].clone();
-    let new = replicas.as_array().and_then(|all| all.iter().find(|it| it["rebuild"].is_object()));
-    assert!(new.is_some_and(|it| it["lag_bytes"] == it["rebuild"]["left_bytes"]), "{replicas}");
-    let pages = plain.page(1, "/metrics").1 + &plain.page(2, "/metrics").1;
-    assert_has(&pages, &["ballast_rebuild_left_bytes{volume=\"db\",peer=\"host-3\""]);
-    plain.wait_well(1, 3);
-    assert_eq!(plain.json(1, "node show host-3")["node"]["pools"], 1);
-}
-
-#[test]
-fn host_names_resolve_and_peers_follow_an_address_change() {
-    let mut plain = Plain::described("moves", 3);
-    (1..=3).for_each(|node| plain.edit(node, "127.0.0.1", "localhost"));
-    plain.install(3);
-    plain.wait_well(1, 3);
-    assert_has(&run(&ballastd(), &["check", "--config", &plain.file(1)]), &[": answers"]);
-    plain.create(1, "db", "3");
-    plain.stop(3);
-    let port = plain.ports(4).peer;
-    move_peer(&plain, 3, 3, port);
-    plain.start(3);
-    plain.wait_well(1, 3);
-    plain.kill(2);
-    plain.io(1, "db", "write 0 1M");
-    let moved = format!("localhost:{port}");
-    until_true("the new address", 60, || plain.say(1, "node list").contains(&moved));
-}
-
-#[test]
-fn peers_report_a_misconfigured_node_and_log_it_once() {
-    let mut plain = Plain::described("wrong-file", 3);
-    plain.edit(3, "0f2b5c3e", "0f2b5c3f");
-    plain.install(3);
-    plain.wait_status(1, "has never joined: node belongs to cluster 0f2b5c3f");
-    plain.wait_status(3, "has not joined yet: node belongs to cluster 0f2b5c3e");
-    plain.wait_status(1, "2 of 3 up");
-    let checked = output(&ballastd(), &["check", "--config", &plain.file(2)]);
-    assert_has(&String::from_utf8_lossy(&checked.stdout), &["a node of cluster 0f2b5c3f"]);
-    plain.stop(2);
-    plain.edit(2, "host-2", "other");
-    plain.start(2);
-    assert_has(&plain.wait_status(1, "node-refused"), &["a node keeps its name"]);
-    // By now both nodes have dialled each other several times on each lane.
-    let log = plain.process(1).log();
-    assert_eq!(log.matches("0f2b5c3f").count(), 2, "once for each direction: {log}");
-}
-
-#[test]
-fn the_log_is_rate_limited_and_reports_sighup_and_a_grown_disk() {
-    let mut plain = Plain::running("log", 1);
-    plain.stop(1);
-    run("truncate", &["-s", "+1G", &plain.scratch.file("pool-1")]);
-    plain.start(1);
-    plain.wait_well(1, 1);
-    for _ in 0..600 {
-        let mut stranger =
-            TcpStream::connect(("127.0.0.1", plain.ports(1).peer)).expect("it listens");
-        stranger.write_all(&[b'?'; 256]).expect("it reads");
-        assert!(!matches!(stranger.read(&mut [0]), Ok(1)), "it is cut off");
-    }
-    plain.process(1).signal(Signal::SIGHUP);
-    let log = wait_log(&plain, 1, "SIGHUP changes nothing");
-    assert!((200..220).contains(&log.matches("connection is no peer").count()), "{log}");
-    assert_has(&log, &["the disk has grown", "1 GiB"]);
-    plain.wait_well(1, 1);
-}
-
-#[test]
-fn format_explains_a_foreign_disk_and_a_non_utf8_config() {
-    let plain = Plain::described("foreign", 1);
-    let refusal = || {
-        let refused = output(&ballastd(), &["format", "--config", &plain.file(1)]);
-        String::from_utf8_lossy(&refused.stderr).into_owned()
-    };
-    run("mkfs.ext4", &["-q", "-L", "photos", &plain.scratch.file("pool-1"), "384M"]);
-    assert_has(&refusal(), &["TYPE=ext4", "LABEL=photos", "--overwrite-foreign"]);
-    std::fs::write(plain.file(1), b"node = 1\n# Gr\xf6\xdfe\n").expect("it can be written");
-    assert_has(&refusal(), &["in line 2: save it as UTF-8"]);
 }

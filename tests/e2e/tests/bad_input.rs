@@ -1,4 +1,6 @@
 //! What must be refused: a clear error, an exit code that is not 0, and nothing written.
+//!
+//! `daemon/tests/bad_input.rs` has the wrong configurations, flags and disks of a single node.
 
 use std::path::PathBuf;
 use std::process::Output;
@@ -7,7 +9,6 @@ use std::time::{Duration, Instant};
 use ballast_e2e::cluster::Cluster;
 use ballast_e2e::process::{output, run};
 use ballast_e2e::scratch;
-use ballast_e2e::wait;
 
 /// Asserts a non-zero exit code, no panic, and a message that contains `names`.
 #[track_caller]
@@ -58,44 +59,6 @@ fn invalid_volume_requests_are_refused() {
     assert!(!output("nbdinfo", &[&cluster.uri(1).replace("demo", "nope")]).status.success());
 }
 
-#[test]
-fn an_nbd_or_metrics_port_given_as_endpoint_is_diagnosed() {
-    let cluster = Cluster::start("bad-endpoint");
-    let program = scratch::program("ballastctl").display().to_string();
-    let node = cluster.node(1);
-    let other = |url: &str| {
-        let address = url.split("://").nth(1).expect("an address");
-        address.split('/').next().expect("an address").to_owned()
-    };
-    for (url, says) in [(&node.nbd, "an NBD server"), (&node.metrics, "a web server")] {
-        let asked = output(&program, &["--endpoint", &other(url), "volume", "list"]);
-        assert_refused("another port", &asked, &format!("{says} answers there"));
-    }
-}
-
-/// A client that never retries survives an election, and gets a clear error if there is no quorum.
-#[test]
-fn an_export_without_quorum_is_refused_promptly_with_a_reason() {
-    /// `NBD_OPEN_SECONDS_MAX`, plus slack for a busy machine.
-    const SECONDS: u64 = 10 + 3;
-    let mut cluster = Cluster::start("bad-quorum");
-    let uri = cluster.uri(1);
-    let write = || output("qemu-io", &["-f", "raw", "-c", "write -P 7 0 4k", &uri]);
-    cluster.move_leader("demo", 2);
-    cluster.kill(2);
-    let during_election = write();
-    assert!(during_election.status.success(), "{during_election:?}");
-    cluster.kill(3);
-    let start = Instant::now();
-    let refused = write();
-    let took = start.elapsed();
-    assert_refused("no quorum", &refused, "no quorum of replicas that this node reaches");
-    assert_refused("no quorum", &refused, "no link to node-2, node-3");
-    assert!(took < Duration::from_secs(SECONDS), "{took:?}");
-    cluster.restart(3);
-    run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 4k", &uri]);
-}
-
 /// The pool file of a node of the development cluster.
 fn pool_file(cluster: &Cluster, id: u32) -> PathBuf {
     let find = format!(
@@ -117,45 +80,6 @@ fn checksum(file: &std::path::Path) -> String {
     run("sha256sum", &[&file.display().to_string()])
 }
 
-#[test]
-fn a_pool_in_use_is_refused() {
-    let cluster = Cluster::start("bad-in-use");
-    assert_refused("a second process", &dev_node(&cluster, 2), "in use");
-    assert!(cluster.is_ready(2), "the first goes on");
-}
-
-#[test]
-fn damaged_and_foreign_disks_are_refused_and_not_touched() {
-    let mut cluster = Cluster::start("bad-disks");
-    cluster.kill(3);
-    let pool = pool_file(&cluster, 3);
-    let path = pool.display().to_string();
-    let good = cluster.scratch.file("good-pool");
-    run("cp", &["--sparse=always", &path, &good]);
-    let damage = |what: &str, script: &str, names: &str| {
-        run("cp", &["--sparse=always", &good, &path]);
-        run("bash", &["-c", &script.replace("POOL", &format!("'{path}'"))]);
-        let before = checksum(&pool);
-        assert_refused(what, &dev_node(&cluster, 3), names);
-        assert_eq!(checksum(&pool), before, "{what}: the disk was written to");
-    };
-    damage(
-        "a foreign disk",
-        "truncate -s 0 POOL && truncate -s 64M POOL && mkfs.ext4 -q -F POOL",
-        "superblock",
-    );
-    damage("a disk cut short", "truncate -s 2048 POOL", "pool");
-    damage(
-        "zeroes at both ends",
-        "dd if=/dev/zero of=POOL bs=1M count=1 conv=notrunc status=none; \
-        dd if=/dev/zero of=POOL bs=1M seek=$(( $(stat -c %s POOL) / 1048576 - 1 )) count=1 conv=notrunc status=none",
-        "superblock",
-    );
-    run("cp", &["--sparse=always", &good, &path]);
-    cluster.restart(3);
-    cluster.wait_in_sync("demo");
-}
-
 /// A configuration of one node with this much memory for clients' requests.
 fn with_requests(requests: &str) -> String {
     format!(
@@ -165,39 +89,84 @@ fn with_requests(requests: &str) -> String {
     )
 }
 
-#[test]
-fn configurations_that_are_wrong_are_refused() {
-    let scratch = ballast_e2e::scratch::Scratch::new("bad-config");
-    let program = scratch::program("ballastd").display().to_string();
-    let file = scratch.file("config.toml");
-    for (what, text, names) in [
-        ("an unknown key", "no_such_key = 1\n", "no_such_key"),
-        ("not TOML", "= = =\n", "config.toml"),
-        ("no memory", with_requests("0").as_str(), "32MiB"),
-        ("memory beyond all machines", with_requests("\"4096TiB\"").as_str(), "64GiB"),
-    ] {
-        std::fs::write(&file, text).expect("a file can be written");
-        assert_refused(
-            what,
-            &output("timeout", &["20", &program, "run", "--config", &file]),
-            names,
-        );
+mod long {
+    use super::*;
+
+    #[test]
+    fn an_nbd_or_metrics_port_given_as_endpoint_is_diagnosed() {
+        let cluster = Cluster::start("bad-endpoint");
+        let program = scratch::program("ballastctl").display().to_string();
+        let node = cluster.node(1);
+        let other = |url: &str| {
+            let address = url.split("://").nth(1).expect("an address");
+            address.split('/').next().expect("an address").to_owned()
+        };
+        for (url, says) in [(&node.nbd, "an NBD server"), (&node.metrics, "a web server")] {
+            let asked = output(&program, &["--endpoint", &other(url), "volume", "list"]);
+            assert_refused("another port", &asked, &format!("{says} answers there"));
+        }
     }
-    let missing = scratch.file("missing.toml");
-    assert_refused(
-        "no file",
-        &output("timeout", &["20", &program, "run", "--config", &missing]),
-        "missing.toml",
-    );
-    let data = scratch.file("data");
-    let dev = |more: &[&str]| {
-        output("timeout", &[&["20", &program, "dev", "--data", &data], more].concat())
-    };
-    assert_refused("two nodes", &dev(&["--nodes", "2"]), "nodes");
-    assert_refused("a volume without size", &dev(&["--volume", "x"]), "size");
-    assert_refused("a bad size", &dev(&["--volume", "x=12parsecs"]), "12parsecs");
-    assert!(!std::path::Path::new(&data).exists(), "nothing was written");
-    wait::until_true("no process left", 5, || {
-        ballast_e2e::process::with_argument_below(scratch.path()).is_empty()
-    });
+
+    /// A client that never retries survives an election, and gets a clear error if there is no
+    /// quorum.
+    #[test]
+    fn an_export_without_quorum_is_refused_promptly_with_a_reason() {
+        /// `NBD_OPEN_SECONDS_MAX`, plus slack for a busy machine.
+        const SECONDS: u64 = 10 + 3;
+        let mut cluster = Cluster::start("bad-quorum");
+        let uri = cluster.uri(1);
+        let write = || output("qemu-io", &["-f", "raw", "-c", "write -P 7 0 4k", &uri]);
+        cluster.move_leader("demo", 2);
+        cluster.kill(2);
+        let during_election = write();
+        assert!(during_election.status.success(), "{during_election:?}");
+        cluster.kill(3);
+        let start = Instant::now();
+        let refused = write();
+        let took = start.elapsed();
+        assert_refused("no quorum", &refused, "no quorum of replicas that this node reaches");
+        assert_refused("no quorum", &refused, "no link to node-2, node-3");
+        assert!(took < Duration::from_secs(SECONDS), "{took:?}");
+        cluster.restart(3);
+        run("qemu-io", &["-f", "raw", "-c", "read -P 7 0 4k", &uri]);
+    }
+
+    #[test]
+    fn a_file_system_and_a_disk_of_half_a_block_are_refused_and_not_touched() {
+        let mut cluster = Cluster::start("bad-disks");
+        cluster.kill(3);
+        let pool = pool_file(&cluster, 3);
+        let path = pool.display().to_string();
+        let good = cluster.scratch.file("good-pool");
+        run("cp", &["--sparse=always", &path, &good]);
+        let damage = |what: &str, script: &str, names: &str| {
+            run("cp", &["--sparse=always", &good, &path]);
+            run("bash", &["-c", &script.replace("POOL", &format!("'{path}'"))]);
+            let before = checksum(&pool);
+            assert_refused(what, &dev_node(&cluster, 3), names);
+            assert_eq!(checksum(&pool), before, "{what}: the disk was written to");
+        };
+        damage(
+            "a foreign disk",
+            "truncate -s 0 POOL && truncate -s 64M POOL && mkfs.ext4 -q -F POOL",
+            "superblock",
+        );
+        damage("a disk cut short", "truncate -s 2048 POOL", "pool");
+
+        run("cp", &["--sparse=always", &good, &path]);
+        cluster.restart(3);
+        cluster.wait_in_sync("demo");
+    }
+
+    #[test]
+    fn request_memory_out_of_range_is_refused() {
+        let scratch = scratch::Scratch::new("bad-config");
+        let program = scratch::program("ballastd").display().to_string();
+        let file = scratch.file("config.toml");
+        for (requests, limit) in [("0", "32MiB"), ("\"4096TiB\"", "64GiB")] {
+            std::fs::write(&file, with_requests(requests)).expect("a file can be written");
+            let refused = output("timeout", &["20", &program, "run", "--config", &file]);
+            assert_refused(requests, &refused, limit);
+        }
+    }
 }

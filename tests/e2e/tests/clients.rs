@@ -1,58 +1,52 @@
 //! Other projects' NBD clients on three nodes: bytes in, the same bytes out.
 
-use ballast_e2e::cluster::Cluster;
+use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::filesystem::{self, EXT4, XFS};
 use ballast_e2e::{clients, process};
 
-#[test]
-fn qemu_img_copies_are_identical() {
-    let cluster = Cluster::start("qemu-img");
-    clients::qemu_img_round_trip(&cluster.uri(1), &cluster.scratch);
+/// Creates a volume with space for a file system's image, and returns its URI.
+fn fresh_volume(cluster: &Cluster, node: u32, name: &str) -> String {
+    cluster.ballastctl(node, &["volume", "create", name, "--size", "256MiB", "--wait"]);
+    cluster.uri_of(node, name)
 }
 
 #[test]
-fn nbdcopy_copies_are_identical() {
-    let cluster = Cluster::start("nbdcopy");
-    clients::nbdcopy_round_trip(&cluster.uri(2), &cluster.scratch);
-}
-
-#[test]
-fn nbdinfo_shows_holes() {
-    let cluster = Cluster::start("nbdinfo");
+fn the_tools_of_qemu_and_libnbd_read_back_what_they_wrote() {
+    let cluster = Cluster::start("tools");
     clients::map_shows_holes(&cluster.uri(1), 4096);
     let listed = process::run("nbdinfo", &["--list", &cluster.node(3).nbd]);
     assert!(listed.contains("demo"), "{listed}");
-}
-
-#[test]
-fn qemu_io_patterns_at_odd_offsets_read_back() {
-    let cluster = Cluster::start("qemu-io");
     clients::qemu_io_odd_patterns(&cluster.uri(3));
+    clients::qemu_img_round_trip(&fresh_volume(&cluster, 1, "qemu-img"), &cluster.scratch);
+    clients::nbdcopy_round_trip(&fresh_volume(&cluster, 2, "nbdcopy"), &cluster.scratch);
 }
 
 #[test]
 fn fio_verifies_4k_to_1m_mixed_with_trims() {
-    let cluster = Cluster::start("fio");
+    let cluster = Cluster::with("fio", &Options::volume(256).large_pools());
     clients::fio_verifies(&cluster.uri(1), &cluster.scratch);
 }
 
 #[test]
 fn ext4_is_clean_after_it_was_filled() {
-    let cluster = Cluster::start("ext4");
+    let cluster = Cluster::with("ext4", &Options::volume(1024));
     let (make, check) = EXT4;
     filesystem::holds_files(&cluster.scratch, &cluster.uri(1), make, check);
 }
 
-#[test]
-fn xfs_is_clean_after_it_was_filled() {
-    let cluster = Cluster::start("xfs");
-    let (make, check) = XFS;
-    filesystem::holds_files(&cluster.scratch, &cluster.uri(2), make, check);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_single_node_serves_too() {
-    let options = ballast_e2e::cluster::Options { nodes: 1, ..Default::default() };
-    let cluster = Cluster::with("single", &options);
-    clients::qemu_io_odd_patterns(&cluster.uri(1));
+    #[test]
+    fn xfs_is_clean_after_it_was_filled() {
+        let cluster = Cluster::with("xfs", &Options::volume(1024));
+        let (make, check) = XFS;
+        filesystem::holds_files(&cluster.scratch, &cluster.uri(2), make, check);
+    }
+
+    #[test]
+    fn a_single_node_serves_too() {
+        let cluster = Cluster::with("single", &Options { nodes: 1, ..Options::default() });
+        clients::qemu_io_odd_patterns(&cluster.uri(1));
+    }
 }

@@ -2,12 +2,11 @@
 
 use std::fs;
 
-use crate::csi_driver::{
-    Csi, MIB, Used, block, bytes_of, code, is_mounted, may_grow_ext4, mounted,
-};
+use crate::csi_driver::{Csi, MIB, Used, block, bytes_of, code, is_mounted, mounted};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::volume_usage::Unit;
 use ballast_e2e::process::{output, run};
+use ballast_e2e::skip::may_grow_ext4;
 use nix::sys::signal::Signal;
 use tonic::{Code, Status};
 
@@ -61,7 +60,7 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
         }
     }
     for name in &skipped {
-        println!("skipped: {name}");
+        println!("csi-sanity left out: {name}");
     }
     let unknown: Vec<&String> = skipped
         .iter()
@@ -74,48 +73,53 @@ fn csi_sanity_passes_and_skips_only_what_is_not_advertised() {
 }
 
 #[test]
-fn a_file_system_lives_through_the_loss_of_its_node_and_grows_while_mounted() {
-    for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
-        let mut csi = Csi::start(&format!("csi-{fs_type}"));
-        let used = csi.create("data", mib, mounted(Mode::SingleNodeMultiWriter, fs_type));
-        for _ in 0..2 {
-            csi.stage(&used).expect("it is staged");
-        }
-        let target = csi.publish(&used, "pod-1").expect("it is published");
-        assert_eq!(csi.publish(&used, "pod-1").expect("again"), target);
-        let second = csi.publish(&used, "pod-2").expect("a second pod of this host");
-        assert_eq!(code(csi.unstage(&used)), Code::FailedPrecondition, "it is in use");
+fn ext4_lives_through_the_loss_of_its_node() {
+    lives_through_the_loss_of_its_node("ext4", 64, false);
+}
 
-        let file = format!("{target}/file");
-        run("dd", &["if=/dev/urandom", &format!("of={file}"), "bs=1M", "count=20", "status=none"]);
-        let sum = run("sha256sum", &[&file]);
-        csi.cluster.kill(1);
-        let more = format!("{second}/more");
-        let write = ["if=/dev/zero", &format!("of={more}"), "bs=1M", "count=10", "conv=fsync"];
-        run("dd", &write);
-        csi.cluster.restart(1);
+#[test]
+fn xfs_lives_through_the_loss_of_its_node_and_grows_while_mounted() {
+    lives_through_the_loss_of_its_node("xfs", 320, true);
+}
 
-        if fs_type == "ext4" && !may_grow_ext4() {
-            println!("ext4 is not grown: this machine gives root no CAP_SYS_RESOURCE");
-        } else {
-            grows_twice(&csi, &used, mib, &target);
-        }
-
-        for target in ["pod-1", "pod-2", "pod-2"] {
-            csi.unpublish(&used, target).expect("it is unpublished");
-        }
-        csi.unstage(&used).expect("it is unstaged");
-        csi.stage(&used).expect("it is staged once more");
-        let target = csi.publish(&used, "pod-1").expect("it is published once more");
-        assert_eq!(run("sha256sum", &[&format!("{target}/file")]), sum);
-        csi.unpublish(&used, "pod-1").expect("it is unpublished");
-        for _ in 0..2 {
-            csi.finish(&used);
-        }
-        csi.assert_nothing_left();
-        csi.driver().signal(Signal::SIGTERM);
-        assert_eq!(csi.driver().wait(30), 0, "a clean end");
+fn lives_through_the_loss_of_its_node(fs_type: &str, mib: i64, grows: bool) {
+    let mut csi = Csi::start(&format!("csi-{fs_type}-{grows}"));
+    let used = csi.create("data", mib, mounted(Mode::SingleNodeMultiWriter, fs_type));
+    for _ in 0..2 {
+        csi.stage(&used).expect("it is staged");
     }
+    let target = csi.publish(&used, "pod-1").expect("it is published");
+    assert_eq!(csi.publish(&used, "pod-1").expect("again"), target);
+    let second = csi.publish(&used, "pod-2").expect("a second pod of this host");
+    assert_eq!(code(csi.unstage(&used)), Code::FailedPrecondition, "it is in use");
+
+    let file = format!("{target}/file");
+    run("dd", &["if=/dev/urandom", &format!("of={file}"), "bs=1M", "count=20", "status=none"]);
+    let sum = run("sha256sum", &[&file]);
+    csi.cluster.kill(1);
+    let more = format!("{second}/more");
+    let write = ["if=/dev/zero", &format!("of={more}"), "bs=1M", "count=10", "conv=fsync"];
+    run("dd", &write);
+    csi.cluster.restart(1);
+
+    if grows {
+        grows_twice(&csi, &used, mib, &target);
+    }
+
+    for target in ["pod-1", "pod-2", "pod-2"] {
+        csi.unpublish(&used, target).expect("it is unpublished");
+    }
+    csi.unstage(&used).expect("it is unstaged");
+    csi.stage(&used).expect("it is staged once more");
+    let target = csi.publish(&used, "pod-1").expect("it is published once more");
+    assert_eq!(run("sha256sum", &[&format!("{target}/file")]), sum);
+    csi.unpublish(&used, "pod-1").expect("it is unpublished");
+    for _ in 0..2 {
+        csi.finish(&used);
+    }
+    csi.assert_nothing_left();
+    csi.driver().signal(Signal::SIGTERM);
+    assert_eq!(csi.driver().wait(30), 0, "a clean end");
 }
 
 #[track_caller]
@@ -129,34 +133,6 @@ fn grows_twice(csi: &Csi, used: &Used, mib: i64, target: &str) {
     assert!(after.iter().any(|usage| usage.unit == Unit::Inodes as i32 && usage.total > 0));
 }
 
-#[test]
-fn a_raw_device_grows_and_single_writer_mode_allows_one_target() {
-    let csi = Csi::start("csi-raw");
-    let used = csi.create("raw", 64, block(Mode::SingleNodeSingleWriter));
-    csi.stage(&used).expect("it is staged");
-    let device = csi.publish(&used, "device").expect("it is published");
-    assert_eq!(code(csi.publish(&used, "device-2")), Code::FailedPrecondition);
-    let size = || run("blockdev", &["--getsize64", &device]).trim().to_owned();
-    assert_eq!(size(), (64 * MIB).to_string());
-    run("dd", &["if=/dev/urandom", &format!("of={device}"), "bs=1M", "count=8", "oflag=direct"]);
-    assert_eq!(csi.expand(&used, 96, &device), 96 * MIB);
-    assert_eq!(size(), (96 * MIB).to_string());
-    let stats = csi.stats(&used, &device);
-    assert_eq!(stats.first().map(|usage| usage.total), Some(96 * MIB));
-    csi.unpublish(&used, "device").expect("it is unpublished");
-    csi.publish(&used, "device-2").expect("now it may be published elsewhere");
-    csi.unpublish(&used, "device-2").expect("it is unpublished");
-    csi.unstage(&used).expect("it is unstaged");
-
-    // A raw device is never formatted, whatever it is staged as.
-    let mut as_files = used.clone();
-    as_files.capability = mounted(Mode::SingleNodeSingleWriter, "ext4");
-    let refused = csi.stage(&as_files).expect_err("it holds data");
-    assert_eq!(refused.code(), Code::FailedPrecondition);
-    csi.finish(&used);
-    csi.assert_nothing_left();
-}
-
 /// The driver's side of never-format-data.
 #[test]
 fn a_volume_whose_superblock_is_destroyed_is_refused_and_never_formatted() {
@@ -166,19 +142,6 @@ fn a_volume_whose_superblock_is_destroyed_is_refused_and_never_formatted() {
     let refused = refused_while_spoilt("csi-superblock", zeroes);
     assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
     assert!(refused.message().contains("not formatted"), "{refused:?}");
-}
-
-/// An ambiguous probe must not lead to formatting either: here it finds two file systems.
-#[test]
-fn a_volume_whose_probe_fails_is_refused_and_never_formatted() {
-    let refused = refused_while_spoilt("csi-probe", |csi, uri| {
-        let other = csi.file("other");
-        run("truncate", &["--size=320M", &other]);
-        run("mkfs.xfs", &["-q", "-f", &other]);
-        run("bash", &["-c", &format!("head -c 512 '{other}' | nbdcopy --flush - '{uri}'")]);
-    });
-    assert!(refused.message().contains("blkid"), "{refused:?}");
-    assert!(refused.message().contains("more filesystems"), "{refused:?}");
 }
 
 /// Corrupts the start of a file system between two stage calls, and returns the second call's
@@ -210,24 +173,79 @@ fn refused_while_spoilt(test: &str, spoil: impl FnOnce(&Csi, &str)) -> Status {
     refused
 }
 
-#[test]
-fn a_volume_is_unstaged_although_no_server_answers() {
-    let mut csi = Csi::start("csi-gone");
-    let used = csi.create("data", 64, mounted(Mode::SingleNodeWriter, "ext4"));
-    csi.stage(&used).expect("it is staged");
-    csi.publish(&used, "pod").expect("it is published");
-    fs::write(format!("{}/file", csi.file("pod")), "unwritten").expect("a file can be written");
-    csi.cluster.kill_all();
-    csi.unpublish(&used, "pod").expect("it is unpublished");
-    csi.unstage(&used).expect("it is unstaged");
-    assert!(!is_mounted(&used.staging));
-    for id in 1..=3 {
-        csi.cluster.start_node(id);
+mod long {
+    use super::*;
+
+    #[test]
+    fn ext4_grows_while_mounted() {
+        if may_grow_ext4() {
+            lives_through_the_loss_of_its_node("ext4", 64, true);
+        }
     }
-    for id in 1..=3 {
-        csi.cluster.wait_node(id);
+
+    #[test]
+    fn a_raw_device_grows_and_single_writer_mode_allows_one_target() {
+        let csi = Csi::start("csi-raw");
+        let used = csi.create("raw", 64, block(Mode::SingleNodeSingleWriter));
+        csi.stage(&used).expect("it is staged");
+        let device = csi.publish(&used, "device").expect("it is published");
+        assert_eq!(code(csi.publish(&used, "device-2")), Code::FailedPrecondition);
+        let size = || run("blockdev", &["--getsize64", &device]).trim().to_owned();
+        assert_eq!(size(), (64 * MIB).to_string());
+        run(
+            "dd",
+            &["if=/dev/urandom", &format!("of={device}"), "bs=1M", "count=8", "oflag=direct"],
+        );
+        assert_eq!(csi.expand(&used, 96, &device), 96 * MIB);
+        assert_eq!(size(), (96 * MIB).to_string());
+        let stats = csi.stats(&used, &device);
+        assert_eq!(stats.first().map(|usage| usage.total), Some(96 * MIB));
+        csi.unpublish(&used, "device").expect("it is unpublished");
+        csi.publish(&used, "device-2").expect("now it may be published elsewhere");
+        csi.unpublish(&used, "device-2").expect("it is unpublished");
+        csi.unstage(&used).expect("it is unstaged");
+
+        // A raw device is never formatted, whatever it is staged as.
+        let mut as_files = used.clone();
+        as_files.capability = mounted(Mode::SingleNodeSingleWriter, "ext4");
+        let refused = csi.stage(&as_files).expect_err("it holds data");
+        assert_eq!(refused.code(), Code::FailedPrecondition);
+        csi.finish(&used);
+        csi.assert_nothing_left();
     }
-    csi.stage(&used).expect("it is staged when the servers are back");
-    csi.finish(&used);
-    csi.assert_nothing_left();
+
+    /// An ambiguous probe must not lead to formatting either: here it finds two file systems.
+    #[test]
+    fn a_volume_whose_probe_fails_is_refused_and_never_formatted() {
+        let refused = refused_while_spoilt("csi-probe", |csi, uri| {
+            let other = csi.file("other");
+            run("truncate", &["--size=320M", &other]);
+            run("mkfs.xfs", &["-q", "-f", &other]);
+            run("bash", &["-c", &format!("head -c 512 '{other}' | nbdcopy --flush - '{uri}'")]);
+        });
+        assert!(refused.message().contains("blkid"), "{refused:?}");
+        assert!(refused.message().contains("more filesystems"), "{refused:?}");
+    }
+
+    #[test]
+    fn a_volume_is_unstaged_although_no_server_answers() {
+        let mut csi = Csi::start("csi-gone");
+        let used = csi.create("data", 64, mounted(Mode::SingleNodeWriter, "ext4"));
+        csi.stage(&used).expect("it is staged");
+        csi.publish(&used, "pod").expect("it is published");
+        fs::write(format!("{}/file", csi.file("pod")), "unwritten").expect("a file can be written");
+        csi.cluster.kill_all();
+        csi.unpublish(&used, "pod").expect("it is unpublished");
+        csi.unstage(&used).expect("it is unstaged");
+        assert!(!is_mounted(&used.staging));
+        for id in 1..=3 {
+            csi.cluster.start_node(id);
+        }
+        for id in 1..=3 {
+            csi.cluster.wait_node(id);
+        }
+        csi.stage(&used).expect("it is staged when the servers are back");
+        csi.finish(&used);
+        csi.assert_nothing_left();
+    }
 }

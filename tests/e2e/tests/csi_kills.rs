@@ -6,15 +6,14 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::Path;
 
-use crate::csi_driver::{
-    Csi, HOST, MIB, Used, block, bytes_of, is_mounted, may_grow_ext4, mounted,
-};
+use crate::csi_driver::{Csi, HOST, MIB, Used, block, bytes_of, is_mounted, mounted};
 use ballast_csi_shim::steps::{Call, OF_KERNEL, Step};
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::{NodePublishVolumeRequest, Volume, VolumeCapability};
 use ballast_e2e::process::{self, run};
 use ballast_e2e::scratch;
+use ballast_e2e::skip::may_grow_ext4;
 use ballast_e2e::wait::until;
 use nix::sys::signal::Signal;
 use tonic::{Code, Status};
@@ -124,7 +123,7 @@ impl Life {
     }
 }
 
-/// The steps, in order, when attaching through a link. `tests/e2e/tests/vm.rs` covers the kernel's steps.
+/// The steps, in order, when attaching through a link. The guest's tests cover the kernel's steps.
 fn steps() -> impl Iterator<Item = (Call, Step)> {
     Step::ALL.iter().copied().filter(|(_, step)| !OF_KERNEL.contains(step))
 }
@@ -192,90 +191,8 @@ fn a_driver_killed_at_any_step_resumes_after_a_restart() {
     assert_eq!(killed, of_life.count());
 }
 
-#[test]
-fn calls_survive_a_node_killed_at_any_step() {
-    let mut csi = Csi::start("csi-nodes-killed");
-    for (round, steps) in rounds().into_iter().enumerate() {
-        let mut life = Life::new(&csi, format!("data-{round}"));
-        for (at, call) in LIFE.into_iter().enumerate() {
-            let Some(step) = steps.get(&at) else {
-                life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
-                continue;
-            };
-            // Alternate between killing the node that serves the host and a leader on another node.
-            let serving = 1;
-            let victim = if (round + at) % 2 == 0 { serving } else { 2 };
-            csi.start_driver_stopping_at(Some(*step));
-            let name = life.name.clone();
-            let ended = stopped(&mut csi, &mut life, call, |csi, driver| {
-                // Move the leader only now, because leadership follows the client that attaches.
-                if victim != serving && call != Call::Delete {
-                    csi.cluster.move_leader(&name, victim);
-                }
-                process::kill_and_wait(csi.cluster.node(victim).pid);
-                process::send(driver, Signal::SIGCONT);
-            });
-            println!("{step:?} without node {victim}: {ended:?}");
-            life.call(&csi, call).unwrap_or_else(|status| panic!("after {step:?}: {status:?}"));
-            life.assert_looks_like(&csi, call, round);
-            csi.cluster.restart(victim);
-        }
-        csi.assert_nothing_left();
-    }
-}
-
-/// A starting kubelet stages every volume again. Servers that are unresponsive then may still
-/// recover in time for the volume's users.
-#[test]
-fn a_volume_in_use_is_left_alone_while_its_servers_are_silent() {
-    let csi = Csi::start("csi-silent");
-    let mode = Mode::SingleNodeMultiWriter;
-    for (name, capability) in [("files", mounted(mode, "ext4")), ("device", block(mode))] {
-        let used = csi.create(name, 32, capability);
-        csi.stage(&used).expect("it is staged");
-        let target = csi.publish(&used, "pod").expect("it is published");
-        (1..=3).for_each(|node| csi.cluster.signal(node, Signal::SIGSTOP));
-        let again = csi.stage(&used);
-        (1..=3).for_each(|node| csi.cluster.signal(node, Signal::SIGCONT));
-        again.expect("it is staged");
-        let file = if name == "files" { format!("{target}/file") } else { target };
-        run(
-            "dd",
-            &["if=/dev/zero", &format!("of={file}"), "bs=64k", "count=1", "conv=notrunc,fsync"],
-        );
-        csi.unpublish(&used, "pod").expect("it is unpublished");
-        csi.finish(&used);
-    }
-    csi.assert_nothing_left();
-}
-
-/// If the lease is revoked during staging, the error says so, whichever step failed.
-#[test]
-fn a_host_that_loses_its_lease_while_it_stages_is_told_so() {
-    let mut csi = Csi::start("csi-lost");
-    // Once the volume's content is noted, a staging may need no more I/O to succeed.
-    let early = steps_of(Call::Stage).into_iter().take_while(|step| *step != Step::ContentNoted);
-    for step in early {
-        let mut life = Life::new(&csi, format!("data-{}", step as usize));
-        for call in [Call::Create, Call::ControllerPublish] {
-            life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
-        }
-        csi.start_driver_stopping_at(Some(step));
-        let (program, grpc) = (scratch::program("ballastctl"), csi.cluster.node(1).grpc);
-        let program = program.display().to_string();
-        let detach = ["--endpoint", &grpc, "volume", "detach", &life.name.clone(), "--host", HOST];
-        let staged = stopped(&mut csi, &mut life, Call::Stage, |_, driver| {
-            run(&program, &detach);
-            process::send(driver, Signal::SIGCONT);
-        });
-        let refused = staged.expect_err("the lease has ended");
-        assert_eq!(refused.code(), Code::FailedPrecondition, "{step:?}: {refused:?}");
-        for call in [Call::Unstage, Call::ControllerUnpublish, Call::Delete] {
-            life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
-        }
-        csi.assert_nothing_left();
-    }
-}
+/// The name, size in MiB and use of a volume.
+type Kind = (&'static str, i64, VolumeCapability);
 
 /// A published volume with data on it, to be grown while in use.
 struct Growing {
@@ -288,19 +205,18 @@ impl Growing {
     /// By how much a volume grows each time, in MiB.
     const BY: i64 = 16;
 
-    fn kinds() -> Vec<(&'static str, i64, VolumeCapability)> {
+    /// The kinds of volume that any machine can grow.
+    fn raw_and_xfs() -> Vec<Kind> {
         let mode = Mode::SingleNodeMultiWriter;
-        let mut kinds = vec![("raw", 32, block(mode)), ("xfs", 320, mounted(mode, "xfs"))];
-        if may_grow_ext4() {
-            kinds.push(("ext4", 64, mounted(mode, "ext4")));
-        } else {
-            println!("ext4 is not grown: this machine gives root no CAP_SYS_RESOURCE");
-        }
-        kinds
+        vec![("raw", 32, block(mode)), ("xfs", 320, mounted(mode, "xfs"))]
+    }
+
+    fn ext4() -> Vec<Kind> {
+        vec![("ext4", 64, mounted(Mode::SingleNodeMultiWriter, "ext4"))]
     }
 
     #[track_caller]
-    fn new(csi: &Csi, (name, mib, capability): (&str, i64, VolumeCapability)) -> Growing {
+    fn new(csi: &Csi, (name, mib, capability): Kind) -> Growing {
         let life = Life::with(csi, name.to_owned(), mib, capability);
         let mut it = Growing { life, sum: String::new() };
         it.call(csi, &[Call::Create, Call::ControllerPublish, Call::Stage, Call::Publish]);
@@ -376,10 +292,9 @@ impl Growing {
     }
 }
 
-#[test]
-fn a_driver_killed_during_expansion_resumes_after_a_restart() {
-    let mut csi = Csi::start("csi-growth-killed");
-    for kind in Growing::kinds() {
+fn grow_and_kill_the_driver(test: &str, kinds: Vec<Kind>) {
+    let mut csi = Csi::start(test);
+    for kind in kinds {
         let mut it = Growing::new(&csi, kind);
         for (call, step) in it.steps() {
             // First just repeat the call; the second time, remove and restart the pod before that.
@@ -402,10 +317,9 @@ fn a_driver_killed_during_expansion_resumes_after_a_restart() {
 }
 
 /// Kills the node that serves the host, which usually leads, and then a leader on another node.
-#[test]
-fn expansion_survives_a_node_killed_at_any_step() {
-    let mut csi = Csi::start("csi-growth-nodes-killed");
-    for kind in Growing::kinds() {
+fn grow_and_kill_nodes(test: &str, kinds: Vec<Kind>) {
+    let mut csi = Csi::start(test);
+    for kind in kinds {
         let mut it = Growing::new(&csi, kind);
         for (call, step) in it.steps() {
             for leads_elsewhere in [false, true] {
@@ -431,4 +345,121 @@ fn expansion_survives_a_node_killed_at_any_step() {
         it.end(&csi);
     }
     csi.assert_nothing_left();
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn calls_survive_a_node_killed_at_any_step() {
+        let mut csi = Csi::start("csi-nodes-killed");
+        for (round, steps) in rounds().into_iter().enumerate() {
+            let mut life = Life::new(&csi, format!("data-{round}"));
+            for (at, call) in LIFE.into_iter().enumerate() {
+                let Some(step) = steps.get(&at) else {
+                    life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
+                    continue;
+                };
+                // Alternate between killing the node that serves the host and a leader on another
+                // node.
+                let serving = 1;
+                let victim = if (round + at) % 2 == 0 { serving } else { 2 };
+                csi.start_driver_stopping_at(Some(*step));
+                let name = life.name.clone();
+                let ended = stopped(&mut csi, &mut life, call, |csi, driver| {
+                    // Move the leader only now, because leadership follows the client that
+                    // attaches.
+                    if victim != serving && call != Call::Delete {
+                        csi.cluster.move_leader(&name, victim);
+                    }
+                    process::kill_and_wait(csi.cluster.node(victim).pid);
+                    process::send(driver, Signal::SIGCONT);
+                });
+                println!("{step:?} without node {victim}: {ended:?}");
+                life.call(&csi, call).unwrap_or_else(|status| panic!("after {step:?}: {status:?}"));
+                life.assert_looks_like(&csi, call, round);
+                csi.cluster.restart(victim);
+            }
+            csi.assert_nothing_left();
+        }
+    }
+
+    /// A starting kubelet stages every volume again. Servers that are unresponsive then may still
+    /// recover in time for the volume's users.
+    #[test]
+    fn a_volume_in_use_is_left_alone_while_its_servers_are_silent() {
+        let csi = Csi::start("csi-silent");
+        let mode = Mode::SingleNodeMultiWriter;
+        for (name, capability) in [("files", mounted(mode, "ext4")), ("device", block(mode))] {
+            let used = csi.create(name, 32, capability);
+            csi.stage(&used).expect("it is staged");
+            let target = csi.publish(&used, "pod").expect("it is published");
+            (1..=3).for_each(|node| csi.cluster.signal(node, Signal::SIGSTOP));
+            let again = csi.stage(&used);
+            (1..=3).for_each(|node| csi.cluster.signal(node, Signal::SIGCONT));
+            again.expect("it is staged");
+            let file = if name == "files" { format!("{target}/file") } else { target };
+            run(
+                "dd",
+                &["if=/dev/zero", &format!("of={file}"), "bs=64k", "count=1", "conv=notrunc,fsync"],
+            );
+            csi.unpublish(&used, "pod").expect("it is unpublished");
+            csi.finish(&used);
+        }
+        csi.assert_nothing_left();
+    }
+
+    /// If the lease is revoked during staging, the error says so, whichever step failed.
+    #[test]
+    fn a_host_that_loses_its_lease_while_it_stages_is_told_so() {
+        let mut csi = Csi::start("csi-lost");
+        // Once the volume's content is noted, a staging may need no more I/O to succeed.
+        let early =
+            steps_of(Call::Stage).into_iter().take_while(|step| *step != Step::ContentNoted);
+        for step in early {
+            let mut life = Life::new(&csi, format!("data-{}", step as usize));
+            for call in [Call::Create, Call::ControllerPublish] {
+                life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
+            }
+            csi.start_driver_stopping_at(Some(step));
+            let (program, grpc) = (scratch::program("ballastctl"), csi.cluster.node(1).grpc);
+            let program = program.display().to_string();
+            let detach =
+                ["--endpoint", &grpc, "volume", "detach", &life.name.clone(), "--host", HOST];
+            let staged = stopped(&mut csi, &mut life, Call::Stage, |_, driver| {
+                run(&program, &detach);
+                process::send(driver, Signal::SIGCONT);
+            });
+            let refused = staged.expect_err("the lease has ended");
+            assert_eq!(refused.code(), Code::FailedPrecondition, "{step:?}: {refused:?}");
+            for call in [Call::Unstage, Call::ControllerUnpublish, Call::Delete] {
+                life.call(&csi, call).unwrap_or_else(|status| panic!("{call:?}: {status:?}"));
+            }
+            csi.assert_nothing_left();
+        }
+    }
+
+    #[test]
+    fn a_driver_killed_during_expansion_resumes_after_a_restart() {
+        grow_and_kill_the_driver("csi-growth-killed", Growing::raw_and_xfs());
+    }
+
+    #[test]
+    fn a_driver_killed_during_expansion_of_ext4_resumes_after_a_restart() {
+        if may_grow_ext4() {
+            grow_and_kill_the_driver("csi-ext4-killed", Growing::ext4());
+        }
+    }
+
+    #[test]
+    fn expansion_survives_a_node_killed_at_any_step() {
+        grow_and_kill_nodes("csi-growth-nodes-killed", Growing::raw_and_xfs());
+    }
+
+    #[test]
+    fn expansion_of_ext4_survives_a_node_killed_at_any_step() {
+        if may_grow_ext4() {
+            grow_and_kill_nodes("csi-ext4-nodes-killed", Growing::ext4());
+        }
+    }
 }

@@ -145,51 +145,58 @@ fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
     csi.assert_nothing_left();
 }
 
-#[test]
-fn readers_are_refused_while_the_journal_needs_replay() {
-    let csi = Csi::start("csi-journal");
-    for (fs_type, mib) in FILE_SYSTEMS {
-        let writer = csi.create(fs_type, mib, mounted(Mode::SingleNodeWriter, fs_type));
-        csi.stage(&writer).expect("it is staged");
-        let file = format!("{}/file", writer.staging);
-        run(
-            "bash",
-            &["-c", &format!("printf confirmed >'{file}' && sync '{file}' '{}'", writer.staging)],
-        );
-        // The host dies with the synced file still in the journal.
-        csi.links().into_iter().for_each(process::kill_and_wait);
-        csi.unstage(&writer).expect("it is unstaged");
-        csi.release(&writer).expect("the lease is given back");
+mod long {
+    use super::*;
 
-        for mode in [Mode::MultiNodeReaderOnly, Mode::SingleNodeReaderOnly] {
-            let reader = used_by(&csi, &writer, mode);
-            let refused = csi.stage(&reader).expect_err("it would lack the file");
-            assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-            assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
-            assert!(!is_mounted(&reader.staging));
-            csi.unstage(&reader).expect("it is unstaged");
-            csi.release(&reader).expect("the lease is given back");
+    #[test]
+    fn readers_are_refused_while_the_journal_needs_replay() {
+        let csi = Csi::start("csi-journal");
+        for (fs_type, mib) in FILE_SYSTEMS {
+            let writer = csi.create(fs_type, mib, mounted(Mode::SingleNodeWriter, fs_type));
+            csi.stage(&writer).expect("it is staged");
+            let file = format!("{}/file", writer.staging);
+            run(
+                "bash",
+                &[
+                    "-c",
+                    &format!("printf confirmed >'{file}' && sync '{file}' '{}'", writer.staging),
+                ],
+            );
+            // The host dies with the synced file still in the journal.
+            csi.links().into_iter().for_each(process::kill_and_wait);
+            csi.unstage(&writer).expect("it is unstaged");
+            csi.release(&writer).expect("the lease is given back");
+
+            for mode in [Mode::MultiNodeReaderOnly, Mode::SingleNodeReaderOnly] {
+                let reader = used_by(&csi, &writer, mode);
+                let refused = csi.stage(&reader).expect_err("it would lack the file");
+                assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+                assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
+                assert!(!is_mounted(&reader.staging));
+                csi.unstage(&reader).expect("it is unstaged");
+                csi.release(&reader).expect("the lease is given back");
+            }
+
+            let writer = used_by(&csi, &writer, Mode::SingleNodeWriter);
+            csi.stage(&writer).expect("it is staged");
+            csi.unstage(&writer).expect("it is unstaged");
+            csi.release(&writer).expect("the lease is given back");
+            let reader = used_by(&csi, &writer, Mode::MultiNodeReaderOnly);
+            csi.stage(&reader).expect("now it is whole");
+            assert_reads(&reader.staging, "confirmed");
+            csi.finish(&reader);
         }
-
-        let writer = used_by(&csi, &writer, Mode::SingleNodeWriter);
-        csi.stage(&writer).expect("it is staged");
-        csi.unstage(&writer).expect("it is unstaged");
-        csi.release(&writer).expect("the lease is given back");
-        let reader = used_by(&csi, &writer, Mode::MultiNodeReaderOnly);
-        csi.stage(&reader).expect("now it is whole");
-        assert_reads(&reader.staging, "confirmed");
-        csi.finish(&reader);
+        csi.assert_nothing_left();
     }
-    csi.assert_nothing_left();
-}
 
-#[test]
-fn staging_a_blank_volume_read_only_reports_that_it_is_blank() {
-    let csi = Csi::start("csi-blank");
-    let used = csi.create("data", 32, mounted(Mode::SingleNodeReaderOnly, "ext4"));
-    let refused = csi.stage(&used).expect_err("there is nothing to read");
-    assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-    assert!(refused.message().contains("nothing was ever written to it"), "{refused:?}");
-    csi.finish(&used);
-    csi.assert_nothing_left();
+    #[test]
+    fn staging_a_blank_volume_read_only_reports_that_it_is_blank() {
+        let csi = Csi::start("csi-blank");
+        let used = csi.create("data", 32, mounted(Mode::SingleNodeReaderOnly, "ext4"));
+        let refused = csi.stage(&used).expect_err("there is nothing to read");
+        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+        assert!(refused.message().contains("nothing was ever written to it"), "{refused:?}");
+        csi.finish(&used);
+        csi.assert_nothing_left();
+    }
 }

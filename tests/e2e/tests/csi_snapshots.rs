@@ -85,69 +85,6 @@ fn copies_are_mounted_beside_their_source_and_outlive_it() {
     csi.assert_nothing_left();
 }
 
-#[test]
-fn a_copy_of_a_mounted_volume_is_read_only_after_it_was_mounted_for_writing() {
-    let csi = Csi::with_snapshots("csi-copy-readers");
-    for (fs_type, mib) in FILE_SYSTEMS {
-        let source = source(&csi, fs_type, mib);
-        let readers = mounted(Mode::MultiNodeReaderOnly, fs_type);
-        let early = csi.copy("early", mib, &readers, &from_volume(&source));
-        let refused = csi.stage(&early).expect_err("the file is in the journal only");
-        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-        assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
-        let replayed = csi.copy("replayed", mib, &source.capability, &from_volume(&early));
-        csi.stage(&replayed).expect("its journal is replayed");
-        csi.unstage(&replayed).expect("it is unstaged");
-        let reader = csi.copy("reader", mib, &readers, &from_volume(&replayed));
-        csi.stage(&reader).expect("its journal is clean");
-        assert_eq!(read(&reader), "first");
-        for used in [&source, &replayed, &early, &reader] {
-            csi.finish(used);
-        }
-    }
-    csi.assert_nothing_left();
-}
-
-/// The driver's side of never-format-data, for volumes that have written nothing themselves.
-#[test]
-fn a_copy_is_formatted_only_if_its_source_was_blank() {
-    let csi = Csi::with_snapshots("csi-copy-format");
-    let (raw, files) = (block(Mode::SingleNodeWriter), mounted(Mode::SingleNodeWriter, "ext4"));
-    let source = csi.create("raw", 32, raw.clone());
-    let blank = csi.snapshot(&source, "blank").expect("it is taken");
-    csi.stage(&source).expect("it is staged");
-    let device = format!("of={}", csi.publish(&source, "device").expect("it is published"));
-    // Far from where a probe looks.
-    run("dd", &["if=/dev/urandom", &device, "bs=1M", "seek=9", "count=1", "conv=notrunc,fsync"]);
-    csi.unpublish(&source, "device").expect("it is unpublished");
-
-    let written = csi.copy("written", 32, &files, &from_volume(&source));
-    let refused = csi.stage(&written).expect_err("it holds data");
-    assert!(refused.message().contains("not formatted"), "{refused:?}");
-    let empty = csi.copy("empty", 32, &files, &from_snapshot(&blank));
-    csi.stage(&empty).expect("it is formatted");
-    let xfs = mounted(Mode::SingleNodeWriter, "xfs");
-    let other = csi.copy("other", 320, &xfs, &from_volume(&empty));
-    let refused = csi.stage(&other).expect_err("it holds another file system");
-    assert!(refused.message().contains("it holds ext4"), "{refused:?}");
-
-    let sums = [&source, &written].map(|used| {
-        csi.unstage(used).expect("it is unstaged");
-        let used = Used { capability: raw.clone(), ..used.clone() };
-        csi.stage(&used).expect("it is staged");
-        let device = csi.publish(&used, "device").expect("it is published");
-        let sum = run("sha256sum", &[&device]);
-        csi.unpublish(&used, "device").expect("it is unpublished");
-        sum
-    });
-    assert_eq!(sums[0], sums[1]);
-    for used in [&source, &written, &empty, &other] {
-        csi.finish(used);
-    }
-    csi.delete_snapshot(&blank).expect("it is deleted");
-    csi.assert_nothing_left();
-}
-
 /// What dies while the driver stands between two steps.
 #[derive(Clone, Copy)]
 enum Victim {
@@ -187,53 +124,124 @@ fn interrupted<T: Send>(
     answer
 }
 
-#[test]
-fn snapshots_and_copies_are_made_once_whoever_is_killed_meanwhile() {
-    let mut csi = Csi::with_snapshots("csi-copy-killed");
-    for victim in [Victim::Driver, Victim::Node] {
-        let source = source(&csi, "ext4", 32);
-        let take = |csi: &Csi| csi.snapshot(&source, "first");
-        let snapshot = interrupted(&mut csi, (Step::SnapshotCreated, victim), take);
-        assert_eq!(csi.snapshots(""), std::slice::from_ref(&snapshot));
-        let sources = [("restored", from_snapshot(&snapshot)), ("clone", from_volume(&source))];
-        let copies = sources.map(|(name, from)| {
-            let create = |csi: &Csi| csi.ask_for_copy(name, 32, &source.capability, &from);
-            interrupted(&mut csi, (Step::VolumeCreated, victim), create)
-        });
-        write(&source, "second");
-        csi.unstage(&source).expect("it is unstaged");
-        csi.release(&source).expect("the lease is given back");
-        interrupted(&mut csi, (Step::VolumeDeleted, victim), |csi| csi.delete(&source));
-        let delete = |csi: &Csi| csi.delete_snapshot(&snapshot);
-        interrupted(&mut csi, (Step::SnapshotDeleted, victim), delete);
-        assert_eq!(csi.snapshots(""), []);
-        for mut copy in copies {
-            copy.context = csi.attach(&copy).expect("it is published");
-            csi.stage(&copy).expect("it is staged");
-            assert_eq!(read(&copy), "first");
-            csi.finish(&copy);
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_copy_of_a_mounted_volume_is_read_only_after_it_was_mounted_for_writing() {
+        let csi = Csi::with_snapshots("csi-copy-readers");
+        for (fs_type, mib) in FILE_SYSTEMS {
+            let source = source(&csi, fs_type, mib);
+            let readers = mounted(Mode::MultiNodeReaderOnly, fs_type);
+            let early = csi.copy("early", mib, &readers, &from_volume(&source));
+            let refused = csi.stage(&early).expect_err("the file is in the journal only");
+            assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+            assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
+            let replayed = csi.copy("replayed", mib, &source.capability, &from_volume(&early));
+            csi.stage(&replayed).expect("its journal is replayed");
+            csi.unstage(&replayed).expect("it is unstaged");
+            let reader = csi.copy("reader", mib, &readers, &from_volume(&replayed));
+            csi.stage(&reader).expect("its journal is clean");
+            assert_eq!(read(&reader), "first");
+            for used in [&source, &replayed, &early, &reader] {
+                csi.finish(used);
+            }
         }
         csi.assert_nothing_left();
     }
-}
 
-/// No NodeExpandVolume follows a restore, so the repeated staging has to finish the growth.
-#[test]
-fn a_larger_restore_grows_although_its_staging_is_killed() {
-    let mut csi = Csi::with_snapshots("csi-restore-killed");
-    for (fs_type, mib) in FILE_SYSTEMS {
-        let source = source(&csi, fs_type, mib);
-        let snapshot = csi.snapshot(&source, "first").expect("it is taken");
-        for step in [Step::MountStarted, Step::Mounted, Step::GrowthStarted] {
-            let name = format!("{fs_type}-{}", step as usize);
-            let copy = csi.copy(&name, mib + MORE, &source.capability, &from_snapshot(&snapshot));
-            interrupted(&mut csi, (step, Victim::Driver), |csi| csi.stage(&copy));
-            assert_larger(&csi, &copy, &source);
-            assert_eq!(read(&copy), "first");
-            csi.finish(&copy);
+    /// The driver's side of never-format-data, for volumes that have written nothing themselves.
+    #[test]
+    fn a_copy_is_formatted_only_if_its_source_was_blank() {
+        let csi = Csi::with_snapshots("csi-copy-format");
+        let (raw, files) = (block(Mode::SingleNodeWriter), mounted(Mode::SingleNodeWriter, "ext4"));
+        let source = csi.create("raw", 32, raw.clone());
+        let blank = csi.snapshot(&source, "blank").expect("it is taken");
+        csi.stage(&source).expect("it is staged");
+        let device = format!("of={}", csi.publish(&source, "device").expect("it is published"));
+        // Far from where a probe looks.
+        run(
+            "dd",
+            &["if=/dev/urandom", &device, "bs=1M", "seek=9", "count=1", "conv=notrunc,fsync"],
+        );
+        csi.unpublish(&source, "device").expect("it is unpublished");
+
+        let written = csi.copy("written", 32, &files, &from_volume(&source));
+        let refused = csi.stage(&written).expect_err("it holds data");
+        assert!(refused.message().contains("not formatted"), "{refused:?}");
+        let empty = csi.copy("empty", 32, &files, &from_snapshot(&blank));
+        csi.stage(&empty).expect("it is formatted");
+        let xfs = mounted(Mode::SingleNodeWriter, "xfs");
+        let other = csi.copy("other", 320, &xfs, &from_volume(&empty));
+        let refused = csi.stage(&other).expect_err("it holds another file system");
+        assert!(refused.message().contains("it holds ext4"), "{refused:?}");
+
+        let sums = [&source, &written].map(|used| {
+            csi.unstage(used).expect("it is unstaged");
+            let used = Used { capability: raw.clone(), ..used.clone() };
+            csi.stage(&used).expect("it is staged");
+            let device = csi.publish(&used, "device").expect("it is published");
+            let sum = run("sha256sum", &[&device]);
+            csi.unpublish(&used, "device").expect("it is unpublished");
+            sum
+        });
+        assert_eq!(sums[0], sums[1]);
+        for used in [&source, &written, &empty, &other] {
+            csi.finish(used);
         }
-        csi.delete_snapshot(&snapshot).expect("it is deleted");
-        csi.finish(&source);
+        csi.delete_snapshot(&blank).expect("it is deleted");
+        csi.assert_nothing_left();
     }
-    csi.assert_nothing_left();
+
+    #[test]
+    fn snapshots_and_copies_are_made_once_whoever_is_killed_meanwhile() {
+        let mut csi = Csi::with_snapshots("csi-copy-killed");
+        for victim in [Victim::Driver, Victim::Node] {
+            let source = source(&csi, "ext4", 32);
+            let take = |csi: &Csi| csi.snapshot(&source, "first");
+            let snapshot = interrupted(&mut csi, (Step::SnapshotCreated, victim), take);
+            assert_eq!(csi.snapshots(""), std::slice::from_ref(&snapshot));
+            let sources = [("restored", from_snapshot(&snapshot)), ("clone", from_volume(&source))];
+            let copies = sources.map(|(name, from)| {
+                let create = |csi: &Csi| csi.ask_for_copy(name, 32, &source.capability, &from);
+                interrupted(&mut csi, (Step::VolumeCreated, victim), create)
+            });
+            write(&source, "second");
+            csi.unstage(&source).expect("it is unstaged");
+            csi.release(&source).expect("the lease is given back");
+            interrupted(&mut csi, (Step::VolumeDeleted, victim), |csi| csi.delete(&source));
+            let delete = |csi: &Csi| csi.delete_snapshot(&snapshot);
+            interrupted(&mut csi, (Step::SnapshotDeleted, victim), delete);
+            assert_eq!(csi.snapshots(""), []);
+            for mut copy in copies {
+                copy.context = csi.attach(&copy).expect("it is published");
+                csi.stage(&copy).expect("it is staged");
+                assert_eq!(read(&copy), "first");
+                csi.finish(&copy);
+            }
+            csi.assert_nothing_left();
+        }
+    }
+
+    /// No NodeExpandVolume follows a restore, so the repeated staging has to finish the growth.
+    #[test]
+    fn a_larger_restore_grows_although_its_staging_is_killed() {
+        let mut csi = Csi::with_snapshots("csi-restore-killed");
+        for (fs_type, mib) in FILE_SYSTEMS {
+            let source = source(&csi, fs_type, mib);
+            let snapshot = csi.snapshot(&source, "first").expect("it is taken");
+            for step in [Step::MountStarted, Step::Mounted, Step::GrowthStarted] {
+                let name = format!("{fs_type}-{}", step as usize);
+                let copy =
+                    csi.copy(&name, mib + MORE, &source.capability, &from_snapshot(&snapshot));
+                interrupted(&mut csi, (step, Victim::Driver), |csi| csi.stage(&copy));
+                assert_larger(&csi, &copy, &source);
+                assert_eq!(read(&copy), "first");
+                csi.finish(&copy);
+            }
+            csi.delete_snapshot(&snapshot).expect("it is deleted");
+            csi.finish(&source);
+        }
+        csi.assert_nothing_left();
+    }
 }

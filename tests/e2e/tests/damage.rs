@@ -4,7 +4,8 @@
 use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 
-use ballast_e2e::cluster::Cluster;
+use ballast_e2e::cluster::{Cluster, Options};
+use ballast_e2e::guide::{Section, Shell, number_after};
 use ballast_e2e::process::{self, output, run};
 use ballast_e2e::scratch;
 use ballast_e2e::verify::Verify;
@@ -37,19 +38,16 @@ fn wait_refused(cluster: &Cluster, id: u32) {
     assert!(!cluster.is_ready(id), "a refused node is not ready");
 }
 
-/// Replaces a stopped node's pool with a fresh one, following the administrator's instructions.
-fn replace_pool(cluster: &mut Cluster, id: u32, asked: u32) {
-    let node = id.to_string();
-    let told =
-        cluster.ballastctl(asked, &["pool", "replace", "--node", &node, "--yes", "-o", "json"]);
-    let told: Value = serde_json::from_str(&told).expect("JSON");
-    let replacement = told["replacement"].as_u64().expect("a number").to_string();
-    assert_ne!(replacement, "0", "{told}");
-    std::fs::remove_file(pool_file(cluster, id)).expect("the old pool file is there");
-    let config = cluster.data().join(format!("node-{id}/config.toml")).display().to_string();
-    let program = scratch::program("ballastd").display().to_string();
-    let create = ["format", "--config", &config, "--create", "1536MiB"];
-    run(&program, &[&create[..], &["--replacement", &replacement]].concat());
+/// Replaces a stopped node's pool with a fresh one, following the guide.
+fn replace_pool(cluster: &mut Cluster, id: u32) {
+    let (mut guide, mut shell) = (Section::of("pools", "Replacing a pool"), Shell::beside(cluster));
+    cluster.give_new_disk(id);
+    let node = format!("node-{id}");
+    shell.replace("beta", &node).replace("FILE", &cluster.config(id));
+    let told = shell.run_typing(&guide.take(), &node);
+    let replacement = number_after(&told, "--replacement ").expect(&told);
+    assert_ne!(replacement, 0, "{told}");
+    shell.replace("1004", &replacement.to_string()).run(&guide.take());
     cluster.restart(id);
     cluster.wait_in_sync("demo");
 }
@@ -68,7 +66,7 @@ fn assert_serving_pool_stays(cluster: &Cluster, id: u32, asked: u32) {
 
 #[test]
 fn a_rolled_back_pool_is_refused_for_ever_and_replaced() {
-    let mut cluster = Cluster::start("rolled-back");
+    let mut cluster = Cluster::with("rolled-back", &Options::volume(32));
     let mut verify = load(&cluster, &[1]);
     verify.progress(200, 60);
     assert_serving_pool_stays(&cluster, 2, 1);
@@ -95,7 +93,7 @@ fn a_rolled_back_pool_is_refused_for_ever_and_replaced() {
     assert!(status.contains("pool replace"), "{status}");
     verify.progress(200, 60);
 
-    replace_pool(&mut cluster, 2, 1);
+    replace_pool(&mut cluster, 2);
     // The replacement must vote: without it there would be no majority now.
     cluster.move_leader("demo", 1);
     cluster.kill(3);
@@ -241,14 +239,14 @@ fn wait_counted(cluster: &Cluster, name: &str, damaged: &str) {
 /// them periodically; if it stops first, it forgets them until they are read.
 #[track_caller]
 fn wait_repaired(cluster: &Cluster, damaged: &str) {
-    let what = format!("the log entries of node 2 are mended after {damaged}");
+    let what = format!("the log entries of node 2 are repaired after {damaged}");
     wait::until_true(&what, 60, || gauge(cluster, 2, "ballast_damaged_entries") == Some(0.0));
 }
 
 /// Tests every kind of damage that a node repairs from its peers. `leads`: whether the node leads
 /// the volume when it is killed.
-fn mended(test: &str, leads: bool) {
-    let mut cluster = Cluster::start(test);
+fn repaired(test: &str, leads: bool) {
+    let mut cluster = Cluster::with(test, &Options::volume(32).large_pools());
     // One small write at a time: each leaves a batch of its own, and no checkpoint is due for long.
     let gentle = ["--expect-zeroes", "--span-mib", "32", "--depth", "1", "--max-kib", "4"];
     let mut verify = Verify::start(&cluster.scratch, &[&cluster.uri(1)], &gentle);
@@ -305,12 +303,7 @@ fn mended(test: &str, leads: bool) {
 
 #[test]
 fn damage_on_a_follower_is_repaired() {
-    mended("damage-follower", false);
-}
-
-#[test]
-fn damage_on_a_leader_is_repaired() {
-    mended("damage-leader", true);
+    repaired("damage-follower", false);
 }
 
 /// Damage on a node that only follows, in a volume that nobody reads or writes any more.
@@ -341,6 +334,7 @@ fn scrubbing_repairs_damage_in_unread_data() {
     });
     wait_repaired(&cluster, "payload that nobody reads");
     assert_eq!(gauge(&cluster, 2, "ballast_scrub_unmended_blocks"), Some(0.0));
+    Shell::beside(&cluster).replace("NAME", "still").run(&Section::of("scrub", "On demand").take());
     let verified = cluster.ballastctl(3, &["volume", "verify", "still", "-o", "json"]);
     let verified: Value = serde_json::from_str(&verified).expect("JSON");
     assert_eq!(verified["ok"], true, "{verified:#}");
@@ -351,28 +345,37 @@ fn scrubbing_repairs_damage_in_unread_data() {
     assert_eq!(code, 0, "right on disk afterwards: {inspected:#}");
 }
 
-#[test]
-fn a_pool_beyond_repair_is_refused_and_replaced() {
-    let mut cluster = Cluster::start("damage-pool");
-    let mut verify = load(&cluster, &[1]);
-    verify.progress(500, 60);
-    for kind in ["checkpoint", "superblock"] {
-        stop(&mut cluster, 2);
-        let (_, inspected) = inspect(&cluster, 2, &["--places"]);
-        let places = places(&inspected);
-        let found: Vec<&Value> = places.iter().filter(|place| place["kind"] == kind).collect();
-        assert!(!found.is_empty(), "no {kind}");
-        found.iter().for_each(|place| damage(&cluster, 2, place));
-        let program = scratch::program("ballastd").display().to_string();
-        let config = cluster.data().join("node-2/config.toml").display().to_string();
-        let refused = output(&program, &["run", "--config", &config]);
-        let text = [&refused.stdout[..], &refused.stderr[..]].concat();
-        let text = String::from_utf8_lossy(&text);
-        assert!(!refused.status.success() && !text.contains("panicked"), "{kind}: {text}");
-        assert!(text.contains("pool replace"), "{kind}: {text}");
-        verify.progress(100, 60);
-        replace_pool(&mut cluster, 2, 1);
+mod long {
+    use super::*;
+
+    #[test]
+    fn damage_on_a_leader_is_repaired() {
+        repaired("damage-leader", true);
     }
-    verify.finish().assert_ok();
-    cluster.assert_replicas_are_equal();
+
+    #[test]
+    fn a_pool_beyond_repair_is_refused_and_replaced() {
+        let mut cluster = Cluster::with("damage-pool", &Options::volume(32));
+        let mut verify = load(&cluster, &[1]);
+        verify.progress(500, 60);
+        for kind in ["checkpoint", "superblock"] {
+            stop(&mut cluster, 2);
+            let (_, inspected) = inspect(&cluster, 2, &["--places"]);
+            let places = places(&inspected);
+            let found: Vec<&Value> = places.iter().filter(|place| place["kind"] == kind).collect();
+            assert!(!found.is_empty(), "no {kind}");
+            found.iter().for_each(|place| damage(&cluster, 2, place));
+            let program = scratch::program("ballastd").display().to_string();
+            let config = cluster.data().join("node-2/config.toml").display().to_string();
+            let refused = output(&program, &["run", "--config", &config]);
+            let text = [&refused.stdout[..], &refused.stderr[..]].concat();
+            let text = String::from_utf8_lossy(&text);
+            assert!(!refused.status.success() && !text.contains("panicked"), "{kind}: {text}");
+            assert!(text.contains("pool replace"), "{kind}: {text}");
+            verify.progress(100, 60);
+            replace_pool(&mut cluster, 2);
+        }
+        verify.finish().assert_ok();
+        cluster.assert_replicas_are_equal();
+    }
 }

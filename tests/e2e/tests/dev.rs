@@ -20,30 +20,15 @@ fn data_survives_ctrl_c_and_a_new_start() {
 }
 
 #[test]
-fn a_node_that_died_comes_back_only_when_told_to() {
-    let mut cluster = Cluster::start("dev-respawn");
-    let before = cluster.node(2).pid;
-    cluster.kill(2);
-    // The other nodes keep serving, and nothing restarts node 2.
-    run("qemu-io", &["-f", "raw", "-c", "write -P 0x01 0 1M", &cluster.uri(1)]);
-    assert!(!is_alive(before));
-    cluster.restart(2);
-    assert_ne!(cluster.node(2).pid, before, "dev.json names the new process");
-
-    let options = Options { more: vec!["--respawn".into()], ..Options::default() };
-    let cluster = Cluster::with("dev-respawn-on", &options);
-    let before = cluster.node(3).pid;
-    ballast_e2e::process::kill_and_wait(before);
-    until_true("the node's return", 30, || {
-        let nodes = cluster.nodes();
-        nodes.iter().any(|node| node.id == 3 && node.pid != before && is_alive(node.pid))
-            && cluster.is_ready(3)
-    });
+fn a_development_cluster_is_used_and_administered() {
+    let cluster = Cluster::start("dev");
+    what_dev_prints_works_when_pasted(&cluster);
+    metrics_are_well_formed(&cluster);
+    ballastctl_prints_tables_and_json(&cluster);
+    a_volume_can_grow(&cluster);
 }
 
-#[test]
-fn what_dev_prints_works_when_pasted() {
-    let cluster = Cluster::start("dev-prints");
+fn what_dev_prints_works_when_pasted(cluster: &Cluster) {
     // `ballastd dev` prints only after writing dev.json, which is all that `start` waits for.
     until_true("all that it prints", 20, || cluster.log().contains("keeps its data."));
     let log = cluster.log();
@@ -62,9 +47,7 @@ fn what_dev_prints_works_when_pasted() {
     }
 }
 
-#[test]
-fn metrics_are_well_formed() {
-    let cluster = Cluster::start("metrics");
+fn metrics_are_well_formed(cluster: &Cluster) {
     run("qemu-io", &["-f", "raw", "-c", "write 0 1M", "-c", "read 0 1M", &cluster.uri(1)]);
     for node in cluster.nodes() {
         let text = cluster.metrics(node.id);
@@ -75,9 +58,7 @@ fn metrics_are_well_formed() {
     }
 }
 
-#[test]
-fn ballastctl_prints_tables_and_json() {
-    let cluster = Cluster::start("ctl");
+fn ballastctl_prints_tables_and_json(cluster: &Cluster) {
     let ctl = |arguments: &[&str]| cluster.ballastctl(2, arguments);
     for command in [&["volume", "list"][..], &["node", "list"], &["pool", "list"], &["status"]] {
         assert!(!ctl(command).trim().is_empty(), "{command:?} printed nothing");
@@ -95,12 +76,36 @@ fn ballastctl_prints_tables_and_json() {
     assert_eq!(cluster.leader("demo"), 3);
 }
 
-#[test]
-fn a_volume_can_grow() {
-    let cluster = Cluster::start("resize");
+fn a_volume_can_grow(cluster: &Cluster) {
     cluster.ballastctl(1, &["volume", "resize", "demo", "--size", "1280MiB"]);
     until_true("the new size", 20, || {
         output("nbdinfo", &["--size", &cluster.uri(2)]).stdout == b"1342177280\n"
     });
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x21 1270M 1M", &cluster.uri(1)]);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_that_died_comes_back_only_when_told_to() {
+        let mut cluster = Cluster::start("dev-respawn");
+        let before = cluster.node(2).pid;
+        cluster.kill(2);
+        // The other nodes keep serving, and nothing restarts node 2.
+        run("qemu-io", &["-f", "raw", "-c", "write -P 0x01 0 1M", &cluster.uri(1)]);
+        assert!(!is_alive(before));
+        cluster.restart(2);
+        assert_ne!(cluster.node(2).pid, before, "dev.json names the new process");
+
+        let options = Options { more: vec!["--respawn".into()], ..Options::default() };
+        let cluster = Cluster::with("dev-respawn-on", &options);
+        let before = cluster.node(3).pid;
+        ballast_e2e::process::kill_and_wait(before);
+        until_true("the node's return", 30, || {
+            let nodes = cluster.nodes();
+            nodes.iter().any(|node| node.id == 3 && node.pid != before && is_alive(node.pid))
+                && cluster.is_ready(3)
+        });
+    }
 }

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::process::Output;
 
 use ballast_e2e::cluster::{Cluster, MIB, Options};
+use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::process::{is_alive, output, run};
 use ballast_e2e::{clients, scratch, wait};
 use nix::sys::signal::Signal;
@@ -101,6 +102,35 @@ fn every_pool_of_a_dead_cluster_gives_the_volume_back() {
     assert!(run(&program, &["export", &first]).contains("demo"), "a list");
 }
 
+/// The disk in the guide's commands.
+const EXAMPLE_DISK: &str = "/dev/disk/by-id/nvme-example_0003";
+
+#[test]
+fn the_last_copy_is_exported_and_imported_as_the_guide_says() {
+    let mut old = Cluster::with("last-copy", &Options { nodes: 1, ..Options::volume(4) });
+    old.ballastctl(1, &["volume", "create", "db", "--size", "1GiB", "--replicas", "1", "--wait"]);
+    run("qemu-io", &["-f", "raw", "-c", "write -P 7 1000M 4M", &old.uri_of(1, "db")]);
+    old.kill(1);
+    wait_unlocked(&old, 1);
+
+    let new = Cluster::with("last-copy-new", &Options::volume(4));
+    let mut shell = Shell::beside(&new);
+    shell.replace(EXAMPLE_DISK, &pool(&old, 1).display().to_string()).replace("/mnt/rescue", ".");
+    let listed = shell.run(&Section::of("last-copy", "2. List the volumes").take());
+    assert!(listed.lines().any(|line| line.starts_with("db ")), "{listed}");
+    let [export, _patch] = export_commands();
+    assert!(shell.run(&export).contains("complete"));
+    let mut import = Section::of("last-copy", "4. Import it into a new cluster");
+    assert!(shell.follow(&mut import, 5).contains("same\n"));
+    run("qemu-io", &["-f", "raw", "-c", "read -P 7 1000M 4M", &new.uri_of(1, "db")]);
+}
+
+/// The guide's commands that export a volume, and that patch a missing range from another export.
+fn export_commands() -> [String; 2] {
+    let mut guide = Section::of("last-copy", "3. Export the volume");
+    [guide.take(), guide.take()]
+}
+
 /// Flips some bits near the start of a place that `ballast-inspect` lists.
 fn damage(cluster: &Cluster, id: u32, place: &Value) {
     let offset = place["offset"].as_u64().expect("an offset");
@@ -111,81 +141,101 @@ fn damage(cluster: &Cluster, id: u32, place: &Value) {
     file.write_all_at(&piece.map(|byte| byte ^ 0x5a), offset + 48).expect("writable");
 }
 
-#[test]
-fn export_reports_damaged_ranges_and_recovers_the_rest() {
-    let (mut cluster, whole) = filled("export-damaged");
-    // Stop node 2 gracefully, so that its map is on disk as well as its log.
-    let pid = cluster.node(2).pid;
-    cluster.signal(2, Signal::SIGTERM);
-    wait::until_true("node 2 ends", 60, || !is_alive(pid));
-    (1..=3).for_each(|id| cluster.kill(id));
-    wait_unlocked(&cluster, 2);
-    let inspected =
-        inspect(&["--payload", "--places", "-o", "json", &pool(&cluster, 2).display().to_string()]);
-    let inspected: Value = serde_json::from_slice(&inspected.stdout).expect("JSON");
-    let places = inspected["places"].as_array().expect("a list");
-    let of = |kind: &'static str| places.iter().filter(move |place| place["kind"] == kind);
-    // Pick a map page that is not a directory; it maps one MiB.
-    let page = of("map-page").rfind(|page| page["detail"] == "").expect("the map has pages");
-    // Overwritten versions are listed too. Only the first two MiB were written more than once.
-    let start = |it: &Value| it["detail"].as_str()?.strip_prefix("block ")?.parse::<u64>().ok();
-    let block = of("payload").find(|it| start(it) >= Some(512)).expect("the map has blocks");
-    let superblock = of("superblock").next().expect("there are two");
-    for place in [page, block, superblock] {
-        damage(&cluster, 2, place);
-    }
+mod long {
+    use super::*;
 
-    let (code, said, file) = export(&cluster, 2, &[]);
-    assert_eq!((code, &said["complete"]), (INCOMPLETE, &Value::Bool(false)), "{said:#}");
-    let missing = said["missing"].as_array().expect("a list");
-    let range = |gap: &Value| (gap["offset"].as_u64().unwrap(), gap["bytes"].as_u64().unwrap());
-    let lengths: Vec<u64> = missing.iter().map(|gap| range(gap).1).collect();
-    assert!(lengths.contains(&4096), "one block: {said:#}");
-    assert!(lengths.iter().sum::<u64>() <= MIB + 4096, "one page and one block: {said:#}");
-    assert!(lengths.iter().sum::<u64>() > 4096, "{said:#}");
-    let (whole, file) = (File::open(whole).expect("made"), File::open(file).expect("made"));
-    let (mut expected, mut found) = (vec![0; MIB as usize], vec![0; MIB as usize]);
-    for offset in (0..VOLUME_MIB * MIB).step_by(MIB as usize) {
-        whole.read_exact_at(&mut expected, offset).expect("as long as the volume");
-        file.read_exact_at(&mut found, offset).expect("as long as the volume");
-        for (start, bytes) in missing.iter().map(range) {
-            let (from, to) = (start.max(offset), (start + bytes).min(offset + MIB));
-            if from < to {
-                expected[(from - offset) as usize..(to - offset) as usize].fill(0);
-            }
+    #[test]
+    fn export_reports_damaged_ranges_and_recovers_the_rest() {
+        let (mut cluster, whole) = filled("export-damaged");
+        // Stop node 2 gracefully, so that its map is on disk as well as its log.
+        let pid = cluster.node(2).pid;
+        cluster.signal(2, Signal::SIGTERM);
+        wait::until_true("node 2 ends", 60, || !is_alive(pid));
+        (1..=3).for_each(|id| cluster.kill(id));
+        wait_unlocked(&cluster, 2);
+        let inspected = inspect(&[
+            "--payload",
+            "--places",
+            "-o",
+            "json",
+            &pool(&cluster, 2).display().to_string(),
+        ]);
+        let inspected: Value = serde_json::from_slice(&inspected.stdout).expect("JSON");
+        let places = inspected["places"].as_array().expect("a list");
+        let of = |kind: &'static str| places.iter().filter(move |place| place["kind"] == kind);
+        // Pick a map page that is not a directory; it maps one MiB.
+        let page = of("map-page").rfind(|page| page["detail"] == "").expect("the map has pages");
+        // Overwritten versions are listed too. Only the first two MiB were written more than once.
+        let start = |it: &Value| it["detail"].as_str()?.strip_prefix("block ")?.parse::<u64>().ok();
+        let block = of("payload").find(|it| start(it) >= Some(512)).expect("the map has blocks");
+        let superblock = of("superblock").next().expect("there are two");
+        for place in [page, block, superblock] {
+            damage(&cluster, 2, place);
         }
-        assert!(expected == found, "the image differs in the MiB at {offset}");
+
+        let (code, said, file) = export(&cluster, 2, &[]);
+        assert_eq!((code, &said["complete"]), (INCOMPLETE, &Value::Bool(false)), "{said:#}");
+        let missing = said["missing"].as_array().expect("a list");
+        let range = |gap: &Value| (gap["offset"].as_u64().unwrap(), gap["bytes"].as_u64().unwrap());
+        let lengths: Vec<u64> = missing.iter().map(|gap| range(gap).1).collect();
+        assert!(lengths.contains(&4096), "one block: {said:#}");
+        assert!(lengths.iter().sum::<u64>() <= MIB + 4096, "one page and one block: {said:#}");
+        assert!(lengths.iter().sum::<u64>() > 4096, "{said:#}");
+        let (whole, file) = (File::open(whole).expect("made"), File::open(file).expect("made"));
+        let (mut expected, mut found) = (vec![0; MIB as usize], vec![0; MIB as usize]);
+        for offset in (0..VOLUME_MIB * MIB).step_by(MIB as usize) {
+            whole.read_exact_at(&mut expected, offset).expect("as long as the volume");
+            file.read_exact_at(&mut found, offset).expect("as long as the volume");
+            for (start, bytes) in missing.iter().map(range) {
+                let (from, to) = (start.max(offset), (start + bytes).min(offset + MIB));
+                if from < to {
+                    expected[(from - offset) as usize..(to - offset) as usize].fill(0);
+                }
+            }
+            assert!(expected == found, "the image differs in the MiB at {offset}");
+        }
+
+        wait_unlocked(&cluster, 1);
+        let ([_export, patch], mut shell) = (export_commands(), Shell::beside(&cluster));
+        shell.replace("other.raw", &export(&cluster, 1, &[]).2).replace("db.raw", "node-2.raw");
+        for (start, bytes) in missing.iter().map(range) {
+            shell.run(&format!("OFFSET={start} BYTES={bytes}"));
+            shell.run(&patch);
+        }
+        shell.run("cmp whole.raw node-2.raw");
     }
-}
 
-#[test]
-fn a_pool_gives_back_a_snapshot_and_a_clone_of_a_deleted_volume() {
-    let options = Options { nodes: 1, volume_mib: 16, ..Options::default() };
-    let mut cluster = Cluster::with("export-snapshot", &options);
-    let ctl = |line: &str| cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>());
-    let change = |uri: &str, command: &str, image: &str| {
-        run("qemu-io", &["-f", "raw", "-d", "unmap", "-c", command, uri]);
-        run("nbdcopy", &[uri, &cluster.scratch.file(image)]);
-        cluster.scratch.file(image)
-    };
-    let then = change(&cluster.uri(1), "write -P 7 1M 5M", "then.raw");
-    ctl("snapshot create monday --volume demo");
-    ctl("volume create copy --from-snapshot monday --size 24MiB --wait");
-    let copy = change(&cluster.uri_of(1, "copy"), "discard 2M 1M", "copy.raw");
-    ctl("volume delete demo --yes");
-    let is_ended = || cluster.metric(1, "ballast_snapshot_held_bytes") == 5 * MIB;
-    wait::until_true("only the snapshot has the data", 60, is_ended);
-    let shown: Value = serde_json::from_str(&ctl("snapshot show monday -o json")).expect("JSON");
-    let id = shown["snapshot"]["id"].as_str().expect("an id");
-    cluster.kill_all();
-    wait_unlocked(&cluster, 1);
+    #[test]
+    fn a_pool_gives_back_a_snapshot_and_a_clone_of_a_deleted_volume() {
+        let options = Options { nodes: 1, volume_mib: 16, ..Options::default() };
+        let mut cluster = Cluster::with("export-snapshot", &options);
+        let ctl = |line: &str| cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>());
+        let change = |uri: &str, command: &str, image: &str| {
+            run("qemu-io", &["-f", "raw", "-d", "unmap", "-c", command, uri]);
+            run("nbdcopy", &[uri, &cluster.scratch.file(image)]);
+            cluster.scratch.file(image)
+        };
+        let then = change(&cluster.uri(1), "write -P 7 1M 5M", "then.raw");
+        ctl("snapshot create monday --volume demo");
+        ctl("volume create copy --from-snapshot monday --size 24MiB --wait");
+        let copy = change(&cluster.uri_of(1, "copy"), "discard 2M 1M", "copy.raw");
+        ctl("volume delete demo --yes");
+        let is_ended = || cluster.metric(1, "ballast_snapshot_held_bytes") == 5 * MIB;
+        wait::until_true("only the snapshot has the data", 60, is_ended);
+        let shown: Value =
+            serde_json::from_str(&ctl("snapshot show monday -o json")).expect("JSON");
+        let id = shown["snapshot"]["id"].as_str().expect("an id");
+        cluster.kill_all();
+        wait_unlocked(&cluster, 1);
 
-    let (pool, file) = (pool(&cluster, 1).display().to_string(), cluster.scratch.file("out.raw"));
-    let text = refused(&["export", &pool, "demo", &file]);
-    assert!(text.contains("was deleted") && text.contains(id), "{text}");
-    assert!(inspect(&["export", &pool, "copy", &file]).status.success());
-    run("cmp", &[&copy, &file]);
-    let (code, said, file) = export(&cluster, 1, &["--snapshot", id]);
-    assert_eq!((code, said["snapshot"].as_str()), (0, Some(id)), "{said:#}");
-    run("cmp", &[&then, &file]);
+        let (pool, file) =
+            (pool(&cluster, 1).display().to_string(), cluster.scratch.file("out.raw"));
+        let text = refused(&["export", &pool, "demo", &file]);
+        assert!(text.contains("was deleted") && text.contains(id), "{text}");
+        assert!(inspect(&["export", &pool, "copy", &file]).status.success());
+        run("cmp", &[&copy, &file]);
+        let (code, said, file) = export(&cluster, 1, &["--snapshot", id]);
+        assert_eq!((code, said["snapshot"].as_str()), (0, Some(id)), "{said:#}");
+        run("cmp", &[&then, &file]);
+    }
 }

@@ -1,15 +1,23 @@
 //! A cluster grows from one node to three and five, following `docs/guide/grow.md`, and keeps its
 //! data.
 
+use ballast_e2e::guide::{Section, Shell};
 use ballast_e2e::plain::Plain;
+use ballast_e2e::process::run;
 use ballast_e2e::wait::until_true;
 
 /// Grows the cluster from `before` nodes to `after`, following the guide.
 fn grow(plain: &mut Plain, before: usize, after: usize) {
+    let guide = Section::of("grow", "Adding nodes");
+    let mut shell = Shell::new(&plain.scratch, &format!("localhost:{}", plain.ports(1).grpc));
     plain.describe(after);
+    let others: Vec<String> = (2..=after).map(|node| plain.file(node)).collect();
+    shell.replace("FILE", &plain.file(1)).replace("FILE...", &others.join(" "));
+    shell.run(&guide.inline("ballastd check"));
     for node in before + 1..=after {
-        plain.format(node, &[]);
-        plain.start(node);
+        run("fallocate", &["--length", "384MiB", &plain.scratch.file(&format!("pool-{node}"))]);
+        shell.replace("FILE", &plain.file(node)).run(&guide.inline("ballastd format"));
+        plain.adopt(node, shell.start(&guide.inline("ballastd run"), &format!("log-{node}")));
     }
     for node in 1..=before {
         plain.stop(node);
@@ -17,6 +25,9 @@ fn grow(plain: &mut Plain, before: usize, after: usize) {
         until_true("it answers again", 60, || plain.ctl(node, &["status"]).status.success());
     }
     plain.wait_well(after, after);
+    shell.run(&guide.inline("ballastctl status"));
+    let listed = shell.run(&guide.inline("ballastctl node list"));
+    assert!((1..=after).all(|node| listed.contains(&format!("host-{node}"))), "{listed}");
 }
 
 #[test]
@@ -41,18 +52,47 @@ fn a_cluster_grows_from_one_node_to_three_and_five() {
     }
 }
 
-#[test]
-fn nodes_that_were_dropped_from_the_files_get_no_new_volume() {
-    let mut plain = Plain::running("dropped", 5);
-    // Put data on nodes 1 to 3, so that placement would prefer the emptier nodes 4 and 5.
-    plain.say(1, "volume create first --size 64MiB --prefer 1,2,3 --wait");
-    plain.io(1, "first", "write 0 32M");
-    (1..=5).for_each(|node| plain.stop(node));
-    plain.describe(3);
-    (1..=3).for_each(|node| plain.start(node));
-    plain.wait_status(1, "Volumes:     1, 1 ok");
-    plain.wait_status(1, "node host-5 is not in the configuration");
-    plain.create(1, "second", "3");
-    let shown = plain.say(1, "volume show second");
-    assert!(!shown.contains("host-4") && !shown.contains("host-5"), "{shown}");
+mod long {
+    use super::*;
+
+    #[test]
+    fn pools_are_formatted_and_added_as_the_guide_says() {
+        let mut plain = Plain::described("add-pool", 1);
+        let mut guide = Section::of("pools", "Formatting a pool");
+        let mut shell = Shell::new(&plain.scratch, &format!("localhost:{}", plain.ports(1).grpc));
+        shell.replace("FILE", &plain.file(1));
+        let disk = plain.scratch.file("pool-1");
+        run("fallocate", &["--length", "128MiB", &disk]);
+        shell.run(&guide.take());
+        // This one would allocate 100 GiB. Most other tests create smaller files by the same flag.
+        assert!(guide.take().contains("--create 100GiB"));
+        run("rm", &[&disk]);
+        run("mkfs.ext4", &["-q", &disk, "128M"]);
+        shell.run(&guide.take());
+        plain.start(1);
+        plain.wait_well(1, 1);
+
+        plain.edit(1, "pool = \"pool-1\"", "pools = [\"pool-1\", \"added\"]");
+        run("fallocate", &["--length", "128MiB", &plain.scratch.file("added")]);
+        shell.run(&guide.take());
+        plain.stop(1);
+        plain.start(1);
+        plain.wait_status(1, "2 of 2 ok");
+    }
+
+    #[test]
+    fn nodes_that_were_dropped_from_the_files_get_no_new_volume() {
+        let mut plain = Plain::running("dropped", 5);
+        // Put data on nodes 1 to 3, so that placement would prefer the emptier nodes 4 and 5.
+        plain.say(1, "volume create first --size 64MiB --prefer 1,2,3 --wait");
+        plain.io(1, "first", "write 0 32M");
+        (1..=5).for_each(|node| plain.stop(node));
+        plain.describe(3);
+        (1..=3).for_each(|node| plain.start(node));
+        plain.wait_status(1, "Volumes:     1, 1 ok");
+        plain.wait_status(1, "node host-5 is not in the configuration");
+        plain.create(1, "second", "3");
+        let shown = plain.say(1, "volume show second");
+        assert!(!shown.contains("host-4") && !shown.contains("host-5"), "{shown}");
+    }
 }

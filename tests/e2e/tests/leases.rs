@@ -82,43 +82,6 @@ impl Writer {
     }
 }
 
-/// A development cluster admits clients without a lease, and still lists them as writers.
-#[test]
-fn a_client_without_a_lease_is_shown_with_the_volume() {
-    let cluster = small("leases-none");
-    // Node 3 may lag: it reports the leader's last update and the leases that it knows of.
-    let writers = |expected: Value| {
-        let mut last = Value::Null;
-        let seen = within(20, || {
-            let shown = cluster.ballastctl(3, &["volume", "show", "demo", "-o", "json"]);
-            let shown: Value = serde_json::from_str(&shown).expect("JSON");
-            last = shown["writers"].clone();
-            (last == expected).then_some(())
-        });
-        assert!(seen.is_some(), "writers are {last}, not {expected}");
-    };
-    writers(serde_json::json!([]));
-    let mut client = Writer::start(&cluster, &uri(&cluster, 2, "demo"));
-    client.tell("write -P 0x11 0 4k", "wrote 4096/4096");
-    let _reader = Connection::open(&uri(&cluster, 1, "demo@ro")).expect("it may read");
-    let unleased = serde_json::json!([{ "node": 2, "epoch": null, "host": null }]);
-    // Readers are not listed.
-    writers(unleased);
-    let list = cluster.ballastctl(1, &["lease", "list"]);
-    assert_eq!(list.lines().count(), 1, "a header and no lease: {list}");
-
-    // Granting a lease fences the unleased client.
-    let (epoch, export) = acquire(&cluster, 1, &["--host", "host-1"]);
-    client.tell("write -P 0x33 0 4k", "failed");
-    writers(serde_json::json!([]));
-    let mut holder = Writer::start(&cluster, &uri(&cluster, 1, &export));
-    holder.tell("read -P 0x11 0 4k", "read 4096/4096");
-    let leased = serde_json::json!([{ "node": 1, "epoch": epoch, "host": "host-1" }]);
-    writers(leased);
-    drop(holder);
-    writers(serde_json::json!([]));
-}
-
 #[test]
 fn a_lease_is_granted_kept_taken_by_force_and_released() {
     let cluster = small("leases");
@@ -171,26 +134,6 @@ fn a_lease_is_granted_kept_taken_by_force_and_released() {
     cluster.ballastctl(1, &["volume", "delete", "demo", "--yes"]);
 }
 
-/// A host that comes back names a volume and an epoch, and both may be long gone.
-#[test]
-fn an_export_of_a_deleted_volume_never_opens_its_successor() {
-    let cluster = small("leases-reborn");
-    let (_, old_export) = acquire(&cluster, 1, &["--host", "host-1"]);
-    run("qemu-io", &["-f", "raw", "-c", "write -P 0x41 0 64k", &uri(&cluster, 1, &old_export)]);
-    cluster.ballastctl(2, &["volume", "detach", "demo", "--host", "host-1"]);
-    cluster.ballastctl(2, &["volume", "delete", "demo", "--yes"]);
-    cluster.ballastctl(2, &["volume", "create", "demo", "--size", "64MiB", "--wait"]);
-    let (_, export) = acquire(&cluster, 2, &["--host", "host-2"]);
-    let new_uri = uri(&cluster, 2, &export);
-    run("qemu-io", &["-f", "raw", "-c", "write -P 0x42 0 64k", &new_uri]);
-    for node in 1..=3 {
-        let late = qemu_io(&uri(&cluster, node, &old_export), "write -P 0x41 0 4k");
-        let told = String::from_utf8_lossy(&late.stderr).into_owned();
-        assert!(!late.status.success() && told.contains("lease"), "{told}");
-    }
-    run("qemu-io", &["-f", "raw", "-c", "read -P 0x42 0 64k", &new_uri]);
-}
-
 #[track_caller]
 fn content(
     cluster: &Cluster,
@@ -199,55 +142,6 @@ fn content(
     fs_type: &str,
 ) -> (bool, VolumeContent, bool) {
     content_under(cluster, volume, content, fs_type, 0).expect("it answers")
-}
-
-/// Requests carry the lease revision that their caller saw, so that an abandoned request that runs
-/// late cannot undo a later change.
-#[test]
-fn a_request_with_a_stale_lease_revision_is_refused() {
-    let cluster = small("leases-late");
-    let seen = || {
-        let request = || api::GetVolumeRequest { volume: "demo".into(), fresh: true };
-        let answer = cluster.ask(2, async |admin| admin.get_volume(request()).await);
-        let volume = answer.expect("node 2 runs").expect("it is there").into_inner().volume;
-        volume.expect("a volume").lease_revision
-    };
-    let acquire_late = |host: &str, seen_lease_revision| {
-        let request = || api::AcquireLeaseRequest {
-            volume: "demo".into(),
-            host: host.into(),
-            mode: api::LeaseMode::SingleNodeWriter.into(),
-            force: true,
-            reason: "its host was cut off".into(),
-            seen_lease_revision,
-            ..Default::default()
-        };
-        let answer = cluster.ask(3, async |admin| admin.acquire_lease(request()).await);
-        answer.expect("node 3 runs").map(drop).map_err(|refused| refused.code())
-    };
-    let release_late = |host: &str, seen_lease_revision| {
-        let (volume, host) = ("demo".to_owned(), host.to_owned());
-        let request = api::ReleaseLeaseRequest { volume, host, epoch: 0, seen_lease_revision };
-        let answer = cluster.ask(3, async |admin| admin.release_lease(request.clone()).await);
-        let answer = answer.expect("node 3 runs").map_err(|refused| refused.code());
-        answer.map(|answer| answer.into_inner().released)
-    };
-    let before = seen();
-    assert_eq!(acquire_late("host-1", before), Ok(()));
-    let held_by_first = seen();
-    acquire(&cluster, 1, &["--host", "host-2", "--force", "--yes", "--reason", "it is dead"]);
-    let aborted = tonic::Code::Aborted;
-    assert_eq!(acquire_late("host-1", held_by_first), Err(aborted));
-    assert_eq!(release_late("host-2", held_by_first), Err(aborted));
-    assert_eq!(acquire_late("host-3", before), Err(aborted));
-    let leases = cluster.ballastctl(1, &["lease", "list"]);
-    assert!(leases.contains("host-2") && !leases.contains("host-1"), "{leases}");
-
-    let held_by_second = seen();
-    assert_eq!(release_late("host-2", held_by_second), Ok(true));
-    // The release also advances the revision, so earlier requests are stale now.
-    assert_eq!(acquire_late("host-2", held_by_second), Err(aborted));
-    assert_eq!(acquire_late("host-2", seen()), Ok(()));
 }
 
 fn content_under(
@@ -266,53 +160,6 @@ fn content_under(
     let answer = cluster.ask(2, async |admin| admin.set_volume_content(request()).await);
     let answer = answer.expect("node 2 runs")?.into_inner();
     Ok((answer.refused, answer.content(), answer.ever_written))
-}
-
-/// never-format-data, when two hosts format in turn.
-#[test]
-fn a_host_without_its_lease_cannot_set_volume_content() {
-    use VolumeContent::*;
-    let cluster = small("content-fenced");
-    let say = |content, epoch| {
-        content_under(&cluster, "demo", content, "ext4", epoch).map_err(|refused| refused.code())
-    };
-    assert_eq!(say(Formatting, 1), Err(tonic::Code::FailedPrecondition), "nobody has a lease");
-    let (first, _) = acquire(&cluster, 1, &["--host", "host-1"]);
-    assert_eq!(say(Formatting, first), Ok((false, Formatting, false)));
-    let by_force = ["--host", "host-2", "--force", "--yes", "--reason", "host-1 is cut off"];
-    let (second, _) = acquire(&cluster, 3, &by_force);
-    assert_eq!(say(Formatting, second), Ok((false, Formatting, false)));
-    assert_eq!(say(Filesystem, first), Err(tonic::Code::FailedPrecondition), "it comes late");
-    assert_eq!(say(Unspecified, 0), Ok((false, Formatting, false)));
-    assert_eq!(say(Filesystem, second), Ok((false, Filesystem, false)));
-}
-
-/// never-format-data: a volume is reformatted only if nothing but the formatter wrote to it.
-#[test]
-fn what_another_host_wrote_to_a_volume_that_was_being_formatted_is_kept() {
-    use VolumeContent::*;
-    let cluster = small("content-foreign");
-    let say = |content, epoch| {
-        content_under(&cluster, "demo", content, "ext4", epoch).map_err(|refused| refused.code())
-    };
-    let write = |export: &str| {
-        run("qemu-io", &["-f", "raw", "-c", "write -P 0x77 0 1M", &uri(&cluster, 1, export)]);
-    };
-    let detach = |host| cluster.ballastctl(2, &["volume", "detach", "demo", "--host", host]);
-    let (first, export) = acquire(&cluster, 1, &["--host", "host-1"]);
-    assert_eq!(say(Formatting, first), Ok((false, Formatting, false)));
-    write(&export);
-    detach("host-1");
-    let (second, export) = acquire(&cluster, 1, &["--host", "host-2"]);
-    assert_eq!(say(Filesystem, second), Ok((true, Formatting, true)), "it made none");
-    assert_eq!(say(Formatting, second), Ok((false, Formatting, true)), "the first one gave up");
-    write(&export);
-    detach("host-2");
-    let (_, export) = acquire(&cluster, 1, &["--host", "admin"]);
-    write(&export);
-    detach("admin");
-    let (fourth, _) = acquire(&cluster, 1, &["--host", "host-1"]);
-    assert_eq!(say(Formatting, fourth), Ok((true, Raw, true)), "it holds data");
 }
 
 /// Several hosts force the lease at once, through `nodes`. Returns each host's epoch, or `None` if
@@ -340,67 +187,231 @@ fn force_at_once(cluster: &Cluster, round: u32, nodes: &[u32]) -> Vec<(String, O
     })
 }
 
-/// The last host granted the lease receives its epoch, and no other host's epoch works. The
-/// test in `tests/sim/tests/leases.rs` checks that a loser is never told that it holds the lease.
-#[test]
-fn of_several_that_force_a_lease_at_once_the_last_one_has_it() {
-    let cluster = small("leases-raced");
-    let pairs = [[1, 2], [2, 1], [3, 3], [2, 3]];
-    let mut rounds: Vec<Vec<u32>> = pairs.iter().cycle().take(16).map(|it| it.to_vec()).collect();
-    rounds.extend([vec![1, 2, 3, 1, 2, 3], vec![1; 6]]);
-    let mut lost = 0;
-    for (round, nodes) in (0..).zip(&rounds) {
-        let mut told = force_at_once(&cluster, round, nodes);
-        lost += told.iter().filter(|(_, epoch)| epoch.is_none()).count();
-        // An acquire goes to the cluster group, whereas a list shows only one node's view.
-        let late = ctl(&cluster, &["lease", "acquire", "demo", "--host", "late"]);
-        let refusal = String::from_utf8_lossy(&late.stderr).into_owned();
-        told.sort_by_key(|(_, epoch)| *epoch);
-        let (holder, epoch) = told.pop().expect("several asked");
-        assert!(epoch.is_some() && refusal.contains(&format!("{holder:?}")), "{refusal} {told:?}");
-        let opens = |epoch: u64| {
-            let at = uri(&cluster, round % 3 + 1, &format!("demo@lease={epoch}"));
-            qemu_io(&at, "write 0 4k").status.success()
+mod long {
+    use super::*;
+
+    /// A development cluster admits clients without a lease, and still lists them as writers.
+    #[test]
+    fn a_client_without_a_lease_is_shown_with_the_volume() {
+        let cluster = small("leases-none");
+        // Node 3 may lag: it reports the leader's last update and the leases that it knows of.
+        let writers = |expected: Value| {
+            let mut last = Value::Null;
+            let seen = within(20, || {
+                let shown = cluster.ballastctl(3, &["volume", "show", "demo", "-o", "json"]);
+                let shown: Value = serde_json::from_str(&shown).expect("JSON");
+                last = shown["writers"].clone();
+                (last == expected).then_some(())
+            });
+            assert!(seen.is_some(), "writers are {last}, not {expected}");
         };
-        assert!(epoch.is_some_and(opens), "round {round}: the holder can't write");
-        for (host, epoch) in told {
-            assert!(!epoch.is_some_and(opens), "round {round}: {host} writes under {epoch:?}");
-        }
+        writers(serde_json::json!([]));
+        let mut client = Writer::start(&cluster, &uri(&cluster, 2, "demo"));
+        client.tell("write -P 0x11 0 4k", "wrote 4096/4096");
+        let _reader = Connection::open(&uri(&cluster, 1, "demo@ro")).expect("it may read");
+        let unleased = serde_json::json!([{ "node": 2, "epoch": null, "host": null }]);
+        // Readers are not listed.
+        writers(unleased);
+        let list = cluster.ballastctl(1, &["lease", "list"]);
+        assert_eq!(list.lines().count(), 1, "a header and no lease: {list}");
+
+        // Granting a lease fences the unleased client.
+        let (epoch, export) = acquire(&cluster, 1, &["--host", "host-1"]);
+        client.tell("write -P 0x33 0 4k", "failed");
+        writers(serde_json::json!([]));
+        let mut holder = Writer::start(&cluster, &uri(&cluster, 1, &export));
+        holder.tell("read -P 0x11 0 4k", "read 4096/4096");
+        let leased = serde_json::json!([{ "node": 1, "epoch": epoch, "host": "host-1" }]);
+        writers(leased);
+        drop(holder);
+        writers(serde_json::json!([]));
     }
-    println!("{} rounds, {lost} heard that theirs was taken away", rounds.len());
-}
 
-#[test]
-fn never_format_data_goes_by_the_volumes_own_record() {
-    use VolumeContent::*;
-    let cluster = small("content");
-    let fresh = content(&cluster, "demo", Unspecified, "");
-    assert_eq!(fresh, (false, Blank, false));
-    assert_eq!(content(&cluster, "demo", Filesystem, "ext4"), (true, Blank, false));
-    assert_eq!(content(&cluster, "demo", Formatting, "ext4"), (false, Formatting, false));
-    let written = ["-f", "raw", "-c", "write 0 64k", &cluster.uri(1)];
-    run("qemu-io", &written);
-    let again = content(&cluster, "demo", Formatting, "ext4");
-    assert_eq!(again, (true, Formatting, true), "nobody knows who wrote that");
-    assert_eq!(content(&cluster, "demo", Filesystem, "ext4"), (false, Filesystem, true));
-    assert_eq!(content(&cluster, "demo", Formatting, "ext4"), (true, Filesystem, true));
-    assert_eq!(content(&cluster, "demo", Raw, ""), (true, Filesystem, true));
+    /// A host that comes back names a volume and an epoch, and both may be long gone.
+    #[test]
+    fn an_export_of_a_deleted_volume_never_opens_its_successor() {
+        let cluster = small("leases-reborn");
+        let (_, old_export) = acquire(&cluster, 1, &["--host", "host-1"]);
+        run("qemu-io", &["-f", "raw", "-c", "write -P 0x41 0 64k", &uri(&cluster, 1, &old_export)]);
+        cluster.ballastctl(2, &["volume", "detach", "demo", "--host", "host-1"]);
+        cluster.ballastctl(2, &["volume", "delete", "demo", "--yes"]);
+        cluster.ballastctl(2, &["volume", "create", "demo", "--size", "64MiB", "--wait"]);
+        let (_, export) = acquire(&cluster, 2, &["--host", "host-2"]);
+        let new_uri = uri(&cluster, 2, &export);
+        run("qemu-io", &["-f", "raw", "-c", "write -P 0x42 0 64k", &new_uri]);
+        for node in 1..=3 {
+            let late = qemu_io(&uri(&cluster, node, &old_export), "write -P 0x41 0 4k");
+            let told = String::from_utf8_lossy(&late.stderr).into_owned();
+            assert!(!late.status.success() && told.contains("lease"), "{told}");
+        }
+        run("qemu-io", &["-f", "raw", "-c", "read -P 0x42 0 64k", &new_uri]);
+    }
 
-    // A volume written without a content record holds unknown data, and must not be formatted.
-    cluster.ballastctl(1, &["volume", "create", "old", "--size", "16MiB", "--wait"]);
-    let old = cluster.uri(1).replace("demo", "old");
-    run("qemu-io", &["-f", "raw", "-c", "write 1M 4k", &old]);
-    assert_eq!(content(&cluster, "old", Formatting, "xfs"), (true, Blank, true));
-    assert_eq!(content(&cluster, "old", Raw, ""), (false, Raw, true));
-    let untyped = cluster.ask(1, async |admin| {
-        let request = api::SetVolumeContentRequest {
-            volume: "old".into(),
-            content: Formatting.into(),
-            fs_type: String::new(),
-            epoch: 0,
+    /// Requests carry the lease revision that their caller saw, so that an abandoned request that
+    /// runs late cannot undo a later change.
+    #[test]
+    fn a_request_with_a_stale_lease_revision_is_refused() {
+        let cluster = small("leases-late");
+        let seen = || {
+            let request = || api::GetVolumeRequest { volume: "demo".into(), fresh: true };
+            let answer = cluster.ask(2, async |admin| admin.get_volume(request()).await);
+            let volume = answer.expect("node 2 runs").expect("it is there").into_inner().volume;
+            volume.expect("a volume").lease_revision
         };
-        admin.set_volume_content(request).await
-    });
-    let refused = untyped.expect("node 1 runs").expect_err("a file system has a type");
-    assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+        let acquire_late = |host: &str, seen_lease_revision| {
+            let request = || api::AcquireLeaseRequest {
+                volume: "demo".into(),
+                host: host.into(),
+                mode: api::LeaseMode::SingleNodeWriter.into(),
+                force: true,
+                reason: "its host was cut off".into(),
+                seen_lease_revision,
+                ..Default::default()
+            };
+            let answer = cluster.ask(3, async |admin| admin.acquire_lease(request()).await);
+            answer.expect("node 3 runs").map(drop).map_err(|refused| refused.code())
+        };
+        let release_late = |host: &str, seen_lease_revision| {
+            let (volume, host) = ("demo".to_owned(), host.to_owned());
+            let request = api::ReleaseLeaseRequest { volume, host, epoch: 0, seen_lease_revision };
+            let answer = cluster.ask(3, async |admin| admin.release_lease(request.clone()).await);
+            let answer = answer.expect("node 3 runs").map_err(|refused| refused.code());
+            answer.map(|answer| answer.into_inner().released)
+        };
+        let before = seen();
+        assert_eq!(acquire_late("host-1", before), Ok(()));
+        let held_by_first = seen();
+        acquire(&cluster, 1, &["--host", "host-2", "--force", "--yes", "--reason", "it is dead"]);
+        let aborted = tonic::Code::Aborted;
+        assert_eq!(acquire_late("host-1", held_by_first), Err(aborted));
+        assert_eq!(release_late("host-2", held_by_first), Err(aborted));
+        assert_eq!(acquire_late("host-3", before), Err(aborted));
+        let leases = cluster.ballastctl(1, &["lease", "list"]);
+        assert!(leases.contains("host-2") && !leases.contains("host-1"), "{leases}");
+
+        let held_by_second = seen();
+        assert_eq!(release_late("host-2", held_by_second), Ok(true));
+        // The release also advances the revision, so earlier requests are stale now.
+        assert_eq!(acquire_late("host-2", held_by_second), Err(aborted));
+        assert_eq!(acquire_late("host-2", seen()), Ok(()));
+    }
+
+    /// never-format-data, when two hosts format in turn.
+    #[test]
+    fn a_host_without_its_lease_cannot_set_volume_content() {
+        use VolumeContent::*;
+        let cluster = small("content-fenced");
+        let say = |content, epoch| {
+            content_under(&cluster, "demo", content, "ext4", epoch)
+                .map_err(|refused| refused.code())
+        };
+        assert_eq!(say(Formatting, 1), Err(tonic::Code::FailedPrecondition), "nobody has a lease");
+        let (first, _) = acquire(&cluster, 1, &["--host", "host-1"]);
+        assert_eq!(say(Formatting, first), Ok((false, Formatting, false)));
+        let by_force = ["--host", "host-2", "--force", "--yes", "--reason", "host-1 is cut off"];
+        let (second, _) = acquire(&cluster, 3, &by_force);
+        assert_eq!(say(Formatting, second), Ok((false, Formatting, false)));
+        assert_eq!(say(Filesystem, first), Err(tonic::Code::FailedPrecondition), "it comes late");
+        assert_eq!(say(Unspecified, 0), Ok((false, Formatting, false)));
+        assert_eq!(say(Filesystem, second), Ok((false, Filesystem, false)));
+    }
+
+    /// never-format-data: a volume is reformatted only if nothing but the formatter wrote to it.
+    #[test]
+    fn what_another_host_wrote_to_a_volume_that_was_being_formatted_is_kept() {
+        use VolumeContent::*;
+        let cluster = small("content-foreign");
+        let say = |content, epoch| {
+            content_under(&cluster, "demo", content, "ext4", epoch)
+                .map_err(|refused| refused.code())
+        };
+        let write = |export: &str| {
+            run("qemu-io", &["-f", "raw", "-c", "write -P 0x77 0 1M", &uri(&cluster, 1, export)]);
+        };
+        let detach = |host| cluster.ballastctl(2, &["volume", "detach", "demo", "--host", host]);
+        let (first, export) = acquire(&cluster, 1, &["--host", "host-1"]);
+        assert_eq!(say(Formatting, first), Ok((false, Formatting, false)));
+        write(&export);
+        detach("host-1");
+        let (second, export) = acquire(&cluster, 1, &["--host", "host-2"]);
+        assert_eq!(say(Filesystem, second), Ok((true, Formatting, true)), "it made none");
+        assert_eq!(say(Formatting, second), Ok((false, Formatting, true)), "the first one gave up");
+        write(&export);
+        detach("host-2");
+        let (_, export) = acquire(&cluster, 1, &["--host", "admin"]);
+        write(&export);
+        detach("admin");
+        let (fourth, _) = acquire(&cluster, 1, &["--host", "host-1"]);
+        assert_eq!(say(Formatting, fourth), Ok((true, Raw, true)), "it holds data");
+    }
+
+    /// The last host granted the lease receives its epoch, and no other host's epoch works. The
+    /// test in `tests/sim/tests/leases.rs` checks that a loser is never told that it holds the
+    /// lease.
+    #[test]
+    fn of_several_that_force_a_lease_at_once_the_last_one_has_it() {
+        let cluster = small("leases-raced");
+        let pairs = [[1, 2], [2, 1], [3, 3], [2, 3]];
+        let mut rounds: Vec<Vec<u32>> =
+            pairs.iter().cycle().take(16).map(|it| it.to_vec()).collect();
+        rounds.extend([vec![1, 2, 3, 1, 2, 3], vec![1; 6]]);
+        let mut lost = 0;
+        for (round, nodes) in (0..).zip(&rounds) {
+            let mut told = force_at_once(&cluster, round, nodes);
+            lost += told.iter().filter(|(_, epoch)| epoch.is_none()).count();
+            // An acquire goes to the cluster group, whereas a list shows only one node's view.
+            let late = ctl(&cluster, &["lease", "acquire", "demo", "--host", "late"]);
+            let refusal = String::from_utf8_lossy(&late.stderr).into_owned();
+            told.sort_by_key(|(_, epoch)| *epoch);
+            let (holder, epoch) = told.pop().expect("several asked");
+            assert!(
+                epoch.is_some() && refusal.contains(&format!("{holder:?}")),
+                "{refusal} {told:?}"
+            );
+            let opens = |epoch: u64| {
+                let at = uri(&cluster, round % 3 + 1, &format!("demo@lease={epoch}"));
+                qemu_io(&at, "write 0 4k").status.success()
+            };
+            assert!(epoch.is_some_and(opens), "round {round}: the holder can't write");
+            for (host, epoch) in told {
+                assert!(!epoch.is_some_and(opens), "round {round}: {host} writes under {epoch:?}");
+            }
+        }
+        println!("{} rounds, {lost} heard that theirs was taken away", rounds.len());
+    }
+
+    #[test]
+    fn never_format_data_goes_by_the_volumes_own_record() {
+        use VolumeContent::*;
+        let cluster = small("content");
+        let fresh = content(&cluster, "demo", Unspecified, "");
+        assert_eq!(fresh, (false, Blank, false));
+        assert_eq!(content(&cluster, "demo", Filesystem, "ext4"), (true, Blank, false));
+        assert_eq!(content(&cluster, "demo", Formatting, "ext4"), (false, Formatting, false));
+        let written = ["-f", "raw", "-c", "write 0 64k", &cluster.uri(1)];
+        run("qemu-io", &written);
+        let again = content(&cluster, "demo", Formatting, "ext4");
+        assert_eq!(again, (true, Formatting, true), "nobody knows who wrote that");
+        assert_eq!(content(&cluster, "demo", Filesystem, "ext4"), (false, Filesystem, true));
+        assert_eq!(content(&cluster, "demo", Formatting, "ext4"), (true, Filesystem, true));
+        assert_eq!(content(&cluster, "demo", Raw, ""), (true, Filesystem, true));
+
+        // A volume written without a content record holds unknown data, and must not be formatted.
+        cluster.ballastctl(1, &["volume", "create", "old", "--size", "16MiB", "--wait"]);
+        let old = cluster.uri(1).replace("demo", "old");
+        run("qemu-io", &["-f", "raw", "-c", "write 1M 4k", &old]);
+        assert_eq!(content(&cluster, "old", Formatting, "xfs"), (true, Blank, true));
+        assert_eq!(content(&cluster, "old", Raw, ""), (false, Raw, true));
+        let untyped = cluster.ask(1, async |admin| {
+            let request = api::SetVolumeContentRequest {
+                volume: "old".into(),
+                content: Formatting.into(),
+                fs_type: String::new(),
+                epoch: 0,
+            };
+            admin.set_volume_content(request).await
+        });
+        let refused = untyped.expect("node 1 runs").expect_err("a file system has a type");
+        assert_eq!(refused.code(), tonic::Code::InvalidArgument);
+    }
 }

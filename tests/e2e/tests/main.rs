@@ -1,43 +1,35 @@
 //! End-to-end tests with real processes and clients, one module per topic.
 //!
 //! They share one binary, because each extra binary would build and link everything again.
+//!
+//! A test whose path contains `long::` runs only in the long tier. It stands in a `mod long` at the
+//! end of its topic's file, or below `long/` if all of the topic is long. Each test may be a
+//! process of its own and run beside another, except those of `vm`.
 
 mod administration;
 mod bad_input;
-mod brim;
-mod chart;
 mod clients;
 mod csi;
-mod csi_calls;
-mod csi_calls_table;
-mod csi_capabilities;
 mod csi_driver;
-mod csi_faults;
-mod csi_hosts;
 mod csi_kills;
-mod csi_life;
 mod csi_modes;
 mod csi_snapshots;
-mod csi_socket;
-mod csi_unstage;
 mod damage;
 mod deploy;
 mod dev;
 mod discard;
 mod export;
 mod failover;
-mod five;
 mod grow;
 mod guest_driver;
 mod leases;
+mod long;
 mod map;
 mod memory;
 mod multi_conn;
 mod network;
 mod nvme;
 mod package;
-mod pause;
-mod peers;
 mod postgres;
 mod recover;
 mod sessions;

@@ -27,7 +27,7 @@ fn fio(name: &str, uri: &str, work: &str) -> Child {
 
 #[test]
 fn many_deep_queues_stay_within_the_memory_for_requests() {
-    let one = Options { nodes: 1, volume_mib: 256, ..Options::default() };
+    let one = Options { nodes: 1, volume_mib: 256, ..Options::default() }.large_pools();
     let mut cluster = Cluster::with("memory", &one);
     let config = cluster.data().join("node-1/config.toml");
     cluster.kill(1);
@@ -46,7 +46,7 @@ fn many_deep_queues_stay_within_the_memory_for_requests() {
         .collect();
     clients.push(fio("writer", &uri, "randwrite"));
     let (mut held, mut waiting, mut resident) = (0, 0, 0);
-    wait::until_true("the clients", 60, || {
+    wait::sample_until("the clients", 60, || {
         held = held.max(cluster.metric(1, "ballast_nbd_request_memory_bytes"));
         waiting = waiting.max(cluster.metric(1, "ballast_nbd_request_memory_waiting"));
         resident = resident.max(resident_bytes(cluster.node(1).pid));

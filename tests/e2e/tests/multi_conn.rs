@@ -58,39 +58,43 @@ fn connections_share_an_attachment_and_may_disconnect() {
     does(&mut again, WRITE, handle(4, 0, 1), &ONE);
 }
 
-#[test]
-fn losing_one_connection_ends_the_session() {
-    let cluster = small("lanes-lost");
-    let [first, mut second] = conns(&cluster, 1);
-    does(&mut second, WRITE, handle(1, 1, 1), &ONE);
-    drop(first);
-    assert_eq!(second.rest().expect("closed in order"), b"");
-    let [mut first, mut second] = conns(&cluster, 2);
-    does(&mut first, WRITE, handle(2, 0, 1), &TWO);
-    reads(&mut second, handle(2, 1, 1), &TWO);
-    drop((first, second));
-    let plain = Connection::open(&cluster.uri(1)).expect("it opens");
-    assert_eq!(plain.flags & CAN_MULTI_CONN, 0);
-}
+mod long {
+    use super::*;
 
-/// A client considers a connection dead and resends its write in flight on the other. If the server
-/// acknowledged the resend, the first copy could still land on top of later writes.
-#[test]
-fn a_request_resent_on_another_connection_is_not_run_and_ends_the_session() {
-    let cluster = small("lanes-moved");
-    let [mut first, mut second] = conns(&cluster, 1);
-    does(&mut second, WRITE, handle(1, 1, 1), &TWO);
-    first.send_head(WRITE, handle(1, 0, 1), 0, 4096).expect("it can be sent");
-    first.send_more(&ONE[..1000]).expect("it can be sent");
-    second.send(WRITE, handle(2, 0, 1), 0, &ONE).expect("it can be sent");
-    assert_eq!(second.rest().expect("closed in order"), b"", "no answer");
+    #[test]
+    fn losing_one_connection_ends_the_session() {
+        let cluster = small("lanes-lost");
+        let [first, mut second] = conns(&cluster, 1);
+        does(&mut second, WRITE, handle(1, 1, 1), &ONE);
+        drop(first);
+        assert_eq!(second.rest().expect("closed in order"), b"");
+        let [mut first, mut second] = conns(&cluster, 2);
+        does(&mut first, WRITE, handle(2, 0, 1), &TWO);
+        reads(&mut second, handle(2, 1, 1), &TWO);
+        drop((first, second));
+        let plain = Connection::open(&cluster.uri(1)).expect("it opens");
+        assert_eq!(plain.flags & CAN_MULTI_CONN, 0);
+    }
 
-    let [mut next, mut other] = conns(&cluster, 2);
-    reads(&mut other, handle(1, 1, 2), &TWO);
-    does(&mut next, WRITE, handle(3, 0, 1), &ONE);
-    does(&mut next, WRITE, handle(4, 0, 1), &TWO);
-    // The rest of the first copy. The connection may be cut off by now.
-    let _ = first.send_more(&ONE[1000..]);
-    assert_eq!(first.rest().unwrap_or_default(), b"", "no answer");
-    reads(&mut next, handle(5, 0, 1), &TWO);
+    /// A client considers a connection dead and resends its write in flight on the other. If the
+    /// server acknowledged the resend, the first copy could still land on top of later writes.
+    #[test]
+    fn a_request_resent_on_another_connection_is_not_run_and_ends_the_session() {
+        let cluster = small("lanes-moved");
+        let [mut first, mut second] = conns(&cluster, 1);
+        does(&mut second, WRITE, handle(1, 1, 1), &TWO);
+        first.send_head(WRITE, handle(1, 0, 1), 0, 4096).expect("it can be sent");
+        first.send_more(&ONE[..1000]).expect("it can be sent");
+        second.send(WRITE, handle(2, 0, 1), 0, &ONE).expect("it can be sent");
+        assert_eq!(second.rest().expect("closed in order"), b"", "no answer");
+
+        let [mut next, mut other] = conns(&cluster, 2);
+        reads(&mut other, handle(1, 1, 2), &TWO);
+        does(&mut next, WRITE, handle(3, 0, 1), &ONE);
+        does(&mut next, WRITE, handle(4, 0, 1), &TWO);
+        // The rest of the first copy. The connection may be cut off by now.
+        let _ = first.send_more(&ONE[1000..]);
+        assert_eq!(first.rest().unwrap_or_default(), b"", "no answer");
+        reads(&mut next, handle(5, 0, 1), &TWO);
+    }
 }

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use ballast_e2e::cluster::Cluster;
+use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::network::Cut;
 use ballast_e2e::times;
 use ballast_e2e::verify::{Verify, unix_ms};
@@ -14,7 +14,7 @@ const GOES_ON: u64 = 15;
 /// Cuts node 3 off while it leads, or while node 2 does; the client is on node 1.
 fn cut_off(test: &str, cut: Cut, leads: bool) {
     let length = Duration::from_secs(times(6, 20) as u64);
-    let mut cluster = Cluster::start(test);
+    let mut cluster = Cluster::with(test, &Options::volume(64));
     cluster.move_to_island(3);
     let load = ["--expect-zeroes", "--span-mib", "64"];
     let mut verify = Verify::start(&cluster.scratch, &[&cluster.uri(1)], &load);
@@ -38,31 +38,35 @@ fn cut_off(test: &str, cut: Cut, leads: bool) {
 }
 
 #[test]
-fn a_follower_cut_off_both_ways_catches_up() {
-    cut_off("cut-follower-both", Cut::Both, false);
-}
-
-#[test]
-fn a_follower_that_cannot_send_catches_up() {
-    cut_off("cut-follower-out", Cut::Outgoing, false);
-}
-
-#[test]
-fn a_follower_that_cannot_receive_catches_up() {
-    cut_off("cut-follower-in", Cut::Incoming, false);
-}
-
-#[test]
 fn a_leader_cut_off_both_ways_is_replaced() {
     cut_off("cut-leader-both", Cut::Both, true);
 }
 
-#[test]
-fn a_leader_that_cannot_send_is_replaced() {
-    cut_off("cut-leader-out", Cut::Outgoing, true);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn a_leader_that_cannot_receive_is_replaced() {
-    cut_off("cut-leader-in", Cut::Incoming, true);
+    #[test]
+    fn a_follower_cut_off_both_ways_catches_up() {
+        cut_off("cut-follower-both", Cut::Both, false);
+    }
+
+    #[test]
+    fn a_follower_that_cannot_send_catches_up() {
+        cut_off("cut-follower-out", Cut::Outgoing, false);
+    }
+
+    #[test]
+    fn a_follower_that_cannot_receive_catches_up() {
+        cut_off("cut-follower-in", Cut::Incoming, false);
+    }
+
+    #[test]
+    fn a_leader_that_cannot_send_is_replaced() {
+        cut_off("cut-leader-out", Cut::Outgoing, true);
+    }
+
+    #[test]
+    fn a_leader_that_cannot_receive_is_replaced() {
+        cut_off("cut-leader-in", Cut::Incoming, true);
+    }
 }

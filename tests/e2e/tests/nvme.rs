@@ -86,87 +86,92 @@ fn only_an_ended_lease_or_another_host_is_refused_for_good() {
     assert_eq!(refusal(&cluster, &connect), Status::INVALID_HOST);
 }
 
-#[test]
-fn attach_names_the_node_that_keeps_nvme_from_being_offered() {
-    let mut cluster = Cluster::start("nvme-one-without");
-    let config = cluster.data().join("node-2/config.toml");
-    let text = std::fs::read_to_string(&config).unwrap();
-    std::fs::write(&config, text.replace("\nnvme = ", "\n# nvme = ")).unwrap();
-    cluster.kill(2);
-    cluster.restart(2);
-    until_true("the reason", 60, || {
-        let said = cluster.ballastctl(1, &["volume", "attach", "demo", "--host", "host"]);
-        said.contains("not offered, because node-2 has no `listen.nvme`")
-    });
-}
+mod long {
+    use super::*;
 
-#[test]
-fn broken_and_silent_hosts_hurt_no_other() {
-    let cluster = Cluster::start("nvme-broken");
-    let address = cluster.node(1).nvme;
-    cluster.ballastctl(1, &["volume", "create", "other", "--size", "16MiB", "--wait"]);
-    let mut good = Path::open(&address, &lease(&cluster, "demo", "good", &[]).0, Habits::default());
-    let (bad, _) = lease(&cluster, "other", "bad", &[]);
+    #[test]
+    fn attach_names_the_node_that_keeps_nvme_from_being_offered() {
+        let mut cluster = Cluster::start("nvme-one-without");
+        let config = cluster.data().join("node-2/config.toml");
+        let text = std::fs::read_to_string(&config).unwrap();
+        std::fs::write(&config, text.replace("\nnvme = ", "\n# nvme = ")).unwrap();
+        cluster.kill(2);
+        cluster.restart(2);
+        until_true("the reason", 60, || {
+            let said = cluster.ballastctl(1, &["volume", "attach", "demo", "--host", "host"]);
+            said.contains("not offered, because node-2 has no `listen.nvme`")
+        });
+    }
 
-    let mut mute = TcpStream::connect(&address).unwrap();
-    let mut http = TcpStream::connect(&address).unwrap();
-    http.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
-    http.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    let mut said = Vec::new();
-    http.read_to_end(&mut said).unwrap();
-    assert_eq!(said[0], 3, "a termination request");
+    #[test]
+    fn broken_and_silent_hosts_hurt_no_other() {
+        let cluster = Cluster::start("nvme-broken");
+        let address = cluster.node(1).nvme;
+        cluster.ballastctl(1, &["volume", "create", "other", "--size", "16MiB", "--wait"]);
+        let mut good =
+            Path::open(&address, &lease(&cluster, "demo", "good", &[]).0, Habits::default());
+        let (bad, _) = lease(&cluster, "other", "bad", &[]);
 
-    writes_and_reads(&mut Path::open(&address, &bad, Habits::default()), 9);
-    // It asks for 128 MiB and reads none, then stops in the middle of a write.
-    let silent = Connect { keep_alive: Duration::from_secs(5), ..bad.clone() };
-    let mut silent = Path::open(&address, &silent, Habits::default());
-    (0..127).for_each(|_| _ = silent.io.host.submit(Request::read(3, 256)));
-    silent.io.host.submit(Request::write(3, vec![8; 8192].into()));
-    let sent = silent.io.host.output.len() - 100;
-    silent.io.stream.write_all(&silent.io.host.output[..sent]).unwrap();
-    until_true("its end", 60, || {
-        writes_and_reads(&mut good, 1);
-        cluster.metric(1, "ballast_nvme_paths_timed_out_total") == 1
-    });
-    until_true("its memory", 60, || cluster.metric(1, "ballast_nbd_request_memory_bytes") == 0);
-    let mut next = Path::open(&cluster.node(2).nvme, &bad, Habits::default());
-    assert!(next.io.run(Request::read(3, 1)).unwrap().data == vec![9; 4096]);
-    mute.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
-    assert_eq!(mute.read(&mut [0]).unwrap(), 0, "a host that never speaks is dropped");
-}
+        let mut mute = TcpStream::connect(&address).unwrap();
+        let mut http = TcpStream::connect(&address).unwrap();
+        http.write_all(b"GET / HTTP/1.1\r\n\r\n").unwrap();
+        http.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        let mut said = Vec::new();
+        http.read_to_end(&mut said).unwrap();
+        assert_eq!(said[0], 3, "a termination request");
 
-#[test]
-fn trims_of_many_ranges_take_little_memory() {
-    let cluster = Cluster::start("nvme-trims");
-    let node = cluster.node(1);
-    let mut path =
-        Path::open(&node.nvme, &lease(&cluster, "demo", "host", &[]).0, Habits::default());
-    let before = process::resident_bytes(node.pid);
-    let ranges: Vec<(u64, u32)> = (0..256).map(|nth| (3 * nth, 2)).collect();
-    (0..127).for_each(|_| _ = path.io.host.submit(Request::trim(&ranges)));
-    (0..127).for_each(|_| assert_eq!(path.io.completion().unwrap().status, Status::SUCCESS));
-    // With all ranges running at once it is 200 MiB, which the allocator keeps.
-    let grown = process::resident_bytes(node.pid).saturating_sub(before) >> 20;
-    assert!(grown < 80, "{grown} MiB");
-}
+        writes_and_reads(&mut Path::open(&address, &bad, Habits::default()), 9);
+        // It asks for 128 MiB and reads none, then stops in the middle of a write.
+        let silent = Connect { keep_alive: Duration::from_secs(5), ..bad.clone() };
+        let mut silent = Path::open(&address, &silent, Habits::default());
+        (0..127).for_each(|_| _ = silent.io.host.submit(Request::read(3, 256)));
+        silent.io.host.submit(Request::write(3, vec![8; 8192].into()));
+        let sent = silent.io.host.output.len() - 100;
+        silent.io.stream.write_all(&silent.io.host.output[..sent]).unwrap();
+        until_true("its end", 60, || {
+            writes_and_reads(&mut good, 1);
+            cluster.metric(1, "ballast_nvme_paths_timed_out_total") == 1
+        });
+        until_true("its memory", 60, || cluster.metric(1, "ballast_nbd_request_memory_bytes") == 0);
+        let mut next = Path::open(&cluster.node(2).nvme, &bad, Habits::default());
+        assert!(next.io.run(Request::read(3, 1)).unwrap().data == vec![9; 4096]);
+        mute.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
+        assert_eq!(mute.read(&mut [0]).unwrap(), 0, "a host that never speaks is dropped");
+    }
 
-#[test]
-fn a_node_takes_4096_connections_in_little_memory_and_refuses_more() {
-    let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
-    setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
-    let cluster = Cluster::with("nvme-many", &Options { volume_mib: 16, ..Options::default() });
-    let node = cluster.node(1);
-    let hosts: Vec<Connect> = (0..33).flat_map(|volume| crowd(&cluster, volume)).collect();
-    let before = process::resident_bytes(node.pid);
-    let connect = |host| Path::connect(&node.nvme, host, Habits::default());
-    let mut paths = vec![Path::open(&node.nvme, &hosts[0], Habits::default())];
-    paths.extend(hosts[1..2048].iter().map(connect));
-    assert_eq!(cluster.metric(1, "ballast_nvme_connections"), 4096);
-    let each = process::resident_bytes(node.pid).saturating_sub(before) / 4096;
-    println!("resident for each idle connection: {each} bytes");
-    assert!(each < 16 << 10, "{each} bytes");
-    assert_eq!(refusal(&cluster, &hosts[2048]), Status::BUSY);
-    assert_eq!(paths[0].io.run(Request::read(0, 1)).unwrap().status, Status::SUCCESS);
-    paths.clear();
-    until_true("their end", 60, || cluster.metric(1, "ballast_nvme_connections") == 0);
+    #[test]
+    fn trims_of_many_ranges_take_little_memory() {
+        let cluster = Cluster::start("nvme-trims");
+        let node = cluster.node(1);
+        let mut path =
+            Path::open(&node.nvme, &lease(&cluster, "demo", "host", &[]).0, Habits::default());
+        let before = process::resident_bytes(node.pid);
+        let ranges: Vec<(u64, u32)> = (0..256).map(|nth| (3 * nth, 2)).collect();
+        (0..127).for_each(|_| _ = path.io.host.submit(Request::trim(&ranges)));
+        (0..127).for_each(|_| assert_eq!(path.io.completion().unwrap().status, Status::SUCCESS));
+        // With all ranges running at once it is 200 MiB, which the allocator keeps.
+        let grown = process::resident_bytes(node.pid).saturating_sub(before) >> 20;
+        assert!(grown < 80, "{grown} MiB");
+    }
+
+    #[test]
+    fn a_node_takes_4096_connections_in_little_memory_and_refuses_more() {
+        let (_, most) = getrlimit(Resource::RLIMIT_NOFILE).unwrap();
+        setrlimit(Resource::RLIMIT_NOFILE, most, most).unwrap();
+        let cluster = Cluster::with("nvme-many", &Options { volume_mib: 16, ..Options::default() });
+        let node = cluster.node(1);
+        let hosts: Vec<Connect> = (0..33).flat_map(|volume| crowd(&cluster, volume)).collect();
+        let before = process::resident_bytes(node.pid);
+        let connect = |host| Path::connect(&node.nvme, host, Habits::default());
+        let mut paths = vec![Path::open(&node.nvme, &hosts[0], Habits::default())];
+        paths.extend(hosts[1..2048].iter().map(connect));
+        assert_eq!(cluster.metric(1, "ballast_nvme_connections"), 4096);
+        let each = process::resident_bytes(node.pid).saturating_sub(before) / 4096;
+        println!("resident for each idle connection: {each} bytes");
+        assert!(each < 16 << 10, "{each} bytes");
+        assert_eq!(refusal(&cluster, &hosts[2048]), Status::BUSY);
+        assert_eq!(paths[0].io.run(Request::read(0, 1)).unwrap().status, Status::SUCCESS);
+        paths.clear();
+        until_true("their end", 60, || cluster.metric(1, "ballast_nvme_connections") == 0);
+    }
 }

@@ -7,7 +7,6 @@ use ballast_e2e::process::{Running, output, run};
 use ballast_e2e::repository;
 use ballast_e2e::scratch::{self, Scratch};
 use ballast_e2e::wait::until_true;
-use serde_json::Value;
 
 const CONFIG: &str = "/etc/ballast/ballastd.toml";
 
@@ -16,7 +15,8 @@ fn installed(scratch: &Scratch) -> String {
     let (folder, root) = (scratch.file("package"), scratch.file("root"));
     let script = repository().join("scripts/package.sh").display().to_string();
     let programs = format!("BALLAST_PROGRAMS={}", scratch::binaries().display());
-    let made = run("env", &[&programs, &script, &folder]);
+    // Compressing unoptimised programs well would take most of the test's time.
+    let made = run("env", &["DPKG_DEB_COMPRESSOR_LEVEL=0", &programs, &script, &folder]);
     let package = made.lines().find(|line| line.ends_with(".deb")).expect("a package");
     run("dpkg-deb", &["-x", package, &root]);
     assert_eq!(run("dpkg-deb", &["-f", package, "Package"]).trim(), "ballast");
@@ -132,25 +132,44 @@ fn the_plugin_asks_the_best_node_that_it_reaches() {
     }
 }
 
-#[test]
-fn the_documented_cargo_install_command_installs_the_programs() {
-    let manifest = repository().join("Cargo.toml").display().to_string();
-    let how =
-        ["metadata", "--no-deps", "--offline", "--format-version=1", "--manifest-path", &manifest];
-    let workspace: Value = serde_json::from_str(&run(env!("CARGO"), &how)).expect("it is JSON");
-    let packages = workspace["packages"].as_array().expect("a list");
-    for page in ["README.md", "docs/guide/install.md"] {
-        let text = fs::read_to_string(repository().join(page)).expect("it is there");
-        let (_, after) = text.split_once("cargo install --locked --git URL ").expect(page);
-        let mut programs = Vec::new();
-        for name in after.split(['`', '\n']).next().unwrap_or_default().split(' ') {
-            let package = packages.iter().find(|package| package["name"] == name);
-            let package = package.unwrap_or_else(|| panic!("{page}: no package {name}"));
-            let targets = package["targets"].as_array().expect("a list").iter();
-            programs.extend(targets.filter(|it| it["kind"][0] == "bin").map(|it| &it["name"]));
-        }
+/// A repository with the tracked files as they are now. Cargo installs only what is committed, and
+/// can't fetch from a shallow clone.
+fn committed_copy(folder: &str) {
+    let script = "rm -rf \"$1\"; mkdir -p \"$1\"; cd \"$0\"
+        git ls-files -z | xargs -0 cp --parents -P -t \"$1\"
+        cd \"$1\"; git init -q; git add -f .
+        git -c user.name=test -c user.email=test@example.org commit -q -m copy";
+    run(
+        "bash",
+        &["-e", "-o", "pipefail", "-c", script, &repository().display().to_string(), folder],
+    );
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn the_documented_cargo_install_command_installs_the_programs() {
+        let [command, in_guide] = ["README.md", "docs/guide/install.md"].map(|page| {
+            let text = fs::read_to_string(repository().join(page)).expect("it is there");
+            let start = text.find("cargo install --locked --git URL ").expect(page);
+            text[start..].split(['`', '\n']).next().unwrap_or_default().to_owned()
+        });
+        assert_eq!(command, in_guide);
+        let scratch = Scratch::new("install");
+        // Outside the test's folder, so that the next run finds the dependencies built.
+        let kept = scratch::root().with_file_name("install").display().to_string();
+        let (source, build) = (format!("{kept}/source"), format!("{kept}/build"));
+        committed_copy(&source);
+        let (url, root) = (format!("file://{source}"), scratch.file("root"));
+        let mut words: Vec<&str> =
+            command.split(' ').map(|it| if it == "URL" { &url } else { it }).collect();
+        words.extend(["--debug", "--root", &root, "--target-dir", &build]);
+        let mut cargo = Running::start(&scratch.path().join("cargo.log"), &words, false);
+        assert_eq!(cargo.wait(1800), 0, "{}", cargo.log());
         for program in ["ballastd", "ballastctl", "ballast-inspect"] {
-            assert!(programs.iter().any(|it| *it == program), "{page} installs no {program}");
+            let help = run(&format!("{root}/bin/{program}"), &["--help"]);
+            assert!(help.contains(program), "{help}");
         }
     }
 }

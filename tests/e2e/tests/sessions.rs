@@ -23,28 +23,6 @@ fn writes(connection: &mut Connection, handle: u64) {
 }
 
 #[test]
-fn a_node_that_stops_closes_and_answers_nothing_in_flight() {
-    let cluster = small("stop");
-    cluster.move_leader("demo", 1);
-    let mut connection = Connection::open(&cluster.uri(1)).expect("it opens");
-    writes(&mut connection, 1);
-    for id in [2, 3] {
-        cluster.signal(id, Signal::SIGSTOP);
-    }
-    // Without a quorum this write stays in flight.
-    connection.send(WRITE, 2, 0, &BLOCK).expect("it can be sent");
-    cluster.signal(1, Signal::SIGTERM);
-    let start = Instant::now();
-    assert_eq!(connection.rest().expect("closed in order"), b"", "no answer, no error");
-    println!("closed {:?} after SIGTERM", start.elapsed());
-    for id in [2, 3] {
-        cluster.signal(id, Signal::SIGCONT);
-    }
-    let mut elsewhere = Connection::open(&cluster.uri(2)).expect("it goes on elsewhere");
-    writes(&mut elsewhere, 1);
-}
-
-#[test]
 fn a_holder_whose_lease_was_taken_is_closed_and_told_why_when_it_comes_back() {
     let cluster = small("taken");
     let acquire = |more: &[&str]| {
@@ -66,4 +44,30 @@ fn a_holder_whose_lease_was_taken_is_closed_and_told_why_when_it_comes_back() {
     let refused = Connection::open(&uri(&first)).expect_err("its lease has ended");
     assert!(refused.to_string().contains("is not in force"), "{refused}");
     writes(&mut Connection::open(&uri(&second)).expect("it opens"), 1);
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_node_that_stops_closes_and_answers_nothing_in_flight() {
+        let cluster = small("stop");
+        cluster.move_leader("demo", 1);
+        let mut connection = Connection::open(&cluster.uri(1)).expect("it opens");
+        writes(&mut connection, 1);
+        for id in [2, 3] {
+            cluster.signal(id, Signal::SIGSTOP);
+        }
+        // Without a quorum this write stays in flight.
+        connection.send(WRITE, 2, 0, &BLOCK).expect("it can be sent");
+        cluster.signal(1, Signal::SIGTERM);
+        let start = Instant::now();
+        assert_eq!(connection.rest().expect("closed in order"), b"", "no answer, no error");
+        println!("closed {:?} after SIGTERM", start.elapsed());
+        for id in [2, 3] {
+            cluster.signal(id, Signal::SIGCONT);
+        }
+        let mut elsewhere = Connection::open(&cluster.uri(2)).expect("it goes on elsewhere");
+        writes(&mut elsewhere, 1);
+    }
 }

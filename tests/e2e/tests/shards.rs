@@ -170,68 +170,6 @@ fn volumes_of_both_shards_are_served_through_every_node() {
     assert!(is_well.is_some(), "{status}");
 }
 
-#[test]
-fn a_lost_second_pool_stops_only_its_shard_and_is_replaced() {
-    let (mut cluster, volumes) = start("shard-lost", 3, 2);
-    let mut loads =
-        [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
-    let progress = |loads: &mut [Verify; 2]| loads.iter_mut().for_each(|one| one.progress(200, 60));
-    progress(&mut loads);
-    let lost = pools(&cluster, 1, 2)[&1]["id"].as_str().unwrap().to_owned();
-    stop(&mut cluster, 2);
-    let pool = pool_file(&cluster, 2, 1);
-    let file = std::fs::File::options().write(true).open(&pool).expect("the pool file is there");
-    file.write_all_at(&[0; 1 << 20], 0).expect("writable");
-    drop(file);
-
-    // The node rejoins, reports the failure, and serves the other shard's volumes.
-    cluster.restart(2);
-    wait::until_true("the shard's end is seen", 60, || {
-        of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
-    });
-    assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 1), Some(0.0));
-    assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 0), Some(1.0));
-    for (asked, code) in [(2, "shard-ended"), (1, "pool-failed"), (2, "pool-failed")] {
-        wait::until_true(code, 60, || cluster.ballastctl(asked, &["status"]).contains(code));
-        let pools = pools(&cluster, asked, 2);
-        assert_eq!((&pools[&0]["state"], &pools[&1]["state"]), (&"ok".into(), &"failed".into()));
-    }
-    // The only writer is the load, on node 1.
-    let read = |shard| {
-        let reader = format!("{}@ro", uri(&cluster, 2, &volumes[&shard]));
-        output("qemu-io", &["-r", "-f", "raw", "-c", "read 64M 1M", &reader])
-    };
-    let served = read(0);
-    assert!(served.status.success(), "{}", String::from_utf8_lossy(&served.stderr));
-    let refused = read(1);
-    let text = String::from_utf8_lossy(&refused.stderr);
-    assert!(!refused.status.success() && text.contains("no pool for shard-1"), "{text}");
-    progress(&mut loads);
-    cluster.wait_in_sync(&volumes[&0]);
-
-    // Formatting leaves the other pools alone, and creates only the requested one.
-    std::fs::remove_file(&pool).expect("the pool file is there");
-    let program = scratch::program("ballastd").display().to_string();
-    let config = config_file(&cluster, 2).display().to_string();
-    let format = ["format", "--config", &config, "--create", POOL_SIZE];
-    let refused = output(&program, &format);
-    assert!(!refused.status.success() && !pool.exists(), "{refused:?}");
-    let told = json(&cluster, 1, &["pool", "replace", "--node", "2", "--pool", &lost, "--yes"]);
-    assert_eq!((&told["shard"], &told["without_number"]), (&1.into(), &true.into()), "{told}");
-    run(&program, &[&format[..], &["--shard", "1"]].concat());
-    stop(&mut cluster, 2);
-    cluster.restart(2);
-    for volume in volumes.values() {
-        cluster.wait_in_sync(volume);
-    }
-    // The replacement must vote: without it there would be no majority now.
-    cluster.kill(3);
-    progress(&mut loads);
-    for one in loads {
-        one.finish().assert_ok();
-    }
-}
-
 /// Moves node 2's pool of shard 1 onto a disk that can fail.
 fn on_failing_disk(cluster: &mut Cluster) -> FailingDisk {
     stop(cluster, 2);
@@ -253,105 +191,177 @@ fn put_pool_1_at(cluster: &Cluster, from: &str, to: &str) {
     std::fs::write(&config, text.replace(&from, &to)).expect("a file can be written");
 }
 
-#[test]
-fn a_second_pool_failing_under_load_stops_only_its_shard_and_is_replaced() {
-    let (mut cluster, volumes) = start("shard-fails", 3, 2);
-    let disk = on_failing_disk(&mut cluster);
-    volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
-    let mut loads =
-        [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
-    let progress = |loads: &mut [Verify; 2]| loads.iter_mut().for_each(|one| one.progress(200, 60));
-    progress(&mut loads);
-    // The worst case: the failing pool holds the leader.
-    cluster.move_leader(&volumes[&1], 2);
-    progress(&mut loads);
-    let node = cluster.node(2);
-    let machine = Machine::watch();
-    let from = unix_ms();
-    disk.fail();
-    wait::until_true("the shard's end is seen", 60, || {
-        of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
-    });
-    progress(&mut loads);
-    for (asked, code) in [(2, "shard-ended"), (1, "pool-failed"), (2, "pool-failed")] {
-        wait::until_true(code, 60, || cluster.ballastctl(asked, &["status"]).contains(code));
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_lost_second_pool_stops_only_its_shard_and_is_replaced() {
+        let (mut cluster, volumes) = start("shard-lost", 3, 2);
+        let mut loads =
+            [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
+        let progress =
+            |loads: &mut [Verify; 2]| loads.iter_mut().for_each(|one| one.progress(200, 60));
+        progress(&mut loads);
+        let lost = pools(&cluster, 1, 2)[&1]["id"].as_str().unwrap().to_owned();
+        stop(&mut cluster, 2);
+        let pool = pool_file(&cluster, 2, 1);
+        let file =
+            std::fs::File::options().write(true).open(&pool).expect("the pool file is there");
+        file.write_all_at(&[0; 1 << 20], 0).expect("writable");
+        drop(file);
+
+        // The node rejoins, reports the failure, and serves the other shard's volumes.
+        cluster.restart(2);
+        wait::until_true("the shard's end is seen", 60, || {
+            of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
+        });
+        assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 1), Some(0.0));
+        assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 0), Some(1.0));
+        for (asked, code) in [(2, "shard-ended"), (1, "pool-failed"), (2, "pool-failed")] {
+            wait::until_true(code, 60, || cluster.ballastctl(asked, &["status"]).contains(code));
+            let pools = pools(&cluster, asked, 2);
+            assert_eq!(
+                (&pools[&0]["state"], &pools[&1]["state"]),
+                (&"ok".into(), &"failed".into())
+            );
+        }
+        // The only writer is the load, on node 1.
+        let read = |shard| {
+            let reader = format!("{}@ro", uri(&cluster, 2, &volumes[&shard]));
+            output("qemu-io", &["-r", "-f", "raw", "-c", "read 64M 1M", &reader])
+        };
+        let served = read(0);
+        assert!(served.status.success(), "{}", String::from_utf8_lossy(&served.stderr));
+        let refused = read(1);
+        let text = String::from_utf8_lossy(&refused.stderr);
+        assert!(!refused.status.success() && text.contains("no pool for shard-1"), "{text}");
+        progress(&mut loads);
+        cluster.wait_in_sync(&volumes[&0]);
+
+        // Formatting leaves the other pools alone, and creates only the requested one.
+        std::fs::remove_file(&pool).expect("the pool file is there");
+        let program = scratch::program("ballastd").display().to_string();
+        let config = config_file(&cluster, 2).display().to_string();
+        let format = ["format", "--config", &config, "--create", POOL_SIZE];
+        let refused = output(&program, &format);
+        assert!(!refused.status.success() && !pool.exists(), "{refused:?}");
+        let told = json(&cluster, 1, &["pool", "replace", "--node", "2", "--pool", &lost, "--yes"]);
+        assert_eq!((&told["shard"], &told["without_number"]), (&1.into(), &true.into()), "{told}");
+        run(&program, &[&format[..], &["--shard", "1"]].concat());
+        stop(&mut cluster, 2);
+        cluster.restart(2);
+        for volume in volumes.values() {
+            cluster.wait_in_sync(volume);
+        }
+        // The replacement must vote: without it there would be no majority now.
+        cluster.kill(3);
+        progress(&mut loads);
+        for one in loads {
+            one.finish().assert_ok();
+        }
     }
-    progress(&mut loads);
-    let to = unix_ms();
-    assert_ne!(cluster.leader(&volumes[&1]), 2);
-    assert!(process::is_alive(node.pid) && cluster.node(2).pid == node.pid, "the node stays");
-    assert!(cluster.is_ready(2));
-    assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 1), Some(0.0));
-    assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 0), Some(1.0));
-    let failed = pools(&cluster, 1, 2);
-    assert_eq!((&failed[&0]["state"], &failed[&1]["state"]), (&"ok".into(), &"failed".into()));
-    cluster.wait_in_sync(&volumes[&0]);
-    cluster.move_leader(&volumes[&0], 2);
 
-    let lost = failed[&1]["id"].as_str().expect("an id");
-    let told = json(&cluster, 1, &["pool", "replace", "--node", "2", "--pool", lost, "--yes"]);
-    assert_eq!((&told["shard"], &told["without_number"]), (&1.into(), &true.into()), "{told}");
-    put_pool_1_at(&cluster, &disk.path.display().to_string(), "pool-1");
-    let config = config_file(&cluster, 2).display().to_string();
-    let program = scratch::program("ballastd").display().to_string();
-    run(&program, &["format", "--config", &config, "--create", POOL_SIZE, "--shard", "1"]);
-    stop(&mut cluster, 2);
-    cluster.restart(2);
-    drop(disk);
-    volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
-    assert!(loads.iter().all(|one| one.lost.is_empty()), "a client's connection broke");
-    // The replacement must vote: without it there would be no majority now.
-    cluster.kill(3);
-    progress(&mut loads);
-    let reports = loads.map(Verify::finish);
-    reports.iter().for_each(|report| report.assert_ok());
-    let stalls = reports.map(|report| report.longest_stall_on(&machine, from, to));
-    println!("stalls in ms of volumes on shards 0 and 1 (0: under 100): {stalls:?}");
-    assert!(
-        stalls[0] <= UNTOUCHED_STALL_MS_MAX && stalls[1] <= FAILOVER_STALL_MS_MAX,
-        "{stalls:?}"
-    );
-}
+    #[test]
+    fn a_second_pool_failing_under_load_stops_only_its_shard_and_is_replaced() {
+        let (mut cluster, volumes) = start("shard-fails", 3, 2);
+        let disk = on_failing_disk(&mut cluster);
+        volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
+        let mut loads =
+            [load(&cluster, &volumes[&0], [1, 3, 2]), load(&cluster, &volumes[&1], [1, 3, 2])];
+        let progress =
+            |loads: &mut [Verify; 2]| loads.iter_mut().for_each(|one| one.progress(200, 60));
+        progress(&mut loads);
+        // The worst case: the failing pool holds the leader.
+        cluster.move_leader(&volumes[&1], 2);
+        progress(&mut loads);
+        let node = cluster.node(2);
+        let machine = Machine::watch();
+        let from = unix_ms();
+        disk.fail();
+        wait::until_true("the shard's end is seen", 60, || {
+            of_shard(&cluster, 2, "ballast_pool_failed", 1) == Some(1.0)
+        });
+        progress(&mut loads);
+        for (asked, code) in [(2, "shard-ended"), (1, "pool-failed"), (2, "pool-failed")] {
+            wait::until_true(code, 60, || cluster.ballastctl(asked, &["status"]).contains(code));
+        }
+        progress(&mut loads);
+        let to = unix_ms();
+        assert_ne!(cluster.leader(&volumes[&1]), 2);
+        assert!(process::is_alive(node.pid) && cluster.node(2).pid == node.pid, "the node stays");
+        assert!(cluster.is_ready(2));
+        assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 1), Some(0.0));
+        assert_eq!(of_shard(&cluster, 2, "ballast_shard_up", 0), Some(1.0));
+        let failed = pools(&cluster, 1, 2);
+        assert_eq!((&failed[&0]["state"], &failed[&1]["state"]), (&"ok".into(), &"failed".into()));
+        cluster.wait_in_sync(&volumes[&0]);
+        cluster.move_leader(&volumes[&0], 2);
 
-#[test]
-fn pools_in_another_order_are_refused_and_nothing_is_lost() {
-    let (mut cluster, volumes) = start("shard-order", 1, 3);
-    for (shard, volume) in &volumes {
-        qemu_io(&uri(&cluster, 1, volume), &format!("write -P {} 1M 1M", shard + 7));
+        let lost = failed[&1]["id"].as_str().expect("an id");
+        let told = json(&cluster, 1, &["pool", "replace", "--node", "2", "--pool", lost, "--yes"]);
+        assert_eq!((&told["shard"], &told["without_number"]), (&1.into(), &true.into()), "{told}");
+        put_pool_1_at(&cluster, &disk.path.display().to_string(), "pool-1");
+        let config = config_file(&cluster, 2).display().to_string();
+        let program = scratch::program("ballastd").display().to_string();
+        run(&program, &["format", "--config", &config, "--create", POOL_SIZE, "--shard", "1"]);
+        stop(&mut cluster, 2);
+        cluster.restart(2);
+        drop(disk);
+        volumes.values().for_each(|volume| cluster.wait_in_sync(volume));
+        assert!(loads.iter().all(|one| one.lost.is_empty()), "a client's connection broke");
+        // The replacement must vote: without it there would be no majority now.
+        cluster.kill(3);
+        progress(&mut loads);
+        let reports = loads.map(Verify::finish);
+        reports.iter().for_each(|report| report.assert_ok());
+        let stalls = reports.map(|report| report.longest_stall_on(&machine, from, to));
+        println!("stalls in ms of volumes on shards 0 and 1 (0: under 100): {stalls:?}");
+        assert!(
+            stalls[0] <= UNTOUCHED_STALL_MS_MAX && stalls[1] <= FAILOVER_STALL_MS_MAX,
+            "{stalls:?}"
+        );
     }
-    let config = config_file(&cluster, 1);
-    let right = std::fs::read_to_string(&config).expect("a file can be read");
-    let order = |pools: &str| {
-        let line = right.lines().find(|line| line.starts_with("pools = ")).expect("several");
-        std::fs::write(&config, right.replace(line, pools)).expect("a file can be written");
-    };
-    stop(&mut cluster, 1);
-    // Only shard 0's pool may be listed first.
-    order("pools = [\"pool-1\", \"pool\", \"pool-2\"]");
-    let program = scratch::program("ballastd").display().to_string();
-    let run_it = ["20", &program, "run", "--config", &config.display().to_string()];
-    let refused = output("timeout", &run_it);
-    let text = [&refused.stdout[..], &refused.stderr[..]].concat();
-    let text = String::from_utf8_lossy(&text).into_owned();
-    assert!(refused.status.code() == Some(1) && text.contains("in their order"), "{text}");
-    // The cluster detects when the other pools are swapped.
-    order("pools = [\"pool\", \"pool-2\", \"pool-1\"]");
-    cluster.restart(1);
-    wait::until_true("both are refused", 60, || {
-        let status = json(&cluster, 1, &["status"]);
-        let reasons = status["reasons"].as_array().expect("a list").iter();
-        let refused = reasons.filter(|reason| reason["code"] == "shard-refused");
-        let told: BTreeSet<String> =
-            refused.map(|reason| reason["message"].as_str().unwrap_or("").to_owned()).collect();
-        told.len() == 2 && told.iter().all(|message| message.contains("order"))
-    });
-    qemu_io(&uri(&cluster, 1, &volumes[&0]), "read -P 7 1M 1M");
 
-    stop(&mut cluster, 1);
-    order(right.lines().find(|line| line.starts_with("pools = ")).expect("several"));
-    cluster.restart(1);
-    for (shard, volume) in &volumes {
-        cluster.wait_in_sync(volume);
-        qemu_io(&uri(&cluster, 1, volume), &format!("read -P {} 1M 1M", shard + 7));
+    #[test]
+    fn pools_in_another_order_are_refused_and_nothing_is_lost() {
+        let (mut cluster, volumes) = start("shard-order", 1, 3);
+        for (shard, volume) in &volumes {
+            qemu_io(&uri(&cluster, 1, volume), &format!("write -P {} 1M 1M", shard + 7));
+        }
+        let config = config_file(&cluster, 1);
+        let right = std::fs::read_to_string(&config).expect("a file can be read");
+        let order = |pools: &str| {
+            let line = right.lines().find(|line| line.starts_with("pools = ")).expect("several");
+            std::fs::write(&config, right.replace(line, pools)).expect("a file can be written");
+        };
+        stop(&mut cluster, 1);
+        // Only shard 0's pool may be listed first.
+        order("pools = [\"pool-1\", \"pool\", \"pool-2\"]");
+        let program = scratch::program("ballastd").display().to_string();
+        let run_it = ["20", &program, "run", "--config", &config.display().to_string()];
+        let refused = output("timeout", &run_it);
+        let text = [&refused.stdout[..], &refused.stderr[..]].concat();
+        let text = String::from_utf8_lossy(&text).into_owned();
+        assert!(refused.status.code() == Some(1) && text.contains("in their order"), "{text}");
+        // The cluster detects when the other pools are swapped.
+        order("pools = [\"pool\", \"pool-2\", \"pool-1\"]");
+        cluster.restart(1);
+        wait::until_true("both are refused", 60, || {
+            let status = json(&cluster, 1, &["status"]);
+            let reasons = status["reasons"].as_array().expect("a list").iter();
+            let refused = reasons.filter(|reason| reason["code"] == "shard-refused");
+            let told: BTreeSet<String> =
+                refused.map(|reason| reason["message"].as_str().unwrap_or("").to_owned()).collect();
+            told.len() == 2 && told.iter().all(|message| message.contains("order"))
+        });
+        qemu_io(&uri(&cluster, 1, &volumes[&0]), "read -P 7 1M 1M");
+
+        stop(&mut cluster, 1);
+        order(right.lines().find(|line| line.starts_with("pools = ")).expect("several"));
+        cluster.restart(1);
+        for (shard, volume) in &volumes {
+            cluster.wait_in_sync(volume);
+            qemu_io(&uri(&cluster, 1, volume), &format!("read -P {} 1M 1M", shard + 7));
+        }
     }
 }

@@ -1,8 +1,8 @@
 //! Data stored by an earlier version opens intact and stays usable.
 //!
-//! Each archive in `tests/e2e/tests/stored` is the folder of a three-node cluster as an earlier version
-//! left it: overwritten and trimmed until the cleaner had moved blocks, started twice, one volume
-//! grown, one leased. Archives are never regenerated; each new format level adds its own.
+//! Each archive in `tests/e2e/tests/stored` is the folder of a three-node cluster as an earlier
+//! version left it: overwritten and trimmed until the cleaner had moved blocks, started twice, one
+//! volume grown, one leased. Archives are never regenerated; each new format level adds its own.
 //!
 //! - `v1-*`: release 0.0.1, the first of disk format 1.
 //! - `level2-killed`: commit 9dd8496, at feature level 2. Its last write, 1 MiB at a 512-byte
@@ -83,21 +83,25 @@ fn opens_whole_and_goes_on(name: &str, expected: &str) {
 }
 
 #[test]
-fn a_cluster_of_format_1_that_was_stopped() {
-    opens_whole_and_goes_on("v1-stopped", include_str!("stored/v1-stopped.expected"));
-}
-
-#[test]
-fn a_cluster_of_format_1_that_was_killed_under_use() {
-    opens_whole_and_goes_on("v1-killed", include_str!("stored/v1-killed.expected"));
-}
-
-#[test]
-fn a_cluster_of_level_2_that_was_killed_with_a_longest_entry_in_its_log() {
-    opens_whole_and_goes_on("level2-killed", include_str!("stored/level2-killed.expected"));
-}
-
-#[test]
 fn a_cluster_of_level_5_that_was_killed_with_snapshots_and_clones() {
     opens_whole_and_goes_on("level5-killed", include_str!("stored/level5-killed.expected"));
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_cluster_of_format_1_that_was_killed_under_use() {
+        opens_whole_and_goes_on("v1-killed", include_str!("stored/v1-killed.expected"));
+    }
+
+    #[test]
+    fn a_cluster_of_format_1_that_was_stopped() {
+        opens_whole_and_goes_on("v1-stopped", include_str!("stored/v1-stopped.expected"));
+    }
+
+    #[test]
+    fn a_cluster_of_level_2_that_was_killed_with_a_longest_entry_in_its_log() {
+        opens_whole_and_goes_on("level2-killed", include_str!("stored/level2-killed.expected"));
+    }
 }

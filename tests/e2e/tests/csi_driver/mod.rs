@@ -462,14 +462,6 @@ pub fn bytes_of(usage: &[VolumeUsage]) -> i64 {
     found.expect("statistics in bytes").total
 }
 
-/// Growing a mounted ext4 requires CAP_SYS_RESOURCE.
-pub fn may_grow_ext4() -> bool {
-    let status = std::fs::read_to_string("/proc/self/status").expect("a process has a status");
-    let effective = status.lines().find_map(|line| line.strip_prefix("CapEff:"));
-    let effective = effective.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
-    effective.expect("a mask") & 1 << 24 != 0
-}
-
 /// The status code of a result; `Ok` on success.
 pub fn code<T>(answer: Result<T, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)

@@ -45,35 +45,6 @@ fn used(cluster: &Cluster) -> [u64; 3] {
 }
 
 #[test]
-fn sources_are_deleted_in_any_order_and_the_pools_get_their_space_back() {
-    let cluster = start("clone-orders", 3, 4);
-    let empty = used(&cluster);
-    let slack = cluster.metric(1, "ballast_pool_capacity_bytes") / 100;
-    for order in [[0, 1, 2, 3], [2, 0, 3, 1], [3, 1, 2, 0]] {
-        let line = Line::make(&cluster);
-        assert!(used(&cluster)[0] > empty[0] + 4 * slack, "the test would prove nothing");
-        let members = order.map(|index| line.members()[index]);
-        for (done, (kind, image)) in members.iter().enumerate() {
-            for (kind, image) in &members[done..] {
-                match *kind {
-                    "volume" => image.assert_at(&cluster.uri_of(1, &image.name)),
-                    _ => image.assert_snapshot(&cluster),
-                }
-            }
-            let said = ctl(&cluster, &format!("{kind} delete {} --yes", image.name));
-            assert!(said.starts_with("deleted"), "{said}");
-        }
-        let is_back = || {
-            let is_near = used(&cluster).iter().zip(empty).all(|(now, then)| *now <= then + slack);
-            is_near && json(&cluster, "status")["counts"]["replicas"] == 3
-        };
-        let back = wait::within(60, || is_back().then_some(()));
-        assert!(back.is_some(), "{order:?}: {:?} after {empty:?}", used(&cluster));
-        assert_eq!(names(&cluster, "snapshot list --all", "snapshots"), [""; 0]);
-    }
-}
-
-#[test]
 fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     let cluster = start("clone-deleted", 3, 4);
     let line = Line::make(&cluster);
@@ -115,30 +86,64 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     line.grandchild.assert_volume(&cluster);
 }
 
-#[test]
-fn a_pool_is_replaced_under_clones_whose_source_is_deleted() {
-    let mut cluster = start("clone-replace", 3, 4);
-    let line = Line::make(&cluster);
-    let kept = line.child.snapshot(&cluster, "kept");
-    ctl(&cluster, "volume delete source --yes");
-    ctl(&cluster, "snapshot delete base --yes");
-    wait::until_true("all in sync", 60, || json(&cluster, "status")["health"] == "ok");
-    cluster.kill(3);
-    let is_led = || json(&cluster, "status")["health"] == "degraded";
-    wait::until_true("leaders on the other nodes", 60, is_led);
-    let replacement = json(&cluster, "pool replace --node 3 --yes")["replacement"].to_string();
-    let folder = cluster.data().join("node-3");
-    std::fs::remove_file(folder.join("pool")).expect("the old pool file is there");
-    let config = folder.join("config.toml").display().to_string();
-    let program = scratch::program("ballastd").display().to_string();
-    let format = ["format", "--config", &config, "--create", POOL_SIZE];
-    run(&program, &[&format[..], &["--replacement", &replacement]].concat());
-    cluster.restart(3);
-    wait::until_true("all rebuilt", 120, || json(&cluster, "status")["health"] == "ok");
+mod long {
+    use super::*;
 
-    line.child.assert_volume(&cluster);
-    line.grandchild.assert_volume(&cluster);
-    kept.assert_snapshot(&cluster);
-    let [old, _, new] = used(&cluster);
-    assert!(new < old + 6 * MIB, "the base came once, not once per clone: {new} beside {old}");
+    #[test]
+    fn sources_are_deleted_in_any_order_and_the_pools_get_their_space_back() {
+        let cluster = start("clone-orders", 3, 4);
+        let empty = used(&cluster);
+        let slack = cluster.metric(1, "ballast_pool_capacity_bytes") / 100;
+        for order in [[0, 1, 2, 3], [2, 0, 3, 1], [3, 1, 2, 0]] {
+            let line = Line::make(&cluster);
+            assert!(used(&cluster)[0] > empty[0] + 4 * slack, "the test would prove nothing");
+            let members = order.map(|index| line.members()[index]);
+            for (done, (kind, image)) in members.iter().enumerate() {
+                for (kind, image) in &members[done..] {
+                    match *kind {
+                        "volume" => image.assert_at(&cluster.uri_of(1, &image.name)),
+                        _ => image.assert_snapshot(&cluster),
+                    }
+                }
+                let said = ctl(&cluster, &format!("{kind} delete {} --yes", image.name));
+                assert!(said.starts_with("deleted"), "{said}");
+            }
+            let is_back = || {
+                let is_near =
+                    used(&cluster).iter().zip(empty).all(|(now, then)| *now <= then + slack);
+                is_near && json(&cluster, "status")["counts"]["replicas"] == 3
+            };
+            let back = wait::within(60, || is_back().then_some(()));
+            assert!(back.is_some(), "{order:?}: {:?} after {empty:?}", used(&cluster));
+            assert_eq!(names(&cluster, "snapshot list --all", "snapshots"), [""; 0]);
+        }
+    }
+
+    #[test]
+    fn a_pool_is_replaced_under_clones_whose_source_is_deleted() {
+        let mut cluster = start("clone-replace", 3, 4);
+        let line = Line::make(&cluster);
+        let kept = line.child.snapshot(&cluster, "kept");
+        ctl(&cluster, "volume delete source --yes");
+        ctl(&cluster, "snapshot delete base --yes");
+        wait::until_true("all in sync", 60, || json(&cluster, "status")["health"] == "ok");
+        cluster.kill(3);
+        let is_led = || json(&cluster, "status")["health"] == "degraded";
+        wait::until_true("leaders on the other nodes", 60, is_led);
+        let replacement = json(&cluster, "pool replace --node 3 --yes")["replacement"].to_string();
+        let folder = cluster.data().join("node-3");
+        std::fs::remove_file(folder.join("pool")).expect("the old pool file is there");
+        let config = folder.join("config.toml").display().to_string();
+        let program = scratch::program("ballastd").display().to_string();
+        let format = ["format", "--config", &config, "--create", POOL_SIZE];
+        run(&program, &[&format[..], &["--replacement", &replacement]].concat());
+        cluster.restart(3);
+        wait::until_true("all rebuilt", 120, || json(&cluster, "status")["health"] == "ok");
+
+        line.child.assert_volume(&cluster);
+        line.grandchild.assert_volume(&cluster);
+        kept.assert_snapshot(&cluster);
+        let [old, _, new] = used(&cluster);
+        assert!(new < old + 6 * MIB, "the base came once, not once per clone: {new} beside {old}");
+    }
 }

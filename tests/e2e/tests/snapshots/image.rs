@@ -84,6 +84,12 @@ impl Image {
         }
     }
 
+    /// Compares a file with this image.
+    #[track_caller]
+    pub fn assert_in(&self, file: &str) {
+        assert!(std::fs::read(file).expect("the file is there") == self.bytes, "{file} differs");
+    }
+
     /// Compares this volume on each of its replicas, by letting each lead.
     #[track_caller]
     pub fn assert_volume(&self, cluster: &Cluster) {

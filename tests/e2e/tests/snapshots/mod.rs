@@ -1,8 +1,8 @@
 //! Snapshots and clones, by `ballastctl` and NBD clients.
 
 mod clones;
+mod guide;
 mod image;
-mod limits;
 mod reading;
 
 use ballast_e2e::cluster::{Cluster, Options};
@@ -13,24 +13,24 @@ use serde_json::Value;
 const POOL_SIZE: &str = "512MiB";
 
 /// A cluster with small pools, and `demo` of that size.
-fn start(test: &str, nodes: u32, volume_mib: u64) -> Cluster {
+pub fn start(test: &str, nodes: u32, volume_mib: u64) -> Cluster {
     let more = vec!["--pool-size".into(), POOL_SIZE.into()];
     Cluster::with(test, &Options { nodes, volume_mib, more })
 }
 
 /// Runs `ballastctl` at node 1.
 #[track_caller]
-fn ctl(cluster: &Cluster, line: &str) -> String {
+pub fn ctl(cluster: &Cluster, line: &str) -> String {
     cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>())
 }
 
 #[track_caller]
-fn json(cluster: &Cluster, line: &str) -> Value {
+pub fn json(cluster: &Cluster, line: &str) -> Value {
     serde_json::from_str(&ctl(cluster, &format!("{line} -o json"))).expect("JSON")
 }
 
 /// Runs `ballastctl` at node 1, and returns its message if it is refused.
-fn refusal(cluster: &Cluster, line: &str) -> Option<String> {
+pub fn refusal(cluster: &Cluster, line: &str) -> Option<String> {
     let program = scratch::program("ballastctl").display().to_string();
     let line = format!("--endpoint {} {line}", cluster.node(1).grpc);
     let asked = output(&program, &line.split(' ').collect::<Vec<_>>());
@@ -38,7 +38,7 @@ fn refusal(cluster: &Cluster, line: &str) -> Option<String> {
 }
 
 #[track_caller]
-fn assert_refused(cluster: &Cluster, line: &str, words: &str) {
+pub fn assert_refused(cluster: &Cluster, line: &str, words: &str) {
     let message = refusal(cluster, line).unwrap_or_else(|| panic!("`{line}` was not refused"));
     assert!(message.contains(words), "{line}: {message}");
 }

@@ -99,84 +99,89 @@ fn a_snapshot_under_load_has_every_earlier_write_and_is_read_beside_the_writers(
     load.finish().assert_ok();
 }
 
-#[test]
-fn a_node_that_missed_cuts_overwrites_and_deletes_resyncs_and_serves_all_snapshots() {
-    let mut cluster = start("snapshot-resync", 3, 32);
-    let mut volume = Image::blank("demo", 32);
-    volume.write(&cluster, 1, 0, 24 * MIB);
-    let mut kept = vec![volume.snapshot(&cluster, "before")];
-    volume.write(&cluster, 2, 4 * MIB, 8 * MIB);
-    volume.snapshot(&cluster, "doomed");
-    cluster.wait_in_sync("demo");
-    cluster.kill(3);
+mod long {
+    use super::*;
 
-    ctl(&cluster, "snapshot delete doomed --yes");
-    for round in 0..4 {
-        volume.write(&cluster, 10 + round as u8, round * 5 * MIB + 512, 7 * MIB);
-        volume.trim(&cluster, (20 - round * 3) * MIB, MIB + BLOCK as u64);
-        kept.push(volume.snapshot(&cluster, &format!("away-{round}")));
-    }
-    ctl(&cluster, &format!("snapshot delete {} --yes", kept.remove(2).name));
-    // Write more than the log keeps for an absent replica.
-    let retained_mib = cluster.metric(1, "ballast_retention_limit_bytes") / MIB;
-    for round in 0..(2 * retained_mib + 64) / 16 {
-        volume.write(&cluster, 100 + round as u8, 8 * MIB, 16 * MIB);
-    }
-    kept.push(volume.snapshot(&cluster, "last"));
-    volume.write(&cluster, 3, 0, 10 * MIB);
+    #[test]
+    fn a_node_that_missed_cuts_overwrites_and_deletes_resyncs_and_serves_all_snapshots() {
+        let mut cluster = start("snapshot-resync", 3, 32);
+        let mut volume = Image::blank("demo", 32);
+        volume.write(&cluster, 1, 0, 24 * MIB);
+        let mut kept = vec![volume.snapshot(&cluster, "before")];
+        volume.write(&cluster, 2, 4 * MIB, 8 * MIB);
+        volume.snapshot(&cluster, "doomed");
+        cluster.wait_in_sync("demo");
+        cluster.kill(3);
 
-    cluster.restart(3);
-    volume.assert_volume(&cluster);
-    assert!(cluster.metric(3, "ballast_resyncs_total") > 0, "it caught up from the log");
-    let exports: Vec<String> = kept.iter().map(|it| attach(&cluster, &it.name)).collect();
-    for (snapshot, export) in kept.iter().zip(&exports) {
-        snapshot.assert_at(&cluster.uri_of(3, export));
-    }
-    // Now the answers can come from no other replica.
-    cluster.kill(1);
-    cluster.kill(2);
-    for (snapshot, export) in kept.iter().zip(&exports) {
-        snapshot.assert_at(&cluster.uri_of(3, export));
-    }
-}
+        ctl(&cluster, "snapshot delete doomed --yes");
+        for round in 0..4 {
+            volume.write(&cluster, 10 + round as u8, round * 5 * MIB + 512, 7 * MIB);
+            volume.trim(&cluster, (20 - round * 3) * MIB, MIB + BLOCK as u64);
+            kept.push(volume.snapshot(&cluster, &format!("away-{round}")));
+        }
+        ctl(&cluster, &format!("snapshot delete {} --yes", kept.remove(2).name));
+        // Write more than the log keeps for an absent replica.
+        let retained_mib = cluster.metric(1, "ballast_retention_limit_bytes") / MIB;
+        for round in 0..(2 * retained_mib + 64) / 16 {
+            volume.write(&cluster, 100 + round as u8, 8 * MIB, 16 * MIB);
+        }
+        kept.push(volume.snapshot(&cluster, "last"));
+        volume.write(&cluster, 3, 0, 10 * MIB);
 
-#[test]
-fn snapshots_and_their_space_are_shown_on_every_shard_and_node() {
-    let more = ["--pool-size", "256MiB", "--pools", "2"].map(str::to_owned).to_vec();
-    let cluster = Cluster::with("snapshot-shards", &Options { nodes: 3, volume_mib: 4, more });
-    // Node 1, which is asked, has no replica of it.
-    let created = json(&cluster, "volume create far --size 16MiB --replicas 1 --prefer 2 --wait");
-    assert_eq!(created["volume"]["shard"], 1, "demo is on shard 0");
-    cluster.wait_known("far");
-    let mut volume = Image::blank("far", 16);
-    volume.write(&cluster, 1, 0, 8 * MIB);
-    let old = volume.snapshot(&cluster, "old");
-    volume.write(&cluster, 2, 0, 3 * MIB);
-    let new = volume.snapshot(&cluster, "new");
-    volume.trim(&cluster, 6 * MIB, 2 * MIB);
-    let mut clone = new.clone_as(&cluster, "snapshot", "near", 16);
-    clone.write(&cluster, 3, 12 * MIB, MIB);
-    old.assert_snapshot(&cluster);
-    clone.assert_volume(&cluster);
-
-    for (line, pointer, wanted) in [
-        ("snapshot show old", "/snapshot/held_bytes", 3 * MIB),
-        ("snapshot list --volume far", "/snapshots/1/held_bytes", 2 * MIB),
-        ("volume show far", "/volume/used_bytes", 6 * MIB),
-        ("volume show far", "/volume/snapshot_bytes", 5 * MIB),
-        ("volume show far", "/volume/snapshots", 2),
-        ("volume show near", "/volume/used_bytes", MIB),
-        ("status", "/counts/snapshots", 2),
-    ] {
-        wait_for_number(&cluster, line, pointer, wanted);
+        cluster.restart(3);
+        volume.assert_volume(&cluster);
+        assert!(cluster.metric(3, "ballast_resyncs_total") > 0, "it caught up from the log");
+        let exports: Vec<String> = kept.iter().map(|it| attach(&cluster, &it.name)).collect();
+        for (snapshot, export) in kept.iter().zip(&exports) {
+            snapshot.assert_at(&cluster.uri_of(3, export));
+        }
+        // Now the answers can come from no other replica.
+        cluster.kill(1);
+        cluster.kill(2);
+        for (snapshot, export) in kept.iter().zip(&exports) {
+            snapshot.assert_at(&cluster.uri_of(3, export));
+        }
     }
-    let shared = json(&cluster, "volume show near")["volume"]["shared_bytes"].as_u64();
-    assert_eq!(shared, Some(8 * MIB), "also if the writes were not counted yet at the cut");
-    assert_eq!(cluster.metric(2, "ballast_volume_snapshot_bytes"), 5 * MIB);
-    assert_eq!(cluster.metric(2, "ballast_volume_snapshots"), 2);
-    assert_eq!(json(&cluster, "snapshot create old --volume far")["existed"], true);
-    assert_refused(&cluster, "snapshot create old --volume demo", "\"old\"");
-    assert_refused(&cluster, "snapshot create x --volume nothing", "there is no volume");
-    assert_refused(&cluster, "volume create x --from-volume old", "a snapshot has that name");
-    assert_refused(&cluster, "snapshot show nothing", "there is no snapshot");
+
+    #[test]
+    fn snapshots_and_their_space_are_shown_on_every_shard_and_node() {
+        let more = ["--pool-size", "256MiB", "--pools", "2"].map(str::to_owned).to_vec();
+        let cluster = Cluster::with("snapshot-shards", &Options { nodes: 3, volume_mib: 4, more });
+        // Node 1, which is asked, has no replica of it.
+        let created =
+            json(&cluster, "volume create far --size 16MiB --replicas 1 --prefer 2 --wait");
+        assert_eq!(created["volume"]["shard"], 1, "demo is on shard 0");
+        cluster.wait_known("far");
+        let mut volume = Image::blank("far", 16);
+        volume.write(&cluster, 1, 0, 8 * MIB);
+        let old = volume.snapshot(&cluster, "old");
+        volume.write(&cluster, 2, 0, 3 * MIB);
+        let new = volume.snapshot(&cluster, "new");
+        volume.trim(&cluster, 6 * MIB, 2 * MIB);
+        let mut clone = new.clone_as(&cluster, "snapshot", "near", 16);
+        clone.write(&cluster, 3, 12 * MIB, MIB);
+        old.assert_snapshot(&cluster);
+        clone.assert_volume(&cluster);
+
+        for (line, pointer, wanted) in [
+            ("snapshot show old", "/snapshot/held_bytes", 3 * MIB),
+            ("snapshot list --volume far", "/snapshots/1/held_bytes", 2 * MIB),
+            ("volume show far", "/volume/used_bytes", 6 * MIB),
+            ("volume show far", "/volume/snapshot_bytes", 5 * MIB),
+            ("volume show far", "/volume/snapshots", 2),
+            ("volume show near", "/volume/used_bytes", MIB),
+            ("status", "/counts/snapshots", 2),
+        ] {
+            wait_for_number(&cluster, line, pointer, wanted);
+        }
+        let shared = json(&cluster, "volume show near")["volume"]["shared_bytes"].as_u64();
+        assert_eq!(shared, Some(8 * MIB), "also if the writes were not counted yet at the cut");
+        assert_eq!(cluster.metric(2, "ballast_volume_snapshot_bytes"), 5 * MIB);
+        assert_eq!(cluster.metric(2, "ballast_volume_snapshots"), 2);
+        assert_eq!(json(&cluster, "snapshot create old --volume far")["existed"], true);
+        assert_refused(&cluster, "snapshot create old --volume demo", "\"old\"");
+        assert_refused(&cluster, "snapshot create x --volume nothing", "there is no volume");
+        assert_refused(&cluster, "volume create x --from-volume old", "a snapshot has that name");
+        assert_refused(&cluster, "snapshot show nothing", "there is no snapshot");
+    }
 }

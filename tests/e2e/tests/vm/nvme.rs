@@ -90,100 +90,6 @@ fn allocated(cluster: &Cluster) -> u64 {
     data.map_or(0, |line| line.split_whitespace().next().unwrap().parse().unwrap())
 }
 
-#[test]
-fn file_systems_are_made_trimmed_and_grown() {
-    let mut host = Host::start("vm-nvme-fs", 320);
-    // A guest that stalls for seconds must not reconnect.
-    host.guest.run("nvme disconnect-all");
-    host.connect("--keep-alive-tmo=120");
-    let (disk, used) = (&host.disk, || allocated(&host.cluster));
-    for (make, grow, mib) in [
-        ("mkfs.ext4 -q", format!("resize2fs {disk}"), 384),
-        ("mkfs.xfs -qf", "xfs_growfs /mnt".to_owned(), 448),
-    ] {
-        let sum = host.guest.run(&format!(
-            "{make} {disk}; mkdir -p /mnt; mount {disk} /mnt
-            dd if=/dev/urandom of=/mnt/kept bs=1M count=1 status=none
-            dd if=/dev/zero of=/mnt/gone bs=1M count=16 conv=fsync status=none
-            sha256sum </mnt/kept"
-        ));
-        let before = used();
-        host.guest.run("rm /mnt/gone; sync; fstrim /mnt");
-        assert!(used() + 14 * MIB < before, "{} of {before} bytes are left", used());
-
-        let ends =
-            "ss -tnH state established dst 10.0.2.2 | grep -v :900 | awk '{ print $3 }' | sort";
-        let connections = host.guest.run(ends);
-        host.cluster.ballastctl(1, &["volume", "resize", "demo", "--size", &format!("{mib}MiB")]);
-        let size = || host.guest.run(&format!("blockdev --getsize64 {disk}"));
-        until_true("the new size", 60, || size().trim() == (mib * MIB).to_string());
-        assert_eq!(host.guest.run(ends), connections, "without reconnecting");
-        let again = format!(
-            "{grow} >/dev/null 2>&1; umount /mnt; mount {disk} /mnt; sha256sum </mnt/kept; umount /mnt"
-        );
-        assert_eq!(host.guest.run(&again), sum);
-    }
-    host.end();
-}
-
-#[test]
-fn fio_verifies_all_sizes_with_and_without_digests_and_nvme_cli_reads_the_pages() {
-    let mut host = Host::start("vm-nvme-fio", 64);
-    let verify = |host: &Host| {
-        host.guest.run(&format!(
-            "fio --filename={} --direct=1 --ioengine=libaio --iodepth=8 --rw=randwrite --stonewall \
-             --verify=crc32c --verify_state_save=0 --name=small --bs=4k --size=1m \
-             --name=mixed --bsrange=4k-1m --size=8m --name=large --bs=1m --size=8m",
-            host.disk
-        ))
-    };
-    verify(&host);
-    host.guest.run("nvme disconnect-all");
-    host.connect("--hdr-digest --data-digest");
-    verify(&host);
-
-    let disk = &host.disk;
-    let controller = host.json(&format!("id-ctrl {disk}"));
-    assert_eq!(controller["mn"].as_str().map(str::trim), Some("Ballast"));
-    assert_eq!((&controller["mdts"], &controller["awupf"]), (&8.into(), &255.into()));
-    let namespace = host.json(&format!("id-ns {disk}"));
-    assert_eq!((&namespace["nsze"], &namespace["lbafs"][0]["ds"]), (&16384.into(), &12.into()));
-    assert_eq!(host.json(&format!("smart-log {disk}"))["critical_warning"], 0);
-    assert_eq!(host.json("list")["Devices"][0]["PhysicalSize"], 64 * MIB);
-    for page in [
-        "ns-descs",
-        "list-ns",
-        "ana-log",
-        "effects-log",
-        "error-log",
-        "fw-log",
-        "supported-log-pages",
-        "get-feature -f 7",
-        "cmdset-ind-id-ns -n 1",
-    ] {
-        println!(
-            "{}",
-            host.guest
-                .run(&format!("nvme {page} {disk} | head -n 12; nvme {page} {disk} >/dev/null"))
-        );
-    }
-
-    host.guest.run("nvme disconnect-all");
-    let words: Vec<&str> = host.line.split(' ').collect();
-    let after = |word| words[words.iter().position(|it| *it == word).unwrap() + 1];
-    let (address, port) = after("in").split_once(':').unwrap();
-    let discover =
-        format!("discover -t tcp -a {address} -s {port} -q {} -I {}", after("-q"), after("-I"));
-    let records = host.json(&discover)["records"].as_array().unwrap().clone();
-    let path = |it: &Value| {
-        format!("{}:{}", it["traddr"].as_str().unwrap(), it["trsvcid"].as_str().unwrap())
-    };
-    let nodes: Vec<String> = host.cluster.nodes().into_iter().map(|node| node.nvme).collect();
-    assert_eq!(records.iter().map(path).collect::<Vec<_>>(), nodes);
-    assert!(records.iter().all(|it| it["subnqn"] == after("-n")), "{records:?}");
-    host.end();
-}
-
 /// Runs fio with verification until `fault` has happened and all paths stand again.
 fn under_fio(host: &mut Host, what: &str, fault: impl FnOnce(&mut Host, u32)) {
     let open = host.open_node();
@@ -219,65 +125,173 @@ fn goes_on(host: &Host) {
 }
 
 #[test]
-fn the_kernel_fails_over_under_fio_without_an_error() {
-    let mut host = Host::start("vm-nvme-failover", 16);
-    under_fio(&mut host, "no fault", |_, _| {});
-    under_fio(&mut host, "planned move", |host, open| {
-        host.move_to(open % 3 + 1);
-    });
+fn the_kernel_fails_over_from_a_killed_node_under_fio_without_an_error() {
+    let mut host = Host::start("vm-nvme-killed", 16);
     under_fio(&mut host, "killed", |host, open| {
         host.cluster.kill(open);
         goes_on(host);
         host.cluster.restart(open);
     });
-    under_fio(&mut host, "restarted in turn", |host, open| {
-        for node in [open, open % 3 + 1, (open + 1) % 3 + 1] {
-            host.cluster.wait_in_sync("demo");
-            let pid = host.cluster.node(node).pid;
-            process::send(pid, Signal::SIGTERM);
-            until_true("its end", 60, || !process::is_alive(pid));
-            host.cluster.restart(node);
-            host.open_node();
-        }
-    });
-    host.cluster.move_to_island(3);
-    host.open_node();
-    host.cluster.wait_in_sync("demo");
-    host.move_to(3);
-    under_fio(&mut host, "cut off silently", |host, open| {
-        host.cluster.island(open).cut(Cut::Both, &[]);
-        goes_on(host);
-        host.cluster.island(open).heal();
-    });
     host.end().assert_replicas_are_equal();
 }
 
-/// Unmounting waits for ever, so an init system must give up on it. The kernel itself does not
-/// wait.
-#[test]
-fn a_host_that_has_lost_its_nodes_before_its_mounts_can_power_off() {
-    let host = Host::start("vm-nvme-shutdown", 16);
-    let disk = &host.disk;
-    host.guest
-        .run(&format!("mkfs.ext4 -q {disk}; mkdir -p /mnt; mount {disk} /mnt; date >/mnt/new"));
-    (1..=3).for_each(|node| host.cluster.signal(node, Signal::SIGSTOP));
-    let unmount = host.guest.run("umount /mnt >/dev/null 2>&1 & echo $!");
-    let live = || host.guest.run("cat /sys/class/nvme/*/state").contains("live");
-    until_true("the end of all paths", 60, || !live());
-    let state = || host.guest.run(&format!("grep State /proc/{}/status", unmount.trim()));
-    until_true("an unmount that waits", 60, || state().contains("disk sleep"));
-    host.guest.power_off(60);
-}
+mod long {
+    use super::*;
 
-#[test]
-fn the_line_for_nbd_makes_a_device_too() {
-    let (guest, cluster) = (Guest::take(), Cluster::start("vm-nbd-line"));
-    let granted = cluster.ballastctl(1, &["volume", "attach", "demo", "--host", "host-1"]);
-    let line = granted.lines().find_map(|line| line.strip_prefix("By NBD")).expect(&granted);
-    let said = guest.run(&line.trim_start_matches(':').replace("127.0.0.1", vm::HOST));
-    let device = said.split_whitespace().find(|word| word.starts_with("/dev/nbd")).expect(&said);
-    guest.run(&format!(
-        "dd if=/dev/urandom of={device} bs=4k count=1 oflag=direct; nbd-client -d {device}"
-    ));
-    assert_eq!(allocated(&cluster), 4096);
+    #[test]
+    fn file_systems_are_made_trimmed_and_grown() {
+        let mut host = Host::start("vm-nvme-fs", 320);
+        // A guest that stalls for seconds must not reconnect.
+        host.guest.run("nvme disconnect-all");
+        host.connect("--keep-alive-tmo=120");
+        let (disk, used) = (&host.disk, || allocated(&host.cluster));
+        for (make, grow, mib) in [
+            ("mkfs.ext4 -q", format!("resize2fs {disk}"), 384),
+            ("mkfs.xfs -qf", "xfs_growfs /mnt".to_owned(), 448),
+        ] {
+            let sum = host.guest.run(&format!(
+                "{make} {disk}; mkdir -p /mnt; mount {disk} /mnt
+            dd if=/dev/urandom of=/mnt/kept bs=1M count=1 status=none
+            dd if=/dev/zero of=/mnt/gone bs=1M count=16 conv=fsync status=none
+            sha256sum </mnt/kept"
+            ));
+            let before = used();
+            host.guest.run("rm /mnt/gone; sync; fstrim /mnt");
+            assert!(used() + 14 * MIB < before, "{} of {before} bytes are left", used());
+
+            let ends =
+                "ss -tnH state established dst 10.0.2.2 | grep -v :900 | awk '{ print $3 }' | sort";
+            let connections = host.guest.run(ends);
+            host.cluster
+                .ballastctl(1, &["volume", "resize", "demo", "--size", &format!("{mib}MiB")]);
+            let size = || host.guest.run(&format!("blockdev --getsize64 {disk}"));
+            until_true("the new size", 60, || size().trim() == (mib * MIB).to_string());
+            assert_eq!(host.guest.run(ends), connections, "without reconnecting");
+            let again = format!(
+                "{grow} >/dev/null 2>&1; umount /mnt; mount {disk} /mnt; sha256sum </mnt/kept; umount /mnt"
+            );
+            assert_eq!(host.guest.run(&again), sum);
+        }
+        host.end();
+    }
+
+    #[test]
+    fn fio_verifies_all_sizes_with_and_without_digests_and_nvme_cli_reads_the_pages() {
+        let mut host = Host::start("vm-nvme-fio", 64);
+        let verify = |host: &Host| {
+            host.guest.run(&format!(
+            "fio --filename={} --direct=1 --ioengine=libaio --iodepth=8 --rw=randwrite --stonewall \
+             --verify=crc32c --verify_state_save=0 --name=small --bs=4k --size=1m \
+             --name=mixed --bsrange=4k-1m --size=8m --name=large --bs=1m --size=8m",
+            host.disk
+        ))
+        };
+        verify(&host);
+        host.guest.run("nvme disconnect-all");
+        host.connect("--hdr-digest --data-digest");
+        verify(&host);
+
+        let disk = &host.disk;
+        let controller = host.json(&format!("id-ctrl {disk}"));
+        assert_eq!(controller["mn"].as_str().map(str::trim), Some("Ballast"));
+        assert_eq!((&controller["mdts"], &controller["awupf"]), (&8.into(), &255.into()));
+        let namespace = host.json(&format!("id-ns {disk}"));
+        assert_eq!((&namespace["nsze"], &namespace["lbafs"][0]["ds"]), (&16384.into(), &12.into()));
+        assert_eq!(host.json(&format!("smart-log {disk}"))["critical_warning"], 0);
+        assert_eq!(host.json("list")["Devices"][0]["PhysicalSize"], 64 * MIB);
+        for page in [
+            "ns-descs",
+            "list-ns",
+            "ana-log",
+            "effects-log",
+            "error-log",
+            "fw-log",
+            "supported-log-pages",
+            "get-feature -f 7",
+            "cmdset-ind-id-ns -n 1",
+        ] {
+            println!(
+                "{}",
+                host.guest.run(&format!(
+                    "nvme {page} {disk} | head -n 12; nvme {page} {disk} >/dev/null"
+                ))
+            );
+        }
+
+        host.guest.run("nvme disconnect-all");
+        let words: Vec<&str> = host.line.split(' ').collect();
+        let after = |word| words[words.iter().position(|it| *it == word).unwrap() + 1];
+        let (address, port) = after("in").split_once(':').unwrap();
+        let discover =
+            format!("discover -t tcp -a {address} -s {port} -q {} -I {}", after("-q"), after("-I"));
+        let records = host.json(&discover)["records"].as_array().unwrap().clone();
+        let path = |it: &Value| {
+            format!("{}:{}", it["traddr"].as_str().unwrap(), it["trsvcid"].as_str().unwrap())
+        };
+        let nodes: Vec<String> = host.cluster.nodes().into_iter().map(|node| node.nvme).collect();
+        assert_eq!(records.iter().map(path).collect::<Vec<_>>(), nodes);
+        assert!(records.iter().all(|it| it["subnqn"] == after("-n")), "{records:?}");
+        host.end();
+    }
+
+    #[test]
+    fn the_kernel_follows_moves_restarts_and_a_cut_under_fio_without_an_error() {
+        let mut host = Host::start("vm-nvme-failover", 16);
+        under_fio(&mut host, "no fault", |_, _| {});
+        under_fio(&mut host, "planned move", |host, open| {
+            host.move_to(open % 3 + 1);
+        });
+
+        under_fio(&mut host, "restarted in turn", |host, open| {
+            for node in [open, open % 3 + 1, (open + 1) % 3 + 1] {
+                host.cluster.wait_in_sync("demo");
+                let pid = host.cluster.node(node).pid;
+                process::send(pid, Signal::SIGTERM);
+                until_true("its end", 60, || !process::is_alive(pid));
+                host.cluster.restart(node);
+                host.open_node();
+            }
+        });
+        host.cluster.move_to_island(3);
+        host.open_node();
+        host.cluster.wait_in_sync("demo");
+        host.move_to(3);
+        under_fio(&mut host, "cut off silently", |host, open| {
+            host.cluster.island(open).cut(Cut::Both, &[]);
+            goes_on(host);
+            host.cluster.island(open).heal();
+        });
+        host.end().assert_replicas_are_equal();
+    }
+
+    /// Unmounting waits for ever, so an init system must give up on it. The kernel itself does not
+    /// wait.
+    #[test]
+    fn a_host_that_has_lost_its_nodes_before_its_mounts_can_power_off() {
+        let host = Host::start("vm-nvme-shutdown", 16);
+        let disk = &host.disk;
+        host.guest
+            .run(&format!("mkfs.ext4 -q {disk}; mkdir -p /mnt; mount {disk} /mnt; date >/mnt/new"));
+        (1..=3).for_each(|node| host.cluster.signal(node, Signal::SIGSTOP));
+        let unmount = host.guest.run("umount /mnt >/dev/null 2>&1 & echo $!");
+        let live = || host.guest.run("cat /sys/class/nvme/*/state").contains("live");
+        until_true("the end of all paths", 60, || !live());
+        let state = || host.guest.run(&format!("grep State /proc/{}/status", unmount.trim()));
+        until_true("an unmount that waits", 60, || state().contains("disk sleep"));
+        host.guest.power_off(60);
+    }
+
+    #[test]
+    fn the_line_for_nbd_makes_a_device_too() {
+        let (guest, cluster) = (Guest::take(), Cluster::start("vm-nbd-line"));
+        let granted = cluster.ballastctl(1, &["volume", "attach", "demo", "--host", "host-1"]);
+        let line = granted.lines().find_map(|line| line.strip_prefix("By NBD")).expect(&granted);
+        let said = guest.run(&line.trim_start_matches(':').replace("127.0.0.1", vm::HOST));
+        let device =
+            said.split_whitespace().find(|word| word.starts_with("/dev/nbd")).expect(&said);
+        guest.run(&format!(
+            "dd if=/dev/urandom of={device} bs=4k count=1 oflag=direct; nbd-client -d {device}"
+        ));
+        assert_eq!(allocated(&cluster), 4096);
+    }
 }

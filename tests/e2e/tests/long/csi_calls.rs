@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::csi_calls_table::{Abused, Call, GETTERS, LADDER};
+use super::csi_calls_table::{Abused, Call, GETTERS, LADDER};
 use crate::csi_driver::{Csi, block, code, mounted};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use tonic::Code;

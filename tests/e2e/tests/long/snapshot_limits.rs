@@ -4,7 +4,7 @@ use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::process::{Running, run};
 use ballast_e2e::wait;
 
-use super::{assert_refused, ctl, json, refusal, start};
+use crate::snapshots::{assert_refused, ctl, json, refusal, start};
 use crate::stored::{sum_of_snapshot, unpack};
 
 /// Restarts node 3 with this first line in its configuration, and raises the level.

@@ -1,62 +1,17 @@
-//! Tests that need a real kernel, mainly the CSI driver with the kernel's NBD client. The Node
-//! service runs in a Debian guest (`ballast_e2e::vm`); three nodes and the controller run on this
-//! host.
-
-mod nvme;
-mod nvme_driver;
+//! The kernel's NBD client under the CSI driver and `ballastctl volume map`, and a node in the
+//! guest.
 
 use crate::csi_driver::snapshots::{await_newest_level, from_snapshot, from_volume};
 use crate::csi_driver::{HOST, MIB, Used, block, bytes_of, code, mounted};
 use crate::guest_driver::{InGuest, SOCKET, Way, Writer};
 use ballast_csi_shim::steps::{OF_KERNEL, Step};
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
-use ballast_csi_shim::v1::volume_usage::Unit;
+
 use ballast_e2e::process;
 use ballast_e2e::vm::{self, Guest};
 use ballast_e2e::wait::until_true;
 use nix::sys::signal::Signal;
 use tonic::Code;
-
-#[test]
-fn a_file_system_is_staged_published_written_grown_and_unstaged() {
-    for (fs_type, mib) in [("ext4", 64), ("xfs", 320)] {
-        let host = InGuest::start(&format!("vm-{fs_type}"));
-        let used = host.create("data", mib, mounted(Mode::SingleNodeMultiWriter, fs_type));
-        for _ in 0..2 {
-            host.stage(&used).expect("it is staged");
-        }
-        let target = host.publish(&used, "pod-1").expect("it is published");
-        host.publish(&used, "pod-2").expect("a second pod of this host");
-        assert_eq!(code(host.unstage(&used)), Code::FailedPrecondition, "it is in use");
-
-        let before = host.stats(&used, &target);
-        let connections = host.connections();
-        let writer = Writer::start(&host, &target);
-        for more in [32, 64] {
-            assert_eq!(host.expand(&used, mib + more, &target), (mib + more) * MIB);
-            assert_eq!(host.expand_here(&used, mib + more, &target), (mib + more) * MIB);
-        }
-        writer.goes_on();
-        assert_eq!(host.connections(), connections, "the kernel takes a size alone");
-        writer.stop(&format!("growing {fs_type}"));
-        let after = host.stats(&used, &target);
-        let grown = bytes_of(&after) - bytes_of(&before);
-        assert!(grown > 50 * MIB, "{before:?} {after:?}");
-        assert!(after.iter().any(|usage| usage.unit == Unit::Inodes as i32 && usage.total > 0));
-
-        let sum = host.run(&format!("sha256sum <{target}/blocks"));
-        for target in ["pod-1", "pod-2", "pod-2"] {
-            host.unpublish(&used, target).expect("it is unpublished");
-        }
-        host.unstage(&used).expect("it is unstaged");
-        host.stage(&used).expect("it is staged once more");
-        assert_eq!(host.run(&format!("sha256sum <{}/blocks", used.staging)), sum);
-        for _ in 0..2 {
-            host.finish(&used);
-        }
-        host.end();
-    }
-}
 
 #[test]
 fn a_larger_restore_and_a_clone_are_mounted_beside_their_source() {
@@ -505,7 +460,7 @@ fn ballastctl(host: &InGuest) -> (String, String) {
 
 /// Runs beside a CSI volume, to check that only a device's owner repairs it.
 #[test]
-fn a_mapped_volume_outlives_its_server_and_its_keeper() {
+fn a_mapped_volume_outlives_its_server_and_its_supervisor() {
     let mut host = InGuest::start("vm-map");
     let used = mounted_in_guest(&host);
     let ((ctl, map), folder) = (ballastctl(&host), host.file("mapped"));
@@ -513,19 +468,19 @@ fn a_mapped_volume_outlives_its_server_and_its_keeper() {
     let device = host.run(&map).trim().to_owned();
     assert!(device.starts_with("/dev/nbd"), "{device}");
     host.run(&format!("mkfs.ext4 -q {device}\nmkdir -p {folder}\nmount {device} {folder}"));
-    for keeper_dies in [false, true] {
+    for supervisor_dies in [false, true] {
         let writers = [&folder, &host.file("pod")].map(|folder| Writer::start(&host, folder));
         let server = host.run(&format!("sed -n 3p {}/*", host.file("state/map/demo/attach")));
         let server = server.trim().replace(vm::HOST, "127.0.0.1");
         let nodes = host.cluster.nodes();
         let serving = nodes.iter().find(|node| node.nbd.contains(&server)).expect("a node").id;
-        if keeper_dies {
+        if supervisor_dies {
             host.run("kill -9 $(pidof ballastctl)");
             let listed = format!("{ctl} volume mapped");
             until_true("its end", 30, || host.run(&listed).contains("no-keeper"));
         }
         host.cluster.signal(serving, Signal::SIGKILL);
-        if keeper_dies {
+        if supervisor_dies {
             assert_eq!(host.run(&map).trim(), device);
         }
         writers.iter().for_each(Writer::goes_on);

@@ -177,7 +177,7 @@ fn copy(csi: &Csi, from: &str, to: &Used) {
 /// File systems that were made elsewhere, with smaller sectors, and copies that bear the same id.
 #[test]
 fn copied_file_systems_are_mounted() {
-    let csi = Csi::start("csi-copied");
+    let csi = Csi::with("csi-copied", &Options::volume(16).large_pools());
     let image = csi.file("image");
     let made: [(&str, &[&str]); 2] = [
         ("xfs", &["mkfs.xfs", "-q", "-s", "size=512"]),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use crate::csi_driver::{Csi, Driver, HOST, Used, code, is_mounted, mounted};
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
+use ballast_e2e::cluster::Options;
 use ballast_e2e::process::{self, run};
 use ballast_e2e::wait::until_true;
 use nix::sys::signal::Signal;
@@ -94,7 +95,7 @@ fn device_of(path: &str) -> String {
 
 #[test]
 fn unstaging_waits_for_writes_to_slow_servers() {
-    let csi = Csi::start("csi-slow");
+    let csi = Csi::with("csi-slow", &Options::volume(16).large_pools());
     let used = csi.create("data", 640, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");
     let (device, link) = (device_of(&used.staging), csi.links()[0]);
@@ -116,7 +117,7 @@ fn unstaging_waits_for_writes_to_slow_servers() {
 
 #[test]
 fn a_driver_that_is_killed_while_it_unmounts_leaves_the_rest_to_the_next() {
-    let mut csi = Csi::start("csi-unmounting");
+    let mut csi = Csi::with("csi-unmounting", &Options::volume(16).large_pools());
     let used = csi.create("data", 640, mounted(Mode::SingleNodeWriter, "ext4"));
     csi.stage(&used).expect("it is staged");
     let (device, link) = (device_of(&used.staging), csi.links()[0]);

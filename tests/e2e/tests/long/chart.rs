@@ -5,16 +5,15 @@ use std::fs;
 use std::process::Output;
 use std::sync::OnceLock;
 
-use ballast_e2e::kubernetes::build_check;
 use ballast_e2e::process::output;
 use ballast_e2e::repository;
 use ballast_e2e::scratch::{self, Scratch};
 use serde_json::Value;
 
-use crate::deploy::{objects_of, text, whole_objects};
+use crate::deploy::{build_alone, objects_of, text, whole_objects};
 
 /// The cluster of `deploy/kubernetes/config.yaml`.
-const EXAMPLE: &str = include_str!("../kubernetes/values.yaml");
+const EXAMPLE: &str = include_str!("../../kubernetes/values.yaml");
 
 /// A single node, with every value set.
 const ANOTHER: &str = "
@@ -34,7 +33,7 @@ defaultStorageClass: ballast
 
 fn helm(scratch: &Scratch, values: &str) -> Output {
     static BUILT: OnceLock<String> = OnceLock::new();
-    let program = BUILT.get_or_init(|| build_check("./chart", "chart"));
+    let program = BUILT.get_or_init(|| build_alone("./chart", "chart"));
     let file = scratch.file("values.yaml");
     fs::write(&file, values).expect("a file can be written");
     let chart = repository().join("deploy/helm").display().to_string();

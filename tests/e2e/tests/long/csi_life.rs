@@ -8,7 +8,7 @@ use std::fs::{self, File};
 use std::io::Write;
 use std::time::{Duration, Instant};
 
-use crate::csi_driver::{Driver, MIB, Used, block, bytes_of, left, may_grow_ext4, mounted};
+use crate::csi_driver::{Driver, MIB, Used, block, bytes_of, left, mounted};
 use ballast_csi_shim::v1::VolumeCapability;
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
@@ -17,6 +17,7 @@ use ballast_e2e::commits::Commits;
 use ballast_e2e::postgres::{Postgres, forget_server};
 use ballast_e2e::process::{self, Running, output, run};
 use ballast_e2e::scratch::{self, Scratch};
+use ballast_e2e::skip::may_grow_ext4;
 use ballast_e2e::wait::until_true;
 use nix::sys::signal::Signal;
 
@@ -58,7 +59,7 @@ struct Life {
 
 impl Life {
     fn start(test: &str) -> Life {
-        let options = Options { volume_mib: 16, ..Options::default() };
+        let options = Options::volume(16).large_pools();
         let mut cluster = Cluster::with(test, &options);
         cluster.move_to_island(1);
         let new = |folder, mode, host| Driver::new(&cluster.scratch, folder, mode, host);
@@ -220,7 +221,8 @@ struct Old {
     living: Option<(Postgres, Running)>,
 }
 
-fn live(test: &str, death: Death, fs_type: &str) {
+/// `grows`: whether the database's file system is grown on the second host.
+fn live(test: &str, death: Death, fs_type: &str, grows: bool) {
     let mut life = Life::start(test);
     let logs = life.cluster.scratch.path().to_owned();
     let db = life.controller.create_volume("db", DATABASE_MIB, database_volume(fs_type));
@@ -234,12 +236,15 @@ fn live(test: &str, death: Death, fs_type: &str) {
     forget_server(new_db.target.as_ref());
     let server = Postgres::start(new_db.target.as_ref(), &logs.join("postgres-2.log"));
     old.load.assert_there(&server);
-    let mut load = Commits::start(&server, &logs, "load-2", 100, 20);
+    let mut load = Commits::start(&server, &logs, "load-2", 100, 600);
     until_true("commits on the second host", 60, || load.returned() > 200);
     // The first host returns while the second is writing.
     come_back(&mut life, &mut old);
 
-    grow_twice(&life, &new_db, fs_type);
+    if grows {
+        grow_twice(&life, &new_db);
+    }
+    load.end();
     assert_eq!(load.wait(60), 0, "pgbench: {}", load.said());
     assert_eq!(first_block(&new_raw.target), vec![PATTERNS.1; 4096], "the new holder's block");
     grow_raw_twice(&life, &new_raw);
@@ -316,11 +321,7 @@ fn come_back(life: &mut Life, old: &mut Old) {
 
 /// Grows the volume twice under the database's load.
 #[track_caller]
-fn grow_twice(life: &Life, placed: &Placed, fs_type: &str) {
-    if fs_type == "ext4" && !may_grow_ext4() {
-        println!("ext4 is not grown: this machine gives root no CAP_SYS_RESOURCE");
-        return;
-    }
+fn grow_twice(life: &Life, placed: &Placed) {
     let Placed { used, target } = placed;
     let mut before = bytes_of(&life.second.stats(used, target));
     for mib in [DATABASE_MIB + 64, DATABASE_MIB + 128] {
@@ -345,10 +346,17 @@ fn grow_raw_twice(life: &Life, placed: &Placed) {
 
 #[test]
 fn a_database_fails_over_when_all_processes_of_its_host_are_killed() {
-    live("life-killed", Death::Killed, "ext4");
+    live("life-killed", Death::Killed, "ext4", false);
 }
 
 #[test]
 fn a_database_fails_over_when_its_host_is_cut_off_and_keeps_writing() {
-    live("life-cut-off", Death::CutOff, "xfs");
+    live("life-cut-off", Death::CutOff, "xfs", true);
+}
+
+#[test]
+fn a_database_on_ext4_grows_after_it_failed_over() {
+    if may_grow_ext4() {
+        live("life-ext4", Death::Killed, "ext4", true);
+    }
 }

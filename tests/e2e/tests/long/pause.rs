@@ -1,6 +1,6 @@
 //! A hung follower neither slows the other nodes nor inflates their memory.
 
-use ballast_e2e::cluster::{Cluster, MIB};
+use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::machine::Machine;
 use ballast_e2e::process::resident_bytes;
 use ballast_e2e::times;
@@ -21,7 +21,7 @@ const SPAN_MIB: u64 = 256;
 
 #[test]
 fn a_stopped_follower_slows_nobody_and_catches_up() {
-    let cluster = Cluster::start("pause");
+    let cluster = Cluster::with("pause", &Options::volume(SPAN_MIB).large_pools());
     cluster.move_leader("demo", 1);
     let load = ["--expect-zeroes", "--span-mib", "256", "--reads", "0", "--depth", "32"];
     let mut verify = Verify::start(&cluster.scratch, &[&cluster.uri(1)], &load);
