@@ -1,47 +1,41 @@
-//! Ballast itself as the simulated [`System`]: the production node on every machine.
+//! The simulated cluster: the production node on every machine, and what the harness asks of it.
 
 mod acts;
 mod audit;
 mod bounds;
 mod copies;
 mod digest;
+mod never_forgets;
 mod parts;
-mod promises;
+mod process;
 mod replace;
+mod replicas;
 mod standing;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{ClusterId, Epoch, Level, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_cluster::{LeaseMode, Volume};
-use ballast_env::clock::Clock;
 use ballast_env::network::Address;
-use ballast_env::spawn::Spawn;
 use ballast_node::Reads;
 use ballast_node::admin::LeaseAsk;
 use ballast_node::config::LeasePolicy;
 use ballast_node::config::{Founder, NodeConfig};
 use ballast_node::node::Node;
-use ballast_node::offline::format;
 use ballast_node::offline::recover::{self, Plan, RecoverError};
-use ballast_node::shards::{self, ShardWiring};
 use ballast_nvme_tcp::names;
-use ballast_raft_store::replica::ReadError;
 use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use tokio::sync::oneshot;
-use tokio::task::LocalSet;
 
-use self::digest::digest;
-use crate::claim::{self, Claim};
+use crate::claim::Claim;
 use crate::env::SimEnv;
-use crate::env::disk::DiskState;
 use crate::history::History;
 use crate::host::islands::Layout;
 use crate::host::workload::Lessor;
@@ -49,9 +43,11 @@ use crate::machine::ip_of;
 use crate::oracle::Oracle;
 use crate::rng::Rng;
 use crate::sizes::LEVEL_AT_ONCE_MS;
-use crate::system::{Act, Parts, ReplicaView, System, VolumeView};
 use crate::world::World;
 
+pub use self::acts::Act;
+pub use self::parts::{Parts, parts_of};
+pub use self::replicas::ReplicaView;
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.
@@ -59,12 +55,6 @@ pub const POOL: &str = "/pool";
 const NBD_PORT: u16 = 10809;
 /// Where nodes listen for each other.
 pub const PEER_PORT: u16 = 7700;
-
-/// How long a node that can't start waits before it tries again, as its supervisor would.
-const RESTART_PAUSE: Duration = Duration::from_secs(1);
-
-/// Attempts to format an empty disk, a second apart: enough to outlast any disk fault.
-const FORMAT_TRIES: u32 = 30;
 
 /// The product.
 #[derive(Clone)]
@@ -104,7 +94,8 @@ impl Ballast {
         }))
     }
 
-    fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
+    /// All storage nodes.
+    pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=self.0.sizes.nodes).map(NodeId)
     }
 
@@ -172,47 +163,6 @@ impl Ballast {
         node.volume_group(group_id)
     }
 
-    /// Makes the machine's next start format a new pool for `shard`. For shard 0, `replacement` is
-    /// the cluster group member id that the cluster assigned to the new pool.
-    pub fn reformat(&self, id: NodeId, shard: ShardId, replacement: Option<ReplicaId>) {
-        self.0.formatted.borrow_mut().remove(&(id, shard));
-        self.0.replacements.borrow_mut().extend(replacement.map(|member| (id, member)));
-    }
-
-    /// Formats each pool once, as an administrator would, not at every start.
-    async fn format(&self, env: &SimEnv) {
-        let id = env.node();
-        for shard in self.shards() {
-            if self.0.formatted.borrow().contains(&(id, shard)) {
-                continue;
-            }
-            let (config, bytes) = (self.config(id, shard), Some(self.0.sizes.pool_bytes));
-            let replacement = self.0.replacements.borrow().get(&id).copied();
-            // Retry if the disk happens to be failing writes, as an administrator would.
-            for tries in 1.. {
-                // Remove the remains of an attempt that a crash or disk error interrupted.
-                env.world().disk(id).restore_file(&pool_of(shard), None);
-                let made = match shard {
-                    ShardId(0) => {
-                        format::format(&env.as_env(), &config, bytes, false, replacement).await
-                    }
-                    _ => format::format_further(&env.as_env(), &config, bytes, false).await,
-                };
-                match made {
-                    Ok(_) => break,
-                    Err(error) => assert!(tries < FORMAT_TRIES, "an empty machine: {error}"),
-                }
-                env.sleep(Duration::from_secs(1)).await;
-            }
-            self.0.formatted.borrow_mut().insert((id, shard));
-            // `ballastd format` is a process of its own. It ends, and its lock with it, only after
-            // the operations that its background tasks began.
-            while env.world().disk(id).is_busy(&pool_of(shard)) {
-                env.sleep(Duration::from_millis(1)).await;
-            }
-        }
-    }
-
     /// Runs the equivalent of `ballastd recover` on a machine whose node is stopped: recovers the
     /// cluster without the `lost` nodes.
     ///
@@ -226,35 +176,6 @@ impl Ballast {
         recover::execute(&env.as_env(), &shards, &plan).await?;
         Ok(plan)
     }
-
-    /// Starts a shard other than 0. Like a thread in production, it drops all its tasks when it
-    /// exits and stays down until the process restarts.
-    fn start_further(&self, env: SimEnv, wiring: ShardWiring) {
-        let (this, key) = (self.clone(), (env.node(), wiring.shard()));
-        let ended = env.clone();
-        ended.spawn(async move {
-            let tasks = LocalSet::new();
-            tasks.run_until(this.further(&env, wiring)).await;
-            this.note_torn(key.0);
-            this.0.running.borrow_mut().remove(&key);
-            this.0.ended.borrow_mut().insert(key);
-        });
-    }
-
-    async fn further(&self, env: &SimEnv, wiring: ShardWiring) {
-        let (id, shard) = (env.node(), wiring.shard());
-        let started = Node::start_at(env.as_env(), self.config(id, shard), wiring).await;
-        let node = match started {
-            Ok(node) => node,
-            Err(error) => return env.world().note(format!("{id} {shard} can't start: {error}")),
-        };
-        env.world().note(format!("{id} {shard} started"));
-        self.0.running.borrow_mut().insert((id, shard), node.clone());
-        let mut failure = node.failure();
-        let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
-        env.world().note(format!("{id} {shard} ends: {failed:?}"));
-        node.admin().report_failure().await;
-    }
 }
 
 /// Path of a shard's pool.
@@ -265,43 +186,25 @@ pub fn pool_of(shard: ShardId) -> PathBuf {
     }
 }
 
-/// The name of the volume with this index. Claims are numbered after the system's volumes.
+/// The name of the volume with this index. Claims are numbered after the other volumes.
 pub fn volume_name(index: usize) -> String {
     format!("vol-{index}")
 }
 
-impl System for Ballast {
-    async fn node(&self, env: SimEnv) {
-        let id = env.node();
-        self.format(&env).await;
-        let mut wirings = shards::wirings(self.0.cluster, self.0.sizes.shards as usize);
-        for wiring in wirings.drain(1..) {
-            self.start_further(env.clone(), wiring);
-        }
-        let first = wirings.pop().expect("a node has a shard");
-        let node = match Node::start_at(env.as_env(), self.config(id, ShardId(0)), first).await {
-            Ok(node) => node,
-            Err(error) => {
-                env.world().note(format!("{id} can't start: {error}"));
-                env.sleep(RESTART_PAUSE).await;
-                return;
-            }
-        };
-        env.world().note(format!("{id} started"));
-        self.0.running.borrow_mut().insert((id, ShardId(0)), node.clone());
-        let mut failure = node.failure();
-        let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
-        env.world().note(format!("{id} ends: {failed:?}"));
-        env.sleep(RESTART_PAUSE).await;
-    }
+/// A volume as a host sees it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct VolumeView {
+    /// Its export name.
+    pub name: String,
+    /// Its size in blocks.
+    pub blocks: u64,
+    /// How many nodes hold it.
+    pub replicas: u32,
+}
 
-    fn forget_dead(&self, id: NodeId) {
-        self.note_torn(id);
-        self.0.running.borrow_mut().retain(|(node, _), _| *node != id);
-        self.0.ended.borrow_mut().retain(|(node, _)| *node != id);
-    }
-
-    async fn prepare(&self, world: &World) {
+impl Ballast {
+    /// Once, after the first start of all nodes: makes the cluster and its volumes.
+    pub async fn prepare(&self, world: &World) {
         world.note(format!("{:?}", self.0.sizes));
         let first = NodeId(1);
         let ready = |id| {
@@ -333,7 +236,8 @@ impl System for Ballast {
         }
     }
 
-    fn volumes(&self) -> Vec<VolumeView> {
+    /// The volumes that hosts use, after [`Ballast::prepare`].
+    pub fn volumes(&self) -> Vec<VolumeView> {
         let blocks = self.0.sizes.volume_blocks;
         (0..self.0.sizes.volumes)
             .map(|index| VolumeView {
@@ -344,42 +248,47 @@ impl System for Ballast {
             .collect()
     }
 
-    fn nbd_address(&self, node: NodeId) -> Address {
+    /// Where a host on another machine reaches `node`.
+    pub fn nbd_address(&self, node: NodeId) -> Address {
         Address::Tcp(SocketAddr::new(ip_of(node), NBD_PORT))
     }
 
-    fn request_blocks_max(&self) -> u64 {
+    /// Largest request that is applied whole or not at all, in blocks.
+    pub fn request_blocks_max(&self) -> u64 {
         64
     }
 
-    fn pools(&self) -> Vec<PathBuf> {
+    /// The files that a node keeps everything in; each stands for a disk.
+    pub fn pools(&self) -> Vec<PathBuf> {
         self.shards().map(pool_of).collect()
     }
 
-    fn survives_rot(&self) -> bool {
+    /// Whether the cluster must survive bit rot in its pools.
+    pub fn survives_rot(&self) -> bool {
         // A single replica has no copy to repair from.
         self.0.sizes.replicas > 1
     }
 
-    fn tells_who_has_all(&self) -> bool {
+    /// Whether [`Ballast::has_all`] can ever return true.
+    pub fn tells_who_has_all(&self) -> bool {
         // Otherwise no node holds every volume.
         self.0.sizes.replicas == self.0.sizes.nodes && self.0.sizes.replicas > 1
     }
 
-    fn has_all(&self, world: &World, id: NodeId, and_more: bool) -> bool {
+    /// Whether `node` is running and holds, intact and durable, every write that may have been
+    /// acknowledged. With `and_more`, also everything that any running node has or is writing.
+    pub fn has_all(&self, world: &World, id: NodeId, and_more: bool) -> bool {
         let has_all_of = |shard| self.has_all_of(world, id, shard, and_more);
         self.tells_who_has_all() && self.shards().all(has_all_of)
     }
 
-    async fn replace_disk(&self, world: &World, id: NodeId, nth: usize) -> bool {
-        self.replace_pool(world, id, ShardId(nth as u32)).await
-    }
-
-    fn serves(&self, id: NodeId, nth: usize) -> bool {
+    /// Whether `node` reports that its `nth` pool takes part in the cluster.
+    pub fn serves(&self, id: NodeId, nth: usize) -> bool {
         self.shard(id, ShardId(nth as u32)).is_some_and(|node| node.admin().is_ready())
     }
 
-    async fn act(&self, world: &World, id: NodeId, act: Act) {
+    /// Performs `act` on `node`, regardless of other faults.
+    pub async fn act(&self, world: &World, id: NodeId, act: Act) {
         // Shard 0 last: the others need it.
         for shard in (0..self.0.sizes.shards).rev().map(ShardId) {
             let there = world.clone();
@@ -387,88 +296,66 @@ impl System for Ballast {
         }
     }
 
-    async fn watch(&self, world: &World) -> String {
-        promises::watch(self, world).await
+    /// Watches the nodes for violations of guarantee **never-forgets** that hosts cannot see, and
+    /// returns the first.
+    pub async fn watch(&self, world: &World) -> String {
+        never_forgets::watch(self, world).await
     }
 
-    async fn try_copies(&self, world: &World) -> Option<String> {
-        self.admitted_copy(world).await
-    }
-
-    fn takes_widest_writes(&self) -> bool {
+    /// Whether a maximum-size write is atomic at any sector offset.
+    pub fn takes_widest_writes(&self) -> bool {
         self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS
     }
 
-    fn parts(&self, disk: &DiskState, pool: &Path) -> Parts {
-        parts::parts_of(disk, pool)
-    }
-
-    fn wants_restart(&self, id: NodeId) -> bool {
+    /// Whether part of the node's process has failed and needs a process restart.
+    pub fn wants_restart(&self, id: NodeId) -> bool {
         self.0.ended.borrow().iter().any(|(node, _)| *node == id)
     }
 
-    async fn replicas(&self, world: &World, id: NodeId) -> Vec<ReplicaView> {
-        let Some(machine) = world.machine(id).filter(|machine| machine.is_running()) else {
-            return Vec::new();
-        };
-        let found = Rc::new(RefCell::new(None));
-        let (answer, this) = (found.clone(), self.clone());
-        machine.inject(async move {
-            let mut views = Vec::new();
-            for volume in 0..this.0.sizes.volumes + this.0.sizes.claims {
-                views.extend(this.replica(id, volume).await);
-            }
-            answer.replace(Some(views));
-        });
-        // A node that dies meanwhile never answers.
-        for _ in 0..1_000 {
-            if let Some(views) = found.take() {
-                return views;
-            }
-            world.sleep_ms(10).await;
-        }
-        Vec::new()
-    }
-
-    fn fences(&self) -> bool {
-        true
-    }
-
-    fn lessor(&self, world: &World, volume: usize) -> Option<Lessor> {
+    /// The source of leases for a volume (an index into [`Ballast::volumes`]).
+    pub fn lessor(&self, world: &World, volume: usize) -> Lessor {
         let (this, world, rng) = (self.clone(), world.clone(), world.rng("lessor", volume as u64));
-        Some(Rc::new(move |host: &str| {
+        Rc::new(move |host: &str| {
             let through = this.any_node(&rng);
             let (mode, by_force) = (LeaseMode::SingleNodeWriter, Some("it moves".to_owned()));
             let (host, seen_revision) = (host.to_owned(), None);
             let ask = LeaseAsk { host, mode, read_only: false, by_force, seen_revision };
             this.clone().lease(world.clone(), through, volume, ask).boxed_local()
-        }))
+        })
     }
 
-    fn sleeps_soon(&self) -> bool {
+    /// Whether volumes sleep after a short idle time.
+    pub fn sleeps_soon(&self) -> bool {
         self.0.sizes.sleep_after < Duration::from_secs(1)
     }
 
-    fn needs_no_clock(&self, writers: u32) -> bool {
+    /// Whether replies stay correct when clocks freeze, given this many writers competing for a
+    /// volume.
+    pub fn needs_no_clock(&self, writers: u32) -> bool {
         let Sizes { reads, claims, .. } = self.0.sizes;
         reads == Reads::ReadIndex || reads == Reads::Auto && writers == 1 && claims == 0
     }
 
-    fn claims(&self, world: &World) -> Vec<Rc<Claim>> {
+    /// The claims: additional volumes that are repeatedly created, formatted and deleted.
+    pub fn claims(&self, world: &World) -> Vec<Rc<Claim>> {
         let first = self.0.sizes.volumes;
         let indices = first..first + self.0.sizes.claims;
         indices.map(|index| Claim::new(self.clone(), world, index)).collect()
     }
 
-    fn history(&self, world: &World, oracle: &Rc<Oracle>, layout: Layout) -> Option<Rc<History>> {
+    /// The snapshots and clones of the volumes, if the run has any. Called once, after
+    /// [`Ballast::prepare`].
+    pub fn history(
+        &self,
+        world: &World,
+        oracle: &Rc<Oracle>,
+        layout: Layout,
+    ) -> Option<Rc<History>> {
         self.0.sizes.snapshots.then(|| History::new(self, world, oracle.clone(), layout))
     }
 
-    fn nodes(&self) -> u32 {
-        self.0.sizes.nodes
-    }
-
-    fn checkpoint(&self, world: &World, id: NodeId, done: impl FnOnce() + 'static) {
+    /// Makes `node` write a checkpoint now, and calls `done` when it is durable.
+    pub fn checkpoint(&self, world: &World, id: NodeId, done: impl FnOnce() + 'static) {
         let asked = self.0.checkpoints.replace(self.0.checkpoints.get() + 1);
         let Some(node) = self.shard(id, ShardId(asked % self.0.sizes.shards)) else { return };
         let machine = world.machine(id).expect("a node");
@@ -482,20 +369,22 @@ impl System for Ballast {
         });
     }
 
-    fn damage(&self, id: NodeId) -> Option<String> {
+    /// Damage that `node` has found since its process started. Must be `None` unless a fault
+    /// damaged a disk.
+    pub fn damage(&self, id: NodeId) -> Option<String> {
         self.note_torn(id);
         let is_torn = |node: &Node| self.0.torn.borrow().contains(&(id, node.shard()));
         self.running_shards(id).iter().find_map(|node| bounds::damage_on(node, is_torn(node)))
     }
 
-    fn over_limit(&self, id: NodeId, calm: bool) -> Option<String> {
+    /// Guarantee **bounded**: describes a limit that `node` exceeds. `calm` means that the cluster
+    /// has been quiet long enough for temporary excesses to be gone.
+    pub fn over_limit(&self, id: NodeId, calm: bool) -> Option<String> {
         self.running_shards(id)
             .iter()
             .find_map(|node| bounds::over_limit_on(node, self.0.sizes, calm))
     }
-}
 
-impl Ballast {
     /// Takes a volume's lease through one node, and returns its epoch once it is in force.
     pub async fn lease(
         self,
@@ -540,31 +429,5 @@ impl Ballast {
     /// A random node.
     pub fn any_node(&self, rng: &Rng) -> NodeId {
         NodeId(rng.between(1, u64::from(self.0.sizes.nodes)) as u32)
-    }
-
-    async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
-        let member = self.member(id, volume)?;
-        // A lagging node may still resolve the name to a deleted volume.
-        let of_name = self.nodes().filter_map(|node| self.member(node, volume));
-        let newest = of_name.map(|member| member.group().replica().group_id()).max();
-        let own = member.group().replica();
-        if own.is_draining() || Some(own.group_id()) != newest {
-            return None;
-        }
-        let applied = member.group().applied_id()?.1;
-        let is_claimed = volume >= self.0.sizes.volumes;
-        let blocks = if is_claimed { claim::USED_BLOCKS } else { self.0.sizes.volume_blocks };
-        let digest = match digest(&member, blocks).await {
-            Ok(digest) => Some(digest),
-            // Damaged blocks are repaired on demand.
-            Err(ReadError::Damaged { .. }) => None,
-            Err(_) => return None,
-        };
-        // If entries were applied during the read, the digest matches no log position.
-        (member.group().applied_id()?.1 == applied).then_some(ReplicaView {
-            volume,
-            applied,
-            digest,
-        })
     }
 }

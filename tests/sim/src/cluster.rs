@@ -1,4 +1,4 @@
-//! One run: a cluster of a [`System`], hosts that use it, faults, and the checks. Its phases:
+//! One run: a cluster, hosts that use it, faults, and the checks. Its phases:
 //!
 //! - *start*: the cluster forms.
 //! - *safety*: hosts work while the nemesis injects faults.
@@ -20,6 +20,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
+use crate::ballast::{Act, Ballast, ReplicaView};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::history::{self, Administrator};
 use crate::host::workload::Host;
@@ -28,7 +29,6 @@ use crate::nemesis::{Nemesis, start_if_down};
 use crate::oracle::Oracle;
 use crate::panics;
 use crate::plan::Plan;
-use crate::system::{Act, ReplicaView, System};
 use crate::world::{World, run};
 
 /// First machine number of hosts.
@@ -50,18 +50,18 @@ const YIELD_MS: u64 = 30_000;
 /// How long the first start may take, in milliseconds of virtual time.
 const START_MS: u64 = 60_000;
 
-/// Runs the plan of `seed` on `system`.
-pub fn simulate<S: System>(system: S, seed: u64, plan: Plan, verbose: bool) -> Report {
+/// Runs the plan of `seed`.
+pub fn simulate(ballast: Ballast, seed: u64, plan: Plan, verbose: bool) -> Report {
     run(seed, |world| async move {
         world.trace().set_verbose(verbose);
         world.plant(plan.planted);
         world.set_knobs(plan.knobs.clone());
         world.note(format!("{plan:?}"));
-        let cluster = Cluster::new(system, world.clone(), plan);
+        let cluster = Cluster::new(ballast, world.clone(), plan);
         let failure = tokio::select! {
             biased;
             ended = cluster.phases() => ended.err(),
-            broken = cluster.system.watch(&world) => Some(Failure::Forgets(broken)),
+            broken = cluster.ballast.watch(&world) => Some(Failure::Forgets(broken)),
         };
         if let Some(failure) = &failure {
             world.note(format!("FAILURE {failure}"));
@@ -85,8 +85,8 @@ pub fn simulate<S: System>(system: S, seed: u64, plan: Plan, verbose: bool) -> R
     })
 }
 
-struct Cluster<S> {
-    system: S,
+struct Cluster {
+    ballast: Ballast,
     world: World,
     plan: Plan,
     nodes: Vec<NodeId>,
@@ -101,8 +101,8 @@ struct Cluster<S> {
     unharmed: Cell<bool>,
 }
 
-impl<S: System> Cluster<S> {
-    fn new(system: S, world: World, plan: Plan) -> Self {
+impl Cluster {
+    fn new(ballast: Ballast, world: World, plan: Plan) -> Self {
         let rng = world.rng("machines", 0);
         let nodes: Vec<NodeId> = (1..=plan.nodes).map(NodeId).collect();
         for id in &nodes {
@@ -115,10 +115,10 @@ impl<S: System> Cluster<S> {
             world.add_machine(*id, options);
         }
         let (oracle, hosts, unharmed) = (Rc::default(), Default::default(), true.into());
-        let (claims, claimants) = (system.claims(&world), RefCell::default());
+        let (claims, claimants) = (ballast.claims(&world), RefCell::default());
         let administrator = OnceCell::new();
         Self {
-            system,
+            ballast,
             world,
             plan,
             nodes,
@@ -133,10 +133,10 @@ impl<S: System> Cluster<S> {
 
     async fn phases(&self) -> Result<(), Failure> {
         self.start_all();
-        let prepared = self.system.prepare(&self.world);
+        let prepared = self.ballast.prepare(&self.world);
         self.within(START_MS, "the cluster forms", prepared).await?;
         self.add_hosts();
-        let history = self.system.history(&self.world, &self.oracle, self.plan.mix.layout());
+        let history = self.ballast.history(&self.world, &self.oracle, self.plan.mix.layout());
         let nemesis = Rc::new(self.nemesis(history.is_some()));
         if let Some(history) = history {
             let aimed_at = nemesis.clone();
@@ -169,7 +169,7 @@ impl<S: System> Cluster<S> {
             self.start_all();
             self.compare(rotten).await?;
             self.until("every node has all again", || {
-                self.nodes.iter().all(|node| self.system.has_all(&self.world, *node, false))
+                self.nodes.iter().all(|node| self.ballast.has_all(&self.world, *node, false))
             })
             .await?;
         }
@@ -181,40 +181,40 @@ impl<S: System> Cluster<S> {
         }
         self.check_nodes(true)?;
         if self.unharmed.get()
-            && let Some(admitted) = self.system.try_copies(&self.world).await
+            && let Some(admitted) = self.ballast.admitted_copy(&self.world).await
         {
             return Err(Failure::Forgets(admitted));
         }
         Ok(())
     }
 
-    fn nemesis(&self, has_history: bool) -> Nemesis<S> {
+    fn nemesis(&self, has_history: bool) -> Nemesis {
         let hosts = self.hosts.borrow().clone();
         let mut machines: Vec<NodeId> = hosts.iter().map(|(id, _)| *id).collect();
         machines.extend(self.claimants.borrow().iter().copied());
         machines.extend(has_history.then_some(history::READER));
         let answered = move || hosts.iter().map(|(_, host)| host.answered()).sum();
-        let (system, world) = (self.system.clone(), self.world.clone());
+        let (ballast, world) = (self.ballast.clone(), self.world.clone());
         let (nodes, mut faults) = (self.nodes.clone(), self.plan.faults.clone());
-        faults.clocks_stop |= self.system.needs_no_clock(self.plan.writers);
+        faults.clocks_stop |= self.ballast.needs_no_clock(self.plan.writers);
         let loses_one = self.plan.loses_one;
-        Nemesis::new(system, world, nodes, machines, faults, Rc::new(answered), loses_one)
+        Nemesis::new(ballast, world, nodes, machines, faults, Rc::new(answered), loses_one)
     }
 
     fn add_hosts(&self) {
         let mut number = HOSTS;
-        for (index, volume) in self.system.volumes().into_iter().enumerate() {
+        for (index, volume) in self.ballast.volumes().into_iter().enumerate() {
             for nth in 0..self.plan.writers + self.plan.readers {
                 number += 1;
                 let id = NodeId(number);
                 let machine = self.world.add_machine(id, MachineOptions::default());
-                let targets = self.nodes.iter().map(|id| self.system.nbd_address(*id)).collect();
+                let targets = self.nodes.iter().map(|id| self.ballast.nbd_address(*id)).collect();
                 let mut mix = self.plan.mix.clone();
                 mix.blocks = mix.blocks.min(volume.blocks * BLOCK_SIZE_U64 / mix.unit);
                 mix.reader = nth >= self.plan.writers;
                 let rng = self.world.rng("host", u64::from(number));
                 let export = (index as u64, volume.name.as_str());
-                let lessor = self.system.lessor(&self.world, index);
+                let lessor = Some(self.ballast.lessor(&self.world, index));
                 let host = Host::new(self.oracle.clone(), rng, export, targets, mix, lessor);
                 self.hosts.borrow_mut().push((id, host.clone()));
                 machine.start(move |env| host.run(env));
@@ -233,13 +233,13 @@ impl<S: System> Cluster<S> {
             let Some(life) = claim.last() else { continue };
             let (id, name) = (NodeId(CLAIMANTS + 10 * nth), claim.name());
             self.world.add_machine(id, MachineOptions::default());
-            let targets = self.nodes.iter().map(|id| self.system.nbd_address(*id)).collect();
+            let targets = self.nodes.iter().map(|id| self.ballast.nbd_address(*id)).collect();
             let mut mix = self.plan.mix.clone();
-            (mix.leased, mix.fenced, mix.reader, mix.conns) = (true, true, false, 0);
+            (mix.leased, mix.reader, mix.conns) = (true, false, 0);
             (mix.blocks, mix.unit, mix.leave_after) = (USED_BLOCKS, BLOCK_SIZE_U64, 0);
             mix.scattered = false;
             let rng = self.world.rng("host", u64::from(id.0));
-            let lessor = self.system.lessor(&self.world, claim.index());
+            let lessor = Some(self.ballast.lessor(&self.world, claim.index()));
             let export = (life.number, name.as_str());
             let host = Host::new(life.oracle.clone(), rng, export, targets, mix, lessor);
             self.hosts.borrow_mut().push((id, host));
@@ -272,11 +272,11 @@ impl<S: System> Cluster<S> {
             if !self.world.machine(node).is_some_and(|machine| machine.is_running()) {
                 continue;
             }
-            if let Some(what) = self.system.over_limit(node, calm) {
+            if let Some(what) = self.ballast.over_limit(node, calm) {
                 return Err(Failure::OverLimit { node, what });
             }
             if self.unharmed.get()
-                && let Some(what) = self.system.damage(node)
+                && let Some(what) = self.ballast.damage(node)
             {
                 return Err(Failure::Damaged { node, what });
             }
@@ -284,7 +284,7 @@ impl<S: System> Cluster<S> {
         Ok(())
     }
 
-    async fn safety(&self, nemesis: &Nemesis<S>) -> Result<(), Failure> {
+    async fn safety(&self, nemesis: &Nemesis) -> Result<(), Failure> {
         let end = self.world.now_ms() + self.plan.safety_ms;
         let enough = || {
             self.answered() >= self.plan.steps && nemesis.made() >= self.plan.fault_count
@@ -335,7 +335,7 @@ impl<S: System> Cluster<S> {
 
     async fn read_back(&self, phase: &str) -> Result<(), Failure> {
         self.world.note(phase);
-        let longest = self.system.request_blocks_max();
+        let longest = self.ballast.request_blocks_max();
         let mut hosts = self.hosts.borrow().clone();
         // Keep the first host of each volume, since only one can attach as its writer.
         hosts.dedup_by_key(|(_, host)| host.volume());
@@ -377,7 +377,7 @@ impl<S: System> Cluster<S> {
         }
         let left = self.majority(rotten, whole);
         for node in &left {
-            start_if_down(&self.system, &self.world, *node);
+            start_if_down(&self.ballast, &self.world, *node);
         }
         self.read_back("read from a majority after power loss").await?;
         self.start_all();
@@ -386,7 +386,7 @@ impl<S: System> Cluster<S> {
 
     fn start_all(&self) {
         for node in &self.nodes {
-            start_if_down(&self.system, &self.world, *node);
+            start_if_down(&self.ballast, &self.world, *node);
         }
     }
 
@@ -401,7 +401,7 @@ impl<S: System> Cluster<S> {
     fn majority(&self, rotten: Option<NodeId>, whole: Option<NodeId>) -> Vec<NodeId> {
         let rng = self.world.rng("majority", 0);
         let mut left = self.nodes.clone();
-        let replicas = self.system.volumes().iter().map(|volume| volume.replicas).min();
+        let replicas = self.ballast.volumes().iter().map(|volume| volume.replicas).min();
         let away = replicas.map_or(0, |replicas| (replicas - 1) / 2);
         for nth in 0..away as usize {
             let random = rng.below(left.len() as u64) as usize;
@@ -438,7 +438,7 @@ impl<S: System> Cluster<S> {
     ///
     /// A rotten node may be unable to open or read its pool, so after a while it is not required.
     async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaView)> {
-        let volumes = self.system.volumes();
+        let volumes = self.ballast.volumes();
         let claimed = self.claims.iter().filter(|claim| claim.last().is_some());
         let claimed = claimed.map(|claim| (claim.index(), volumes[0].replicas as usize));
         let counts = volumes.iter().map(|one| one.replicas as usize).enumerate();
@@ -448,14 +448,14 @@ impl<S: System> Cluster<S> {
         loop {
             let mut views = Vec::new();
             for id in &self.nodes {
-                let replicas = self.system.replicas(&self.world, *id).await;
+                let replicas = self.ballast.replicas(&self.world, *id).await;
                 views.extend(replicas.into_iter().map(|replica| (*id, replica)));
             }
             let late = self.world.now_ms() > start + ROTTEN_MS;
             if late && !said {
                 said = true;
                 self.world.note(format!("replicas are not level yet: {views:?}"));
-                self.system.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
+                self.ballast.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
             }
             let is_caught_up = |volume: usize| {
                 let of_volume = || views.iter().map(|(_, one)| one).filter(|r| r.volume == volume);

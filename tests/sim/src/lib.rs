@@ -20,8 +20,6 @@ pub mod plan;
 pub mod rng;
 pub mod scene;
 mod sizes;
-pub mod system;
-pub mod toy;
 pub mod trace;
 pub mod whole;
 pub mod world;

@@ -14,6 +14,7 @@ use std::rc::Rc;
 
 use ballast_block::NodeId;
 
+use crate::ballast::Ballast;
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::machine::Crash;
@@ -23,7 +24,6 @@ pub use crate::nemesis::faults::{Fault, Faults};
 use crate::nemesis::sequences::Sequences;
 use crate::oracle::stamp;
 use crate::rng::Rng;
-use crate::system::System;
 use crate::world::World;
 
 /// The smallest block size that a host uses, in bytes.
@@ -40,8 +40,8 @@ const MAIMED_MS_MAX: u64 = 20_000;
 const MAIMED_CALM_MS: u64 = 2_000;
 
 /// Injects faults.
-pub struct Nemesis<S> {
-    system: S,
+pub struct Nemesis {
+    ballast: Ballast,
     world: World,
     nodes: Vec<NodeId>,
     /// Machines other than storage nodes.
@@ -55,7 +55,7 @@ pub struct Nemesis<S> {
     /// Whether that disk has been damaged.
     has_rotted: Cell<bool>,
     /// Handles damage that is spread over several nodes.
-    atlas: Rc<Atlas<S>>,
+    atlas: Rc<Atlas>,
     calm: Rc<Cell<bool>>,
     made: Cell<u64>,
     next_ms: Cell<u64>,
@@ -67,10 +67,10 @@ pub struct Nemesis<S> {
     loses_one: bool,
 }
 
-impl<S: System> Nemesis<S> {
+impl Nemesis {
     /// For a run with these machines.
     pub fn new(
-        system: S,
+        ballast: Ballast,
         world: World,
         nodes: Vec<NodeId>,
         hosts: Vec<NodeId>,
@@ -85,8 +85,8 @@ impl<S: System> Nemesis<S> {
             nodes.iter().for_each(|node| world.disk(*node).keep_undo(atlas::FORGOTTEN_MAX));
         }
         Self {
-            atlas: Atlas::new(system.clone(), world.clone(), &nodes, calm.clone()),
-            system,
+            atlas: Atlas::new(ballast.clone(), world.clone(), &nodes, calm.clone()),
+            ballast,
             pool_rng: world.rng("pools", 0),
             world,
             nodes,
@@ -191,7 +191,7 @@ impl<S: System> Nemesis<S> {
             Fault::MoveLeaders => self.begin(self.sequences().move_leaders(node)),
             Fault::RestartInTurn => self.begin(self.sequences().restart_in_turn(duration)),
             Fault::CrashInInstall => self.begin(self.sequences().crash_in_install(node)),
-            Fault::Checkpoint => self.system.checkpoint(&self.world, node, || {}),
+            Fault::Checkpoint => self.ballast.checkpoint(&self.world, node, || {}),
             Fault::CheckpointAndCrash => self.crash_after_checkpoint(node),
             Fault::SlowDisk | Fault::SlowWrites | Fault::FailWrites | Fault::ReadErrors => {
                 self.harm_disk(fault, node, duration);
@@ -219,14 +219,14 @@ impl<S: System> Nemesis<S> {
         self.running.get() == 0
     }
 
-    fn sequences(&self) -> Sequences<S> {
-        let (system, world) = (self.system.clone(), self.world.clone());
-        Sequences { system, world, nodes: self.nodes.clone(), calm: self.calm.clone() }
+    fn sequences(&self) -> Sequences {
+        let (ballast, world) = (self.ballast.clone(), self.world.clone());
+        Sequences { ballast, world, nodes: self.nodes.clone(), calm: self.calm.clone() }
     }
 
     /// Picks which of a node's pools a fault hits; `None`: all of them.
     fn one_pool(&self) -> Option<PathBuf> {
-        let pools = self.system.pools();
+        let pools = self.ballast.pools();
         let one = pools.len() > 1 && self.pool_rng.chance(600_000);
         one.then(|| self.pool_rng.pick(&pools).clone())
     }
@@ -250,7 +250,7 @@ impl<S: System> Nemesis<S> {
                 duration = duration.min(500);
             }
             // Read errors count as damage, so only the rotten node may have them.
-            _ if !self.system.survives_rot() => return,
+            _ if !self.ballast.survives_rot() => return,
             _ => {
                 node = self.rotten;
                 self.has_rotted.set(true);
@@ -271,10 +271,10 @@ impl<S: System> Nemesis<S> {
             let only = self.one_pool();
             disk.set_faults(DiskFaults { tail_rate, tail_ms, only, ..Default::default() });
         }
-        let (system, calm) = (self.system.clone(), self.calm.clone());
+        let (ballast, calm) = (self.ballast.clone(), self.calm.clone());
         self.world.after_ms(self.rng.between(1, 300), move |world| {
             let machine = world.machine(node).expect("a node of the run");
-            system.checkpoint(world, node, move || {
+            ballast.checkpoint(world, node, move || {
                 disk.set_faults(DiskFaults::default());
                 if !calm.get() {
                     machine.crash(Crash::PowerLoss);
@@ -315,15 +315,15 @@ impl<S: System> Nemesis<S> {
             self.world.sleep_ms(500).await;
             for ((node, down), maimed) in self.nodes.iter().zip(&mut down).zip(&mut maimed) {
                 let Some(machine) = self.world.machine(*node) else { continue };
-                let is_maimed = machine.is_running() && self.system.wants_restart(*node);
+                let is_maimed = machine.is_running() && self.ballast.wants_restart(*node);
                 if maimed.is_due(is_maimed, self.calm.get()) {
                     machine.crash(Crash::Kill);
-                    start_if_down(&self.system, &self.world, *node);
+                    start_if_down(&self.ballast, &self.world, *node);
                 }
                 *down = if machine.is_running() { 0 } else { *down + 500 };
                 let forgotten = *down > DOWN_MS_MAX && !self.calm.get();
                 if machine.has_exited() || forgotten {
-                    start_if_down(&self.system, &self.world, *node);
+                    start_if_down(&self.ballast, &self.world, *node);
                 }
             }
         }
@@ -396,10 +396,10 @@ impl<S: System> Nemesis<S> {
     }
 
     fn rot(&self) {
-        if !self.system.survives_rot() {
+        if !self.ballast.survives_rot() {
             return;
         }
-        let pools = self.system.pools();
+        let pools = self.ballast.pools();
         let Some(pool) = self.one_pool().or_else(|| pools.first().cloned()) else { return };
         let disk = self.world.disk(self.rotten);
         let hit = match self.rng.chance(500_000) {
@@ -419,7 +419,7 @@ impl<S: System> Nemesis<S> {
     }
 
     fn restart_later(&self) {
-        restart_later(&self.system, &self.world, &self.nodes, &self.rng);
+        restart_later(&self.ballast, &self.world, &self.nodes, &self.rng);
     }
 
     /// Ends all faults: links, disks, processes.
@@ -437,7 +437,7 @@ impl<S: System> Nemesis<S> {
             }
         }
         for node in &self.nodes {
-            start_if_down(&self.system, &self.world, *node);
+            start_if_down(&self.ballast, &self.world, *node);
         }
     }
 }
@@ -465,21 +465,21 @@ impl Maimed {
 }
 
 /// Schedules a restart for each node, after a random delay, in case it is down by then.
-fn restart_later<S: System>(system: &S, world: &World, nodes: &[NodeId], rng: &Rng) {
+fn restart_later(ballast: &Ballast, world: &World, nodes: &[NodeId], rng: &Rng) {
     for node in nodes.iter().copied() {
         let delay = *rng.pick(&[1, 50, 500, 3_000, 15_000]);
         let delay = rng.between(1, 2 * delay);
-        let system = system.clone();
-        world.after_ms(delay, move |world| start_if_down(&system, world, node));
+        let ballast = ballast.clone();
+        world.after_ms(delay, move |world| start_if_down(&ballast, world, node));
     }
 }
 
 /// Starts the program on `node` unless it runs, or is gone for good.
-pub fn start_if_down<S: System>(system: &S, world: &World, node: NodeId) {
+pub fn start_if_down(ballast: &Ballast, world: &World, node: NodeId) {
     let machine = world.machine(node).expect("a node of the run");
     if !machine.is_running() && !machine.is_gone() {
-        system.forget_dead(node);
-        let system = system.clone();
-        machine.start(move |env| async move { system.node(env).await });
+        ballast.drop_handles(node);
+        let ballast = ballast.clone();
+        machine.start(move |env| async move { ballast.node(env).await });
     }
 }

@@ -8,12 +8,12 @@ use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_env::planted::PlantedBug;
 use ballast_node::limits::DOUBT_SECONDS_MAX;
 
+use crate::ballast::Ballast;
 use crate::host::islands;
 use crate::host::workload::Mix;
 use crate::knobs::{self, Knobs};
 use crate::nemesis::Faults;
 use crate::rng::Rng;
-use crate::system::System;
 
 /// Size in blocks of the largest volume that leaves free space on every pool.
 const ROOMY_BLOCKS: u64 = 8 << 10;
@@ -24,7 +24,7 @@ const WIDEST_STEPS: u64 = 30;
 /// Requests about snapshots and clones in a run that has them, at most.
 const HISTORY_REQUESTS: u64 = 48;
 
-/// What a run does with snapshots, if its system makes any.
+/// What a run does with snapshots, if it makes any.
 #[derive(Clone, Copy, Debug)]
 pub struct HistoryPlan {
     /// Requests of the administrator, at most.
@@ -84,17 +84,17 @@ pub struct Plan {
 
 impl Plan {
     /// The plan of `seed`; `steps` overrides its number of requests.
-    pub fn of(seed: u64, steps: Option<u64>, system: &impl System) -> Self {
+    pub fn of(seed: u64, steps: Option<u64>, ballast: &Ballast) -> Self {
         let rng = Rng::named(seed, "plan", 0);
         let some = |low, high| rng.between(low, high);
-        let volume_blocks = system.volumes().iter().map(|volume| volume.blocks).min();
-        let volume_blocks = volume_blocks.expect("a system has a volume");
-        let mut mix = mix_of(&rng, system, volume_blocks);
-        let (attaches, has_space) = (system.fences(), mix.blocks <= ROOMY_BLOCKS);
+        let volume_blocks = ballast.volumes().iter().map(|volume| volume.blocks).min();
+        let volume_blocks = volume_blocks.expect("a cluster has a volume");
+        let mut mix = mix_of(&rng, ballast, volume_blocks);
+        let has_space = mix.blocks <= ROOMY_BLOCKS;
         let shape = Rng::named(seed, "shape", 0);
-        let leased = attaches && Rng::named(seed, "leases", 0).chance(330_000);
-        let writers = if attaches { *shape.pick(&[1, 1, 2]) } else { 1 };
-        let readers = if attaches { *shape.pick(&[0, 0, 1]) } else { 0 };
+        let leased = Rng::named(seed, "leases", 0).chance(330_000);
+        let writers = *shape.pick(&[1, 1, 2]);
+        let readers = *shape.pick(&[0, 0, 1]);
         let leave_after = if writers > 1 { shape.between(5, 100) } else { 0 };
         // Without leases a writer waits for the other to leave, which takes too long on full pools.
         let writers = if has_space || leased { writers } else { 1 };
@@ -103,27 +103,27 @@ impl Plan {
         let conns = Rng::named(seed, "host lanes", 0);
         // Without leases, a second writer could take the volume from a host that is still retrying.
         let alone = writers == 1 || mix.leased;
-        mix.conns = if attaches && alone { *conns.pick(&[0, 0, 2, 4]) } else { 0 };
-        if attaches && !has_space {
+        mix.conns = if alone { *conns.pick(&[0, 0, 2, 4]) } else { 0 };
+        if !has_space {
             // A full pool refuses a write only after a delay; a host that retries sooner gets no
             // reply.
             mix.patience_ms = mix.patience_ms.max(15_000);
         }
-        if attaches && has_space && !mix.scattered {
-            draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), system);
+        if has_space && !mix.scattered {
+            draw_sectors(&mut mix, &Rng::named(seed, "sectors", 0), ballast);
         }
         let own_steps = if mix.request_blocks_min > 1 { WIDEST_STEPS } else { some(300, 2_000) };
         let mut faults = Faults::of(&rng);
         let spread = Rng::named(seed, "spread damage", 0);
         // A full pool has no space to restore the blocks that a damaged map has lost.
-        if spread.below(4) == 0 && has_space && system.tells_who_has_all() {
+        if spread.below(4) == 0 && has_space && ballast.tells_who_has_all() {
             faults.spread(&spread);
         }
-        let replicas = system.volumes().iter().map(|volume| volume.replicas).min();
+        let replicas = ballast.volumes().iter().map(|volume| volume.replicas).min();
         let loses_one = Rng::named(seed, "away for good", 0).below(4) == 0;
         let flips = Rng::named(seed, "flips", 0);
         Self {
-            nodes: system.nodes(),
+            nodes: ballast.nodes().count() as u32,
             planted: None,
             knobs: knobs::of(seed),
             writers,
@@ -133,7 +133,7 @@ impl Plan {
             fault_count: if faults.happen() { some(5, 40) } else { 0 },
             faults,
             flip_rate: if flips.below(5) < 4 { 0 } else { *flips.pick(&[300, 10_000]) },
-            loses_one: loses_one && attaches && replicas > Some(2),
+            loses_one: loses_one && replicas > Some(2),
             drift_ppm: *rng.pick(&[0, 50, 20_000]),
             steps: steps.unwrap_or(own_steps),
             // Time must not end a run whose length was asked for: a stall of a second per answer is
@@ -162,12 +162,12 @@ impl Plan {
 }
 
 /// In a fifth of the seeds hosts write sectors; in some of those, in the largest atomic writes.
-fn draw_sectors(mix: &mut Mix, rng: &Rng, system: &impl System) {
+fn draw_sectors(mix: &mut Mix, rng: &Rng, ballast: &Ballast) {
     if rng.below(5) > 0 {
         return;
     }
     mix.unit = 512;
-    if system.takes_widest_writes() && rng.below(4) == 0 {
+    if ballast.takes_widest_writes() && rng.below(4) == 0 {
         let widest = TRANSFER_BYTES_MAX as u64 / mix.unit;
         (mix.request_blocks_min, mix.request_blocks_max) = (widest - 8, widest);
         (mix.blocks, mix.depth) = (widest + 8, 2);
@@ -175,10 +175,10 @@ fn draw_sectors(mix: &mut Mix, rng: &Rng, system: &impl System) {
 }
 
 /// Draws the workload settings that come from the plan's main random stream.
-fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
+fn mix_of(rng: &Rng, ballast: &Ballast, volume_blocks: u64) -> Mix {
     let scattered = volume_blocks == islands::VOLUME_BLOCKS;
     // On a scattered volume only trims span more than one island.
-    let longest = if scattered { islands::HOST_BLOCKS / 6 } else { system.request_blocks_max() };
+    let longest = if scattered { islands::HOST_BLOCKS / 6 } else { ballast.request_blocks_max() };
     Mix {
         depth: *rng.pick(&[1, 2, 4, 8, 16]),
         unit: BLOCK_SIZE_U64,
@@ -197,8 +197,8 @@ fn mix_of(rng: &Rng, system: &impl System, volume_blocks: u64) -> Mix {
         zero_rate: *rng.pick(&[0, 20_000, 150_000]),
         pause_ms_max: *rng.pick(&[0, 5, 50]),
         patience_ms: *rng.pick(&[500, 3_000, 15_000]),
-        fenced: system.fences(),
-        rests: system.sleeps_soon(),
+        fenced: true,
+        rests: ballast.sleeps_soon(),
         reader: false,
         leave_after: 0,
         leased: false,

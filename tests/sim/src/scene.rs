@@ -21,14 +21,13 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::ballast::{Ballast, Sizes, pool_of, volume_name};
+use crate::ballast::{Ballast, Sizes, VolumeView, pool_of, volume_name};
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::history::History;
 use crate::machine::{Crash, Machine, MachineOptions};
 use crate::nemesis::start_if_down;
 use crate::oracle::{Oracle, Violation};
-use crate::system::{System, VolumeView};
 use crate::world::{World, run};
 
 pub use crate::scene::host::ScriptHost;
@@ -155,7 +154,7 @@ impl Scene {
 
     /// All nodes.
     pub fn nodes(&self) -> Vec<NodeId> {
-        (1..=System::nodes(&self.ballast)).map(NodeId).collect()
+        self.ballast.nodes().collect()
     }
 
     /// The node on machine `id`, which must be up.

@@ -6,12 +6,11 @@ use std::rc::Rc;
 use ballast_block::{BlockRange, NodeId, ShardId};
 use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
-use ballast_sim::ballast::Sizes;
+use ballast_sim::ballast::{Act, Sizes};
 use ballast_sim::env::network::Link;
 use ballast_sim::history::Taken;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
-use ballast_sim::system::{Act, System};
 
 use crate::pools::{small_pools, writer};
 use crate::snapshots::{finds, holds, must_trim, write_blocks};

@@ -14,7 +14,6 @@ use ballast_sim::env::SimEnv;
 use ballast_sim::host::nbd::{Command, NbdClient};
 use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::scene::{Scene, play};
-use ballast_sim::system::System;
 use ballast_sim::world::run;
 
 const HOST: NodeId = NodeId(1_001);

@@ -14,7 +14,6 @@ use ballast_sim::env::disk::{DiskFaults, Forgets};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, failure, play};
-use ballast_sim::system::System;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

@@ -16,7 +16,6 @@ use ballast_sim::ballast::{POOL, Sizes, pool_of};
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, failure, play};
-use ballast_sim::system::System;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

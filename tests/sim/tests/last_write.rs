@@ -5,13 +5,12 @@
 use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
-use ballast_sim::ballast::{POOL, Sizes};
+use ballast_sim::ballast::{Act, POOL, Sizes};
 use ballast_sim::env::disk::DiskImage;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::oracle::stamp::origin;
 use ballast_sim::scene::{Scene, ScriptHost, play};
-use ballast_sim::system::{Act, System};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

@@ -8,11 +8,10 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch, GroupId, NodeId};
 use ballast_cluster::LeaseMode;
 use ballast_node::admin::LeaseAsk;
-use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::ballast::{Sizes, VolumeView, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
-use ballast_sim::system::{System, VolumeView};
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

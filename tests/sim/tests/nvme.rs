@@ -4,11 +4,10 @@ use ballast_block::NodeId;
 use ballast_cluster::LeaseMode;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::AnaState::{Inaccessible, NonOptimized, Optimized};
-use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::ballast::{Act, Sizes, volume_name};
 use ballast_sim::host::nbd::{Command, NbdError};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, failure, play};
-use ballast_sim::system::{Act, System};
 
 use crate::nvme_device::{Device, leased};
 

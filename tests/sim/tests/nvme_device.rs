@@ -12,7 +12,6 @@ use ballast_sim::host::nbd::{Command, NbdError};
 use ballast_sim::host::nvme::Multipath;
 use ballast_sim::rng::Rng;
 use ballast_sim::scene::{Asked, Scene, ScriptHost};
-use ballast_sim::system::System;
 
 /// Linux's timeout for a command.
 pub const PATIENCE: Duration = Duration::from_secs(30);

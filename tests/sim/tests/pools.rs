@@ -10,7 +10,6 @@ use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Asked, Scene, ScriptHost, play};
-use ballast_sim::system::System;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);

@@ -10,7 +10,6 @@ use ballast_sim::ballast::{POOL, Sizes};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
-use ballast_sim::system::System;
 use openraft::async_runtime::WatchReceiver;
 
 const N1: NodeId = NodeId(1);

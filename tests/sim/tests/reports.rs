@@ -2,12 +2,11 @@
 
 use ballast_block::{BlockRange, GroupId, NodeId};
 use ballast_node::groups::{Cover, NodeReportV1, RebuildV1};
-use ballast_sim::ballast::Sizes;
+use ballast_sim::ballast::{Act, Sizes};
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
-use ballast_sim::system::{Act, System};
 
 const N1: NodeId = NodeId(1);
 const N3: NodeId = NodeId(3);

@@ -13,7 +13,6 @@ use ballast_sim::env::SimEnv;
 use ballast_sim::host::nbd::{Command, NbdClient};
 use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::nemesis::start_if_down;
-use ballast_sim::system::System;
 use ballast_sim::world::{World, run};
 
 /// Bytes of a request.

@@ -3,11 +3,26 @@
 use ballast_node::node::Node;
 use ballast_raft_store::replica::Replica;
 
-use crate::system::Act;
 use crate::world::World;
 
 /// How long to wait for a resync install to begin, in milliseconds.
 const INSTALL_MS: u64 = 4_000;
+
+/// An administrative action on a node.
+#[derive(Clone, Copy, Debug)]
+pub enum Act {
+    /// Raises the feature level where a volume needs that to get a lost replica back, as `status`
+    /// advises.
+    RaiseLevel,
+    /// Moves the leaders of all volumes to the node.
+    TakeLeads,
+    /// Stops the node cleanly, as SIGTERM does.
+    Stop,
+    /// Purges as much log as possible, so that lagging replicas need a resync.
+    PurgeLogs,
+    /// Waits briefly for a resync install to begin, then cleans the pool and writes a checkpoint.
+    CleanInInstall,
+}
 
 /// Ignores errors, because other faults happen meanwhile.
 pub(super) async fn carry_out(world: World, node: Node, act: Act) {

@@ -15,7 +15,6 @@ use super::{Ballast, PEER_PORT};
 use crate::env::SimEnv;
 use crate::machine::{Crash, MachineOptions, ip_of};
 use crate::nemesis::start_if_down;
-use crate::system::System;
 use crate::world::World;
 
 const CLONE: NodeId = NodeId(101);
@@ -34,9 +33,9 @@ impl Ballast {
         Node::start_at(env.as_env(), config, only).await.expect("the copy is whole")
     }
 
-    /// See [`System::try_copies`]. Runs only if a knob speeds up mark renewal, which takes minutes
-    /// in production.
-    pub(super) async fn admitted_copy(&self, world: &World) -> Option<String> {
+    /// Starts copies of a node in a healthy cluster, and describes one that was wrongly admitted.
+    /// Runs only if a knob speeds up mark renewal, which takes minutes in production.
+    pub async fn admitted_copy(&self, world: &World) -> Option<String> {
         let renewal_ms = world.turned(Knob::RenewalMs).filter(|_| self.0.sizes.nodes > 1)?;
         world.note("copies");
         world.sleep_ms(ADMITTED_MS).await;

@@ -12,10 +12,22 @@ use ballast_raft_store::stream::{RecordKind, StreamId};
 use bytes::Bytes;
 
 use crate::env::disk::DiskState;
-use crate::system::Parts;
+
+/// Offsets of each kind of block in a pool file, oldest first.
+#[derive(Clone, Debug, Default)]
+pub struct Parts {
+    /// Log batch headers that a later write proves durable.
+    pub heads: Vec<u64>,
+    /// Vote slots, which hold the second copy of each vote.
+    pub votes: Vec<u64>,
+    /// Pages of maps.
+    pub pages: Vec<u64>,
+    /// Entry payloads: mostly host data.
+    pub payload: Vec<u64>,
+}
 
 /// Finds the parts of a pool.
-pub(super) fn parts_of(disk: &DiskState, pool: &Path) -> Parts {
+pub fn parts_of(disk: &DiskState, pool: &Path) -> Parts {
     let mut parts = Parts::default();
     let mut batches: Vec<(u64, Batch)> = Vec::new();
     disk.each_stored(pool, |offset, block| {

@@ -11,10 +11,11 @@ use crate::world::World;
 const AGAIN_MS: u64 = 500;
 
 impl Ballast {
-    /// Powers a node off, asks the cluster to replace a shard's pool, and restarts the node with an
+    /// Powers a node off, asks the cluster to replace its `nth` pool, and restarts the node with an
     /// empty disk (or the old one, if the cluster refuses). Retries until it gets a definite reply,
-    /// because the pool's fate is unknown until then.
-    pub(super) async fn replace_pool(&self, world: &World, id: NodeId, shard: ShardId) -> bool {
+    /// because the pool's fate is unknown until then. Returns whether it was replaced.
+    pub async fn replace_disk(&self, world: &World, id: NodeId, nth: usize) -> bool {
+        let shard = ShardId(nth as u32);
         let Some(node) = self.shard(id, shard) else { return false };
         let (pool, machine) = (node.identity().pool, world.machine(id).expect("a node"));
         machine.set_gone(true);

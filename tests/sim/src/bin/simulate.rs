@@ -8,11 +8,11 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use ballast_env::planted;
+use ballast_env::planted::PlantedBug;
 use ballast_sim::nemesis::{Fault, Faults};
 use ballast_sim::plan::Plan;
-use ballast_sim::toy::Planted;
-use ballast_sim::whole::{Order, run_node, run_toy};
+use ballast_sim::whole::Order;
+use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Args, Parser, ValueEnum};
 
 /// Runs whole clusters in one thread from one seed, with faults, and checks the guarantees.
@@ -64,12 +64,9 @@ struct RunOptions {
     /// Writers use NVMe instead of NBD.
     #[arg(long)]
     nvme: bool,
-    /// What runs on the nodes.
-    #[arg(long, value_enum, default_value = "node")]
-    system: SystemName,
     /// A bug to plant, which the seeds must find.
-    #[arg(long, value_enum)]
-    plant: Option<PlantedBug>,
+    #[arg(long, value_parser = Plant::parser())]
+    plant: Option<Plant>,
     /// Faults that happen, in place of the seed's own choice.
     #[arg(long, value_enum, value_delimiter = ',')]
     faults: Vec<Fault>,
@@ -84,71 +81,90 @@ struct RunOptions {
     limit: u64,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum SystemName {
-    /// The product.
-    Node,
-    /// The small replicated store that the simulator is proved with.
-    Toy,
-}
-
-#[derive(Clone, Copy, ValueEnum)]
-enum PlantedBug {
-    LeaderRestore,
-    EarlyAck,
-    SkippedReadGate,
-    LiveBlockFreed,
-    EarlyCheckpoint,
-    LooseFormatting,
-    EpochsAnew,
-    IdleSuspects,
-    EarlyFree,
-    EarlyClear,
-    InstallAnew,
-    OnlyNewestVersions,
-    VersionsBeyondView,
-    SnapshotsAfterVersions,
-    PinWithoutSnapshots,
-    StaleCut,
-    CloneBeforeCheckpoint,
-    BaseForgotten,
-    TrimShowsBase,
-    MissingBaseIsEmpty,
-    PathReopened,
-    PathErrorAfterStart,
-    NobodyLooks,
-    OpensOptimized,
+/// A mistake that the seeds must find.
+#[derive(Clone, Copy, PartialEq)]
+enum Plant {
+    /// Of the nodes.
+    Bug(PlantedBug),
     /// Of hosts: servers can't see that a request was asked again on another connection.
     HiddenMoves,
     /// Of administrators: reads rest on the lease although clocks stand still with their machines.
     TrustedClock,
-    /// Of the toy only.
-    ForgetsVotes,
+}
+
+/// The values of `--plant`.
+const PLANTS: &[(&str, Plant)] = &[
+    ("leader-restore", Plant::Bug(PlantedBug::LeaderRestore)),
+    ("early-ack", Plant::Bug(PlantedBug::EarlyAck)),
+    ("skipped-read-gate", Plant::Bug(PlantedBug::SkippedReadGate)),
+    ("live-block-freed", Plant::Bug(PlantedBug::LiveBlockFreed)),
+    ("early-checkpoint", Plant::Bug(PlantedBug::EarlyCheckpoint)),
+    ("loose-formatting", Plant::Bug(PlantedBug::LooseFormatting)),
+    ("epochs-anew", Plant::Bug(PlantedBug::EpochsAnew)),
+    ("idle-suspects", Plant::Bug(PlantedBug::IdleSuspects)),
+    ("early-free", Plant::Bug(PlantedBug::EarlyFree)),
+    ("early-clear", Plant::Bug(PlantedBug::EarlyClear)),
+    ("install-anew", Plant::Bug(PlantedBug::InstallAnew)),
+    ("only-newest-versions", Plant::Bug(PlantedBug::OnlyNewestVersions)),
+    ("versions-beyond-view", Plant::Bug(PlantedBug::VersionsBeyondView)),
+    ("snapshots-after-versions", Plant::Bug(PlantedBug::SnapshotsAfterVersions)),
+    ("pin-without-snapshots", Plant::Bug(PlantedBug::PinWithoutSnapshots)),
+    ("stale-cut", Plant::Bug(PlantedBug::StaleCut)),
+    ("clone-before-checkpoint", Plant::Bug(PlantedBug::CloneBeforeCheckpoint)),
+    ("base-forgotten", Plant::Bug(PlantedBug::BaseForgotten)),
+    ("trim-shows-base", Plant::Bug(PlantedBug::TrimShowsBase)),
+    ("missing-base-is-empty", Plant::Bug(PlantedBug::MissingBaseIsEmpty)),
+    ("path-reopened", Plant::Bug(PlantedBug::PathReopened)),
+    ("path-error-after-start", Plant::Bug(PlantedBug::PathErrorAfterStart)),
+    ("nobody-looks", Plant::Bug(PlantedBug::NobodyLooks)),
+    ("opens-optimized", Plant::Bug(PlantedBug::OpensOptimized)),
+    ("hidden-moves", Plant::HiddenMoves),
+    ("trusted-clock", Plant::TrustedClock),
+];
+
+impl Plant {
+    fn parser() -> impl TypedValueParser<Value = Self> {
+        PossibleValuesParser::new(PLANTS.iter().map(|(name, _)| name)).try_map(|name| {
+            let (_, plant) = PLANTS.iter().find(|it| it.0 == name).expect("a possible value");
+            match plant {
+                Self::Bug(_) if !cfg!(debug_assertions) => {
+                    Err("a build without debug assertions has no planted bugs: use `--profile sim`")
+                }
+                _ => Ok(*plant),
+            }
+        })
+    }
+
+    fn name(self) -> &'static str {
+        PLANTS.iter().find(|it| it.1 == self).expect("it was parsed from its name").0
+    }
 }
 
 impl RunOptions {
     fn adjust(&self, plan: &mut Plan) {
-        plan.planted = self.planted_bug();
-        plan.mix.moves_hidden = matches!(self.plant, Some(PlantedBug::HiddenMoves));
+        if let Some(Plant::Bug(bug)) = self.plant {
+            plan.planted = Some(bug);
+        }
+        plan.mix.moves_hidden = self.plant == Some(Plant::HiddenMoves);
         plan.readers = self.readers.unwrap_or(plan.readers);
         plan.flip_rate = self.flips.unwrap_or(plan.flip_rate);
         if !self.faults.is_empty() {
             plan.faults = Faults::only(&self.faults, self.every);
             plan.fault_count = 20;
         }
-        plan.faults.clocks_stop = matches!(self.plant, Some(PlantedBug::TrustedClock));
+        plan.faults.clocks_stop = self.plant == Some(Plant::TrustedClock);
     }
 
     /// The command-line arguments that reproduce these options.
     fn arguments(&self) -> Vec<String> {
-        let mut arguments = vec![format!("--system={}", name_of(self.system))];
+        let mut arguments = Vec::new();
         arguments.extend(self.steps.map(|steps| format!("--steps={steps}")));
         arguments.extend(self.claims.map(|claims| format!("--claims={claims}")));
         arguments.extend(self.snapshots.map(|made| format!("--snapshots={made}")));
         arguments.extend(self.readers.map(|readers| format!("--readers={readers}")));
         arguments.extend(self.nvme.then(|| "--nvme".to_owned()));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
-        arguments.extend(self.plant.map(|bug| format!("--plant={}", name_of(bug))));
+        arguments.extend(self.plant.map(|bug| format!("--plant={}", bug.name())));
         if !self.faults.is_empty() {
             let names: Vec<String> = self.faults.iter().copied().map(name_of).collect();
             arguments.push(format!("--faults={}", names.join(",")));
@@ -156,49 +172,6 @@ impl RunOptions {
         }
         arguments.push(format!("--limit={}", self.limit));
         arguments
-    }
-
-    fn planted_bug(&self) -> Option<planted::PlantedBug> {
-        match self.plant? {
-            PlantedBug::LeaderRestore => Some(planted::PlantedBug::LeaderRestore),
-            PlantedBug::EarlyAck => Some(planted::PlantedBug::EarlyAck),
-            PlantedBug::SkippedReadGate => Some(planted::PlantedBug::SkippedReadGate),
-            PlantedBug::LiveBlockFreed => Some(planted::PlantedBug::LiveBlockFreed),
-            PlantedBug::EarlyCheckpoint => Some(planted::PlantedBug::EarlyCheckpoint),
-            PlantedBug::LooseFormatting => Some(planted::PlantedBug::LooseFormatting),
-            PlantedBug::EpochsAnew => Some(planted::PlantedBug::EpochsAnew),
-            PlantedBug::IdleSuspects => Some(planted::PlantedBug::IdleSuspects),
-            PlantedBug::EarlyFree => Some(planted::PlantedBug::EarlyFree),
-            PlantedBug::EarlyClear => Some(planted::PlantedBug::EarlyClear),
-            PlantedBug::InstallAnew => Some(planted::PlantedBug::InstallAnew),
-            PlantedBug::OnlyNewestVersions => Some(planted::PlantedBug::OnlyNewestVersions),
-            PlantedBug::VersionsBeyondView => Some(planted::PlantedBug::VersionsBeyondView),
-            PlantedBug::SnapshotsAfterVersions => Some(planted::PlantedBug::SnapshotsAfterVersions),
-            PlantedBug::PinWithoutSnapshots => Some(planted::PlantedBug::PinWithoutSnapshots),
-            PlantedBug::StaleCut => Some(planted::PlantedBug::StaleCut),
-            PlantedBug::CloneBeforeCheckpoint => Some(planted::PlantedBug::CloneBeforeCheckpoint),
-            PlantedBug::BaseForgotten => Some(planted::PlantedBug::BaseForgotten),
-            PlantedBug::TrimShowsBase => Some(planted::PlantedBug::TrimShowsBase),
-            PlantedBug::MissingBaseIsEmpty => Some(planted::PlantedBug::MissingBaseIsEmpty),
-            PlantedBug::PathReopened => Some(planted::PlantedBug::PathReopened),
-            PlantedBug::PathErrorAfterStart => Some(planted::PlantedBug::PathErrorAfterStart),
-            PlantedBug::NobodyLooks => Some(planted::PlantedBug::NobodyLooks),
-            PlantedBug::OpensOptimized => Some(planted::PlantedBug::OpensOptimized),
-            PlantedBug::HiddenMoves | PlantedBug::TrustedClock | PlantedBug::ForgetsVotes => None,
-        }
-    }
-
-    fn planted_in_toy(&self) -> Planted {
-        let mut planted = Planted::default();
-        match self.plant {
-            Some(PlantedBug::LeaderRestore) => planted.leader_restore = true,
-            Some(PlantedBug::EarlyAck) => planted.early_ack = true,
-            Some(PlantedBug::SkippedReadGate) => planted.unchecked_reads = true,
-            Some(PlantedBug::ForgetsVotes) => planted.forgets_votes = true,
-            // The toy does not implement the other bugs.
-            Some(_) | None => {}
-        }
-        planted
     }
 }
 
@@ -238,11 +211,7 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     let run = std::thread::spawn(move || {
         let adjust = |plan: &mut Plan| of_run.adjust(plan);
         let RunOptions { steps, claims, snapshots, nvme, .. } = of_run;
-        let order = Order { seed, steps, claims, snapshots, nvme, verbose, adjust: &adjust };
-        match of_run.system {
-            SystemName::Node => run_node(&order),
-            SystemName::Toy => run_toy(&order, of_run.planted_in_toy()),
-        }
+        Order { seed, steps, claims, snapshots, nvme, verbose, adjust: &adjust }.run()
     });
     let failure = match run.join() {
         Ok(report) => {

@@ -15,7 +15,6 @@ use ballast_node::node::Node;
 use super::{Claim, Life, PATIENCE_MS};
 use crate::env::SimEnv;
 use crate::rng::Rng;
-use crate::system::System;
 
 /// The caller and its timeout.
 pub(super) struct Asking<'a> {

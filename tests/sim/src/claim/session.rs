@@ -21,7 +21,6 @@ use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Author, Outcome, stamp};
 use crate::rng::Rng;
-use crate::system::System;
 
 /// The writes that make a file system, as (first block, count).
 const MADE: [(u64, u32); 5] = [(0, 1), (1, 3), (8, 4), (16, 1), (20, 4)];

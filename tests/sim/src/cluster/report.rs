@@ -49,7 +49,7 @@ pub enum Failure {
     /// Two replicas at one log position have different contents.
     #[error("volume {volume} at index {applied}: {a} and {b} differ")]
     Diverged {
-        /// The volume's index in the system's list.
+        /// The volume's index among the cluster's volumes.
         volume: usize,
         /// The log position.
         applied: u64,

@@ -21,7 +21,6 @@ use crate::host::islands::Layout;
 use crate::machine::MachineOptions;
 use crate::oracle::{Oracle, SnapshotNumber, Violation};
 use crate::rng::Rng;
-use crate::system::System;
 use crate::world::World;
 
 /// The machine that reads snapshots. Hosts of clones are numbered after it.

@@ -16,7 +16,6 @@ use crate::machine::MachineOptions;
 use crate::oracle::Violation;
 use crate::plan::{HistoryPlan, Plan};
 use crate::rng::Rng;
-use crate::system::System;
 
 /// Requests that are under way together.
 const WORKERS: u32 = 2;
@@ -187,7 +186,7 @@ impl Administrator {
     fn add_host(&self, clone: &Source) {
         let History { ballast, world, oracle, .. } = &*self.history;
         let id = NodeId(READER.0 + clone.index as u32);
-        let targets = (1..=System::nodes(ballast)).map(|id| ballast.nbd_address(NodeId(id)));
+        let targets = ballast.nodes().map(|id| ballast.nbd_address(id));
         let (rng, name) = (world.rng("host", u64::from(id.0)), volume_name(clone.index));
         let export = (clone.index as u64, name.as_str());
         let host =

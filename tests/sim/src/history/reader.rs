@@ -18,7 +18,6 @@ use super::{History, READER, Source, Taken};
 use crate::ballast::volume_name;
 use crate::host::nbd::{Command, NbdClient};
 use crate::oracle::SnapshotNumber;
-use crate::system::System;
 
 /// How long a reader waits for a connection or for its reads.
 const PATIENCE: Duration = Duration::from_secs(15);

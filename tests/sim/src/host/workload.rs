@@ -145,8 +145,6 @@ pub struct Host {
     connecting: tokio::sync::Mutex<u64>,
     /// Requests that succeeded or were refused for lack of space.
     answered: Cell<u64>,
-    /// Writes and trims that succeeded.
-    written: Cell<u64>,
     /// The value of `answered` at which the host yields the volume.
     leave_at: Cell<u64>,
     in_flight: Cell<u64>,
@@ -182,7 +180,6 @@ impl Host {
             writing: RefCell::default(),
             connecting: tokio::sync::Mutex::new(first),
             answered: Cell::new(0),
-            written: Cell::new(0),
             leave_at: Cell::new(u64::MAX),
             in_flight: Cell::new(0),
             idle_until_ms: Cell::new(0),
@@ -232,24 +229,9 @@ impl Host {
         self.answered.get()
     }
 
-    /// Writes and trims that succeeded.
-    pub fn written(&self) -> u64 {
-        self.written.get()
-    }
-
-    /// Whether it only reads.
-    pub fn is_reader(&self) -> bool {
-        self.mix.reader
-    }
-
     /// The oracle's number of its volume.
     pub fn volume(&self) -> u64 {
         self.volume
-    }
-
-    /// Requests without answer yet.
-    pub fn in_flight(&self) -> u64 {
-        self.in_flight.get()
     }
 
     /// The first guarantee that this host saw broken.
@@ -341,10 +323,7 @@ impl Host {
         let at = self.writing.borrow().iter().position(|busy| *busy == range);
         self.writing.borrow_mut().swap_remove(at.expect("it is being written"));
         let outcome = match answer {
-            Ok(_) => {
-                self.written.set(self.written.get() + 1);
-                Outcome::Done
-            }
+            Ok(_) => Outcome::Done,
             Err(error) if error.is_refusal() => Outcome::Refused,
             Err(_) => Outcome::Unknown,
         };

@@ -16,10 +16,10 @@ use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
 use ballast_raft_store::format::vote_slot::SlotNumber;
 
 use super::{restart_later, start_if_down};
+use crate::ballast::{Ballast, parts_of};
 use crate::env::disk::{DiskFaults, Forgets};
 use crate::machine::Crash;
 use crate::rng::Rng;
-use crate::system::System;
 use crate::world::World;
 
 /// How long a fault waits for a safe moment, in milliseconds.
@@ -35,8 +35,8 @@ pub const FORGOTTEN_MAX: usize = 4;
 const LATELY: usize = 24;
 
 /// Chooses which nodes to damage, and damages them.
-pub struct Atlas<S> {
-    system: S,
+pub struct Atlas {
+    ballast: Ballast,
     world: World,
     /// The node that is never damaged.
     whole: NodeId,
@@ -55,16 +55,16 @@ pub struct Atlas<S> {
     calm: Rc<Cell<bool>>,
 }
 
-impl<S: System> Atlas<S> {
+impl Atlas {
     /// Creates the atlas for these nodes. It does no more damage once `calm` is set.
-    pub fn new(system: S, world: World, nodes: &[NodeId], calm: Rc<Cell<bool>>) -> Rc<Self> {
+    pub fn new(ballast: Ballast, world: World, nodes: &[NodeId], calm: Rc<Cell<bool>>) -> Rc<Self> {
         let rng = world.rng("atlas", 0);
         let whole = *rng.pick(nodes);
         let others: Vec<NodeId> = nodes.iter().copied().filter(|node| *node != whole).collect();
         let lose_slots = others.iter().copied().filter(|_| rng.chance(300_000)).collect();
         let (replaced, has_copy, has_harmed) = Default::default();
         Rc::new(Self {
-            system,
+            ballast,
             world,
             whole,
             others,
@@ -92,7 +92,7 @@ impl<S: System> Atlas<S> {
         // that if their holders are damaged, or if only two nodes are left.
         let may = |several: bool| {
             let is_open = several || !self.others.iter().all(|other| self.has_all(*other));
-            self.system.has_all(&self.world, self.whole, is_open)
+            self.ballast.has_all(&self.world, self.whole, is_open)
         };
         if victims.len() < 2 || !self.moment(|| may(true)).await {
             victims.truncate(1);
@@ -130,7 +130,7 @@ impl<S: System> Atlas<S> {
         self.lose_power(node);
         disk.set_faults(before);
         if let Some(bytes) = strayed {
-            let parts = self.system.parts(&disk, &pool);
+            let parts = parts_of(&disk, &pool);
             let all = [&parts.heads, &parts.pages, &parts.payload];
             let over = self.rng.pick(&all);
             if let Some(offset) = self.one_of(over) {
@@ -148,17 +148,17 @@ impl<S: System> Atlas<S> {
             return;
         }
         let node = *self.rng.pick(&self.others);
-        let nth = self.rng.below(self.system.pools().len() as u64) as usize;
+        let nth = self.rng.below(self.ballast.pools().len() as u64) as usize;
         if self.moment(|| self.can_be_missed(node)).await {
             self.replaced.set(Some(node));
-            self.system.replace_disk(&self.world, node, nth).await;
+            self.ballast.replace_disk(&self.world, node, nth).await;
         }
     }
 
     /// Rolls a disk back by `age_ms`. An administrator replaces it unless it catches up.
     pub async fn put_back(self: Rc<Self>, age_ms: u64) {
         let Some(node) = self.dispensable().await else { return };
-        let pools = self.system.pools();
+        let pools = self.ballast.pools();
         let nth = self.rng.below(pools.len() as u64) as usize;
         let image = self.world.disk(node).image();
         self.has_copy.set(true);
@@ -167,11 +167,11 @@ impl<S: System> Atlas<S> {
             self.world.note(format!("{node} has pool {nth} put back"));
             self.lose_power(node);
             self.world.disk(node).restore_file(&pools[nth], Some(&image));
-            start_if_down(&self.system, &self.world, node);
+            start_if_down(&self.ballast, &self.world, node);
             self.world.sleep_ms(PUT_BACK_MS).await;
-            while !self.system.serves(node, nth) || !self.has_all(node) {
+            while !self.ballast.serves(node, nth) || !self.has_all(node) {
                 if self.can_be_missed(node) {
-                    if self.system.replace_disk(&self.world, node, nth).await {
+                    if self.ballast.replace_disk(&self.world, node, nth).await {
                         break;
                     }
                     self.world.sleep_ms(PUT_BACK_MS).await;
@@ -189,7 +189,7 @@ impl<S: System> Atlas<S> {
         let Some(node) = self.dispensable().await else { return };
         self.lose_power(node);
         let (disk, pool) = (self.world.disk(node), self.pool());
-        let parts = self.system.parts(&disk, &pool);
+        let parts = parts_of(&disk, &pool);
         // The first slot is the cluster group's, whose member gets no successor.
         let slots = parts.votes.iter().copied().filter(|at| *at != SlotNumber(0).offset());
         for offset in slots.chain(self.one_of(&parts.heads)) {
@@ -218,7 +218,7 @@ impl<S: System> Atlas<S> {
     }
 
     fn has_all(&self, node: NodeId) -> bool {
-        self.system.has_all(&self.world, node, false)
+        self.ballast.has_all(&self.world, node, false)
     }
 
     /// Whether every other node holds all writes that may have been acknowledged.
@@ -251,17 +251,17 @@ impl<S: System> Atlas<S> {
 
     fn restart(&self) {
         let nodes: Vec<NodeId> = self.others.iter().copied().chain([self.whole]).collect();
-        restart_later(&self.system, &self.world, &nodes, &self.rng);
+        restart_later(&self.ballast, &self.world, &nodes, &self.rng);
     }
 
     fn pool(&self) -> PathBuf {
-        self.rng.pick(&self.system.pools()).clone()
+        self.rng.pick(&self.ballast.pools()).clone()
     }
 
     /// Flips a bit on the disk of a powered-off node.
     fn rot(&self, node: NodeId) {
         let (disk, pool) = (self.world.disk(node), self.pool());
-        let parts = self.system.parts(&disk, &pool);
+        let parts = parts_of(&disk, &pool);
         let log = if self.lose_slots.contains(&node) { &parts.votes } else { &parts.heads };
         let offset =
             self.one_of(self.rng.pick::<&Vec<u64>>(&[log, log, &parts.pages, &parts.payload]));

@@ -6,8 +6,8 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 
 use super::start_if_down;
+use crate::ballast::{Act, Ballast};
 use crate::machine::Crash;
-use crate::system::{Act, System};
 use crate::world::World;
 
 /// How long a process may take to stop before it is killed, in milliseconds.
@@ -19,14 +19,14 @@ const AWAY_MS: u64 = 4_000;
 /// About as long as a node takes to open its pool, in milliseconds.
 const START_MS: u64 = 200;
 
-pub(super) struct Sequences<S> {
-    pub(super) system: S,
+pub(super) struct Sequences {
+    pub(super) ballast: Ballast,
     pub(super) world: World,
     pub(super) nodes: Vec<NodeId>,
     pub(super) calm: Rc<Cell<bool>>,
 }
 
-impl<S: System> Sequences<S> {
+impl Sequences {
     pub(super) async fn move_leaders(self, to: NodeId) {
         self.act(to, Act::TakeLeads).await;
     }
@@ -36,7 +36,7 @@ impl<S: System> Sequences<S> {
         for &node in self.nodes.iter().take_while(|_| !self.calm.get()) {
             self.act(node, Act::Stop).await;
             self.crash(node, Crash::Kill);
-            start_if_down(&self.system, &self.world, node);
+            start_if_down(&self.ballast, &self.world, node);
             self.world.sleep_ms(pause_ms.min(AWAY_MS)).await;
         }
     }
@@ -47,19 +47,19 @@ impl<S: System> Sequences<S> {
         for &other in &self.nodes {
             self.act(other, Act::PurgeLogs).await;
         }
-        start_if_down(&self.system, &self.world, node);
+        start_if_down(&self.ballast, &self.world, node);
         if !self.calm.get() {
             self.world.sleep_ms(START_MS).await;
             self.act(node, Act::CleanInInstall).await;
             self.crash(node, Crash::PowerLoss);
-            start_if_down(&self.system, &self.world, node);
+            start_if_down(&self.ballast, &self.world, node);
         }
     }
 
     async fn act(&self, node: NodeId, act: Act) {
         tokio::select! {
             biased;
-            () = self.system.act(&self.world, node, act) => {}
+            () = self.ballast.act(&self.world, node, act) => {}
             () = self.world.sleep_ms(GRACE_MS) => {}
         }
     }

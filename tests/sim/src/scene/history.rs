@@ -7,7 +7,6 @@ use ballast_block::NodeId;
 use super::{PATIENCE_MS, Scene};
 use crate::history::{History, Source, Taken};
 use crate::host::islands::Layout;
-use crate::system::System;
 
 impl Scene {
     /// The script's snapshots and clones. Node 1 must be up at the first call.

@@ -16,7 +16,6 @@ use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::machine::Machine;
 use crate::oracle::{Outcome, Value, stamp};
-use crate::system::System;
 use crate::world::World;
 
 /// A host driven by a script. The oracle checks everything it observes.
