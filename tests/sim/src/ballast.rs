@@ -47,7 +47,7 @@ use crate::world::World;
 
 pub use self::acts::Act;
 pub use self::parts::{Parts, parts_of};
-pub use self::replicas::ReplicaView;
+pub use self::replicas::ReplicaDigest;
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.
@@ -193,7 +193,7 @@ pub fn volume_name(index: usize) -> String {
 
 /// A volume as a host sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct VolumeView {
+pub struct VolumeInfo {
     /// Its export name.
     pub name: String,
     /// Its size in blocks.
@@ -237,10 +237,10 @@ impl Ballast {
     }
 
     /// The volumes that hosts use, after [`Ballast::prepare`].
-    pub fn volumes(&self) -> Vec<VolumeView> {
+    pub fn volumes(&self) -> Vec<VolumeInfo> {
         let blocks = self.0.sizes.volume_blocks;
         (0..self.0.sizes.volumes)
-            .map(|index| VolumeView {
+            .map(|index| VolumeInfo {
                 name: volume_name(index),
                 blocks,
                 replicas: self.0.sizes.replicas,

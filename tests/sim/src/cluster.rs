@@ -20,7 +20,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, ReplicaView};
+use crate::ballast::{Act, Ballast, ReplicaDigest};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::history::{self, Administrator};
 use crate::host::workload::Host;
@@ -230,7 +230,7 @@ impl Cluster {
     fn add_claim_readers(&self) {
         let first = self.claimants.borrow().len() as u32;
         for (claim, nth) in self.claims.iter().zip(first..) {
-            let Some(life) = claim.last() else { continue };
+            let Some(instance) = claim.last() else { continue };
             let (id, name) = (NodeId(CLAIMANTS + 10 * nth), claim.name());
             self.world.add_machine(id, MachineOptions::default());
             let targets = self.nodes.iter().map(|id| self.ballast.nbd_address(*id)).collect();
@@ -240,8 +240,8 @@ impl Cluster {
             mix.scattered = false;
             let rng = self.world.rng("host", u64::from(id.0));
             let lessor = Some(self.ballast.lessor(&self.world, claim.index()));
-            let export = (life.number, name.as_str());
-            let host = Host::new(life.oracle.clone(), rng, export, targets, mix, lessor);
+            let export = (instance.number, name.as_str());
+            let host = Host::new(instance.oracle.clone(), rng, export, targets, mix, lessor);
             self.hosts.borrow_mut().push((id, host));
         }
     }
@@ -417,14 +417,14 @@ impl Cluster {
     /// Checks that replicas at the same log position have the same content.
     async fn compare(&self, rotten: Option<NodeId>) -> Result<(), Failure> {
         let what = "all replicas apply the same entries";
-        let views = self.within(self.plan.liveness_ms, what, self.level_replicas(rotten)).await?;
-        for (node, replica) in &views {
-            let at_one_position = |other: &&(NodeId, ReplicaView)| {
+        let digests = self.within(self.plan.liveness_ms, what, self.level_replicas(rotten)).await?;
+        for (node, replica) in &digests {
+            let at_one_position = |other: &&(NodeId, ReplicaDigest)| {
                 let is_readable = replica.digest.is_none() || other.1.digest.is_some();
                 (other.1.volume, other.1.applied) == (replica.volume, replica.applied)
                     && is_readable
             };
-            let twin = views.iter().find(at_one_position);
+            let twin = digests.iter().find(at_one_position);
             let (other, twin) = twin.expect("it is among them itself");
             if replica.digest.is_some() && twin.digest != replica.digest {
                 let (volume, applied) = (replica.volume, replica.applied);
@@ -437,7 +437,7 @@ impl Cluster {
     /// Waits until each volume's replicas have applied the same entries, and returns them all.
     ///
     /// A rotten node may be unable to open or read its pool, so after a while it is not required.
-    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaView)> {
+    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaDigest)> {
         let volumes = self.ballast.volumes();
         let claimed = self.claims.iter().filter(|claim| claim.last().is_some());
         let claimed = claimed.map(|claim| (claim.index(), volumes[0].replicas as usize));
@@ -446,19 +446,20 @@ impl Cluster {
         let start = self.world.now_ms();
         let mut said = false;
         loop {
-            let mut views = Vec::new();
+            let mut digests = Vec::new();
             for id in &self.nodes {
                 let replicas = self.ballast.replicas(&self.world, *id).await;
-                views.extend(replicas.into_iter().map(|replica| (*id, replica)));
+                digests.extend(replicas.into_iter().map(|replica| (*id, replica)));
             }
             let late = self.world.now_ms() > start + ROTTEN_MS;
             if late && !said {
                 said = true;
-                self.world.note(format!("replicas are not level yet: {views:?}"));
+                self.world.note(format!("replicas are not level yet: {digests:?}"));
                 self.ballast.act(&self.world, self.nodes[0], Act::RaiseLevel).await;
             }
             let is_caught_up = |volume: usize| {
-                let of_volume = || views.iter().map(|(_, one)| one).filter(|r| r.volume == volume);
+                let of_volume =
+                    || digests.iter().map(|(_, one)| one).filter(|r| r.volume == volume);
                 let newest = of_volume().map(|replica| replica.applied).max();
                 let missing = usize::from(rotten.is_some() && late);
                 let all = replicas[&volume];
@@ -466,7 +467,7 @@ impl Cluster {
                     && !of_volume().any(|replica| Some(replica.applied) != newest)
             };
             if replicas.keys().copied().all(is_caught_up) {
-                return views;
+                return digests;
             }
             self.world.sleep_ms(100).await;
         }

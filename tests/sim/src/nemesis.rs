@@ -411,7 +411,7 @@ impl Nemesis {
                     self.world.machine(*node).expect("a node").crash(Crash::PowerLoss);
                 }
                 self.restart_later();
-                disk.rot_last(&pool, |block| stamp::origin(&block[..SECTOR]).is_some())
+                disk.rot_last(&pool, |block| stamp::written_by(&block[..SECTOR]).is_some())
             }
         };
         self.has_rotted.set(self.has_rotted.get() || hit.is_some());

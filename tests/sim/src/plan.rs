@@ -16,7 +16,7 @@ use crate::nemesis::Faults;
 use crate::rng::Rng;
 
 /// Size in blocks of the largest volume that leaves free space on every pool.
-const ROOMY_BLOCKS: u64 = 8 << 10;
+const FITTING_BLOCKS: u64 = 8 << 10;
 
 /// Requests in a run with maximum-size requests. Few, because the oracle tracks every sector.
 const WIDEST_STEPS: u64 = 30;
@@ -90,7 +90,7 @@ impl Plan {
         let volume_blocks = ballast.volumes().iter().map(|volume| volume.blocks).min();
         let volume_blocks = volume_blocks.expect("a cluster has a volume");
         let mut mix = mix_of(&rng, ballast, volume_blocks);
-        let has_space = mix.blocks <= ROOMY_BLOCKS;
+        let has_space = mix.blocks <= FITTING_BLOCKS;
         let shape = Rng::named(seed, "shape", 0);
         let leased = Rng::named(seed, "leases", 0).chance(330_000);
         let writers = *shape.pick(&[1, 1, 2]);
@@ -155,8 +155,8 @@ impl Plan {
         }
         mix.unit = BLOCK_SIZE_U64;
         // They would wait for a full pool for ever.
-        if mix.blocks > ROOMY_BLOCKS {
-            mix.blocks = ROOMY_BLOCKS / 16;
+        if mix.blocks > FITTING_BLOCKS {
+            mix.blocks = FITTING_BLOCKS / 16;
         }
     }
 }
@@ -185,7 +185,7 @@ fn mix_of(rng: &Rng, ballast: &Ballast, volume_blocks: u64) -> Mix {
         scattered,
         blocks: if scattered {
             islands::HOST_BLOCKS
-        } else if volume_blocks > ROOMY_BLOCKS {
+        } else if volume_blocks > FITTING_BLOCKS {
             // Use the whole volume if it does not fit the pools.
             volume_blocks
         } else {

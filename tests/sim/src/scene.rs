@@ -21,7 +21,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use futures_util::FutureExt;
 use openraft::async_runtime::WatchReceiver;
 
-use crate::ballast::{Ballast, Sizes, VolumeView, pool_of, volume_name};
+use crate::ballast::{Ballast, Sizes, VolumeInfo, pool_of, volume_name};
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::history::History;
@@ -282,11 +282,11 @@ impl Scene {
     /// Replaces the pool of a shard, which must be down, with an empty disk. The node's next start
     /// formats it.
     pub async fn replace_pool(&self, id: NodeId, shard: ShardId, pool: PoolId) {
-        self.give_pool_up(id, shard, pool, false).await;
+        self.abandon_pool(id, shard, pool, false).await;
     }
 
     /// As [`Scene::replace_pool`]. With `force`, even if a majority depends on the pool.
-    pub async fn give_pool_up(&self, id: NodeId, shard: ShardId, pool: PoolId, force: bool) {
+    pub async fn abandon_pool(&self, id: NodeId, shard: ShardId, pool: PoolId, force: bool) {
         let other = self.nodes().into_iter().find(|other| self.is_ready(*other));
         let other = other.expect("a node that serves");
         let asked =
@@ -412,24 +412,27 @@ impl Scene {
     pub async fn level(&self) {
         let end = self.world.now_ms() + PATIENCE_MS;
         loop {
-            let mut views = Vec::new();
+            let mut replicas = Vec::new();
             for id in self.nodes() {
                 let all = self.ballast.replicas(&self.world, id).await;
-                views.extend(all.into_iter().filter(|view| view.digest.is_some()));
+                replicas.extend(all.into_iter().filter(|it| it.digest.is_some()));
             }
-            let is_caught_up = |(volume, wanted): (usize, &VolumeView)| {
-                let views: Vec<_> = views.iter().filter(|view| view.volume == volume).collect();
-                let applied: BTreeSet<u64> = views.iter().map(|view| view.applied).collect();
-                let digests: BTreeSet<Option<u64>> = views.iter().map(|view| view.digest).collect();
-                let level = views.len() == wanted.replicas as usize && applied.len() == 1;
-                assert!(!level || digests.len() == 1, "at one log position differ: {views:?}");
+            let is_caught_up = |(volume, wanted): (usize, &VolumeInfo)| {
+                let replicas: Vec<_> = replicas.iter().filter(|it| it.volume == volume).collect();
+                let applied: BTreeSet<u64> = replicas.iter().map(|it| it.applied).collect();
+                let digests: BTreeSet<Option<u64>> = replicas.iter().map(|it| it.digest).collect();
+                let level = replicas.len() == wanted.replicas as usize && applied.len() == 1;
+                assert!(!level || digests.len() == 1, "at one log position differ: {replicas:?}");
                 level
             };
             let (volumes, living) = (self.ballast.volumes(), self.living());
             if volumes.iter().enumerate().filter(|(it, _)| living.contains(it)).all(is_caught_up) {
                 return;
             }
-            assert!(self.world.now_ms() < end, "replicas do not come to one position: {views:?}");
+            assert!(
+                self.world.now_ms() < end,
+                "replicas do not come to one position: {replicas:?}"
+            );
             self.world.sleep_ms(50).await;
         }
     }

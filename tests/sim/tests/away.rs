@@ -166,7 +166,7 @@ fn a_snapshot_made_during_a_resync_has_what_it_must() {
 }
 
 #[test]
-fn a_resync_with_versions_beyond_its_view_is_found() {
+fn a_resync_with_versions_beyond_its_pin_is_found() {
     finds(PlantedBug::VersionsBeyondView, is_cut_during_the_transfer);
 }
 
@@ -176,9 +176,9 @@ async fn is_deleted_during_the_transfer(scene: Scene) {
     begins_to_pull(&scene).await;
     scene.delete_snapshot(&last).await;
     let has_it = |id| scene.member(id).group().replica().has_snapshot(last.id);
-    scene.until("the leader forgets it", || !has_it(N2)).await;
-    let tidied = scene.ask(N2, |node| async move { node.pool().quiesce_maps().await });
-    tidied.await.expect("its disk is whole");
+    scene.until("the leader deletes it", || !has_it(N2)).await;
+    let pruned = scene.ask(N2, |node| async move { node.pool().quiesce_maps().await });
+    pruned.await.expect("its disk is whole");
     scene.until("node 3 has it", || has_it(N3)).await;
     scene.set_isolated(N3, true);
     scene.read_replica(&last, N3).await;
@@ -191,7 +191,7 @@ fn a_snapshot_deleted_during_a_resync_arrives_whole() {
 }
 
 #[test]
-fn a_view_that_does_not_hold_its_snapshots_is_found() {
+fn a_pin_that_does_not_hold_its_snapshots_is_found() {
     finds(PlantedBug::PinWithoutSnapshots, is_deleted_during_the_transfer);
 }
 

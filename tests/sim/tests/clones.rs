@@ -129,7 +129,7 @@ fn sources_are_deleted_before_their_clones_and_go_with_the_last() {
 }
 
 #[test]
-fn a_base_that_is_forgotten_under_its_clone_is_found() {
+fn a_base_that_is_deleted_under_its_clone_is_found() {
     finds(PlantedBug::BaseForgotten, sources_go_first);
 }
 

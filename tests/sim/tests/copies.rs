@@ -70,7 +70,7 @@ async fn a_clone_starts_beside_the_original(scene: Scene) {
         assert!(!ready && scene.serves(N1, ShardId(0)), "the copy takes part");
     }
     let reason =
-        copy.borrow().as_ref().and_then(|copy| copy.admin().refused()).expect("it has given up");
+        copy.borrow().as_ref().and_then(|copy| copy.admin().refused()).expect("it is refused");
     assert!(reason.contains("this is a copy"), "{reason}");
     // The clone must not take over when the original restarts.
     scene.machine(N1).crash(Crash::Kill);

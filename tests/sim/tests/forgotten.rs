@@ -70,7 +70,7 @@ async fn a_follower_forgets(scene: Scene) {
     let (group, written) = (scene.member(N2).group().clone(), scene.last_index(N2));
     let third = scene.replica(N3);
     let spare = scene.ask(N2, |_| async move { group.has_majority_without(third).await }).await;
-    assert!(!spare || scene.last_index(N1) >= written, "node 3 may be given up");
+    assert!(!spare || scene.last_index(N1) >= written, "node 3 may be abandoned");
     until_in_sync(&scene, N1).await;
     assert!(scene.last_index(N1) >= written, "it is called in sync without the write");
     scene.machine(N3).crash(Crash::PowerLoss);

@@ -38,7 +38,6 @@ async fn writer(scene: &Scene, through: NodeId) -> ScriptHost {
 }
 
 /// The disk of the node that forms the group hangs after `after_ms`, then the node loses power.
-/// Found by seed 128 with `--claims 2`.
 async fn is_usable(scene: Scene, after_ms: u64) {
     let name = volume_name(scene.volume());
     let asked = NodeId(2);
@@ -174,7 +173,7 @@ async fn loses_a_disk_too(scene: Scene) {
     writer(&scene, left.node).await;
     let pool = scene.node(lost.node).pool().id();
     scene.machine(lost.node).crash(Crash::PowerLoss);
-    scene.give_pool_up(lost.node, ShardId(0), pool, true).await;
+    scene.abandon_pool(lost.node, ShardId(0), pool, true).await;
     scene.start_node(lost.node);
     scene.until("it is part of the cluster", || scene.serves(lost.node, ShardId(0))).await;
     scene.start_node(away.node);

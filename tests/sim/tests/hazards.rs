@@ -312,7 +312,7 @@ fn a_read_that_asks_a_majority_needs_no_clock() {
 
 /// A volume's only replica is killed just as it acknowledges a write. After the restart it finds
 /// its own vote and has no peer to ask, but its state may lack that write until it leads a new term
-/// (hazards **stale-lease-read**, **restarted-leader**). Found by seeds 261 and 267.
+/// (hazards **stale-lease-read**, **restarted-leader**).
 async fn a_lone_leader_is_killed_with_its_answer(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;

@@ -9,7 +9,7 @@ use ballast_sim::ballast::{Act, POOL, Sizes};
 use ballast_sim::env::disk::DiskImage;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::oracle::stamp::origin;
+use ballast_sim::oracle::stamp::written_by;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
 const N1: NodeId = NodeId(1);
@@ -44,7 +44,7 @@ fn image(scene: &Scene, node: NodeId) -> DiskImage {
 /// Offsets of the payload blocks written to a node's pool since `before`.
 fn payload(scene: &Scene, node: NodeId, before: &DiskImage) -> Vec<u64> {
     let (pool, disk) = (Path::new(POOL), scene.world.disk(node));
-    let is_payload = |at: &u64| origin(&disk.peek(pool, *at, BLOCK).expect("a pool")).is_some();
+    let is_payload = |at: &u64| written_by(&disk.peek(pool, *at, BLOCK).expect("a pool")).is_some();
     disk.image().changed_since(before, pool).into_iter().filter(is_payload).collect()
 }
 

@@ -8,7 +8,7 @@ use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch, GroupId, NodeId};
 use ballast_cluster::LeaseMode;
 use ballast_node::admin::LeaseAsk;
-use ballast_sim::ballast::{Sizes, VolumeView, volume_name};
+use ballast_sim::ballast::{Sizes, VolumeInfo, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
@@ -257,7 +257,7 @@ fn the_holder_of_a_deleted_volume_never_writes_into_its_successor() {
             (released, node.admin().delete_volume(&volume).await)
         });
         assert_eq!(released.await, (Ok(true), Ok(true)));
-        let VolumeView { blocks, replicas, .. } = scene.ballast.volumes()[scene.volume()];
+        let VolumeInfo { blocks, replicas, .. } = scene.ballast.volumes()[scene.volume()];
         let bytes = blocks * BLOCK_SIZE_U64;
         let made = scene.ask(N2, |node| async move {
             node.admin().create_volume(&name, bytes, replicas).await
@@ -328,7 +328,7 @@ async fn is_done_late(scene: Scene, what: GivenUp, named: bool) -> bool {
     scene.until("node 2 has heard of it", || revision(&scene, N2) == now).await;
     let seen = named.then_some(now);
     scene.set_isolated(N2, true);
-    let given_up = async {
+    let abandoned = async {
         match what {
             GivenUp::Acquire => acquire(&scene, N2, "h1", false, seen).await,
             GivenUp::Force => acquire(&scene, N2, "h2", true, seen).await,
@@ -348,7 +348,7 @@ async fn is_done_late(scene: Scene, what: GivenUp, named: bool) -> bool {
         scene.set_isolated(N2, false);
         now
     };
-    let (_, now) = tokio::join!(given_up, meanwhile);
+    let (_, now) = tokio::join!(abandoned, meanwhile);
     scene.world.sleep_ms(10_000).await;
     let done = revision(&scene, N1) != now;
     scene.end().await;
@@ -418,7 +418,7 @@ fn a_volume_grows_under_its_writer() {
 }
 
 /// One dead link cuts the volume's leader off from the cluster group but not from its own majority.
-/// It cannot adopt new leases, so it hands over to a member that can. Found by seed 1766000162.
+/// It cannot adopt new leases, so it hands over to a member that can.
 #[test]
 fn a_leader_cut_off_from_the_cluster_group_hands_over() {
     let nodes = [N1, N2, N3];

@@ -147,7 +147,7 @@ async fn a_deaf_standby_opens(scene: Scene) {
 }
 
 #[test]
-fn a_standby_that_misses_every_event_opens_by_looking() {
+fn a_standby_that_misses_every_event_opens_by_polling() {
     with_seeds(a_deaf_standby_opens);
     let failed = failure(0, Sizes::default(), Some(PlantedBug::NobodyLooks), a_deaf_standby_opens);
     assert!(failed.is_some_and(|why| why.contains("an open path within 10 s")));
@@ -176,7 +176,7 @@ async fn a_paused_node_wakes_beside_its_successor(scene: Scene) {
 }
 
 #[test]
-fn a_host_gives_a_paused_path_up_before_it_writes_on_the_next() {
+fn a_host_abandons_a_paused_path_before_it_writes_on_the_next() {
     let script = a_paused_node_wakes_beside_its_successor;
     with_seeds(script);
     let failed = failure(0, Sizes::default(), Some(PlantedBug::OpensOptimized), script);

@@ -242,8 +242,7 @@ fn overlapping_attachments_may_be_admitted_in_either_order() {
     let first = oracle.fence(VOLUME);
     let slow = oracle.attach_begins();
     let second = oracle.fence(VOLUME);
-    // Admitted before the second but confirmed after it: its host is fenced without knowing. Found
-    // by seed 351.
+    // Admitted before the second but confirmed after it: its host is fenced without knowing.
     let late = oracle.attached(VOLUME, slow);
     let range = BlockRange::new(0, 1);
     let under_second = oracle.write_begins_under(second, VOLUME, range, false);

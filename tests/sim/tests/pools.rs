@@ -152,7 +152,7 @@ async fn pools_fill_and_are_trimmed(scene: Scene) {
             assert_eq!(overwritten, Some(Outcome::Done), "a full pool takes what overwrites");
         }
     }
-    assert!(!held.is_answered(), "there is no room for it");
+    assert!(!held.is_answered(), "there is no space for it");
     let half = end / 2;
     for start in (0..half).step_by(LARGE as usize) {
         let trimmed = writer.trim(BlockRange::new(start, LARGE)).within(5_000).await;
@@ -222,7 +222,7 @@ fn a_client_that_retries_gets_no_error_from_a_full_pool() {
     play(0, sizes, None, a_client_holds_its_writes);
 }
 
-/// After an idle period, a write reaches a node whose view of its own pool's space is stale.
+/// After an idle period, a write reaches a node whose report of its own pool's space is stale.
 async fn a_lone_pool_stays_full(scene: Scene) {
     let writer = scene.host();
     writer.attach(N1).await;
@@ -259,7 +259,7 @@ async fn held_writes_are_fenced(scene: Scene) {
     let trimmed = second.trim(BlockRange::new(0, end as u32)).within(5_000).await;
     assert_eq!(trimmed, Some(Outcome::Done));
     let has_space = || !scene.node(N2).pool().space_report().full;
-    scene.until_within(3_000, "there is room", has_space).await;
+    scene.until_within(3_000, "there is space", has_space).await;
     scene.world.sleep_ms(5_000).await;
     drop(held);
     let more = logged() - before;

@@ -199,7 +199,7 @@ fn an_only_copy_that_lost_part_of_its_log_is_recovered() {
 
 /// A volume loses its majority while the cluster keeps its own. The lost pools are replaced first,
 /// as usual. Returns the volume's surviving node, recovered and restarted.
-async fn one_volume_is_taken_up(scene: &Scene) -> NodeId {
+async fn one_volume_is_recovered(scene: &Scene) -> NodeId {
     let writer = scene.host();
     writer.attach(N1).await;
     writer.must_write(BLOCKS).await;
@@ -210,7 +210,7 @@ async fn one_volume_is_taken_up(scene: &Scene) -> NodeId {
     let pools: Vec<_> = lost.iter().map(|id| (*id, scene.node(*id).pool().id())).collect();
     pools.iter().for_each(|(id, _)| scene.machine(*id).crash(Crash::PowerLoss));
     for (id, pool) in pools {
-        scene.give_pool_up(id, ShardId(0), pool, true).await;
+        scene.abandon_pool(id, ShardId(0), pool, true).await;
         scene.start_node(id);
         scene.until("it is part of the cluster", || scene.serves(id, ShardId(0))).await;
     }
@@ -222,7 +222,7 @@ async fn one_volume_is_taken_up(scene: &Scene) -> NodeId {
 }
 
 async fn one_volume(scene: Scene) {
-    let left = one_volume_is_taken_up(&scene).await;
+    let left = one_volume_is_recovered(&scene).await;
     scene.read_back(left).await;
     scene.until("three replicas", || scene.voters().len() == 3).await;
     scene.end().await;
@@ -247,13 +247,13 @@ fn learners(scene: &Scene) -> Vec<NodeId> {
 async fn two_more_disks(scene: Scene) {
     let is_up = || scene.node(N1).admin().cluster_state().level() == Level::NEWEST;
     scene.until("the level has risen", is_up).await;
-    let left = one_volume_is_taken_up(&scene).await;
+    let left = one_volume_is_recovered(&scene).await;
     scene.until("two replicas are to be filled", || learners(&scene).len() == 2).await;
     let lost = learners(&scene);
     let pools: Vec<_> = lost.iter().map(|id| (*id, scene.node(*id).pool().id())).collect();
     pools.iter().for_each(|(id, _)| scene.machine(*id).crash(Crash::PowerLoss));
     for (id, pool) in pools {
-        scene.give_pool_up(id, ShardId(0), pool, true).await;
+        scene.abandon_pool(id, ShardId(0), pool, true).await;
         scene.start_node(id);
     }
     scene.until("three replicas", || scene.voters().len() == 3).await;

@@ -54,7 +54,7 @@ fn a_replica_leaves_its_group_before_it_makes_space_for_its_successor() {
     play(0, small_pools(), None, no_space_for_a_successor);
 }
 
-/// The view that fills a new disk pins every block overwritten meanwhile.
+/// The pin that fills a new disk holds every block overwritten meanwhile.
 async fn a_new_disk_fills_slowly(scene: Scene) {
     let writer = writer(&scene, N2).await;
     write_most(&scene, &writer).await;
@@ -102,12 +102,12 @@ fn an_interrupted_resync_in_place_resumes_where_it_stopped() {
 }
 
 /// A host times out on a cut-off node and attaches through another. Then the first node reconnects.
-async fn a_host_gives_up_attaching(scene: Scene) {
+async fn a_host_abandons_attaching(scene: Scene) {
     let host = scene.host();
     assert!(host.take_lease(N2, LeaseMode::SingleNodeWriter, false, 10_000).await);
     scene.set_isolated(N3, true);
     scene.world.sleep_ms(5_000).await;
-    host.give_up_attaching(N3, 500).await;
+    host.abandon_attaching(N3, 500).await;
     host.attach(N2).await;
     scene.set_isolated(N3, false);
     scene.world.sleep_ms(10_000).await;
@@ -117,7 +117,7 @@ async fn a_host_gives_up_attaching(scene: Scene) {
 
 #[test]
 fn an_abandoned_attempt_to_attach_fences_no_writer() {
-    play(0, Sizes::default(), None, a_host_gives_up_attaching);
+    play(0, Sizes::default(), None, a_host_abandons_attaching);
 }
 
 /// One of two volumes loses its majority just when a new disk is taken into its group.

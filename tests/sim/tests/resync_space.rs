@@ -1,6 +1,5 @@
 //! A replica on a full pool falls behind the log. It has no space for a resync beside its old data,
-//! but must catch up, even across crashes, and then count towards a majority. Found by seeds 11 and
-//! 115.
+//! but must catch up, even across crashes, and then count towards a majority.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -60,7 +59,7 @@ impl Scene {
                 loop {
                     match client.run(request.clone()).await {
                         Ok(_) => break,
-                        // A view for a peer that is gone may fill the leader's pool for a while.
+                        // A pin for a peer that is gone may fill the leader's pool for a while.
                         Err(error) if error.is_refusal() => {
                             env.sleep(Duration::from_millis(500)).await;
                         }
@@ -143,7 +142,7 @@ fn catches_up(seed: u64, crashes: u32) {
                 !scene.is_partly_resynced() && scene.is_caught_up().await
             })
             .await;
-        assert!(mixed.get() || crashes > 0, "seed {seed}: there was room beside");
+        assert!(mixed.get() || crashes > 0, "seed {seed}: there was space beside");
         // The majority now depends on the replica, which may have to lead.
         scene.crash(NodeId(2));
         scene.requests(vec![write(SLOTS - 1, 4)], 60_000).await;

@@ -91,7 +91,7 @@ async fn a_follower_rots(scene: Scene) {
     assert_eq!(damaged_on_3(&scene).await, 8, "it is there");
     let end = scene.world.now_ms() + LONG_MS;
     while damaged_on_3(&scene).await > 0 {
-        assert!(scene.world.now_ms() < end, "it is not mended");
+        assert!(scene.world.now_ms() < end, "it is not repaired");
         scene.world.sleep_ms(1_000).await;
     }
     until(&scene, "the pool is read whole", || have_read(&scene, &[N3])).await;
@@ -162,7 +162,7 @@ async fn plant_at_3(scene: &Scene, block: u64) {
         let change = DiffChange::Data { crcs: [crc32(&payload)].into(), payload };
         let record = DiffRecord { branch: BranchId(1), start: block, count: 1, sequence, change };
         let resync = replica.resync(ResyncBase::InPlace(sequence)).await.expect("none runs");
-        resync.put(vec![record]).await.expect("there is room");
+        resync.put(vec![record]).await.expect("there is space");
     });
     planted.await;
 }

@@ -118,7 +118,7 @@ async fn a_further_pool_is_lost(scene: Scene) {
     goes_on(&second, "a majority of shard 1").await;
     assert!(scene.ballast.shard(N1, FURTHER).is_none(), "nobody makes a pool by itself");
     scene.replace_pool(N1, FURTHER, pool).await;
-    goes_on(&first, "shard 0 when the other pool was given up").await;
+    goes_on(&first, "shard 0 when the other pool was abandoned").await;
     // The process must restart; the new pool then gets new replicas.
     scene.machine(N1).crash(Crash::Kill);
     scene.start_node(N1);
@@ -180,7 +180,7 @@ fn without_its_first_shard_a_node_takes_no_part() {
 }
 
 /// Shard 1's pool opens slowly. A queued greeting from a peer that has since restarted must not be
-/// mistaken for a rolled-back pool (hazard **amnesia**). Found by seed 1013.
+/// mistaken for a rolled-back pool (hazard **amnesia**).
 async fn a_further_shard_opens_late(scene: Scene) {
     let second = writer(&scene, FURTHER, N3).await;
     scene.machine(N2).crash(Crash::PowerLoss);

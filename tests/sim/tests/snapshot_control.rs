@@ -125,10 +125,10 @@ async fn one_has_no_majority(scene: Scene) {
     scene.heal();
     scene.until("it is cut", || phase(&scene, N1, "kept") == Some(SnapshotPhase::Ready)).await;
     let kept = snapshot_within(&scene, (N1, READY_MAX), "stuck", "kept").await.expect("a retry");
-    let views =
+    let snapshots =
         || scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().views().clone();
-    scene.until("node 1 has applied it", || views().has_ended()).await;
-    assert!(views().iter().map(|(id, _)| id).eq([kept.id]));
+    scene.until("node 1 has applied it", || snapshots().has_ended()).await;
+    assert!(snapshots().iter().map(|(id, _)| id).eq([kept.id]));
     let ask = |node: ballast_node::node::Node| async move {
         node.admin().hear_all().await?;
         node.admin().snapshot_bytes(stuck.id).await
@@ -252,7 +252,7 @@ async fn the_volume_goes_back(scene: Scene) {
     pools.iter().for_each(|(id, _)| scene.machine(*id).crash(Crash::PowerLoss));
     scene.start_node(left);
     for (id, pool) in pools {
-        scene.give_pool_up(id, ShardId(0), pool, true).await;
+        scene.abandon_pool(id, ShardId(0), pool, true).await;
         scene.start_node(id);
         scene.until("it is part of the cluster", || scene.serves(id, ShardId(0))).await;
     }

@@ -123,11 +123,12 @@ impl Ballast {
                 Err(_) if Some(id) == rotten => continue,
                 Err(problem) => return Err(Finding::NotYet(format!("{name} on {id} {problem}"))),
             };
-            for (view, sum) in sums {
-                let (other, expected) = *first.entry(view).or_insert((id, sum));
+            for (snapshot, sum) in sums {
+                let (other, expected) = *first.entry(snapshot).or_insert((id, sum));
                 if sum != expected {
-                    let view = view.map_or("the clone".to_owned(), |it| format!("snapshot {it}"));
-                    return Err(Finding::Wrong(format!("{name}: {view} differs on {other}, {id}")));
+                    let what =
+                        snapshot.map_or("the clone".to_owned(), |it| format!("snapshot {it}"));
+                    return Err(Finding::Wrong(format!("{name}: {what} differs on {other}, {id}")));
                 }
             }
         }

@@ -16,8 +16,8 @@ use crate::world::World;
 
 /// Poll intervals in milliseconds: the usual one, and a shorter one while there is a suspect, which
 /// catches up within a few milliseconds.
-const LOOK_MS: u64 = 20;
-const SUSPECT_LOOK_MS: u64 = 2;
+const POLL_MS: u64 = 20;
+const SUSPECT_POLL_MS: u64 = 2;
 
 /// The newest entry and membership that any replica of a group was seen to have applied.
 #[derive(Default)]
@@ -37,27 +37,27 @@ struct Seen {
 }
 
 #[derive(Default)]
-struct Promises {
+struct Watcher {
     groups: BTreeMap<GroupId, Committed>,
     replicas: BTreeMap<ReplicaId, Seen>,
 }
 
 /// Polls until the guarantee is violated, and returns a description.
 pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
-    let mut promises = Promises::default();
+    let mut watcher = Watcher::default();
     loop {
         let up = ballast.nodes().filter(|id| world.machine(*id).is_some_and(|it| it.is_running()));
         let nodes: Vec<_> = up.flat_map(|id| ballast.running_shards(id)).collect();
-        let mut pause_ms = LOOK_MS;
+        let mut pause_ms = POLL_MS;
         for replica in nodes.iter().flat_map(|node| node.pool().replicas()) {
-            promises.note_applied(&replica);
+            watcher.note_applied(&replica);
             if replica.health() != Health::Good {
-                pause_ms = SUSPECT_LOOK_MS;
+                pause_ms = SUSPECT_POLL_MS;
             }
         }
         for node in nodes {
-            let freed = promises.freed_early(&node, ballast.0.sizes.volumes);
-            if let Some(broken) = freed.or_else(|| promises.cleared_early(&node)) {
+            let freed = watcher.freed_early(&node, ballast.0.sizes.volumes);
+            if let Some(broken) = freed.or_else(|| watcher.cleared_early(&node)) {
                 return broken;
             }
         }
@@ -65,7 +65,7 @@ pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
     }
 }
 
-impl Promises {
+impl Watcher {
     fn note_applied(&mut self, replica: &Replica) {
         let group = self.groups.entry(replica.group_id()).or_default();
         if replica.applied() > group.entry {

@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// A replica as the harness sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaView {
+pub struct ReplicaDigest {
     /// The volume's index in [`Ballast::volumes`]; claims are numbered after those.
     pub volume: usize,
     /// The log position that is applied.
@@ -25,30 +25,30 @@ pub struct ReplicaView {
 impl Ballast {
     /// The applied state of the node's replicas, for comparison. Omits those that can't be read
     /// now.
-    pub async fn replicas(&self, world: &World, id: NodeId) -> Vec<ReplicaView> {
+    pub async fn replicas(&self, world: &World, id: NodeId) -> Vec<ReplicaDigest> {
         let Some(machine) = world.machine(id).filter(|machine| machine.is_running()) else {
             return Vec::new();
         };
         let found = Rc::new(RefCell::new(None));
         let (answer, this) = (found.clone(), self.clone());
         machine.inject(async move {
-            let mut views = Vec::new();
+            let mut digests = Vec::new();
             for volume in 0..this.0.sizes.volumes + this.0.sizes.claims {
-                views.extend(this.replica(id, volume).await);
+                digests.extend(this.replica(id, volume).await);
             }
-            answer.replace(Some(views));
+            answer.replace(Some(digests));
         });
         // A node that dies meanwhile never answers.
         for _ in 0..1_000 {
-            if let Some(views) = found.take() {
-                return views;
+            if let Some(digests) = found.take() {
+                return digests;
             }
             world.sleep_ms(10).await;
         }
         Vec::new()
     }
 
-    async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
+    async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaDigest> {
         let member = self.member(id, volume)?;
         // A lagging node may still resolve the name to a deleted volume.
         let of_name = self.nodes().filter_map(|node| self.member(node, volume));
@@ -67,7 +67,7 @@ impl Ballast {
             Err(_) => return None,
         };
         // If entries were applied during the read, the digest matches no log position.
-        (member.group().applied_id()?.1 == applied).then_some(ReplicaView {
+        (member.group().applied_id()?.1 == applied).then_some(ReplicaDigest {
             volume,
             applied,
             digest,

@@ -12,7 +12,7 @@ use ballast_node::content::Content;
 use ballast_node::groups::ContentReply;
 use ballast_node::node::Node;
 
-use super::{Claim, Life, PATIENCE_MS};
+use super::{Claim, Instance, PATIENCE_MS};
 use crate::env::SimEnv;
 use crate::rng::Rng;
 
@@ -105,7 +105,7 @@ impl Claim {
     pub(super) async fn take_lease(
         &self,
         asking: &Asking<'_>,
-        life: &Life,
+        instance: &Instance,
         host: &str,
         force: bool,
     ) -> Option<Epoch> {
@@ -116,16 +116,22 @@ impl Claim {
             by_force: force.then(|| "it moves".to_owned()),
             seen_revision: None,
         };
-        let taken = self.ask_about(asking, life.id, |node, volume| async move {
+        let taken = self.ask_about(asking, instance.id, |node, volume| async move {
             node.admin().acquire_lease_of(volume.id, ask).await
         });
         taken.await?.ok().map(|(_, lease)| lease.epoch)
     }
 
     /// Releases the lease with that epoch, on a best-effort basis.
-    pub(super) async fn release(&self, asking: &Asking<'_>, life: &Life, host: &str, epoch: Epoch) {
+    pub(super) async fn release(
+        &self,
+        asking: &Asking<'_>,
+        instance: &Instance,
+        host: &str,
+        epoch: Epoch,
+    ) {
         let host = host.to_owned();
-        let released = self.ask_about(asking, life.id, |node, volume| async move {
+        let released = self.ask_about(asking, instance.id, |node, volume| async move {
             let _ = node.admin().release_lease_of(&volume, &host, Some(epoch), None).await;
         });
         released.await;
@@ -135,11 +141,11 @@ impl Claim {
     pub(super) async fn set_content(
         &self,
         asking: &Asking<'_>,
-        life: &Life,
+        instance: &Instance,
         content: Content,
         epoch: Option<Epoch>,
     ) -> Option<Result<ContentReply, AdminError>> {
-        let said = self.ask_about(asking, life.id, |node, volume| async move {
+        let said = self.ask_about(asking, instance.id, |node, volume| async move {
             node.admin().set_volume_content(&volume, Some(content), epoch).await
         });
         said.await

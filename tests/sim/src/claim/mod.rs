@@ -2,7 +2,7 @@
 //! volume while hosts make file systems on it as the CSI driver does.
 //!
 //! Owns the life cycle of those volumes and the behaviour of their hosts. Checks nothing itself:
-//! each volume (a *life*) has its own oracle and stamps, so data from one cannot pass for
+//! each volume (an *instance*) has its own oracle and stamps, so data from one cannot pass for
 //! another's. The hosts behave correctly, except that they keep writing after losing their lease
 //! and do not wait for every reply.
 
@@ -28,18 +28,18 @@ use crate::world::World;
 
 /// Blocks that hosts use: few enough that a stray write is soon read.
 pub const USED_BLOCKS: u64 = 24;
-/// Size of the first life in blocks. Each life is one block larger than the last, so a host that
+/// Size of the first instance in blocks. Each instance is one block larger than the last, so a host that
 /// connects by name alone can tell which one it got.
 const BLOCKS: u64 = 1 << 10;
 /// Hosts of a claim.
 const HOSTS: u32 = 3;
-/// Shortest and longest life, in milliseconds.
-const LIFE_MS: (u64, u64) = (700, 4_000);
+/// Shortest and longest lifetime of an instance, in milliseconds.
+const LIFETIME_MS: (u64, u64) = (700, 4_000);
 /// How long the administrator waits for a reply before trying another node.
 const PATIENCE_MS: u64 = 12_000;
 /// How long the administrator keeps trying to create a volume once the run is ending. A permanently
 /// damaged node may prevent it.
-const LAST_LIFE_MS: u64 = 20_000;
+const LAST_INSTANCE_MS: u64 = 20_000;
 
 /// A volume name, and the successive volumes that have it.
 pub struct Claim {
@@ -48,16 +48,16 @@ pub struct Claim {
     rng: Rng,
     /// Its volume index; claims are numbered after the system's volumes.
     index: usize,
-    lives: RefCell<Vec<Rc<Life>>>,
-    /// Whether hosts may begin to use the latest life.
+    instances: RefCell<Vec<Rc<Instance>>>,
+    /// Whether hosts may begin to use the latest instance.
     open: Cell<bool>,
     stopped_at: Cell<Option<u64>>,
     violation: RefCell<Option<Violation>>,
 }
 
 /// A volume from its creation to its deletion.
-pub struct Life {
-    /// Its volume number in the oracle, unique among lives.
+pub struct Instance {
+    /// Its volume number in the oracle, unique among instances.
     pub number: u64,
     /// Its history.
     pub oracle: Rc<Oracle>,
@@ -73,7 +73,7 @@ impl Claim {
             world: world.clone(),
             rng: world.rng("claim", index as u64),
             index,
-            lives: RefCell::default(),
+            instances: RefCell::default(),
             open: Cell::new(false),
             stopped_at: Cell::new(None),
             violation: RefCell::default(),
@@ -110,9 +110,9 @@ impl Claim {
         volume_name(self.index)
     }
 
-    /// The latest life, unless its deletion has begun.
-    pub fn last(&self) -> Option<Rc<Life>> {
-        self.lives.borrow().last().filter(|_| self.open.get()).cloned()
+    /// The latest instance, unless its deletion has begun.
+    pub fn last(&self) -> Option<Rc<Instance>> {
+        self.instances.borrow().last().filter(|_| self.open.get()).cloned()
     }
 
     /// The first guarantee that its hosts saw broken.
@@ -120,21 +120,21 @@ impl Claim {
         self.violation.borrow().clone()
     }
 
-    /// Judges all lives once more.
+    /// Judges all instances once more.
     ///
     /// # Errors
     /// The first guarantee found broken.
     pub fn check_all(&self) -> Result<(), Violation> {
-        self.lives.borrow().iter().try_for_each(|life| life.oracle.check_all())
+        self.instances.borrow().iter().try_for_each(|instance| instance.oracle.check_all())
     }
 
     fn is_stopping(&self) -> bool {
         self.stopped_at.get().is_some()
     }
 
-    /// Whether hosts may begin to use that life.
-    fn is_open(&self, life: &Rc<Life>) -> bool {
-        self.last().is_some_and(|last| Rc::ptr_eq(&last, life))
+    /// Whether hosts may begin to use that instance.
+    fn is_open(&self, instance: &Rc<Instance>) -> bool {
+        self.last().is_some_and(|last| Rc::ptr_eq(&last, instance))
     }
 
     fn judge(&self, outcome: Result<(), Violation>) {
@@ -145,45 +145,45 @@ impl Claim {
     }
 
     async fn administer(self: Rc<Self>, env: SimEnv) {
-        while self.begin_life(&env).await {
-            let end = self.world.now_ms() + self.rng.between(LIFE_MS.0, LIFE_MS.1);
+        while self.begin_instance(&env).await {
+            let end = self.world.now_ms() + self.rng.between(LIFETIME_MS.0, LIFETIME_MS.1);
             while self.world.now_ms() < end && !self.is_stopping() {
                 env.sleep(Duration::from_millis(100)).await;
             }
             if self.is_stopping() {
                 return;
             }
-            self.end_life(&env).await;
+            self.end_instance(&env).await;
         }
     }
 
     /// Creates the next volume. Returns false if that takes too long at the end of a run.
-    async fn begin_life(&self, env: &SimEnv) -> bool {
-        let nth = self.lives.borrow().len() as u64;
+    async fn begin_instance(&self, env: &SimEnv) -> bool {
+        let nth = self.instances.borrow().len() as u64;
         let bytes = (BLOCKS + nth) * BLOCK_SIZE_U64;
         loop {
             if let Some(id) = self.create(env, bytes).await {
                 let number = 1_000 * (self.index as u64 + 1) + nth;
                 self.world.note(format!("{} lives as {number}, {id}", self.name()));
-                let life = Life { number, oracle: Rc::default(), id, bytes };
-                self.lives.borrow_mut().push(Rc::new(life));
+                let instance = Instance { number, oracle: Rc::default(), id, bytes };
+                self.instances.borrow_mut().push(Rc::new(instance));
                 self.open.set(true);
                 return true;
             }
             let now = self.world.now_ms();
-            if self.stopped_at.get().is_some_and(|at| now > at + LAST_LIFE_MS) {
+            if self.stopped_at.get().is_some_and(|at| now > at + LAST_INSTANCE_MS) {
                 return false;
             }
             env.sleep(Duration::from_millis(self.rng.between(50, 500))).await;
         }
     }
 
-    async fn end_life(&self, env: &SimEnv) {
+    async fn end_instance(&self, env: &SimEnv) {
         self.open.set(false);
-        let life = self.lives.borrow().last().cloned().expect("it has begun");
-        while !self.delete(env, life.id).await {
+        let instance = self.instances.borrow().last().cloned().expect("it has begun");
+        while !self.delete(env, instance.id).await {
             env.sleep(Duration::from_millis(self.rng.between(50, 500))).await;
         }
-        self.world.note(format!("{} is gone", life.number));
+        self.world.note(format!("{} is gone", instance.number));
     }
 }

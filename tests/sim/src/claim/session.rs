@@ -16,7 +16,7 @@ use ballast_node::groups::ContentReply;
 use futures_util::future::join_all;
 
 use super::ask::Asking;
-use super::{Claim, Life, USED_BLOCKS};
+use super::{Claim, Instance, USED_BLOCKS};
 use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Author, Outcome, stamp};
@@ -46,7 +46,7 @@ pub(super) struct Session<'a> {
     claim: &'a Claim,
     rng: &'a Rng,
     env: &'a SimEnv,
-    life: Rc<Life>,
+    instance: Rc<Instance>,
     /// The epoch of its lease, if it has one.
     epoch: Option<Epoch>,
     /// How long the host waits for a reply before it drops the connection.
@@ -61,12 +61,12 @@ impl<'a> Session<'a> {
         claim: &'a Claim,
         rng: &'a Rng,
         env: &'a SimEnv,
-        life: Rc<Life>,
+        instance: Rc<Instance>,
         epoch: Option<Epoch>,
     ) -> Self {
         let patience = Duration::from_millis(*rng.pick(&[100, 3_000, 15_000]));
         let tries = Cell::new(*rng.pick(&[2, 8, 30]));
-        Self { claim, rng, env, life, epoch, patience, link: RefCell::default(), tries }
+        Self { claim, rng, env, instance, epoch, patience, link: RefCell::default(), tries }
     }
 
     /// Runs the session until it completes or fails.
@@ -151,22 +151,22 @@ impl<'a> Session<'a> {
     /// replies.
     async fn set_content(&self, content: Content) -> Option<ContentReply> {
         for _ in 0..4 {
-            let asked = self.life.oracle.formatting_asked();
+            let asked = self.instance.oracle.formatting_asked();
             let patience_ms = *self.rng.pick(&[30, 1_000, 6_000]);
             let asking = Asking { env: self.env, rng: self.rng, patience_ms };
             let said =
-                self.claim.set_content(&asking, &self.life, content.clone(), self.epoch).await;
+                self.claim.set_content(&asking, &self.instance, content.clone(), self.epoch).await;
             self.claim.world.note(format!(
                 "{} epoch-{}: {content:?}: {said:?}",
-                self.life.number,
+                self.instance.number,
                 Epoch::encode(self.epoch)
             ));
             match said {
                 Some(Ok(answer)) => {
                     if matches!(content, Content::Formatting(_)) && !answer.refused {
-                        let oracle = &self.life.oracle;
+                        let oracle = &self.instance.oracle;
                         let blank = !answer.ever_written;
-                        let granted = oracle.formatting_granted(self.life.number, asked, blank);
+                        let granted = oracle.formatting_granted(self.instance.number, asked, blank);
                         self.claim.judge(granted);
                     }
                     return Some(answer);
@@ -180,7 +180,7 @@ impl<'a> Session<'a> {
     }
 
     async fn write(&self, link: &Link, range: BlockRange, zeroes: bool, formats: bool) -> Outcome {
-        let (oracle, volume) = (&self.life.oracle, self.life.number);
+        let (oracle, volume) = (&self.instance.oracle, self.instance.number);
         let author = Author { attachment: link.1, epoch: Epoch::encode(self.epoch), formats };
         let id = oracle.write_begins_by(author, volume, range, zeroes);
         self.claim
@@ -207,7 +207,7 @@ impl<'a> Session<'a> {
     }
 
     async fn read(&self, link: &Link, range: BlockRange) {
-        let (oracle, volume) = (&self.life.oracle, self.life.number);
+        let (oracle, volume) = (&self.instance.oracle, self.instance.number);
         let read = oracle.read_begins(volume, range);
         let (offset, length) = (range.start * BLOCK_SIZE_U64, range.bytes() as u32);
         if let Ok(bytes) = self.request(link, Command::Read { offset, length }).await {
@@ -259,10 +259,10 @@ impl<'a> Session<'a> {
         let leased = self.epoch.is_some();
         let export =
             if leased { format!("{name}@lease={}", Epoch::encode(self.epoch)) } else { name };
-        if !leased && !self.claim.is_open(&self.life) {
+        if !leased && !self.claim.is_open(&self.instance) {
             return None;
         }
-        let began = self.life.oracle.attach_begins();
+        let began = self.instance.oracle.attach_begins();
         let made = tokio::select! {
             biased;
             made = NbdClient::connect(self.env, &target, &export, structured) => made,
@@ -270,13 +270,15 @@ impl<'a> Session<'a> {
         };
         let client = made.ok()?;
         // Without a lease only the name identifies the volume, and a lagging node may serve another
-        // life.
-        let is_other = client.size() != self.life.bytes || !self.claim.is_open(&self.life);
+        // instance.
+        let is_other = client.size() != self.instance.bytes || !self.claim.is_open(&self.instance);
         if !leased && is_other {
             return None;
         }
-        self.claim.world.note(format!("{export} of {} connected to {target}", self.life.number));
-        Some((Rc::new(client), self.life.oracle.attached(self.life.number, began)))
+        self.claim
+            .world
+            .note(format!("{export} of {} connected to {target}", self.instance.number));
+        Some((Rc::new(client), self.instance.oracle.attached(self.instance.number, began)))
     }
 
     async fn pause(&self, ms_max: u64) {

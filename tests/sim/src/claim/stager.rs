@@ -9,7 +9,7 @@ use ballast_env::clock::Clock;
 
 use super::ask::Asking;
 use super::session::{Session, Use};
-use super::{Claim, Life};
+use super::{Claim, Instance};
 use crate::env::SimEnv;
 use crate::rng::Rng;
 
@@ -21,9 +21,9 @@ pub(super) struct Stager {
     claim: Rc<Claim>,
     rng: Rng,
     name: String,
-    /// The life and epoch of the last lease granted to this host.
+    /// The instance and epoch of the last lease granted to this host.
     granted: Cell<Option<(u64, Epoch)>>,
-    /// The life and epoch under which this host last asked to format.
+    /// The instance and epoch under which this host last asked to format.
     formats: Cell<Option<(u64, Epoch)>>,
 }
 
@@ -38,32 +38,32 @@ impl Stager {
     /// One session after the other, until the claim stops.
     pub(super) async fn run(self, env: SimEnv) {
         while !self.claim.is_stopping() {
-            if let Some(life) = self.claim.last() {
-                self.stage(&env, life).await;
+            if let Some(instance) = self.claim.last() {
+                self.stage(&env, instance).await;
             }
             env.sleep(Duration::from_millis(self.rng.between(1, PAUSE_MS_MAX))).await;
         }
     }
 
-    async fn stage(&self, env: &SimEnv, life: Rc<Life>) {
+    async fn stage(&self, env: &SimEnv, instance: Rc<Instance>) {
         let mut epoch = None;
         if self.rng.chance(850_000) {
-            let Some(taken) = self.take_lease(env, &life).await else { return };
+            let Some(taken) = self.take_lease(env, &instance).await else { return };
             epoch = Some(taken);
         }
-        let what = self.choose(&life, epoch);
+        let what = self.choose(&instance, epoch);
         if what == Use::FileSystem
             && let Some(epoch) = epoch
         {
-            self.formats.set(Some((life.number, epoch)));
+            self.formats.set(Some((instance.number, epoch)));
         }
         self.claim.world.note(format!(
             "{} begins {what:?} of {}, epoch-{}",
             self.name,
-            life.number,
+            instance.number,
             Epoch::encode(epoch)
         ));
-        let session = Session::new(&self.claim, &self.rng, env, life.clone(), epoch);
+        let session = Session::new(&self.claim, &self.rng, env, instance.clone(), epoch);
         session.run(what).await;
         self.claim.world.note(format!("{} ends", self.name));
         drop(session);
@@ -71,37 +71,38 @@ impl Stager {
             && self.rng.chance(400_000)
         {
             let asking = Asking { env, rng: &self.rng, patience_ms: 1_000 };
-            self.claim.release(&asking, &life, &self.name, epoch).await;
+            self.claim.release(&asking, &instance, &self.name, epoch).await;
         }
     }
 
-    fn choose(&self, life: &Life, epoch: Option<Epoch>) -> Use {
+    fn choose(&self, instance: &Instance, epoch: Option<Epoch>) -> Use {
         let what = match self.rng.below(7) {
             0 => Use::Raw,
             1 | 2 => Use::Silent,
             _ => Use::FileSystem,
         };
-        let formats = epoch.is_some_and(|epoch| self.formats.get() == Some((life.number, epoch)));
+        let formats =
+            epoch.is_some_and(|epoch| self.formats.get() == Some((instance.number, epoch)));
         // Writes under a lease that may format count as formatting, so the host must set the
         // content before it writes anything else under that lease.
         if formats && what == Use::Silent { Use::Raw } else { what }
     }
 
-    async fn take_lease(&self, env: &SimEnv, life: &Life) -> Option<Epoch> {
-        let began = life.oracle.attach_begins();
+    async fn take_lease(&self, env: &SimEnv, instance: &Instance) -> Option<Epoch> {
+        let began = instance.oracle.attach_begins();
         let patience_ms = *self.rng.pick(&[500, 4_000, 12_000]);
         let asking = Asking { env, rng: &self.rng, patience_ms };
         let force = self.rng.chance(800_000);
-        let taken = self.claim.take_lease(&asking, life, &self.name, force).await;
-        self.claim.world.note(format!("{} lease of {} {taken:?}", self.name, life.number));
+        let taken = self.claim.take_lease(&asking, instance, &self.name, force).await;
+        self.claim.world.note(format!("{} lease of {} {taken:?}", self.name, instance.number));
         let epoch = taken?;
         // A new lease fences the previous holder. If this host held the lease all along, its writes
         // in flight stay valid.
-        let now = Some((life.number, epoch));
+        let now = Some((instance.number, epoch));
         if self.granted.replace(now) != now {
-            life.oracle.attached(life.number, began);
+            instance.oracle.attached(instance.number, began);
         }
-        life.oracle.epoch_in_force(life.number, epoch.get());
+        instance.oracle.epoch_in_force(instance.number, epoch.get());
         Some(epoch)
     }
 }

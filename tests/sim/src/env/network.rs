@@ -182,7 +182,7 @@ impl NetState {
         self.connections.borrow().len()
     }
 
-    pub(crate) fn forget_connection(&self, number: u64) {
+    pub(crate) fn remove_connection(&self, number: u64) {
         self.connections.borrow_mut().remove(&number);
     }
 

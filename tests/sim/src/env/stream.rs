@@ -28,7 +28,7 @@ const RETRANSMIT_MS_MAX: u64 = 400;
 
 /// How long a kernel retransmits and probes without a reply before it reports an error, in
 /// milliseconds.
-const GIVE_UP_MS: u64 = TCP_SILENCE_SECONDS_MAX as u64 * 1_000;
+const SILENCE_MS: u64 = TCP_SILENCE_SECONDS_MAX as u64 * 1_000;
 
 pub(crate) struct Connection {
     number: u64,
@@ -106,7 +106,7 @@ impl Connection {
             return;
         }
         let epoch = self.watch.replace(self.watch.get() + 1) + 1;
-        world.after_ms(GIVE_UP_MS, move |world| {
+        world.after_ms(SILENCE_MS, move |world| {
             if connection.silent.get() && connection.watch.get() == epoch {
                 connection.reset_both(world);
             }
@@ -139,7 +139,7 @@ impl Connection {
     fn bury_if_dead(&self, world: &World) {
         let over = |end: &End| end.reset.get() || !end.open.get();
         if self.ends.iter().all(over) {
-            world.net().forget_connection(self.number);
+            world.net().remove_connection(self.number);
         }
     }
 
@@ -160,7 +160,7 @@ impl Connection {
             // reset.
             match crash {
                 Crash::Kill => self.send_reset(world, end),
-                Crash::PowerLoss => self.give_up_later(world, 1 - end),
+                Crash::PowerLoss => self.time_out_later(world, 1 - end),
             }
         }
         self.bury_if_dead(world);
@@ -172,7 +172,7 @@ impl Connection {
         let link = world.net().link(from, to);
         if self.forgotten.get() || from != to && link.cut {
             // A lost reset is not retransmitted; the other end finds out by its probes.
-            return self.give_up_later(world, 1 - end);
+            return self.time_out_later(world, 1 - end);
         }
         let delay = world.net().rng.between(link.delay_min_ms, link.delay_max_ms);
         let connection = self.clone();
@@ -180,9 +180,9 @@ impl Connection {
     }
 
     /// The kernel at `end` finds out by its probes that the other side is gone.
-    fn give_up_later(self: &Rc<Self>, world: &World, end: usize) {
+    fn time_out_later(self: &Rc<Self>, world: &World, end: usize) {
         let connection = self.clone();
-        world.after_ms(GIVE_UP_MS, move |world| connection.reset(world, end));
+        world.after_ms(SILENCE_MS, move |world| connection.reset(world, end));
     }
 
     fn send(self: &Rc<Self>, world: &World, end: usize, piece: Piece) {
@@ -259,7 +259,7 @@ impl Connection {
             return;
         }
         let connection = self.clone();
-        if world.now_ms() > waiting_since + GIVE_UP_MS {
+        if world.now_ms() > waiting_since + SILENCE_MS {
             connection.reset(world, end);
             return;
         }

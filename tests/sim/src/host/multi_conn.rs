@@ -95,7 +95,7 @@ impl MultiConn {
     }
 
     /// Drops all connections. Requests in flight get no reply.
-    pub fn give_up(&self, env: &SimEnv) {
+    pub fn abandon(&self, env: &SimEnv) {
         (0..self.conns.len()).for_each(|index| self.kill(env, index));
     }
 

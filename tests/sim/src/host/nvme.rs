@@ -31,10 +31,10 @@ const RECONNECT_MS_MAX: u64 = 2_000;
 /// How long an association may take to stand.
 const CONNECT_MAX: Duration = Duration::from_secs(10);
 
-/// Longest time that a node may still hold connections that the host has given up.
+/// Longest time that a node may still hold connections that the host has abandoned.
 const ZOMBIE_MS_MAX: u64 = 3_000;
 
-/// Commands per million that are stuck in the socket when the host gives their association up.
+/// Commands per million that are stuck in the socket when the host abandons their association.
 const STUCK_RATE: u64 = 3_000;
 
 /// A device, and the tasks that keep its paths connected.
@@ -66,7 +66,7 @@ enum Path {
 struct Association {
     admin: Queue,
     io: Queue,
-    given_up: watch::Sender<bool>,
+    abandoned: watch::Sender<bool>,
 }
 
 /// The NVMe port of the node that has this address for NBD.
@@ -162,7 +162,7 @@ impl Multipath {
     }
 
     /// Runs a command, on as many associations as it takes. One that has not answered after
-    /// `patience` is given up.
+    /// `patience` is abandoned.
     ///
     /// # Errors
     /// [`NbdError::Lost`] if the outcome is unknown; else the error that NBD would give.
@@ -171,14 +171,14 @@ impl Multipath {
         let mut is_repeated = false;
         loop {
             let association = self.usable().await.ok_or(NbdError::Lost)?;
-            let mut given_up = association.given_up.subscribe();
+            let mut abandoned = association.abandoned.subscribe();
             let completion = if device.rng.chance(device.stuck_rate.get()) {
                 device.haunt(association.clone(), Some(request.clone()));
                 None
             } else {
                 tokio::select! {
                     biased;
-                    _ = given_up.wait_for(|&it| it) => None,
+                    _ = abandoned.wait_for(|&it| it) => None,
                     ran = timeout(&device.env, patience, association.io.run(request.clone())) => ran.flatten(),
                 }
             };
@@ -189,7 +189,7 @@ impl Multipath {
                 Some(done) if done.status == Status::NO_SPACE => return Err(NbdError::Errno(28)),
                 Some(done) if done.status.is_final() => return Err(NbdError::Errno(5)),
                 Some(_) => {}
-                None => _ = association.given_up.send_replace(true),
+                None => _ = association.abandoned.send_replace(true),
             }
             is_repeated = true;
         }
@@ -201,7 +201,7 @@ impl Multipath {
         while !self.is_refused() {
             let usable = |path: &Path| match path {
                 Path::Live(it, state)
-                    if *state != AnaState::Inaccessible && !*it.given_up.borrow() =>
+                    if *state != AnaState::Inaccessible && !*it.abandoned.borrow() =>
                 {
                     Some((*state as u8, it.clone()))
                 }
@@ -246,7 +246,7 @@ impl Device {
         self.paths.send_modify(|paths| paths[index] = path);
     }
 
-    /// Keeps the sockets of an association that was given up, and sends `stuck` at their end.
+    /// Keeps the sockets of an association that was abandoned, and sends `stuck` at their end.
     fn haunt(&self, association: Rc<Association>, stuck: Option<Request>) {
         let (env, delay) = (self.env.clone(), self.rng.between(0, ZOMBIE_MS_MAX));
         self.env.spawn(async move {
@@ -262,15 +262,15 @@ impl Device {
             match timeout(&self.env, CONNECT_MAX, self.associate(&portal)).await.flatten() {
                 Some(Ok(association)) => {
                     let association = Rc::new(association);
-                    let mut given_up = association.given_up.subscribe();
+                    let mut abandoned = association.abandoned.subscribe();
                     tokio::select! {
                         biased;
-                        _ = given_up.wait_for(|&it| it) => {}
+                        _ = abandoned.wait_for(|&it| it) => {}
                         () = association.io.lost() => {}
                         _ = self.keep_alive(&association) => {}
                         _ = self.follow_events(index, &association) => {}
                     }
-                    association.given_up.send_replace(true);
+                    association.abandoned.send_replace(true);
                     self.losses.set(self.losses.get() + 1);
                     self.set(index, Path::Connecting);
                     if self.rng.chance(self.stuck_rate.get() * 100) {
@@ -295,7 +295,7 @@ impl Device {
         let connect = Connect { controller: Some(connected.result as u16), ..self.connect.clone() };
         let io = Queue::open(&self.env, portal, self.habits).await?;
         Some(match io.run(Request::connect(&connect, has_flow_control)).await?.status {
-            Status::SUCCESS => Ok(Association { admin, io, given_up: watch::Sender::new(false) }),
+            Status::SUCCESS => Ok(Association { admin, io, abandoned: watch::Sender::new(false) }),
             status => Err(status),
         })
     }

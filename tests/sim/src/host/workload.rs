@@ -28,7 +28,7 @@ use crate::rng::Rng;
 /// How long a host waits for its lease before it asks again: longer than an election.
 const LEASE_PATIENCE: Duration = Duration::from_secs(12);
 
-/// Least time before an NVMe host gives up an association for a slow command.
+/// Least time before an NVMe host abandons an association for a slow command.
 const NVME_PATIENCE: Duration = Duration::from_secs(3);
 
 /// Period and length of the rests of hosts that take them, in milliseconds.
@@ -124,7 +124,7 @@ impl Path {
     }
 }
 
-/// A host's view of one volume, shared with the scenario that watches it.
+/// A host that uses one volume, shared with the scenario that watches it.
 pub struct Host {
     oracle: Rc<Oracle>,
     rng: Rng,
@@ -435,7 +435,7 @@ impl Host {
         let current = self.path.borrow().clone();
         match current {
             Some(current) if !current.0.is_lost(env) => return Some(current),
-            Some((Path::MultiConn(conns), _)) => conns.give_up(env),
+            Some((Path::MultiConn(conns), _)) => conns.abandon(env),
             Some((Path::Nvme(_), _)) => self.epoch.set(None),
             _ => {}
         }

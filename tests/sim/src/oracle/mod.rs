@@ -483,7 +483,7 @@ impl Oracle {
 
 /// Classifies contents that match no write to that block.
 fn not_of(volume: u64, block: u64, bytes: &[u8]) -> Violation {
-    match stamp::origin(bytes) {
+    match stamp::written_by(bytes) {
         Some((of, write)) if of != volume => Violation::Foreign { volume, block, of, write },
         _ => Violation::Garbage { volume, block },
     }

@@ -60,7 +60,7 @@ pub fn recognise(volume: u64, block: u64, bytes: &[u8]) -> Option<Value> {
 }
 
 /// The volume and write that `bytes` came from, if they are an intact stamp of any block.
-pub fn origin(bytes: &[u8]) -> Option<(u64, WriteId)> {
+pub fn written_by(bytes: &[u8]) -> Option<(u64, WriteId)> {
     let (numbers, _) = bytes.get(..HEADER)?.as_chunks::<8>();
     let [_, volume, block, write] = *numbers else { return None };
     let (volume, write) = (u64::from_le_bytes(volume), WriteId(u64::from_le_bytes(write)));
@@ -77,11 +77,11 @@ mod tests {
         assert_eq!(recognise(1, 2, &bytes), Some(Value::Written(WriteId(3))));
         assert_eq!(recognise(1, 4, &bytes), None, "another block's");
         assert_eq!(recognise(2, 2, &bytes), None, "another volume's");
-        assert_eq!(origin(&bytes), Some((1, WriteId(3))));
+        assert_eq!(written_by(&bytes), Some((1, WriteId(3))));
         assert_eq!(recognise(1, 2, &bytes[..512]), Some(Value::Written(WriteId(3))), "a sector's");
         bytes[4000] ^= 1;
         assert_eq!(recognise(1, 2, &bytes), None, "a flipped bit");
-        assert_eq!(origin(&bytes), None, "nobody's");
+        assert_eq!(written_by(&bytes), None, "nobody's");
         assert_eq!(recognise(1, 2, &[0; BLOCK_SIZE]), Some(Value::Zero));
     }
 }

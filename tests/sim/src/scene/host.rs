@@ -115,7 +115,7 @@ impl ScriptHost {
     }
 
     /// Begins to attach as a writer, and hangs up after `patience_ms`.
-    pub async fn give_up_attaching(&self, through: NodeId, patience_ms: u64) {
+    pub async fn abandon_attaching(&self, through: NodeId, patience_ms: u64) {
         let (env, export) = (self.env.clone(), self.export());
         let target = self.ballast.nbd_address(through);
         self.machine.inject(async move {
