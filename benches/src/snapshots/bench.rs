@@ -108,7 +108,7 @@ impl Admin {
             source: source.map(|source| api::VolumeSource { source: Some(source) }),
             ..Default::default()
         };
-        wait::until_true(name, 60, || {
+        wait::sample_until(name, 60, || {
             let created = self.runtime.block_on(self.client.create_volume(request.clone()));
             created.expect(name).volume.is_some_and(|it| it.phase() == api::VolumePhase::Ready)
         });

@@ -114,10 +114,6 @@ number_id!(
     Sequence(u64), "seq-"
 );
 number_id!(
-    /// A line of versions within a volume group, such as the volume's head. 24 bits on disk.
-    BranchId(u32), "branch-"
-);
-number_id!(
     /// One initiator's association with a volume.
     AttachmentId(u64), "attachment-"
 );

@@ -17,7 +17,7 @@ pub use buffer::{AlignedBuf, Payload};
 pub use command::{IoCommand, IoError, IoReply};
 pub use geometry::{BLOCK_SIZE, BlockRange, ByteRange};
 pub use ids::{
-    AttachmentId, BranchId, ClusterId, Epoch, Generation, GroupId, NodeId, PoolId, ReplicaId,
-    Sequence, ShardId, SnapshotId, VolumeId,
+    AttachmentId, ClusterId, Epoch, Generation, GroupId, NodeId, PoolId, ReplicaId, Sequence,
+    ShardId, SnapshotId, VolumeId,
 };
 pub use level::{Feature, Level};

@@ -11,9 +11,9 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use ballast_block::{BranchId, Sequence};
+use ballast_block::Sequence;
 use ballast_raft_store::entry::{Body, Command};
-use ballast_raft_store::replica::{InstallState, Replica, ViewChange};
+use ballast_raft_store::replica::{InstallState, Replica, SnapshotChange};
 use ballast_raft_store::types::{
     ApplyReply, Entry, EntryPayload, LogId, StoredMembership, TypeConfig,
 };
@@ -36,22 +36,18 @@ pub struct DecodeStateError(pub String);
 pub enum Decision {
     /// Map the payload.
     Write {
-        /// The branch that is written.
-        branch: BranchId,
         /// The write's number.
         sequence: Sequence,
     },
     /// Unmap.
     Trim {
-        /// The branch that is trimmed.
-        branch: BranchId,
         /// The trim's number.
         sequence: Sequence,
     },
     /// Cut or delete snapshots.
     Snapshots {
         /// What the map must do.
-        change: ViewChange,
+        change: SnapshotChange,
         /// The answer to the proposer.
         reply: ApplyReply,
     },
@@ -133,16 +129,16 @@ impl StateMachine {
             false => Decision::Halt(format!("its state is at {own}, and its map at {stored}")),
         };
         match (decision, &command.body) {
-            (Decision::Write { branch, sequence }, Body::Write { .. }) => {
-                self.replica.apply_write(id, branch, sequence);
+            (Decision::Write { sequence }, Body::Write { .. }) => {
+                self.replica.apply_write(id, sequence);
                 Ok(ApplyReply::Applied(sequence))
             }
-            (Decision::Trim { branch, sequence }, &Body::Trim { start, count }) => {
-                self.replica.apply_trim(id, branch, sequence, start, count);
+            (Decision::Trim { sequence }, &Body::Trim { start, count }) => {
+                self.replica.apply_trim(id, sequence, start, count);
                 Ok(ApplyReply::Applied(sequence))
             }
             (Decision::Snapshots { change, reply }, Body::Control(_)) => {
-                self.replica.apply_views(id, &change);
+                self.replica.apply_snapshot_change(id, &change);
                 Ok(reply)
             }
             (Decision::Nothing(reply), Body::Write { .. }) => {

@@ -17,7 +17,6 @@ use ballast_raft_store::replica::{
 
 use crate::read_gate::Reads;
 use crate::stages;
-use crate::state::ROOT_BRANCH;
 use crate::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 
 /// Repair attempts per read: damage may be found block by block, or strike again.
@@ -48,7 +47,7 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_end(Some(range.end())).await?;
         self.read_barrier(origin).await?;
-        let runs = self.inner.group.replica().allocation(ROOT_BRANCH, range).await;
+        let runs = self.inner.group.replica().allocation(range).await;
         self.check_head()?;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
@@ -156,7 +155,7 @@ impl VolumeGroup {
         let bases = if self.inner.is_clone { CLONE_DEPTH_MAX } else { 0 };
         for _ in 0..REPAIR_ROUNDS_MAX + bases {
             let read = match snapshot {
-                None => replica.read(ROOT_BRANCH, range).await,
+                None => replica.read(range).await,
                 Some(id) => Box::pin(replica.read_snapshot(id, range)).await,
             };
             match read {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use ballast_block::{Sequence, SnapshotId};
-use ballast_raft_store::replica::ViewChange;
+use ballast_raft_store::replica::SnapshotChange;
 use prost::Message;
 
 use crate::command::{SetContentV1, SetSnapshotsV1};
@@ -82,7 +82,7 @@ impl Snapshots {
 
     /// Carries out a command on a volume that is as `now` says, whatever the command's revision.
     /// Returns what has changed; `None` if an id is malformed, and then nothing has.
-    pub(crate) fn set(&mut self, command: &SetSnapshotsV1, now: &Cut) -> Option<ViewChange> {
+    pub(crate) fn set(&mut self, command: &SetSnapshotsV1, now: &Cut) -> Option<SnapshotChange> {
         let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
         let (mut cut, mut forget) = (ids(&command.cut)?, ids(&command.delete)?);
         self.revision = self.revision.max(command.revision);
@@ -91,7 +91,11 @@ impl Snapshots {
         self.snapshots.extend(cut.iter().map(|&id| (id, now.clone())));
         forget.retain(|id| self.snapshots.remove(id).is_some());
         let ends = command.end && !std::mem::replace(&mut self.has_ended, true);
-        Some(ViewChange { cut, forget, end: ends.then_some(Sequence(now.sequence.0 + 1)) })
+        Some(SnapshotChange {
+            cut,
+            delete: forget,
+            end: ends.then_some(Sequence(now.sequence.0 + 1)),
+        })
     }
 
     /// `None` if there never was a snapshot: older versions can read such a state.

@@ -7,10 +7,10 @@
 //! `raft-store/src/replica/apply.rs`.
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{AttachmentId, BranchId, Epoch, Generation, NodeId, Sequence};
+use ballast_block::{AttachmentId, Epoch, Generation, NodeId, Sequence};
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::pool::ReplicaDescriptor;
-use ballast_raft_store::replica::ViewChange;
+use ballast_raft_store::replica::SnapshotChange;
 use ballast_raft_store::types::{ApplyReply, Rejection};
 use bytes::Bytes;
 use prost::Message;
@@ -24,9 +24,6 @@ use crate::leases::{LeaseTable, LeaseTableV1};
 use crate::machine::{Decision, DecodeStateError, Machine};
 use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
-
-/// The branch of a volume that was never rolled back.
-pub const ROOT_BRANCH: BranchId = BranchId(1);
 
 /// A state with snapshots is written as version 4, one that names a formatter as version 3, any
 /// other as version 2.
@@ -198,7 +195,7 @@ impl VolumeState {
     }
 
     /// Applies a control command. `None` if this version does not understand it.
-    fn control(&mut self, bytes: &Bytes) -> Option<(ControlReply, Option<ViewChange>)> {
+    fn control(&mut self, bytes: &Bytes) -> Option<(ControlReply, Option<SnapshotChange>)> {
         let command = VolumeCommandV1::decode(bytes.clone()).ok()?.command?;
         let reply = match command {
             VolumeCommand::SetSnapshots(snapshots) => {
@@ -232,9 +229,9 @@ impl VolumeState {
     }
 
     /// A command of an older revision has arrived late, and changes nothing.
-    fn set_snapshots(&mut self, command: &SetSnapshotsV1) -> Option<ViewChange> {
+    fn set_snapshots(&mut self, command: &SetSnapshotsV1) -> Option<SnapshotChange> {
         if command.revision <= self.snapshots.revision() && !self.takes_stale_snapshots {
-            return Some(ViewChange::default());
+            return Some(SnapshotChange::default());
         }
         let content = self.content.content().clone();
         let now = Cut { sequence: self.sequence, size: self.size, content };
@@ -345,8 +342,8 @@ impl Machine for VolumeState {
         self.content.note_write(Author::under(command.origin.epoch));
         let sequence = self.next_sequence();
         match command.body {
-            Body::Write { .. } => Decision::Write { branch: ROOT_BRANCH, sequence },
-            _ => Decision::Trim { branch: ROOT_BRANCH, sequence },
+            Body::Write { .. } => Decision::Write { sequence },
+            _ => Decision::Trim { sequence },
         }
     }
 

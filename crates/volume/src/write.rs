@@ -20,7 +20,6 @@ use tokio::sync::SemaphorePermit;
 
 use crate::read::end_block;
 use crate::stages;
-use crate::state::ROOT_BRANCH;
 use crate::volume_group::{ExecuteError, OperationReply, Reservation, SpaceRequest, VolumeGroup};
 
 /// Longest trim, in blocks, for which the map is read to count the blocks it frees. A longer range
@@ -53,7 +52,6 @@ impl VolumeGroup {
             let _lock = self.inner.locks.shared(blocks).await;
             let permits = self.inner.intake.take(blocks.count).await;
             let taken = self.inner.group.env().now();
-            let origin = Origin { branch: ROOT_BRANCH, ..origin };
             let command = Command::write_of(origin, blocks.start, data, crcs);
             let written = self.propose_write(start, command, blocks, None).await;
             self.give_back(permits, taken);
@@ -99,9 +97,7 @@ impl VolumeGroup {
             self.reserve_space(origin, BlockRange::new(start, 1), 1).await?;
         }
         let _lock = self.inner.locks.shared(blocks).await;
-        let branch = ROOT_BRANCH;
-        let command =
-            Command { origin: Origin { branch, ..origin }, body: Body::Trim { start, count } };
+        let command = Command { origin, body: Body::Trim { start, count } };
         let (_, reply) = self.inner.group.propose(command, None).await?;
         self.inner.services.give_back(freed * BLOCK_SIZE_U64);
         outcome(reply)
@@ -161,7 +157,7 @@ impl VolumeGroup {
 
     /// How many of `blocks` are freed when they are replaced; 0 if this replica can't read its map.
     async fn reclaimable(&self, blocks: BlockRange) -> u64 {
-        self.inner.group.replica().reclaimable(ROOT_BRANCH, blocks).await.unwrap_or(0)
+        self.inner.group.replica().reclaimable(blocks).await.unwrap_or(0)
     }
 
     /// The nodes that will store a write, learners included.
@@ -205,7 +201,6 @@ impl VolumeGroup {
             }
             Patch::Zeroes => target.fill(0),
         }
-        let origin = Origin { branch: ROOT_BRANCH, ..origin };
         let command = Command::write(origin, blocks.start, buffer.freeze());
         let written = self.propose_write(start, command, blocks, Some(term)).await;
         self.give_back(permits, taken);

@@ -190,7 +190,10 @@ mod long {
         }
         plain.process(1).signal(Signal::SIGHUP);
         let log = wait_log(&plain, 1, "SIGHUP changes nothing");
-        assert!((200..220).contains(&log.matches("connection is no peer").count()), "{log}");
+        assert!(
+            (200..220).contains(&log.matches("did not send a peer's handshake").count()),
+            "{log}"
+        );
         assert_has(&log, &["the disk has grown", "1 GiB"]);
         plain.wait_well(1, 1);
     }

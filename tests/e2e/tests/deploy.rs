@@ -238,7 +238,9 @@ fn the_image_has_the_programs_that_the_node_plugin_starts() {
     let recipe = read("deploy/Containerfile");
     let installed = recipe.split("--no-install-recommends").nth(1).expect("what is installed");
     let installed: Vec<&str> = installed.lines().next().unwrap_or_default().split(' ').collect();
-    let source = sources_below(&repository().join("csi-shim/src"));
+    let source = ["csi-shim/src", "crates/attach/src"]
+        .map(|it| sources_below(&repository().join(it)))
+        .concat();
     let calls = ["tools::must(\"", "tools::run(\""].map(|call| source.split(call).skip(1));
     let named = calls.into_iter().flatten().filter_map(|after| after.split('"').next());
     let made = TOOLS.map(|(tool, _)| tool).into_iter().filter(|tool| tool.starts_with("mkfs."));
@@ -301,7 +303,7 @@ mod long {
             (daemon, "hostNetwork:", "hostNetwrok:", "hostNetwrok"),
             (daemon, "hostNetwork:", "hostnetwork:", "hostnetwork"),
             (daemon, "readOnlyRootFilesystem", "readOnlyRootFileSystem", "readOnlyRootFileSystem"),
-            (daemon, "memory: 2Gi", "memory: 2Gb", "quantities"),
+            (daemon, "memory: 3Gi", "memory: 3Gb", "quantities"),
             (daemon, "minReadySeconds: 60", "minReadySeconds: soon", "minReadySeconds"),
             (daemon, "hostNetwork: true", "hostNetwork: true\n      hostNetwork: true", "already"),
             (daemon, "kind: DaemonSet", "kind: DemonSet", "DemonSet"),

@@ -58,7 +58,7 @@ async fn one_disk_of_three(scene: Scene) {
     power_loss(&scene);
     let lost = [N1, N2];
     let plan = scene.recover(N3, &lost).await.expect("it is the one that is left");
-    assert!(plan.groups.iter().all(|group| matches!(group.fate, Fate::TakenUp(_))), "{plan:?}");
+    assert!(plan.groups.iter().all(|group| matches!(group.fate, Fate::Recovered(_))), "{plan:?}");
     lost.iter().for_each(|&id| scene.give_new_disks(id, &plan));
     scene.start_node(N3);
     let writer = scene.host();

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::checksum::crc32;
-use ballast_block::{AlignedBuf, BlockRange, BranchId, NodeId};
+use ballast_block::{AlignedBuf, BlockRange, NodeId};
 use ballast_node::repair::Side;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::replica::{DiffChange, DiffRecord, ResyncBase};
@@ -160,7 +160,7 @@ async fn plant_at_3(scene: &Scene, block: u64) {
         let sequence = replica.applied_sequence();
         let payload = AlignedBuf::copy_of(&[7; BLOCK]).freeze();
         let change = DiffChange::Data { crcs: [crc32(&payload)].into(), payload };
-        let record = DiffRecord { branch: BranchId(1), start: block, count: 1, sequence, change };
+        let record = DiffRecord { start: block, count: 1, sequence, change };
         let resync = replica.resync(ResyncBase::InPlace(sequence)).await.expect("none runs");
         resync.put(vec![record]).await.expect("there is space");
     });

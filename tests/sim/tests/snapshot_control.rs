@@ -125,8 +125,9 @@ async fn one_has_no_majority(scene: Scene) {
     scene.heal();
     scene.until("it is cut", || phase(&scene, N1, "kept") == Some(SnapshotPhase::Ready)).await;
     let kept = snapshot_within(&scene, (N1, READY_MAX), "stuck", "kept").await.expect("a retry");
-    let snapshots =
-        || scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().views().clone();
+    let snapshots = || {
+        scene.node(N1).volume_group(stuck.group_id).expect("it runs").state().snapshots().clone()
+    };
     scene.until("node 1 has applied it", || snapshots().has_ended()).await;
     assert!(snapshots().iter().map(|(id, _)| id).eq([kept.id]));
     let ask = |node: ballast_node::node::Node| async move {

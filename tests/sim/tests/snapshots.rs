@@ -13,7 +13,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
 use ballast_sim::oracle::{Outcome, Value};
 use ballast_sim::scene::{Asked, Scene, ScriptHost, failure, play};
-use ballast_volume::command::{SetViewsV1, VolumeCommand};
+use ballast_volume::command::{SetSnapshotsV1, VolumeCommand};
 
 use crate::away::{purge_logs, replace_disk};
 use crate::pools::{small_pools, writer};
@@ -196,13 +196,13 @@ fn a_readers_lease_stands_beside_the_volumes_and_its_end_stops_the_reader() {
 async fn a_late_cut(scene: Scene) {
     let _writer = writer(&scene, N2).await;
     let taken = scene.snapshot().await;
-    let revision = scene.member(N2).state().views().revision();
+    let revision = scene.member(N2).state().snapshots().revision();
     scene.delete_snapshot(&taken).await;
     scene.audit().await;
-    let (leader, late) = (scene.member(N2), SetViewsV1::new(revision, &[taken.id], &[], false));
+    let (leader, late) = (scene.member(N2), SetSnapshotsV1::new(revision, &[taken.id], &[], false));
     let proposed = scene.ask(N2, |_| async move {
-        leader.control(VolumeCommand::SetViews(late)).await.expect("it leads");
-        leader.state().views().iter().count()
+        leader.control(VolumeCommand::SetSnapshots(late)).await.expect("it leads");
+        leader.state().snapshots().iter().count()
     });
     assert_eq!(proposed.await, 0, "a deleted snapshot is cut again");
     scene.end().await;

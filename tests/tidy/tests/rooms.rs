@@ -13,7 +13,7 @@ type Floors = &'static [&'static [&'static str]];
 const NODE: Floors = &[
     &["node"],
     &["server"],
-    &["rooms"],
+    &["modules"],
     &["offline"],
     &["admin"],
     &["hosts"],
@@ -36,8 +36,6 @@ const STORE: Floors = &[
     &["segment"],
     &["format"],
     &["entry", "types"],
-    &["map"],
-    &["place"],
     &["limits"],
 ];
 
@@ -46,8 +44,8 @@ const ADMIN: Floors = &[
     &["pools", "snapshots"],
     &["leases", "verify", "volumes"],
     &["status"],
-    &["picture", "promise"],
-    &["access", "change", "errors", "lineage"],
+    &["provisioning", "status_report"],
+    &["access", "ancestry", "change", "errors"],
 ];
 
 /// The first names of the paths in `text`, which is a path or a group in braces.

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_cluster::{Replica as Peer, ReplicaState};
+use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::entry::{Body, WriteData};
 use ballast_raft_store::replica::{DamagedBlock, ReadError, Replica};
 use ballast_raft_store::types::{EntryPayload, LogId, log_id, term_of};
@@ -23,7 +24,7 @@ const FETCH_MAX: std::time::Duration = std::time::Duration::from_secs(5);
 /// Asks for the bytes of one block.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct BlockV1 {
-    /// The branch.
+    /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
     /// The block.
@@ -96,7 +97,7 @@ impl Groups {
             state.replicas_of(group_id).filter(|replica| replica.node != own).copied().collect()
         };
         let ask = BlockV1 {
-            branch: wanted.branch.0,
+            branch: ONLY_BRANCH,
             block: wanted.block,
             sequence: wanted.sequence.0,
             crc: wanted.crc,
@@ -126,8 +127,10 @@ impl Groups {
     /// Answers a peer that asks for a block.
     pub(crate) async fn answer_block(&self, frame: &Frame, ask: BlockV1) -> CallReply {
         let group = self.addressed_by(frame)?;
+        if ask.branch != ONLY_BRANCH {
+            return Err(refused(format!("branch {} is not supported", ask.branch)));
+        }
         let wanted = DamagedBlock {
-            branch: ballast_block::BranchId(ask.branch),
             block: ask.block,
             sequence: ballast_block::Sequence(ask.sequence),
             crc: ask.crc,

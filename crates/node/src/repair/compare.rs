@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{BranchId, Feature, GroupId, NodeId, ReplicaId, Sequence};
+use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence};
+use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{Stretch, Written};
 use ballast_volume::group::Group;
 use prost::Message;
@@ -122,7 +123,7 @@ impl Repair {
         };
         let applied = stretch.applied.ok_or_else(|| refused(CompareError::Resyncing))?;
         let written = stretch.written.into_iter().map(|it| ChangeV1 {
-            branch: it.branch.0,
+            branch: ONLY_BRANCH,
             start: it.start,
             count: it.crcs.len() as u64,
             sequence: it.sequence.0,
@@ -139,7 +140,6 @@ impl Repair {
 impl StretchV1 {
     pub(crate) fn stretch(&self) -> Stretch {
         let written = self.written.iter().map(|it| Written {
-            branch: BranchId(it.branch),
             start: it.start,
             sequence: Sequence(it.sequence),
             crcs: it.crcs.clone(),
@@ -169,7 +169,7 @@ pub(crate) async fn ask(
         let frame = Frame { group_id, to, ..plain };
         decode(repair.links.call(node, Lane::Data, frame, ANSWER_MAX).await?.body)?
     };
-    let is_block = |it: &ChangeV1| it.start < BLOCKS_MAX;
+    let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < BLOCKS_MAX;
     if said.next <= ask.from || !said.written.iter().all(is_block) {
         return Err(refused("its answer is about no blocks").into());
     }
@@ -186,11 +186,11 @@ pub(crate) fn members(repair: &Repair, group_id: GroupId) -> Vec<Member> {
 }
 
 /// What a block holds: the write that made it, and its checksum.
-type Version = (BranchId, Sequence, u32);
+type Version = (Sequence, u32);
 
 fn versions(stretch: &Stretch, range: &Range<u64>) -> BTreeMap<u64, Version> {
     let blocks = stretch.written.iter().flat_map(|it| {
-        let versions = it.crcs.iter().map(|&crc| (it.branch, it.sequence, crc));
+        let versions = it.crcs.iter().map(|&crc| (it.sequence, crc));
         (it.start..).zip(versions)
     });
     blocks.filter(|(block, _)| range.contains(block)).collect()
@@ -207,7 +207,7 @@ fn differing(before: &Stretch, theirs: &Stretch, after: &Stretch, range: &Range<
     let [before, theirs, after] = [before, theirs, after].map(|it| versions(it, range));
     let differs = |block: &&u64| {
         let (mine, other) = (before.get(block), theirs.get(block));
-        let is_late = |(_, sequence, _): &Version| Some(*sequence) > known;
+        let is_late = |(sequence, _): &Version| Some(*sequence) > known;
         // A hole has no sequence: the block may have been written and trimmed between the two
         // samples.
         let may_be_later = mine.is_none() && other.is_some_and(is_late);
@@ -300,10 +300,9 @@ pub(crate) async fn evidence(repair: &Repair, group_id: GroupId, block: u64) -> 
     let mut sides = Vec::new();
     for (node, replica) in members(repair, group_id) {
         let said = ask(repair, group_id, (node, replica), wanted).await;
-        let holds = said.map_err(|error| error.to_string()).map(|said| {
-            let found = versions(&said.stretch(), &(block..block + 1)).remove(&block);
-            found.map(|(_, sequence, crc)| (sequence, crc))
-        });
+        let holds = said
+            .map_err(|error| error.to_string())
+            .map(|said| versions(&said.stretch(), &(block..block + 1)).remove(&block));
         sides.push(Side { node, replica, holds });
     }
     let said: Vec<String> = sides.iter().map(ToString::to_string).collect();
@@ -319,7 +318,6 @@ mod tests {
     /// A sample of a replica at sequence `applied`, with blocks as (block, write, checksum).
     fn stretch(applied: u64, blocks: &[(u64, u64, u32)]) -> Stretch {
         let written = blocks.iter().map(|&(start, sequence, crc)| Written {
-            branch: BranchId(1),
             start,
             sequence: Sequence(sequence),
             crcs: vec![crc],

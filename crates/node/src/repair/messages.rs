@@ -1,6 +1,7 @@
 //! The wire format of resync pages. Fields are only ever added.
 
-use ballast_block::{BranchId, Sequence};
+use ballast_block::Sequence;
+use ballast_raft_store::ONLY_BRANCH;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, DiffRecord, SnapshotV1, Snapshots,
 };
@@ -63,7 +64,7 @@ pub struct ResyncPageV1 {
 /// A change.
 #[derive(Clone, PartialEq, Message)]
 pub struct ChangeV1 {
-    /// The branch.
+    /// Always [`ONLY_BRANCH`].
     #[prost(uint32, tag = "1")]
     pub branch: u32,
     /// First block.
@@ -105,7 +106,7 @@ pub fn encode_page(page: DiffPage) -> (ResyncPageV1, Vec<Bytes>) {
                 crcs.to_vec()
             }
         };
-        let (branch, sequence) = (record.branch.0, record.sequence.0);
+        let (branch, sequence) = (ONLY_BRANCH, record.sequence.0);
         ChangeV1 { branch, start: record.start, count: record.count, sequence, crcs, damaged }
     });
     let partly = page.partly.map(|sequence| sequence.0);
@@ -120,6 +121,9 @@ pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, Pe
     let mut blocks = payload.first().cloned().unwrap_or_default();
     let mut records = Vec::with_capacity(page.records.len());
     for change in page.records {
+        if change.branch != ONLY_BRANCH {
+            return Err(PeerError::Refused(format!("branch {} is not supported", change.branch)));
+        }
         let content = if change.crcs.is_empty() {
             DiffChange::Hole
         } else if change.damaged {
@@ -132,7 +136,6 @@ pub fn decode_page(page: ResyncPageV1, payload: &[Bytes]) -> Result<DiffPage, Pe
             DiffChange::Data { crcs: change.crcs.into(), payload: blocks.split_to(bytes) }
         };
         records.push(DiffRecord {
-            branch: BranchId(change.branch),
             start: change.start,
             count: change.count,
             sequence: Sequence(change.sequence),

@@ -314,7 +314,12 @@ fn snapshot(number: u8) -> SnapshotId {
     SnapshotId::from_bytes([number; 16])
 }
 
-fn set_snapshots(state: &mut VolumeState, revision: u64, ids: [&[u8]; 2], end: bool) -> ViewChange {
+fn set_snapshots(
+    state: &mut VolumeState,
+    revision: u64,
+    ids: [&[u8]; 2],
+    end: bool,
+) -> SnapshotChange {
     let [cut, delete] = ids.map(|all| all.iter().copied().map(snapshot).collect::<Vec<_>>());
     let command = VolumeCommand::SetSnapshots(SetSnapshotsV1::new(revision, &cut, &delete, end));
     match state.decide(&Command::control(command.to_log())) {
@@ -333,8 +338,8 @@ fn a_snapshot_is_cut_once_and_never_again_by_an_older_revision() {
     assert_eq!(set_snapshots(&mut state, 2, [&[1, 2], &[]], false).cut, [snapshot(2)]);
     let cuts: Vec<_> = state.snapshots().iter().map(|(_, cut)| cut.sequence.0).collect();
     assert_eq!(cuts, [1, 2]);
-    assert_eq!(set_snapshots(&mut state, 4, [&[], &[1, 9]], false).forget, [snapshot(1)]);
-    assert_eq!(set_snapshots(&mut state, 3, [&[1], &[]], false), ViewChange::default());
+    assert_eq!(set_snapshots(&mut state, 4, [&[], &[1, 9]], false).delete, [snapshot(1)]);
+    assert_eq!(set_snapshots(&mut state, 3, [&[1], &[]], false), SnapshotChange::default());
     assert_eq!((state.snapshots().revision(), state.snapshots().get(snapshot(1))), (4, None));
 }
 
@@ -347,7 +352,7 @@ fn the_end_comes_after_the_cuts_of_its_entry_and_fences_every_writer() {
     assert_eq!((change.cut, change.end), (vec![snapshot(1)], Some(Sequence(2))));
     assert_eq!(write(&mut state, 7, 1, 2), rejected(Rejection::StaleGeneration));
     assert!(attach(&mut state, 8, 1).refusal().is_some());
-    assert_eq!(set_snapshots(&mut state, 3, [&[2], &[]], true), ViewChange::default());
+    assert_eq!(set_snapshots(&mut state, 3, [&[2], &[]], true), SnapshotChange::default());
 
     let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
     assert_eq!(hex, include_str!("../golden/state-v4.txt").trim());

@@ -112,7 +112,7 @@ impl Ballast {
         rotten: Option<NodeId>,
     ) -> Result<(), Finding> {
         let (name, group_id) = (&volume.name, volume.group_id);
-        let with_head = volume.origin.is_some() && !volume.headless;
+        let with_head = volume.ancestry.is_some() && !volume.headless;
         let mut first = BTreeMap::new();
         for &id in nodes {
             let read = self.call(world, id, volume.shard, move |node| async move {
@@ -162,7 +162,8 @@ impl Ballast {
 }
 
 fn has_history(volume: &Volume) -> bool {
-    volume.phase != VolumePhase::Deleting && (volume.views_revision > 0 || volume.origin.is_some())
+    volume.phase != VolumePhase::Deleting
+        && (volume.snapshot_revision > 0 || volume.ancestry.is_some())
 }
 
 /// What the replica lacks to be compared.
@@ -172,7 +173,8 @@ fn unsettled(volume: &Volume, member: &VolumeGroup) -> Option<String> {
         return Some(format!("is {:?}", replica.condition()));
     }
     let recorded: BTreeSet<SnapshotId> = volume.snapshots.iter().map(|it| it.id).collect();
-    let cut: BTreeMap<_, _> = state.views().iter().map(|(id, cut)| (id, cut.sequence)).collect();
+    let cut: BTreeMap<_, _> =
+        state.snapshots().iter().map(|(id, cut)| (id, cut.sequence)).collect();
     if !cut.keys().eq(&recorded) {
         return Some(format!("has the snapshots {cut:?} in its state, the cluster {recorded:?}"));
     }
@@ -181,7 +183,7 @@ fn unsettled(volume: &Volume, member: &VolumeGroup) -> Option<String> {
 }
 
 async fn sums(member: &VolumeGroup, with_head: bool) -> Result<Sums, String> {
-    let cuts: Vec<_> = member.state().views().iter().map(|(id, cut)| (id, cut.size)).collect();
+    let cuts: Vec<_> = member.state().snapshots().iter().map(|(id, cut)| (id, cut.size)).collect();
     let mut sums = Sums::new();
     for (id, size) in cuts {
         sums.insert(Some(id), snapshot_sum(member, id, size).await?);

@@ -5,7 +5,6 @@ use ballast_block::BlockRange;
 use ballast_block::checksum::crc32;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_raft_store::replica::{ReadContent, ReadError};
-use ballast_volume::state::ROOT_BRANCH;
 use ballast_volume::volume_group::VolumeGroup;
 
 use crate::oracle::stamp;
@@ -19,7 +18,7 @@ pub(super) async fn digest(member: &VolumeGroup, blocks: u64) -> Result<u64, Rea
     while start < blocks {
         let range = BlockRange::new(start, STEP.min((blocks - start) as u32));
         let mut block = start;
-        for part in member.group().replica().read(ROOT_BRANCH, range).await? {
+        for part in member.group().replica().read(range).await? {
             if let ReadContent::Data(data) = &part.content {
                 digest ^= digest_of(block, data);
             }

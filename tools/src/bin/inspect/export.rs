@@ -94,7 +94,9 @@ impl Copy {
             kept.name.as_deref() == snapshot || Some(&*kept.id.to_string()) == snapshot
         };
         let problem = match snapshot {
-            None if !self.volume.as_ref().is_ok_and(|it| it.views.has_ended()) => return Ok(None),
+            None if !self.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended()) => {
+                return Ok(None);
+            }
             None => "was deleted; give --snapshot with one of its snapshots".to_owned(),
             Some(wanted) => match self.snapshots.iter().find(is) {
                 Some(kept) => return Ok(Some(kept)),
@@ -170,7 +172,7 @@ async fn copies_of(pool: &SalvagedPool) -> Vec<Copy> {
     let mut copies = Vec::new();
     for replica in volumes {
         let volume = replay_log(&replica).await.map_err(|error| error.to_string());
-        let mut cuts: Vec<_> = volume.iter().flat_map(|volume| volume.views.iter()).collect();
+        let mut cuts: Vec<_> = volume.iter().flat_map(|volume| volume.snapshots.iter()).collect();
         cuts.retain(|(id, _)| replica.has_snapshot(*id));
         cuts.sort_by_key(|(_, cut)| cut.sequence);
         let kept = cuts.into_iter().map(|(id, cut)| Kept { id, name: name(id), size: cut.size });

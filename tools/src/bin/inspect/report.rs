@@ -161,7 +161,7 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             json!({
                 "volume": copy.name(), "id": copy.id(), "replica": copy.replica.id().to_string(),
                 "size": volume.ok().map(|it| it.size), "problem": volume.err(),
-                "deleted": volume.is_ok_and(|it| it.views.has_ended()),
+                "deleted": volume.is_ok_and(|it| it.snapshots.has_ended()),
                 "snapshots": copy.snapshots.iter().map(
                     |it| json!({"id": it.id.to_string(), "name": it.name, "size": it.size})
                 ).collect::<Vec<_>>(),
@@ -182,7 +182,7 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             Err(problem) => ("?".into(), problem.clone()),
         };
         let replica = copy.replica.id().to_string();
-        let is_deleted = copy.volume.as_ref().is_ok_and(|it| it.views.has_ended());
+        let is_deleted = copy.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended());
         let last = if is_deleted { last + ", deleted" } else { last };
         text += &row(copy.name(), &copy.id(), &replica, &size, &last);
         for kept in &copy.snapshots {
