@@ -14,7 +14,7 @@ use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
 use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flusher};
-use ballast_env::network::{Address, Network};
+use ballast_env::network::Address;
 use ballast_node::cluster::Marks;
 use ballast_node::config::{Founder, NodeConfig};
 use ballast_node::peers::identity::Identity;
