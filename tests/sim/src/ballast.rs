@@ -6,6 +6,7 @@ mod bounds;
 mod copies;
 mod digest;
 mod never_forgets;
+mod observe;
 mod parts;
 mod process;
 mod replace;
@@ -47,7 +48,7 @@ use crate::world::World;
 
 pub use self::acts::Act;
 pub use self::parts::{Parts, parts_of};
-pub use self::replicas::ReplicaDigest;
+pub use self::replicas::ReplicaView;
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.
@@ -75,6 +76,8 @@ struct Inner {
     replacements: RefCell<BTreeMap<NodeId, ReplicaId>>,
     /// Number of checkpoints requested; used to rotate through the shards.
     checkpoints: Cell<u32>,
+    /// The longest election timeout, where it is not the product's.
+    election_max: Cell<Option<Duration>>,
 }
 
 impl Ballast {
@@ -91,7 +94,13 @@ impl Ballast {
             formatted: RefCell::default(),
             replacements: RefCell::default(),
             checkpoints: Cell::new(0),
+            election_max: Cell::new(None),
         }))
+    }
+
+    /// Sets the longest election timeout of the nodes that start from now on.
+    pub fn set_election_max(&self, longest: Duration) {
+        self.0.election_max.set(Some(longest));
     }
 
     /// All storage nodes.
@@ -121,6 +130,7 @@ impl Ballast {
         config.level_after = Duration::from_millis(self.0.sizes.level_after_ms);
         config.level_at_founding = self.0.sizes.level_after_ms == LEVEL_AT_ONCE_MS;
         config.raft.reads = self.0.sizes.reads;
+        config.raft.election_max = self.0.election_max.get().unwrap_or(config.raft.election_max);
         config.scrub_period = self.0.sizes.scrub_period;
         config.sleep_after = self.0.sizes.sleep_after;
         // Only its knob turns it on: it hides from reads what a script has damaged.

@@ -20,8 +20,9 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, ReplicaDigest};
+use crate::ballast::{Act, Ballast, ReplicaView};
 use crate::claim::{Claim, USED_BLOCKS};
+use crate::coverage::Mark;
 use crate::history::{self, Administrator};
 use crate::host::workload::Host;
 use crate::machine::{Crash, MachineOptions};
@@ -50,8 +51,8 @@ const YIELD_MS: u64 = 30_000;
 /// How long the first start may take, in milliseconds of virtual time.
 const START_MS: u64 = 60_000;
 
-/// Runs the plan of `seed`.
-pub fn simulate(ballast: Ballast, seed: u64, plan: Plan, verbose: bool) -> Report {
+/// Runs the plan of `seed`. Its faults go on until all of `reach` were reached.
+pub fn simulate(ballast: Ballast, seed: u64, plan: Plan, reach: &[Mark], verbose: bool) -> Report {
     run(seed, |world| async move {
         world.trace().set_verbose(verbose);
         world.plant(plan.planted);
@@ -60,7 +61,7 @@ pub fn simulate(ballast: Ballast, seed: u64, plan: Plan, verbose: bool) -> Repor
         let cluster = Cluster::new(ballast, world.clone(), plan);
         let failure = tokio::select! {
             biased;
-            ended = cluster.phases() => ended.err(),
+            ended = cluster.phases(reach) => ended.err(),
             broken = cluster.ballast.watch(&world) => Some(Failure::Forgets(broken)),
         };
         if let Some(failure) = &failure {
@@ -131,7 +132,7 @@ impl Cluster {
         }
     }
 
-    async fn phases(&self) -> Result<(), Failure> {
+    async fn phases(&self, reach: &[Mark]) -> Result<(), Failure> {
         self.start_all();
         let prepared = self.ballast.prepare(&self.world);
         self.within(START_MS, "the cluster forms", prepared).await?;
@@ -149,7 +150,7 @@ impl Cluster {
         let supervising = nemesis.clone();
         tokio::task::spawn_local(async move { supervising.supervise().await });
         self.world.net().set_flips(&self.world, &self.nodes, self.plan.flip_rate);
-        self.safety(&nemesis).await?;
+        self.safety(&nemesis, reach).await?;
         let away = if self.claims.is_empty() { nemesis.away() } else { None };
         self.set_gone(away, true);
         nemesis.heal();
@@ -284,14 +285,18 @@ impl Cluster {
         Ok(())
     }
 
-    async fn safety(&self, nemesis: &Nemesis) -> Result<(), Failure> {
+    async fn safety(&self, nemesis: &Nemesis, reach: &[Mark]) -> Result<(), Failure> {
         let end = self.world.now_ms() + self.plan.safety_ms;
         let enough = || {
             self.answered() >= self.plan.steps && nemesis.made() >= self.plan.fault_count
                 || self.answered() >= 2 * self.plan.steps
         };
-        while !enough() && self.world.now_ms() < end {
+        let missing = || self.world.coverage().missing(reach);
+        while !(enough() && missing().is_empty()) && self.world.now_ms() < end {
             self.world.sleep_ms(100).await;
+            if !reach.is_empty() {
+                self.ballast.observe(&self.world);
+            }
             if self.answered() >= self.plan.steps / 2 {
                 let until = nemesis.next_ms().saturating_sub(RUN_UP_MS);
                 self.hosts.borrow().iter().for_each(|(_, host)| host.idle_until(until));
@@ -300,7 +305,7 @@ impl Cluster {
             self.unharmed.set(nemesis.rotten().is_none() && nemesis.whole().is_none());
             self.check_nodes(false)?;
         }
-        Ok(())
+        if missing().is_empty() { Ok(()) } else { Err(Failure::Unreached(missing())) }
     }
 
     async fn liveness(&self) -> Result<(), Failure> {
@@ -419,7 +424,7 @@ impl Cluster {
         let what = "all replicas apply the same entries";
         let digests = self.within(self.plan.liveness_ms, what, self.level_replicas(rotten)).await?;
         for (node, replica) in &digests {
-            let at_one_position = |other: &&(NodeId, ReplicaDigest)| {
+            let at_one_position = |other: &&(NodeId, ReplicaView)| {
                 let is_readable = replica.digest.is_none() || other.1.digest.is_some();
                 (other.1.volume, other.1.applied) == (replica.volume, replica.applied)
                     && is_readable
@@ -437,7 +442,7 @@ impl Cluster {
     /// Waits until each volume's replicas have applied the same entries, and returns them all.
     ///
     /// A rotten node may be unable to open or read its pool, so after a while it is not required.
-    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaDigest)> {
+    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaView)> {
         let volumes = self.ballast.volumes();
         let claimed = self.claims.iter().filter(|claim| claim.last().is_some());
         let claimed = claimed.map(|claim| (claim.index(), volumes[0].replicas as usize));

@@ -7,6 +7,7 @@
 pub mod ballast;
 pub mod claim;
 pub mod cluster;
+pub mod coverage;
 pub mod env;
 pub mod history;
 pub mod host;

@@ -18,6 +18,7 @@ use ballast_env::raft_runtime::RateScope;
 use ballast_env::spawn::AnyFuture;
 use tokio::task::LocalSet;
 
+use crate::coverage::Mark;
 use crate::env::SimEnv;
 use crate::env::disk::DiskState;
 use crate::rng::Rng;
@@ -296,6 +297,7 @@ impl Machine {
     fn bury(&self, process: &Process, crash: Crash) {
         process.alive.set(false);
         self.0.world.note(format!("{} crash {crash:?}", self.0.id));
+        self.0.world.coverage().mark(Mark::Crash);
         drop(process.tasks.take());
         self.0.disk.crash(crash);
         self.0.world.net().crash(&self.0.world, self.0.id, process.number, crash);

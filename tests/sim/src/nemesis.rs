@@ -15,6 +15,7 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 
 use crate::ballast::Ballast;
+use crate::coverage::Mark;
 use crate::env::disk::DiskFaults;
 use crate::env::network::Link;
 use crate::machine::Crash;
@@ -294,9 +295,13 @@ impl Nemesis {
         let wanted = answered() + self.rng.between(1, 8);
         tokio::task::spawn_local(async move {
             let end = world.now_ms() + 3_000;
+            let mut done = u64::MAX;
             while answered() < wanted && world.now_ms() < end && !calm.get() {
+                done = world.coverage().count(Mark::WriteDone);
                 world.sleep_ms(1).await;
             }
+            let at_write = world.coverage().count(Mark::WriteDone) > done;
+            world.coverage().mark_if(at_write && !calm.get(), Mark::PowerLossAtWrite);
             for node in nodes {
                 node.disk().set_faults(DiskFaults::default());
                 if !calm.get() {

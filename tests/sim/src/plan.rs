@@ -144,6 +144,12 @@ impl Plan {
         }
     }
 
+    /// Makes the writers send large writes and few trims, so that they use up their volumes soon.
+    pub fn fill_pools(&mut self) {
+        let mix = &mut self.mix;
+        (mix.request_blocks_max, mix.read_rate, mix.zero_rate) = (64, 200_000, 20_000);
+    }
+
     /// Makes the writers NVMe hosts. Those need leases, have whole blocks, and repeat requests.
     pub fn use_nvme(&mut self) {
         let mix = &mut self.mix;

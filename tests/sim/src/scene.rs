@@ -60,23 +60,21 @@ pub fn play<F: Future<Output = ()>>(
     });
 }
 
-/// Runs `script` with these sizes and an optional planted bug, and returns its failure message, if
-/// any. Tests use this to prove that a script can fail.
-pub fn failure<F: Future<Output = ()>>(
-    seed: u64,
+/// Asserts that `script` fails with these sizes and an optional planted bug, and that its message
+/// contains `expected`. Tests use this to prove that a script can fail, and for its reason.
+#[track_caller]
+pub fn fails<F: Future<Output = ()>>(
     sizes: Sizes,
     planted: impl Into<Option<PlantedBug>>,
+    expected: &str,
     script: impl FnOnce(Scene) -> F + Send + 'static,
-) -> Option<String> {
+) {
     // Use a separate thread, because panics are recorded per thread.
     let planted = planted.into();
-    let playing = std::thread::spawn(move || play(seed, sizes, planted, script));
-    let panic = playing.join().err()?;
-    let text = panic.downcast_ref::<String>().cloned();
-    Some(
-        text.or_else(|| panic.downcast_ref::<&str>().map(|text| (*text).to_owned()))
-            .unwrap_or_default(),
-    )
+    let playing = std::thread::spawn(move || play(0, sizes, planted, script));
+    let Err(panic) = playing.join() else { panic!("the script passes with {planted:?}") };
+    let said = panic.downcast_ref::<String>().map_or("(no text)", String::as_str);
+    assert!(said.contains(expected), "with {planted:?} it must fail by `{expected}`, not: {said}");
 }
 
 /// A running cluster with one script.

@@ -49,6 +49,9 @@ pub struct Sizes {
     pub moved: Option<NodeId>,
 }
 
+/// Size in blocks of a volume that does not fit the smallest pools.
+const OVERFULL_BLOCKS: u64 = 16 << 10;
+
 /// As in the product: longer than any run.
 const LEVEL_AFTER_MS: u64 = RISE_AFTER.as_millis() as u64;
 
@@ -106,7 +109,7 @@ impl Sizes {
             // Larger than a small pool. With several replicas, only if every node holds every
             // volume; otherwise one pool might have to hold the data that filled two others.
             volume_blocks: if small && rng.chance(300_000) && (replicas == 1 || replicas == nodes) {
-                16 << 10
+                OVERFULL_BLOCKS
             } else {
                 *rng.pick(&[1 << 10, 1 << 10, islands::VOLUME_BLOCKS])
             },
@@ -131,6 +134,11 @@ impl Sizes {
         };
         let rises = sizes.level_after_ms != LEVEL_AFTER_MS;
         sizes.with_snapshots(rises && Rng::named(seed, "snapshots", 0).chance(500_000))
+    }
+
+    /// With the smallest pools, and volumes that do not fit them and lie on every node.
+    pub fn overfull(self) -> Self {
+        Self { pool_bytes: 96 << 20, volume_blocks: OVERFULL_BLOCKS, replicas: self.nodes, ..self }
     }
 
     /// With snapshots or without. They need a feature level that rises.

@@ -2,6 +2,7 @@
 
 use crate::ballast::{Ballast, Sizes};
 use crate::cluster::{Report, simulate};
+use crate::coverage::Mark;
 use crate::plan::Plan;
 
 /// A pool that the snapshots of a run do not fill. NVMe hosts would wait for ever for one that they
@@ -20,6 +21,10 @@ pub struct Order<'a> {
     pub snapshots: Option<bool>,
     /// Whether writers use NVMe.
     pub nvme: bool,
+    /// Whether the hosts write more than the pools hold.
+    pub full: bool,
+    /// The faults go on until these marks are reached; the run fails if they never are.
+    pub reach: &'a [Mark],
     /// Print every event to standard error.
     pub verbose: bool,
     /// Overrides parts of the seed's plan.
@@ -35,12 +40,18 @@ impl Order<'_> {
         if self.nvme && sizes.snapshots {
             sizes.pool_bytes = sizes.pool_bytes.max(UNFILLED_POOL_BYTES);
         }
+        if self.full {
+            sizes = sizes.overfull();
+        }
         let ballast = Ballast::new(self.seed, sizes);
         let mut plan = Plan::of(self.seed, self.steps, &ballast);
         if self.nvme {
             plan.use_nvme();
         }
+        if self.full {
+            plan.fill_pools();
+        }
         (self.adjust)(&mut plan);
-        simulate(ballast, self.seed, plan, self.verbose)
+        simulate(ballast, self.seed, plan, self.reach, self.verbose)
     }
 }

@@ -18,6 +18,7 @@ use tokio::sync::Notify;
 use tokio::task::LocalSet;
 use tokio::time::Instant;
 
+use crate::coverage::Coverage;
 use crate::env::disk::DiskState;
 use crate::env::network::NetState;
 use crate::knobs::Knobs;
@@ -36,6 +37,7 @@ struct Inner {
     seed: u64,
     start: Instant,
     trace: Trace,
+    coverage: Coverage,
     queue: RefCell<BTreeMap<(Instant, u64), Action>>,
     queued: Cell<u64>,
     earlier: Notify,
@@ -80,6 +82,7 @@ impl World {
             seed,
             start: Instant::now(),
             trace: Trace::default(),
+            coverage: Coverage::default(),
             queue: RefCell::default(),
             queued: Cell::new(0),
             earlier: Notify::new(),
@@ -151,6 +154,11 @@ impl World {
     /// The trace.
     pub fn trace(&self) -> &Trace {
         &self.0.trace
+    }
+
+    /// The coverage marks.
+    pub fn coverage(&self) -> &Coverage {
+        &self.0.coverage
     }
 
     /// Notes an event now.

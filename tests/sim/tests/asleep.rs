@@ -1,15 +1,19 @@
 //! Scripts for idle volumes, which sleep without ticks or heartbeats, and for concurrent writes to
 //! parts of one block.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::knobs::Knob;
-use ballast_node::node::Node;
-use ballast_sim::ballast::{Sizes, volume_name};
+use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
+use ballast_volume::group::RaftSettings;
+use openraft::async_runtime::WatchReceiver;
+
+use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -23,7 +27,7 @@ const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 const SOON_MS: u64 = 10_000;
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }
@@ -77,44 +81,55 @@ fn a_wake_moves_no_leader_and_refuses_no_write() {
     holds(a_volume_wakes);
 }
 
+/// Volumes of the next script: so many that their random delays surely differ widely.
+const MANY: usize = 16;
+
+/// The range of election timeouts in that script, in milliseconds. The product's range is narrower
+/// than a tick of a group's timer, which would spread the elections as much as the jitter does.
+const JITTER_MS: u64 = 3_000;
+
 /// A node that leads several sleeping volumes dies. Only those wake, and not all at once, which
 /// would flood the survivors with elections (hazard **election-storm**).
 async fn a_leader_of_many_dies(scene: Scene) {
-    const MANY: usize = 9;
-    let member = |node, volume| scene.ballast.member(node, volume).expect("all have all");
-    let sleeps = |node, volume| member(node, volume).group().is_asleep();
-    let volumes: Vec<usize> = (0..MANY).collect();
-    for volume in [1, 5, 7].map(volume_name) {
-        let move_it = move |node: Node| async move { node.admin().move_leader(&volume, N2).await };
-        scene.ask(N2, move_it).await.expect("all is well");
+    let shortest = RaftSettings::default().election_min;
+    scene.ballast.set_election_max(shortest + Duration::from_millis(JITTER_MS));
+    scene.nodes().into_iter().for_each(|id| scene.machine(id).crash(Crash::Kill));
+    scene.heal();
+    scene.level().await;
+    let (led, other) = (1..MANY, 0);
+    for (volume, to) in led.clone().map(|it| (it, N2)).chain([(other, N1)]) {
+        scene.select(volume);
+        scene.until("it has a leader", || scene.leader().is_some()).await;
+        scene.move_leader(to).await;
     }
-    let all_sleep = || volumes.iter().all(|&it| scene.nodes().into_iter().all(|id| sleeps(id, it)));
-    scene.until("all volumes sleep", all_sleep).await;
-    let leads = |node, volume| member(node, volume).group().leading_term().is_some();
-    let led_by = |node| volumes.iter().copied().filter(move |&it| leads(node, it)).count();
-    let most = scene.nodes().into_iter().max_by_key(|&id| led_by(id)).expect("a node");
-    let (led, others): (Vec<usize>, Vec<usize>) = volumes.iter().partition(|&&it| leads(most, it));
-    assert!(led.len() > 2 && !others.is_empty(), "{most} leads {led:?}");
-    scene.machine(most).crash(Crash::Kill);
-    let left: Vec<NodeId> = scene.nodes().into_iter().filter(|&id| id != most).collect();
-    let mut elected = BTreeMap::new();
+    let group =
+        |id, volume| scene.ballast.member(id, volume).expect("all have all").group().clone();
+    let sleeps = |volume| scene.nodes().into_iter().all(|id| group(id, volume).is_asleep());
+    scene.until("all volumes sleep", || (0..MANY).all(sleeps)).await;
+    // Until the timers of the followers have run out, those would delay the elections.
+    scene.world.sleep_ms(3 * JITTER_MS).await;
+    let term = |id, volume| group(id, volume).raft().metrics().borrow_watched().current_term;
+    let before: Vec<_> = (0..MANY).map(|volume| term(N2, volume)).collect();
+    scene.machine(N2).crash(Crash::Kill);
+    let (left, mut campaigned) = ([N1, N3], BTreeMap::new());
     let all_are_led = || {
-        let now = scene.world.now_ms();
-        let found = led.iter().filter(|&&it| left.iter().any(|&id| leads(id, it)));
-        found.for_each(|&it| _ = elected.entry(it).or_insert(now));
-        elected.len() == led.len()
+        let begun = led.clone().filter(|&it| left.iter().any(|&id| term(id, it) > before[it]));
+        begun.for_each(|it| _ = campaigned.entry(it).or_insert(scene.world.now_ms()));
+        led.clone().all(|it| left.iter().any(|&id| group(id, it).leading_term().is_some()))
     };
-    scene.until_within(SOON_MS, "the others lead what it led", all_are_led).await;
-    let moments: BTreeSet<u64> = elected.into_values().collect();
-    assert!(moments.len() > 1, "all at once: {moments:?}");
-    assert!(others.iter().all(|&it| left.iter().all(|&id| sleeps(id, it))), "no need to wake");
+    scene.until_within(SOON_MS + JITTER_MS, "the others lead what it led", all_are_led).await;
+    let mut moments: Vec<u64> = campaigned.into_values().collect();
+    moments.sort_unstable();
+    let spread = moments[moments.len() - 1] - moments[0];
+    assert!(spread > JITTER_MS / 5, "all campaigned within {spread} ms: {moments:?}");
+    assert!(left.iter().all(|&id| group(id, other).is_asleep()), "no need to wake");
     scene.end().await;
 }
 
 #[test]
 fn only_volumes_whose_leader_died_wake_and_their_elections_are_staggered() {
-    for seed in 0..SEEDS {
-        play(seed, Sizes { volumes: 9, ..Sizes::default() }, None, a_leader_of_many_dies);
+    for seed in seeds(SEEDS) {
+        play(seed, Sizes { volumes: MANY, ..Sizes::default() }, None, a_leader_of_many_dies);
     }
 }
 

@@ -128,12 +128,12 @@ fn a_replica_returns_through_snapshots_by_a_resync() {
 
 #[test]
 fn a_resync_of_only_the_newest_versions_is_found() {
-    finds(PlantedBug::OnlyNewestVersions, returns_aside);
+    finds(PlantedBug::OnlyNewestVersions, "None was seen although", returns_aside);
 }
 
 #[test]
 fn a_resync_that_learns_of_snapshots_after_their_versions_is_found() {
-    finds(PlantedBug::SnapshotsAfterVersions, returns_aside);
+    finds(PlantedBug::SnapshotsAfterVersions, "None was seen although", returns_aside);
 }
 
 #[test]
@@ -167,7 +167,7 @@ fn a_snapshot_made_during_a_resync_has_what_it_must() {
 
 #[test]
 fn a_resync_with_versions_beyond_its_pin_is_found() {
-    finds(PlantedBug::VersionsBeyondView, is_cut_during_the_transfer);
+    finds(PlantedBug::VersionsBeyondView, "None was seen although", is_cut_during_the_transfer);
 }
 
 /// Until the log brings the deletion, the replica may serve a reader that has not heard of it.
@@ -192,7 +192,11 @@ fn a_snapshot_deleted_during_a_resync_arrives_whole() {
 
 #[test]
 fn a_pin_that_does_not_hold_its_snapshots_is_found() {
-    finds(PlantedBug::PinWithoutSnapshots, is_deleted_during_the_transfer);
+    finds(
+        PlantedBug::PinWithoutSnapshots,
+        "None was seen although",
+        is_deleted_during_the_transfer,
+    );
 }
 
 /// Each new offer has other snapshots than the one before.

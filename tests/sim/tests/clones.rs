@@ -68,7 +68,7 @@ fn a_clones_trim_hides_its_base_on_every_replica() {
 
 #[test]
 fn a_trim_that_shows_the_base_again_is_found() {
-    finds(PlantedBug::TrimShowsBase, a_clone_is_trimmed);
+    finds(PlantedBug::TrimShowsBase, "the clone differs", a_clone_is_trimmed);
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn sources_are_deleted_before_their_clones_and_go_with_the_last() {
 
 #[test]
 fn a_base_that_is_deleted_under_its_clone_is_found() {
-    finds(PlantedBug::BaseForgotten, sources_go_first);
+    finds(PlantedBug::BaseForgotten, "can't be read: blocks", sources_go_first);
 }
 
 /// Node 3 returns alone, and must have the base before it applies anything of its source's log.
@@ -157,7 +157,7 @@ fn a_base_is_on_the_disk_before_its_clone() {
 
 #[test]
 fn a_clone_that_is_made_before_the_checkpoint_is_found() {
-    finds(PlantedBug::CloneBeforeCheckpoint, power_fails_after_the_birth);
+    finds(PlantedBug::CloneBeforeCheckpoint, "and a checkpoint has", power_fails_after_the_birth);
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn clones_on_a_new_disk_wait_for_their_base_and_share_it() {
 
 #[test]
 fn a_missing_base_that_is_taken_for_an_empty_one_is_found() {
-    finds(PlantedBug::MissingBaseIsEmpty, a_pool_is_replaced);
+    finds(PlantedBug::MissingBaseIsEmpty, "was seen although", a_pool_is_replaced);
 }
 
 /// A clone that is made while a new disk fills has a voter without its base. That one acknowledges

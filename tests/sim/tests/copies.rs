@@ -18,6 +18,8 @@ use ballast_sim::machine::{Crash, Machine, MachineOptions, ip_of};
 use ballast_sim::scene::{Scene, play};
 use tokio::io::AsyncWriteExt;
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -29,7 +31,7 @@ const SEEDS: u64 = 3;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }

@@ -16,6 +16,8 @@ use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::scene::{Scene, play};
 use ballast_sim::world::run;
 
+use crate::tier::seeds;
+
 const HOST: NodeId = NodeId(1_001);
 const OTHER_HOST: NodeId = NodeId(1_002);
 const SEEDS: u64 = 2;
@@ -89,7 +91,7 @@ fn stalls(seed: u64, links: &'static [(u32, u32)]) -> (u64, u64) {
 }
 
 fn check(links: &'static [(u32, u32)], limit_ms: u64) {
-    let all: Vec<(u64, u64)> = (0..SEEDS).map(|seed| stalls(seed, links)).collect();
+    let all: Vec<(u64, u64)> = seeds(SEEDS).map(|seed| stalls(seed, links)).collect();
     println!("{links:?}: {all:?}");
     for (seed, (during, after)) in all.into_iter().enumerate() {
         assert!(during <= limit_ms, "seed {seed}: no answer for {during} ms during {links:?}");
@@ -103,11 +105,6 @@ fn a_follower_that_cannot_send_stalls_nobody() {
 }
 
 #[test]
-fn a_follower_that_cannot_receive_stalls_nobody() {
-    check(&[(1, 3), (2, 3)], 500);
-}
-
-#[test]
 fn a_leader_that_cannot_send_is_replaced() {
     check(&[(2, 1), (2, 3)], 6_000);
 }
@@ -117,31 +114,15 @@ fn a_leader_that_cannot_receive_is_replaced() {
     check(&[(1, 2), (3, 2)], 6_000);
 }
 
-/// The leader keeps its majority: only the node that serves the host can tell that it must move.
-#[test]
-fn a_leader_that_cannot_send_to_the_serving_node_moves() {
-    check(&[(2, 1)], 8_000);
-}
-
-#[test]
-fn a_leader_that_cannot_receive_from_the_serving_node_moves() {
-    check(&[(1, 2)], 8_000);
-}
-
 #[test]
 fn a_leader_that_the_serving_node_cannot_reach_moves() {
     check(&[(1, 2), (2, 1)], 8_000);
 }
 
-#[test]
-fn a_cut_between_followers_is_not_noticed() {
-    check(&[(1, 3), (3, 1)], 500);
-}
-
 /// A host that loses power never closes its connection. Another must still get the volume.
 #[test]
 fn a_dead_host_keeps_nobody_out_for_long() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         run(seed, |world| async move {
             let scene = Scene::start(world.clone(), Sizes::default()).await;
             let first = load(&scene, HOST, 1);
@@ -173,4 +154,29 @@ fn a_node_that_has_moved_is_followed_without_a_majority() {
         assert!(scene.node(NodeId(1)).admin().is_linked(NodeId(3)));
         scene.end().await;
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn a_follower_that_cannot_receive_stalls_nobody() {
+        check(&[(1, 3), (2, 3)], 500);
+    }
+
+    /// The leader keeps its majority: only the serving node can tell that it must move.
+    #[test]
+    fn a_leader_that_cannot_send_to_the_serving_node_moves() {
+        check(&[(2, 1)], 8_000);
+    }
+
+    #[test]
+    fn a_leader_that_cannot_receive_from_the_serving_node_moves() {
+        check(&[(1, 2)], 8_000);
+    }
+
+    #[test]
+    fn a_cut_between_followers_is_not_noticed() {
+        check(&[(1, 3), (3, 1)], 500);
+    }
 }

@@ -11,7 +11,6 @@ use ballast_block::{AlignedBuf, NodeId};
 use ballast_env::clock::Clock;
 use ballast_env::disk::{Disk, File, OpenMode};
 use ballast_env::network::{Address, Listener, Network};
-use ballast_env::spawn::Spawn;
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::env::network::Link;
 use ballast_sim::machine::{Crash, MachineOptions, ip_of};

@@ -9,11 +9,13 @@ use ballast_env::planted::PlantedBug;
 use ballast_node::node::Node;
 use ballast_raft_store::format::geometry::SEGMENTS_OFFSET;
 use ballast_raft_store::replica::Health;
-use ballast_sim::ballast::{POOL, Sizes};
+use ballast_sim::ballast::{POOL, Sizes, parts_of};
 use ballast_sim::env::disk::{DiskFaults, Forgets};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, ScriptHost, failure, play};
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+
+use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -24,7 +26,7 @@ const SEEDS: u64 = 3;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }
@@ -115,7 +117,7 @@ async fn a_follower_forgets_a_resync(scene: Scene) {
 
 #[test]
 fn a_follower_that_forgot_a_resync_catches_up() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { retention_bytes: 1 << 20, ..Sizes::default() };
         play(seed, sizes, None, a_follower_forgets_a_resync);
     }
@@ -240,7 +242,7 @@ async fn a_young_pool_loses_a_header(scene: Scene, node: NodeId, nth: usize) -> 
     scene.until("it has all", || scene.last_index(node) == scene.last_index(N2)).await;
     scene.world.sleep_ms(500).await;
     scene.machine(node).crash(Crash::PowerLoss);
-    let heads = scene.ballast.parts(&scene.world.disk(node), Path::new(POOL)).heads;
+    let heads = parts_of(&scene.world.disk(node), Path::new(POOL)).heads;
     rot(&scene, node, *heads.get(nth)?);
     scene.start_node(node);
     scene.until("it runs", || scene.ballast.running(node).is_some()).await;
@@ -306,7 +308,7 @@ fn suspects_among_five_nodes_learn_their_log_end_before_the_leader_changes() {
     let sizes = Sizes { nodes: 5, replicas: 5, ..Sizes::default() };
     let (n4, n5) = (NodeId(4), NodeId(5));
     for (suspects, down) in [(&[N1][..], &[n4, n5][..]), (&[N1, N3], &[n4, n5]), (&[N1, N3], &[])] {
-        for seed in 0..SEEDS {
+        for seed in seeds(SEEDS) {
             let script = |scene| of_five_some_have_lost_their_end(scene, suspects, down);
             play(seed, sizes, None, script);
         }
@@ -423,6 +425,5 @@ fn a_suspect_is_not_cleared_by_a_commit_of_an_older_term() {
 #[test]
 fn a_suspect_that_is_cleared_too_early_is_found() {
     let script = a_new_leader_announces_an_old_commit;
-    let found = failure(0, Sizes::default(), PlantedBug::EarlyClear, script);
-    assert!(found.as_ref().is_some_and(|it| it.contains("is cleared with")), "{found:?}");
+    fails(Sizes::default(), PlantedBug::EarlyClear, "is cleared with", script);
 }

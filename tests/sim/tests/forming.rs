@@ -11,6 +11,8 @@ use ballast_sim::ballast::{Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 
 const PATIENCE_MS: u64 = 60_000;
@@ -70,7 +72,7 @@ async fn is_usable(scene: Scene, after_ms: u64) {
 
 #[test]
 fn a_volume_is_ready_only_when_its_first_entry_is_durable() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         for after_ms in 0..FORMED_MS {
             play(seed, Sizes::default(), None, |scene| is_usable(scene, after_ms));
         }
@@ -137,7 +139,7 @@ async fn is_made_without(scene: Scene, away: NodeId) {
 
 #[test]
 fn a_volume_is_made_while_a_node_is_away() {
-    for seed in 0..4 {
+    for seed in seeds(4) {
         for away in 1..=3 {
             play(seed, Sizes::default(), None, |scene| is_made_without(scene, NodeId(away)));
         }
@@ -189,7 +191,7 @@ async fn loses_a_disk_too(scene: Scene) {
 #[test]
 fn a_volume_gets_all_its_replicas_in_the_end() {
     let sizes = Sizes { nodes: 5, replicas: 3, level_after_ms: 240, ..Sizes::default() };
-    for seed in 0..4 {
+    for seed in seeds(4) {
         play(seed, sizes, None, loses_a_disk_too);
     }
 }

@@ -1,192 +1,219 @@
-//! One test per guarantee that the simulator checks, named after it (`docs/internals/testing.md`) and run
-//! under the faults that threaten it; and one test per planted bug.
+//! One test per guarantee that the simulator checks, named after it and run under the faults that
+//! threaten it; and a search for each planted bug that no script finds.
 //!
-//! The checks are in `tests/sim/src/oracle/` and `tests/sim/src/cluster.rs`. Every run applies all of them.
+//! The checks are in `tests/sim/src/oracle/` and `tests/sim/src/cluster.rs`. Every run applies all
+//! of them.
 
-use std::process::Command;
+use crate::program::{passes, simulate};
+use crate::tier::seeds;
 
-/// Returns whether the seeds pass, and the output.
-fn simulate(arguments: &[&str]) -> (bool, String) {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_simulate"));
-    let output = command.args(arguments).output().expect("the program was built for this test");
-    (output.status.success(), String::from_utf8_lossy(&output.stdout).into_owned())
-}
-
+/// Runs the seed `first` with these faults until they have led to the coverage `marks`; the long
+/// tier runs the next seed too.
 #[track_caller]
-fn holds(seeds: &str, faults: &str) {
-    let (seeds, faults) = (format!("--seeds={seeds}"), format!("--faults={faults}"));
-    let (good, said) = simulate(&[&seeds, &faults, "--steps=600", "--every=700"]);
-    assert!(good, "{said}");
+fn holds(first: u64, faults: &str, marks: &str) {
+    for seed in seeds(2).map(|nth| first + nth) {
+        passes(&format!("--seed={seed} --steps=600 --every=700 --faults={faults} --reach={marks}"));
+    }
 }
 
 #[test]
 fn durable_on_majority() {
-    holds("1000..1002", "power-loss-after-answer,slow-writes");
+    holds(1001, "power-loss-after-answer,slow-writes", "power-loss-at-write");
 }
 
 #[test]
 fn linearizable() {
-    holds("1002..1004", "isolate-from-nodes,cut-one-way,stop");
+    holds(1002, "isolate-from-nodes,cut-one-way,stop", "read-beside-deposed-leader");
 }
 
 #[test]
 fn atomic_write() {
-    holds("1004..1006", "kill-soon,power-loss-of-all");
+    holds(1004, "kill-soon,power-loss-of-all", "crash-during-write");
 }
 
 #[test]
 fn fenced() {
-    holds("1006..1008", "isolate,reset-connections,kill");
+    holds(1006, "isolate,reset-connections,kill", "fenced-write");
 }
 
 #[test]
 fn checked() {
-    holds("1008..1010", "rot,read-errors,kill");
+    holds(1008, "rot,read-errors,kill", "damage-found");
 }
 
 #[test]
 fn bounded() {
-    holds("1010..1012", "stop,stall-disk,slow-link");
+    holds(1010, "stop,stall-disk,slow-link", "peer-backlog");
 }
 
 #[test]
 fn recoverable() {
-    holds("1012..1014", "power-loss-of-all,kill,checkpoint-and-crash");
+    holds(1012, "power-loss-of-all,kill,checkpoint-and-crash", "replay");
 }
 
 #[test]
 fn never_forgets() {
-    holds("1014..1016", "fail-writes,power-loss,checkpoint-and-crash");
-}
-
-/// Like `holds`, with claims: volumes that are repeatedly created, formatted and deleted.
-#[track_caller]
-fn holds_claimed(seeds: &str, faults: &str) {
-    let (seeds, faults) = (format!("--seeds={seeds}"), format!("--faults={faults}"));
-    let (good, said) = simulate(&[&seeds, &faults, "--claims=2", "--steps=600", "--every=700"]);
-    assert!(good, "{said}");
+    holds(1014, "fail-writes,power-loss,checkpoint-and-crash", "pool-failed");
+    holds(1, "forget-writes,lose-votes", "suspect-cleared,replica-freed");
 }
 
 #[test]
 fn one_writer() {
-    holds_claimed("1016..1018", "isolate,cut-one-way,stop");
+    holds(1016, "isolate,cut-one-way,stop --claims=2", "fenced-write");
 }
 
 #[test]
 fn never_format_data() {
-    holds_claimed("1018..1020", "kill,isolate-from-nodes,power-loss-of-all");
+    holds(1018, "kill,isolate-from-nodes,power-loss-of-all --claims=2", "format-refused");
 }
 
 #[test]
 fn point_in_time() {
     let faults = "--faults=kill-soon,isolate-from-nodes,crash-in-install,move-leaders";
-    let (good, said) = simulate(&["--seeds=1020..1023", faults, "--snapshots=true", "--steps=600"]);
-    assert!(good && !said.contains("snapshots 0 "), "{said}");
-}
-
-/// These seeds have a volume about as large as its pools.
-#[test]
-fn nothing_lost_when_full() {
-    for seed in ["15", "47"] {
-        let (good, said) = simulate(&["--seed", seed]);
-        assert!(good, "{said}");
+    for seed in seeds(3).map(|nth| 1020 + nth) {
+        let options = "--snapshots=true --steps=600 --reach=crash-during-snapshot";
+        passes(&format!("--seed={seed} {faults} {options}"));
     }
 }
 
-/// Asserts that some seed fails with the bug and passes without it. `first` is the seed that last
-/// found it. Product changes alter what seeds do, so later seeds are tried too.
+#[test]
+fn nothing_lost_when_full() {
+    for seed in seeds(2).map(|nth| 1023 + nth) {
+        passes(&format!("--seed={seed} --full --steps=600 --reach=pool-full,write-held"));
+    }
+}
+
+/// A read returned a value that a later write had replaced.
+const STALE: &str = "was seen although";
+
+/// Asserts that some seed fails with the bug, in one of the `expected` ways, and passes without it.
+/// Any other failure does not count. `first` is the seed that last found it. Product changes alter
+/// what seeds do, so later seeds are tried too.
 #[track_caller]
-fn is_found(bug: &str, first: u64, options: &str) {
-    let options: Vec<&str> = options.split_whitespace().collect();
-    let (plant, seeds) = (format!("--plant={bug}"), format!("--seeds={first}..{}", first + 200));
-    let (_, said) = simulate(&[&[&plant, &seeds, "--until-failure"], &options[..]].concat());
-    let failed = said.lines().find(|line| line.contains("FAILED"));
-    let seed = failed.and_then(|line| line.split(' ').nth(1));
-    let seed = seed.unwrap_or_else(|| panic!("{bug} was not found: {said}"));
-    let (good, said) = simulate(&[&["--seed", seed], &options[..]].concat());
-    assert!(good, "it fails without {bug}, too: {said}");
-}
-
-#[test]
-fn acknowledging_before_the_flush_is_found() {
-    is_found("early-ack", 0, "");
-}
-
-#[test]
-fn a_leader_that_resumes_its_term_is_found() {
-    is_found("leader-restore", 19, "--faults=kill-soon,slow-disk,restart-in-turn --every=400");
-}
-
-#[test]
-fn a_skipped_read_gate_is_found() {
-    let options =
-        "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";
-    is_found("skipped-read-gate", 24, options);
-}
-
-#[test]
-fn a_cleaner_that_frees_a_live_block_is_found() {
-    is_found("live-block-freed", 15, "");
-}
-
-#[test]
-fn a_checkpoint_above_the_durable_watermark_is_found() {
-    is_found("early-checkpoint", 17, "--faults=checkpoint-and-crash,slow-disk --every=400");
-}
-
-#[test]
-fn formatting_that_is_bound_to_nobody_is_found() {
-    is_found("loose-formatting", 7, "--claims=1");
-}
-
-#[test]
-fn epochs_that_begin_anew_with_a_volume_are_found() {
-    is_found("epochs-anew", 7, "--claims=1");
-}
-
-#[test]
-fn suspects_that_vote_for_nobody_are_found() {
-    is_found("idle-suspects", 10, "--faults=rot-on-several");
+fn is_found(bug: &str, first: u64, options: &str, expected: &[&str]) {
+    let mut others = Vec::new();
+    for seed in first..first + 200 {
+        let (_, said) = simulate(&format!("--seed={seed} --plant={bug} {options}"));
+        let Some(failure) = said.lines().find(|line| line.contains("FAILED")) else { continue };
+        let why = said.lines().find(|line| line.starts_with(&format!("seed {seed}: ")));
+        if why.is_some_and(|why| expected.iter().any(|text| why.contains(text))) {
+            passes(&format!("--seed={seed} {options}"));
+            return;
+        }
+        others.push(why.unwrap_or(failure).to_owned());
+    }
+    panic!("{bug} never led to {expected:?}; other failures: {others:#?}");
 }
 
 #[test]
 fn a_replica_that_is_freed_while_it_votes_is_found() {
-    is_found("early-free", 1, "--faults=lose-votes");
+    is_found("early-free", 1, "--faults=lose-votes", &["is freed while it is a voter"]);
 }
 
-#[test]
-fn an_install_that_begins_anew_after_a_crash_is_found() {
-    is_found("install-anew", 26, "--faults=crash-in-install --every=3000");
-}
+mod long {
+    use super::{STALE, is_found};
 
-#[test]
-fn a_request_that_moves_unseen_between_connections_is_found() {
-    is_found("hidden-moves", 32, "");
-}
+    /// A node found a block or an entry missing that no fault had touched.
+    const DAMAGE: &str = "has damage although no disk was harmed";
 
-#[test]
-fn a_lease_on_a_clock_that_stands_still_is_found() {
-    is_found(
-        "trusted-clock",
-        3,
-        "--readers=4 --steps=6000 --faults=stop,move-leaders --every=2000",
-    );
-}
+    /// Two replicas at one log position have different contents.
+    const DIVERGED: &str = " differ";
 
-#[test]
-fn a_path_that_reopens_is_found() {
-    is_found(
-        "path-reopened",
-        0,
-        "--nvme --faults=isolate-from-nodes,stop,move-leaders --every=1500",
-    );
-}
+    #[test]
+    fn acknowledging_before_the_flush_is_found() {
+        is_found("early-ack", 0, "", &[STALE]);
+    }
 
-#[test]
-fn a_path_error_for_a_command_that_runs_is_found() {
-    is_found(
-        "path-error-after-start",
-        0,
-        "--nvme --faults=isolate-from-nodes,slow-link,move-leaders",
-    );
+    #[test]
+    fn a_leader_that_resumes_its_term_is_found() {
+        is_found(
+            "leader-restore",
+            20,
+            "--faults=kill-soon,slow-disk,restart-in-turn --every=400",
+            &[STALE, DIVERGED],
+        );
+    }
+
+    #[test]
+    fn a_skipped_read_gate_is_found() {
+        let options =
+            "--faults=isolate-from-nodes --every=2000 --readers=4 --claims=0 --snapshots=false";
+        is_found("skipped-read-gate", 24, options, &[STALE]);
+    }
+
+    #[test]
+    fn a_cleaner_that_frees_a_live_block_is_found() {
+        is_found("live-block-freed", 15, "", &[DAMAGE]);
+    }
+
+    #[test]
+    fn a_checkpoint_above_the_durable_watermark_is_found() {
+        is_found(
+            "early-checkpoint",
+            17,
+            "--faults=checkpoint-and-crash,slow-disk --every=400",
+            &[DAMAGE, STALE, DIVERGED],
+        );
+    }
+
+    #[test]
+    fn formatting_that_is_bound_to_nobody_is_found() {
+        is_found("loose-formatting", 7, "--claims=1", &["which is data"]);
+    }
+
+    #[test]
+    fn epochs_that_begin_anew_with_a_volume_are_found() {
+        is_found("epochs-anew", 7, "--claims=1", &["succeeded under epoch"]);
+    }
+
+    /// This bug loses nothing: it leaves a volume without a leader.
+    #[test]
+    fn suspects_that_vote_for_nobody_are_found() {
+        is_found("idle-suspects", 10, "--faults=rot-on-several", &["no progress within"]);
+    }
+
+    #[test]
+    fn an_install_that_begins_anew_after_a_crash_is_found() {
+        is_found(
+            "install-anew",
+            26,
+            "--faults=crash-in-install --every=3000",
+            &[DAMAGE, STALE, DIVERGED],
+        );
+    }
+
+    #[test]
+    fn a_request_that_moves_unseen_between_connections_is_found() {
+        is_found("hidden-moves", 32, "", &[STALE]);
+    }
+
+    #[test]
+    fn a_lease_on_a_clock_that_stands_still_is_found() {
+        is_found(
+            "trusted-clock",
+            3,
+            "--readers=4 --steps=6000 --faults=stop,move-leaders --every=2000",
+            &[STALE],
+        );
+    }
+
+    #[test]
+    fn a_path_that_reopens_is_found() {
+        is_found(
+            "path-reopened",
+            0,
+            "--nvme --faults=isolate-from-nodes,stop,move-leaders --every=1500",
+            &[STALE],
+        );
+    }
+
+    #[test]
+    fn a_path_error_for_a_command_that_runs_is_found() {
+        is_found(
+            "path-error-after-start",
+            0,
+            "--nvme --faults=isolate-from-nodes,slow-link,move-leaders",
+            &[STALE],
+        );
+    }
 }

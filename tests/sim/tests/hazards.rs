@@ -15,29 +15,32 @@ use ballast_node::Reads;
 use ballast_sim::ballast::{POOL, Sizes, pool_of};
 use ballast_sim::env::disk::DiskFaults;
 use ballast_sim::machine::Crash;
-use ballast_sim::scene::{Scene, ScriptHost, failure, play};
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+
+use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
 
-/// Seeds per script. They vary delays and elections, not the script's steps.
 const SEEDS: u64 = 3;
 
 /// What most scripts write and read.
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }
 
 #[track_caller]
-fn finds<F: Future<Output = ()> + 'static>(bug: PlantedBug, script: fn(Scene) -> F) {
-    let found = failure(0, Sizes::default(), bug, script);
-    println!("{bug:?}: {found:?}");
-    assert!(found.is_some(), "{bug:?} was not found");
+fn finds<F: Future<Output = ()> + 'static>(
+    bug: PlantedBug,
+    expected: &str,
+    script: fn(Scene) -> F,
+) {
+    fails(Sizes::default(), bug, expected, script);
 }
 
 /// A host that writes through node 2, which leads.
@@ -117,7 +120,11 @@ async fn a_leader_dies_before_its_own_flush(scene: Scene) {
 #[test]
 fn a_leader_that_dies_before_its_own_flush_never_resumes_its_term() {
     holds(a_leader_dies_before_its_own_flush);
-    finds(PlantedBug::LeaderRestore, a_leader_dies_before_its_own_flush);
+    finds(
+        PlantedBug::LeaderRestore,
+        "at one log position differ",
+        a_leader_dies_before_its_own_flush,
+    );
 }
 
 /// Guarantee **durable-on-majority**: two of three nodes have the write in memory, none on disk. If
@@ -140,7 +147,7 @@ async fn disks_hang(scene: Scene) {
 #[test]
 fn an_answer_needs_a_majority_of_disks() {
     holds(disks_hang);
-    finds(PlantedBug::EarlyAck, disks_hang);
+    finds(PlantedBug::EarlyAck, "was seen although", disks_hang);
 }
 
 /// The leader is cut off from its peers but not from hosts (hazard **stale-lease-read**).
@@ -161,7 +168,7 @@ async fn a_leader_is_cut_off(scene: Scene) {
 #[test]
 fn a_leader_that_was_cut_off_serves_no_read() {
     holds(a_leader_is_cut_off);
-    finds(PlantedBug::SkippedReadGate, a_leader_is_cut_off);
+    finds(PlantedBug::SkippedReadGate, "was seen although", a_leader_is_cut_off);
 }
 
 /// The leader's lease depends on node 3, which restarts. If node 3 voted at once, node 1 would
@@ -273,7 +280,7 @@ async fn a_leader_is_stopped(scene: Scene) {
 #[test]
 fn a_stopped_leader_serves_no_stale_read_when_it_resumes() {
     holds(a_leader_is_stopped);
-    finds(PlantedBug::SkippedReadGate, a_leader_is_stopped);
+    finds(PlantedBug::SkippedReadGate, "was seen although", a_leader_is_stopped);
 }
 
 /// The leader's machine is paused with its clocks frozen. On resuming, its lease still looks valid,
@@ -295,19 +302,14 @@ async fn the_leaders_machine_is_paused(scene: Scene) {
 
 #[test]
 fn a_read_that_asks_a_majority_needs_no_clock() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { reads: Reads::ReadIndex, ..Sizes::default() };
         play(seed, sizes, None, the_leaders_machine_is_paused);
         play(seed, Sizes::default(), None, the_leaders_machine_is_paused);
     }
     // Lease reads do fail here, as the guide warns.
-    let found = failure(
-        0,
-        Sizes { reads: Reads::Lease, ..Sizes::default() },
-        None,
-        the_leaders_machine_is_paused,
-    );
-    assert!(found.is_some_and(|said| said.contains("was seen")), "a lease needs a clock that runs");
+    let by_lease = Sizes { reads: Reads::Lease, ..Sizes::default() };
+    fails(by_lease, None, "was seen although", the_leaders_machine_is_paused);
 }
 
 /// A volume's only replica is killed just as it acknowledges a write. After the restart it finds
@@ -330,7 +332,7 @@ async fn a_lone_leader_is_killed_with_its_answer(scene: Scene) {
 
 #[test]
 fn a_lone_leader_that_restarts_reads_only_in_a_new_term() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { nodes: 1, replicas: 1, ..Sizes::default() };
         play(seed, sizes, None, a_lone_leader_is_killed_with_its_answer);
     }
@@ -391,7 +393,7 @@ fn a_rolled_back_pool_is_refused_and_replaced() {
 
 #[test]
 fn a_rolled_back_pool_of_a_further_shard_is_refused_and_replaced() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { shards: 2, volumes: 2, ..Sizes::default() };
         play(seed, sizes, None, |scene| a_pool_goes_back(scene, ShardId(1)));
     }
@@ -447,6 +449,7 @@ async fn an_answer_comes_before_the_own_flush(scene: Scene) {
     let durable = covered.clone();
     scene.ballast.checkpoint(&scene.world, N2, move || durable.set(true));
     scene.world.sleep_ms(3_000).await;
+    assert!(!covered.get(), "a checkpoint covered what was not durable");
     let lost = DiskFaults { lose_in_flight: true, ..Default::default() };
     scene.world.disk(N2).set_faults(lost);
     scene.machine(N2).crash(Crash::PowerLoss);
@@ -455,14 +458,17 @@ async fn an_answer_comes_before_the_own_flush(scene: Scene) {
     for id in scene.nodes() {
         assert_eq!(scene.ballast.damage(id), None, "{id}");
     }
-    assert!(!covered.get(), "a checkpoint covered what was not durable");
     scene.end().await;
 }
 
 #[test]
 fn a_checkpoint_waits_until_the_entries_it_covers_are_durable() {
     holds(an_answer_comes_before_the_own_flush);
-    finds(PlantedBug::EarlyCheckpoint, an_answer_comes_before_the_own_flush);
+    finds(
+        PlantedBug::EarlyCheckpoint,
+        "covered what was not durable",
+        an_answer_comes_before_the_own_flush,
+    );
 }
 
 /// Log retained per volume in `a_follower_hangs`, in bytes.
@@ -507,7 +513,7 @@ async fn a_follower_hangs(scene: Scene) {
 
 #[test]
 fn a_follower_that_hangs_pins_no_log() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { retention_bytes: RETENTION, ..Sizes::default() };
         play(seed, sizes, None, a_follower_hangs);
     }

@@ -12,6 +12,8 @@ use ballast_sim::oracle::Outcome;
 use ballast_sim::oracle::stamp::written_by;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -81,7 +83,7 @@ async fn one_whole_copy_comes_late(scene: Scene) {
 
 #[test]
 fn an_acknowledged_write_is_not_outvoted_by_those_who_lack_its_payload() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, one_whole_copy_comes_late);
     }
 }
@@ -105,7 +107,7 @@ async fn a_follower_restarts(scene: Scene) {
 
 #[test]
 fn a_follower_that_lacks_its_last_payload_goes_on_under_the_same_leader() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_follower_restarts);
     }
 }
@@ -143,7 +145,7 @@ async fn torn_everywhere(scene: Scene, away: Option<NodeId>) {
 
 #[test]
 fn a_write_that_was_torn_everywhere_keeps_nobody_from_serving() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         for away in [None, Some(N2), Some(N3)] {
             play(seed, Sizes::default(), None, |scene| torn_everywhere(scene, away));
         }
@@ -215,7 +217,7 @@ async fn a_leader_cannot_send_what_its_follower_has(scene: Scene, elector: NodeI
 
 #[test]
 fn a_dead_disk_and_a_rotten_entry_on_the_next_leader_stop_nobody() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         for elector in [N1, N3] {
             let script = |scene| a_leader_cannot_send_what_its_follower_has(scene, elector);
             play(seed, Sizes::default(), None, script);

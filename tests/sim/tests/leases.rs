@@ -13,6 +13,8 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -27,7 +29,7 @@ const FORCED_MS_MAX: u64 = 10_000;
 const PATIENCE_MS: u64 = 60_000;
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, &script);
     }
 }

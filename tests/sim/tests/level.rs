@@ -7,6 +7,8 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
 
+use crate::tier::seeds;
+
 const SEEDS: u64 = 4;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
@@ -57,7 +59,7 @@ async fn crashes_while_it_rises(scene: Scene) {
 /// The delay is so short that the level rises between two crashes, or during one.
 #[test]
 fn all_members_decide_alike() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { shards: 2, volumes: 2, level_after_ms: 240, ..Sizes::default() };
         play(seed, sizes, None, crashes_while_it_rises);
     }
@@ -85,7 +87,7 @@ async fn largest_writes_begin_anywhere(scene: Scene) {
 
 #[test]
 fn a_maximum_size_write_is_atomic_at_any_sector_offset() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { level_after_ms: 240, ..Sizes::default() };
         play(seed, sizes, None, largest_writes_begin_anywhere);
     }

@@ -9,6 +9,8 @@ use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
 use ballast_volume::group::Group;
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -64,7 +66,7 @@ async fn start(scene: &Scene, nodes: &[NodeId]) {
 
 #[test]
 fn after_a_restart_of_all_nodes_groups_elect_a_few_at_a_time() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         play(seed, Sizes::default(), None, async |scene| {
             many_volumes_lose_power(&scene).await;
             let (nodes, mut most) = ([N1, N2, N3], 0);

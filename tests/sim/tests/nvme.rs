@@ -7,12 +7,13 @@ use ballast_nvme_tcp::AnaState::{Inaccessible, NonOptimized, Optimized};
 use ballast_sim::ballast::{Act, Sizes, volume_name};
 use ballast_sim::host::nbd::{Command, NbdError};
 use ballast_sim::machine::Crash;
-use ballast_sim::scene::{Scene, failure, play};
+use ballast_sim::scene::{Scene, fails, play};
 
 use crate::nvme_device::{Device, leased};
+use crate::tier::seeds;
 
 fn with_seeds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F + Copy) {
-    (0..4).for_each(|seed| play(seed, Sizes::default(), None, script));
+    seeds(4).for_each(|seed| play(seed, Sizes::default(), None, script));
 }
 
 #[test]
@@ -149,8 +150,12 @@ async fn a_deaf_standby_opens(scene: Scene) {
 #[test]
 fn a_standby_that_misses_every_event_opens_by_polling() {
     with_seeds(a_deaf_standby_opens);
-    let failed = failure(0, Sizes::default(), Some(PlantedBug::NobodyLooks), a_deaf_standby_opens);
-    assert!(failed.is_some_and(|why| why.contains("an open path within 10 s")));
+    fails(
+        Sizes::default(),
+        PlantedBug::NobodyLooks,
+        "an open path within 10 s",
+        a_deaf_standby_opens,
+    );
 }
 
 /// The host uses all optimized paths in turn, and the first one's node does not know of its pause.
@@ -179,6 +184,5 @@ async fn a_paused_node_wakes_beside_its_successor(scene: Scene) {
 fn a_host_abandons_a_paused_path_before_it_writes_on_the_next() {
     let script = a_paused_node_wakes_beside_its_successor;
     with_seeds(script);
-    let failed = failure(0, Sizes::default(), Some(PlantedBug::OpensOptimized), script);
-    assert!(failed.as_ref().is_some_and(|why| why.contains("a stale read")), "{failed:?}");
+    fails(Sizes::default(), PlantedBug::OpensOptimized, "a stale read", script);
 }

@@ -116,19 +116,6 @@ async fn overload(scene: &Scene, depth: u64) -> (f64, u64) {
     figures
 }
 
-#[test]
-fn queues_that_outlast_the_hosts_timeout_are_repeated_and_still_get_done() {
-    let sizes = Sizes { volumes: 4, volume_blocks: 8 << 10, ..Sizes::default() };
-    play(0, sizes, None, |scene| async move {
-        let (slowdown, losses) = overload(&scene, 32).await;
-        assert!(losses > 0 && slowdown < 3.0, "{slowdown} times as long, {losses} losses");
-    });
-    play(0, sizes, None, |scene| async move {
-        let (slowdown, losses) = overload(&scene, 4).await;
-        assert!(losses == 0 && slowdown < 1.2, "{slowdown} times as long, {losses} losses");
-    });
-}
-
 /// `BALLAST_SIM_VOLUMES` sets their number.
 #[test]
 fn disks_that_stall_for_five_seconds_end_no_path_of_many_volumes() {
@@ -150,4 +137,21 @@ fn disks_that_stall_for_five_seconds_end_no_path_of_many_volumes() {
             assert_eq!(losses(&devices), before, "with {stalled:?} stalled");
         }
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn queues_that_outlast_the_hosts_timeout_are_repeated_and_still_get_done() {
+        let sizes = Sizes { volumes: 4, volume_blocks: 8 << 10, ..Sizes::default() };
+        play(0, sizes, None, |scene| async move {
+            let (slowdown, losses) = overload(&scene, 32).await;
+            assert!(losses > 0 && slowdown < 3.0, "{slowdown} times as long, {losses} losses");
+        });
+        play(0, sizes, None, |scene| async move {
+            let (slowdown, losses) = overload(&scene, 4).await;
+            assert!(losses == 0 && slowdown < 1.2, "{slowdown} times as long, {losses} losses");
+        });
+    }
 }

@@ -11,6 +11,8 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Asked, Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -67,7 +69,7 @@ async fn a_follower_fails(scene: Scene) {
 
 #[test]
 fn a_follower_whose_disk_fails_acknowledges_nothing() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_follower_fails);
     }
 }
@@ -93,7 +95,7 @@ async fn a_leader_fails(scene: Scene) {
 
 #[test]
 fn a_leader_whose_disk_fails_acknowledges_nothing() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_leader_fails);
     }
 }
@@ -114,7 +116,7 @@ async fn a_checkpoint_fails(scene: Scene) {
 
 #[test]
 fn a_checkpoint_that_fails_stops_the_pool() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_checkpoint_fails);
     }
 }
@@ -314,7 +316,7 @@ async fn a_resync_breaks(scene: Scene) {
 
 #[test]
 fn an_interrupted_resync_resumes_where_it_stopped() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let volume_blocks = CHANGED;
         let sizes = Sizes { retention_bytes: 1 << 20, volume_blocks, ..Sizes::default() };
         play(seed, sizes, None, a_resync_breaks);
@@ -372,14 +374,6 @@ async fn all_pools_are_slow(scene: Scene, write_bytes_per_ms: u64) {
     scene.end().await;
 }
 
-#[test]
-fn slow_pools_make_progress_and_write_nothing_twice() {
-    let sizes = Sizes { pool_bytes: 8 << 30, volume_blocks: 32 << 10, ..Sizes::default() };
-    for rate in [1_500, 5_000] {
-        play(0, sizes, None, |scene| all_pools_are_slow(scene, rate));
-    }
-}
-
 /// Hazard **head-of-line-blocking**: one write occupies a connection for longer than followers wait
 /// for a heartbeat.
 #[test]
@@ -397,4 +391,16 @@ fn heartbeats_do_not_wait_behind_payload() {
         assert_eq!(term(), Some(before.0));
         scene.end().await;
     });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn slow_pools_make_progress_and_write_nothing_twice() {
+        let sizes = Sizes { pool_bytes: 8 << 30, volume_blocks: 32 << 10, ..Sizes::default() };
+        for rate in [1_500, 5_000] {
+            play(0, sizes, None, |scene| all_pools_are_slow(scene, rate));
+        }
+    }
 }

@@ -6,11 +6,13 @@ use std::path::Path;
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
 use ballast_cluster::LeaseMode;
 use ballast_node::offline::recover::{Fate, RecoverError};
-use ballast_sim::ballast::{POOL, Sizes};
+use ballast_sim::ballast::{POOL, Sizes, parts_of};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, play};
 use openraft::async_runtime::WatchReceiver;
+
+use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -23,7 +25,7 @@ const SEEDS: u64 = 3;
 const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 
 fn holds<F: Future<Output = ()>>(sizes: Sizes, script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, sizes, None, &script);
     }
 }
@@ -111,7 +113,7 @@ async fn one_of_two_is_suspect(scene: Scene) {
     }
     scene.machine(N5).crash(Crash::PowerLoss);
     let disk = scene.world.disk(N5);
-    let heads = scene.ballast.parts(&disk, Path::new(POOL)).heads;
+    let heads = parts_of(&disk, Path::new(POOL)).heads;
     assert!(disk.rot(Path::new(POOL), *heads.last().expect("it has written")));
     scene.start_node(N5);
     scene.until("node 5 serves", || scene.is_ready(N5)).await;

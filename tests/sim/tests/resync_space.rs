@@ -14,6 +14,8 @@ use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::nemesis::start_if_down;
 use ballast_sim::world::{World, run};
 
+use crate::tier::seeds;
+
 /// Bytes of a request.
 const REQUEST: u64 = 256 << 10;
 
@@ -153,10 +155,10 @@ fn catches_up(seed: u64, crashes: u32) {
 
 #[test]
 fn a_replica_behind_catches_up_on_a_full_pool() {
-    (0..3).for_each(|seed| catches_up(seed, 0));
+    seeds(3).for_each(|seed| catches_up(seed, 0));
 }
 
 #[test]
 fn a_replica_catches_up_on_a_full_pool_despite_power_losses() {
-    (0..4).for_each(|seed| catches_up(seed, 2));
+    seeds(4).for_each(|seed| catches_up(seed, 2));
 }

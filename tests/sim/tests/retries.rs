@@ -8,6 +8,8 @@ use ballast_sim::scene::{Scene, play};
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
+use crate::tier::seeds;
+
 /// A follower may apply a write before its leader does. If it acknowledged a retry, the next read,
 /// which the leader serves, could miss the acknowledged write.
 async fn only_the_leader_answers(scene: Scene) {
@@ -44,7 +46,7 @@ async fn only_the_leader_answers(scene: Scene) {
 
 #[test]
 fn only_the_leader_acknowledges_a_retry() {
-    for seed in 0..3 {
+    for seed in seeds(3) {
         play(seed, Sizes::default(), None, only_the_leader_answers);
     }
 }

@@ -16,6 +16,8 @@ use ballast_sim::oracle::{Outcome, Value};
 use ballast_sim::scene::{Scene, ScriptHost, play};
 use openraft::async_runtime::WatchReceiver;
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -116,7 +118,7 @@ async fn an_entry_rots(scene: Scene) {
 
 #[test]
 fn rot_on_a_leader_is_survived_while_another_replica_has_the_data() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, an_entry_rots);
     }
 }
@@ -149,7 +151,7 @@ async fn a_disk_dies_under_a_read(scene: Scene) {
 
 #[test]
 fn a_read_whose_repair_stops_the_pool_is_answered_by_the_next_leader() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_disk_dies_under_a_read);
     }
 }
@@ -187,7 +189,7 @@ async fn an_entry_rots_on_two(scene: Scene) {
 
 #[test]
 fn a_write_that_rots_on_two_replicas_is_repaired_from_the_third() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, an_entry_rots_on_two);
     }
 }
@@ -225,7 +227,7 @@ async fn an_entry_that_nobody_else_has_rots(scene: Scene) {
 
 #[test]
 fn a_leader_that_can_not_send_its_log_steps_aside() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, an_entry_that_nobody_else_has_rots);
     }
 }
@@ -290,6 +292,25 @@ async fn until_whole(scene: &Scene, node: NodeId, before: ReplicaId) {
     assert_eq!(scene.replica(node), before, "a damaged map is no reason for a new replica");
 }
 
+/// The blocks that only the lost pages knew of must be free again, although nobody writes any more.
+async fn a_pool_falls_idle_after_losing_its_map(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    writer.must_write(BLOCKS).await;
+    let before = restart_without_pages(&scene, N3).await;
+    writer.must_write(BLOCKS).await;
+    scene.level().await;
+    find_damage(&scene, N3).await;
+    until_whole(&scene, N3, before).await;
+    assert_eq!(scene.ballast.audit(&scene.world, None, 60_000).await, Ok(()));
+    scene.end().await;
+}
+
+#[test]
+fn a_lost_map_leaks_no_block() {
+    play(0, Sizes::default(), None, a_pool_falls_idle_after_losing_its_map);
+}
+
 async fn until_replaced(scene: &Scene, node: NodeId, before: ReplicaId) {
     let there = || Some(scene.ballast.member(node, scene.volume())?.group().replica().id());
     let replaced = || there().is_some_and(|now| now != before && scene.voters().contains(&now));
@@ -320,7 +341,7 @@ async fn a_map_page_rots_under_load(scene: Scene) {
 #[test]
 fn a_damaged_map_is_repaired_despite_too_many_unmerged_changes() {
     let sizes = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, sizes, None, a_map_page_rots_under_load);
     }
 }
@@ -353,7 +374,7 @@ async fn a_map_page_rots_while_a_disk_is_replaced(scene: Scene) {
 
 #[test]
 fn a_damaged_map_costs_no_copy_while_a_disk_is_replaced() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_map_page_rots_while_a_disk_is_replaced);
     }
 }
@@ -385,7 +406,7 @@ async fn two_maps_rot(scene: Scene) {
 
 #[test]
 fn two_damaged_maps_of_three_stop_nobody() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, two_maps_rot);
     }
 }
@@ -445,7 +466,7 @@ async fn a_vote_is_lost(scene: Scene) {
 
 #[test]
 fn a_replica_that_lost_its_vote_is_kept_while_it_is_needed() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_vote_is_lost);
     }
 }
@@ -503,7 +524,7 @@ async fn a_disk_is_replaced_under_a_deaf_leader(scene: Scene) {
 fn a_leader_that_cannot_learn_of_a_new_member_hands_over() {
     let small = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
     let sizes = Sizes { nodes: 5, ..small };
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, sizes, None, a_disk_is_replaced_under_a_deaf_leader);
     }
 }
@@ -544,7 +565,7 @@ async fn a_damaged_replica_is_handed_the_lead(scene: Scene) {
 #[test]
 fn a_damaged_replica_declines_a_leadership_transfer() {
     let sizes = Sizes { pool_bytes: 96 << 20, volume_blocks: 1 << 10, ..Sizes::default() };
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, sizes, None, a_damaged_replica_is_handed_the_lead);
     }
 }

@@ -19,6 +19,8 @@ use ballast_sim::oracle::stamp::recognise;
 use ballast_sim::oracle::{Outcome, Value};
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -103,7 +105,7 @@ async fn a_follower_rots(scene: Scene) {
 
 #[test]
 fn rot_on_a_follower_that_nobody_reads_is_repaired() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, scrubbed(), None, a_follower_rots);
     }
 }
@@ -148,7 +150,7 @@ async fn pages_rot_behind_memory(scene: Scene) {
 
 #[test]
 fn a_map_that_is_whole_in_memory_only_is_written_anew() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, scrubbed(), None, pages_rot_behind_memory);
     }
 }
@@ -217,7 +219,7 @@ async fn replicas_differ(scene: Scene) {
 
 #[test]
 fn differing_replicas_are_reported_and_left_unchanged() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, scrubbed(), None, replicas_differ);
     }
 }
@@ -265,7 +267,7 @@ async fn all_is_well_under_load(scene: Scene) {
 
 #[test]
 fn a_comparison_under_load_raises_no_alarm() {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         play(seed, scrubbed(), None, all_is_well_under_load);
     }
 }
@@ -297,7 +299,7 @@ async fn one_is_behind(scene: Scene) {
 
 #[test]
 fn a_lagging_replica_is_reported_as_left_out_of_a_comparison() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, one_is_behind);
     }
 }

@@ -10,6 +10,8 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -25,7 +27,7 @@ const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 const UNDISTURBED_MS: u64 = 1_000;
 
 fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         let sizes = Sizes { shards: 2, volumes: 2, ..Sizes::default() };
         play(seed, sizes, None, &script);
     }

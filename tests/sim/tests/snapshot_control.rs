@@ -11,6 +11,8 @@ use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::machine::Crash;
 use ballast_sim::scene::{Scene, play};
 
+use crate::tier::seeds;
+
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
@@ -20,7 +22,7 @@ const BLOCKS: BlockRange = BlockRange { start: 0, count: 4 };
 const AT_ONCE: Duration = Duration::from_millis(95);
 
 fn holds<F: Future<Output = ()>>(sizes: Sizes, script: impl Fn(Scene) -> F) {
-    for seed in 0..2 {
+    for seed in seeds(2) {
         play(seed, Sizes { level_after_ms: 240, ..sizes }, None, |scene| async {
             let level = |id| scene.node(id).admin().cluster_state().level();
             let has_risen = || scene.nodes().into_iter().all(|id| level(id) == Level::NEWEST);

@@ -12,11 +12,12 @@ use ballast_sim::host::nbd::{Command, NbdError};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
 use ballast_sim::oracle::{Outcome, Value};
-use ballast_sim::scene::{Asked, Scene, ScriptHost, failure, play};
+use ballast_sim::scene::{Asked, Scene, ScriptHost, fails, play};
 use ballast_volume::command::{SetSnapshotsV1, VolumeCommand};
 
 use crate::away::{purge_logs, replace_disk};
 use crate::pools::{small_pools, writer};
+use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
@@ -38,16 +39,17 @@ pub fn sizes() -> Sizes {
 }
 
 pub fn holds<F: Future<Output = ()>>(script: impl Fn(Scene) -> F) {
-    (0..SEEDS).for_each(|seed| play(seed, sizes(), None, &script));
+    seeds(SEEDS).for_each(|seed| play(seed, sizes(), None, &script));
 }
 
-/// The script must fail with the bug. Another test shows that it passes without.
+/// With the bug the script must fail as `expected`. Another test shows that it passes without.
+#[track_caller]
 pub fn finds<F: Future<Output = ()>>(
     bug: PlantedBug,
+    expected: &str,
     script: impl FnOnce(Scene) -> F + Send + 'static,
 ) {
-    let found = failure(0, sizes(), bug, script);
-    println!("{}", found.unwrap_or_else(|| panic!("{bug:?} was not found")));
+    fails(sizes(), bug, expected, script);
 }
 
 fn range_of(blocks: Range<u64>) -> BlockRange {
@@ -215,7 +217,7 @@ fn a_deleted_snapshot_is_not_cut_again() {
 
 #[test]
 fn a_cut_under_an_old_revision_is_found() {
-    finds(PlantedBug::StaleCut, a_late_cut);
+    finds(PlantedBug::StaleCut, "a deleted snapshot is cut again", a_late_cut);
 }
 
 /// Overwrites from block 0 on until a write is held. Returns where that one begins.
@@ -302,7 +304,7 @@ fn a_block_lost_on_all_replicas_keeps_no_new_replica_out() {
 
 #[test]
 fn snapshots_are_refused_until_the_level_has_risen_through_restarts() {
-    for seed in 0..SEEDS {
+    for seed in seeds(SEEDS) {
         play(seed, Sizes { level_after_ms: 2_000, ..sizes() }, None, async |scene: Scene| {
             let (source, rng) = (scene.source(), scene.world.rng("crashes", 0));
             assert!(scene.history().snapshot(&source).await.is_err(), "the level is too low");

@@ -14,12 +14,17 @@ use ballast_node::node::Node;
 use ballast_raft_store::replica::ReadError;
 use ballast_volume::volume_group::{OperationReply, VolumeGroup};
 
-use super::Ballast;
 use super::digest::{digest, digest_of};
+use super::{Act, Ballast};
+use crate::machine::Crash;
+use crate::nemesis::start_if_down;
 use crate::world::World;
 
 /// Pause between two attempts, in milliseconds.
 const AGAIN_MS: u64 = 200;
+
+/// Time for a node to start and to sweep its pools, in milliseconds.
+const SWEEP_MS: u64 = 5_000;
 
 enum Finding {
     /// May pass once the cluster has settled.
@@ -135,15 +140,13 @@ impl Ballast {
         Ok(())
     }
 
-    /// Checks that the segments of each pool keep exactly the blocks that its maps refer to,
-    /// unless the pool knows of a leak that it has yet to sweep.
+    /// Checks that the segments of each pool keep exactly the blocks that its maps refer to.
     async fn count_live(&self, world: &World, id: NodeId) -> Result<(), Finding> {
         for shard in self.shards() {
             let counted = self.call(world, id, shard, |node| async move {
                 // Only a checkpoint disposes of the map of an installed resync.
                 node.pool().checkpoint().await?;
-                // A sweep waits for open segments, which an idle pool never fills.
-                match node.pool().awaits_sweep() || has_unapplied_stray(&node) {
+                match has_unapplied_stray(&node) {
                     true => Ok(None),
                     false => node.pool().count_live().await.map(Some),
                 }
@@ -153,11 +156,25 @@ impl Ballast {
                 Some(Ok(Some(Some((by_maps, by_segments))))) if by_maps == by_segments => {}
                 other => {
                     let what = format!("{id} {shard}: live blocks by maps and segments: {other:?}");
+                    if self.shard(id, shard).is_some_and(|node| node.pool().awaits_sweep()) {
+                        self.let_sweep(world, id).await;
+                    }
                     return Err(Finding::NotYet(what));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Lets the pools of an idle node finish their sweep. It leaves out segments that are open or
+    /// hold retained log, and an idle pool neither fills the former nor purges the latter. A
+    /// restart closes the open segments, and begins the next pass.
+    async fn let_sweep(&self, world: &World, id: NodeId) {
+        self.act(world, id, Act::PurgeLogs).await;
+        self.act(world, id, Act::Stop).await;
+        world.machine(id).expect("a node").crash(Crash::Kill);
+        start_if_down(self, world, id);
+        world.sleep_ms(SWEEP_MS).await;
     }
 }
 

@@ -12,6 +12,7 @@ use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, StoredMembership};
 
 use super::{Ballast, volume_name};
+use crate::coverage::{Coverage, Mark};
 use crate::world::World;
 
 /// Poll intervals in milliseconds: the usual one, and a shorter one while there is a suspect, which
@@ -56,8 +57,8 @@ pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
             }
         }
         for node in nodes {
-            let freed = watcher.freed_early(&node, ballast.0.sizes.volumes);
-            if let Some(broken) = freed.or_else(|| watcher.cleared_early(&node)) {
+            let freed = watcher.freed_early(&node, ballast.0.sizes.volumes, world.coverage());
+            if let Some(broken) = freed.or_else(|| watcher.cleared_early(&node, world.coverage())) {
                 return broken;
             }
         }
@@ -73,7 +74,7 @@ impl Watcher {
         }
     }
 
-    fn cleared_early(&mut self, node: &Node) -> Option<String> {
+    fn cleared_early(&mut self, node: &Node, coverage: &Coverage) -> Option<String> {
         let incarnation = node.identity().incarnation;
         for replica in node.pool().replicas() {
             let (id, group_id, has) = (replica.id(), replica.group_id(), replica.durable());
@@ -81,9 +82,10 @@ impl Watcher {
             let before = self.replicas.get(&id);
             let mut owed = before.and_then(|it| it.owed);
             if !is_suspect {
-                if before.is_some_and(|it| it.is_suspect && it.incarnation == incarnation)
-                    && has < owed
-                {
+                let is_cleared =
+                    before.is_some_and(|it| it.is_suspect && it.incarnation == incarnation);
+                coverage.mark_if(is_cleared, Mark::SuspectCleared);
+                if is_cleared && has < owed {
                     return Some(format!("{id} is cleared with {has:?}, and had {owed:?}"));
                 }
                 owed = owed.max(has.min(self.groups[&group_id].entry));
@@ -95,12 +97,14 @@ impl Watcher {
 
     /// Finds a replica freed while still a voter. Checks only the first `volumes` volumes, which
     /// are never deleted.
-    fn freed_early(&mut self, node: &Node, volumes: usize) -> Option<String> {
+    fn freed_early(&mut self, node: &Node, volumes: usize, coverage: &Coverage) -> Option<String> {
         node.pool().dropped().into_iter().find_map(|id| {
             let seen = self.replicas.remove(&id)?;
             let name = node.admin().cluster_state().volume_of_group(seen.group_id)?.name.clone();
-            let is_broken = seen.incarnation == node.identity().incarnation
-                && (0..volumes).any(|index| volume_name(index) == name)
+            let is_checked = seen.incarnation == node.identity().incarnation
+                && (0..volumes).any(|index| volume_name(index) == name);
+            coverage.mark_if(is_checked, Mark::ReplicaFreed);
+            let is_broken = is_checked
                 && self.groups[&seen.group_id].members.voter_ids().any(|voter| voter == id.0);
             is_broken.then(|| format!("{id} of {name} is freed while it is a voter"))
         })

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId, ShardId};
 use ballast_env::clock::Clock;
-use ballast_env::spawn::Spawn;
 use ballast_node::node::Node;
 use ballast_node::offline::format;
 use ballast_node::shards::{self, ShardWiring};
 use tokio::task::LocalSet;
 
 use super::{Ballast, pool_of};
+use crate::coverage::Mark;
 use crate::env::SimEnv;
 
 /// How long a node that can't start waits before it tries again, as its supervisor would.
@@ -43,6 +43,7 @@ impl Ballast {
         let mut failure = node.failure();
         let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
         env.world().note(format!("{id} ends: {failed:?}"));
+        env.world().coverage().mark(Mark::PoolFailed);
         env.sleep(RESTART_PAUSE).await;
     }
 
@@ -120,6 +121,7 @@ impl Ballast {
         let mut failure = node.failure();
         let failed = failure.wait_for(Option::is_some).await.map(|failure| format!("{failure:?}"));
         env.world().note(format!("{id} {shard} ends: {failed:?}"));
+        env.world().coverage().mark(Mark::PoolFailed);
         node.admin().report_failure().await;
     }
 }

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ballast_env::planted::PlantedBug;
+use ballast_sim::coverage::Mark;
 use ballast_sim::nemesis::{Fault, Faults};
 use ballast_sim::plan::Plan;
 use ballast_sim::whole::Order;
@@ -64,6 +65,12 @@ struct RunOptions {
     /// Writers use NVMe instead of NBD.
     #[arg(long)]
     nvme: bool,
+    /// Hosts write more than the pools hold.
+    #[arg(long, conflicts_with = "nvme")]
+    full: bool,
+    /// Go on with the faults until these have happened, and fail if they never do.
+    #[arg(long, value_enum, value_delimiter = ',')]
+    reach: Vec<Mark>,
     /// A bug to plant, which the seeds must find.
     #[arg(long, value_parser = Plant::parser())]
     plant: Option<Plant>,
@@ -163,6 +170,8 @@ impl RunOptions {
         arguments.extend(self.snapshots.map(|made| format!("--snapshots={made}")));
         arguments.extend(self.readers.map(|readers| format!("--readers={readers}")));
         arguments.extend(self.nvme.then(|| "--nvme".to_owned()));
+        arguments.extend(self.full.then(|| "--full".to_owned()));
+        arguments.extend(self.reach.iter().map(|mark| format!("--reach={}", name_of(*mark))));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
         arguments.extend(self.plant.map(|bug| format!("--plant={}", bug.name())));
         if !self.faults.is_empty() {
@@ -210,8 +219,8 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     // thread's random state, which would change the run.
     let run = std::thread::spawn(move || {
         let adjust = |plan: &mut Plan| of_run.adjust(plan);
-        let RunOptions { steps, claims, snapshots, nvme, .. } = of_run;
-        Order { seed, steps, claims, snapshots, nvme, verbose, adjust: &adjust }.run()
+        let RunOptions { steps, claims, snapshots, nvme, full, ref reach, .. } = of_run;
+        Order { seed, steps, claims, snapshots, nvme, full, reach, verbose, adjust: &adjust }.run()
     });
     let failure = match run.join() {
         Ok(report) => {

@@ -17,6 +17,7 @@ use futures_util::future::join_all;
 
 use super::ask::Asking;
 use super::{Claim, Instance, USED_BLOCKS};
+use crate::coverage::Mark;
 use crate::env::SimEnv;
 use crate::host::nbd::{Command, NbdClient, NbdError};
 use crate::oracle::{Author, Outcome, stamp};
@@ -163,7 +164,10 @@ impl<'a> Session<'a> {
             ));
             match said {
                 Some(Ok(answer)) => {
-                    if matches!(content, Content::Formatting(_)) && !answer.refused {
+                    let formats = matches!(content, Content::Formatting(_));
+                    let coverage = self.claim.world.coverage();
+                    coverage.mark_if(formats && answer.refused, Mark::FormatRefused);
+                    if formats && !answer.refused {
                         let oracle = &self.instance.oracle;
                         let blank = !answer.ever_written;
                         let granted = oracle.formatting_granted(self.instance.number, asked, blank);
@@ -202,6 +206,7 @@ impl<'a> Session<'a> {
         self.claim
             .world
             .note(format!("{volume} epoch-{} {id:?} ends {outcome:?}", Epoch::encode(self.epoch)));
+        self.claim.world.coverage().mark_if(oracle.is_fenced(id), Mark::FencedWrite);
         self.claim.judge(oracle.write_ends(id, outcome));
         outcome
     }

@@ -5,6 +5,7 @@ use std::fmt;
 use ballast_block::NodeId;
 use thiserror::Error;
 
+use crate::coverage::Mark;
 use crate::oracle::Violation;
 
 /// A run that failed.
@@ -21,6 +22,9 @@ pub enum Failure {
         /// The time limit.
         limit_ms: u64,
     },
+    /// The faults never led to what the run was meant to test.
+    #[error("the run did not reach {0:?}")]
+    Unreached(Vec<Mark>),
     /// A node found damage on a disk that no fault had damaged.
     #[error("{node} has damage although no disk was harmed: {what}")]
     Damaged {

@@ -16,6 +16,7 @@ use ballast_node::admin::AdminError;
 
 pub use self::random::Administrator;
 use crate::ballast::{Ballast, volume_name};
+use crate::coverage::Mark;
 use crate::env::SimEnv;
 use crate::host::islands::Layout;
 use crate::machine::MachineOptions;
@@ -146,7 +147,10 @@ impl History {
         let name = format!("snap-{}", self.next_name());
         self.world.note(format!("{name} of {} begins", volume_name(source.index)));
         let began = self.oracle.snapshot_begins();
+        let coverage = self.world.coverage();
+        let crashes = coverage.count(Mark::Crash);
         let id = self.ask_for_snapshot(source, &name).await?;
+        coverage.mark_if(coverage.count(Mark::Crash) > crashes, Mark::CrashDuringSnapshot);
         let number = self.oracle.snapshot_made(source.index as u64, began);
         self.world.note(format!("{name} is snapshot {}, {id}", number.0));
         let (source, (is_known, is_deleted)) = (source.clone(), Default::default());

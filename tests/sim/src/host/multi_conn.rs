@@ -9,7 +9,6 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_env::clock::{Clock, Instant};
-use ballast_env::spawn::Spawn;
 use tokio::sync::watch;
 
 use crate::env::SimEnv;

@@ -9,7 +9,7 @@ use std::io;
 use std::rc::Rc;
 
 use ballast_env::network::{Address, Network};
-use ballast_env::spawn::{OwnedTask, Spawn};
+use ballast_env::spawn::OwnedTask;
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, ReadHalf, WriteHalf};

@@ -12,7 +12,7 @@ use ballast_block::Epoch;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_env::clock::{Clock, timeout};
 use ballast_env::network::Address;
-use ballast_env::spawn::{OwnedTask, Spawn};
+use ballast_env::spawn::OwnedTask;
 use ballast_nvme_tcp::host::{Completion, Habits, Request};
 use ballast_nvme_tcp::names::{DISCOVERY, PORT, Subsystem, host_nqn};
 use ballast_nvme_tcp::wire::Digests;

@@ -9,7 +9,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 
 use ballast_env::network::{Address, Network};
-use ballast_env::spawn::{OwnedTask, Spawn};
+use ballast_env::spawn::OwnedTask;
 use ballast_nvme_tcp::host::{Completion, Habits, HostQueue, Request};
 use bytes::Buf;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};

@@ -17,6 +17,7 @@ use ballast_env::network::Address;
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 
+use crate::coverage::Mark;
 use crate::env::SimEnv;
 use crate::host::islands::{self, Layout};
 use crate::host::multi_conn::{MultiConn, Numbering, Tag};
@@ -297,7 +298,12 @@ impl Host {
         let token = self.oracle.read_begins(self.volume, range);
         let (offset, length) = self.mix.layout().bytes_of(range);
         let command = Command::Read { offset, length };
-        let Ok(bytes) = self.ask(env, path, command).await else { return false };
+        let coverage = env.world().coverage();
+        let deposed = coverage.count(Mark::DeposedLeader);
+        let answer = self.ask(env, path, command).await;
+        let is_beside = coverage.count(Mark::DeposedLeader) > deposed;
+        coverage.mark_if(is_beside, Mark::ReadBesideDeposedLeader);
+        let Ok(bytes) = answer else { return false };
         let ended = self.oracle.read_ends(token, &bytes);
         self.judge(env, ended);
         true
@@ -319,6 +325,8 @@ impl Host {
         let id = self.oracle.write_begins_under(attachment, self.volume, range, zeroes);
         env.world().note(format!("{} {id:?} begins {range}", self.export));
         let command = self.write_command(id, range, zeroes);
+        let coverage = env.world().coverage();
+        let crashes = coverage.count(Mark::Crash);
         let answer = self.ask(env, path, command).await;
         let at = self.writing.borrow().iter().position(|busy| *busy == range);
         self.writing.borrow_mut().swap_remove(at.expect("it is being written"));
@@ -328,6 +336,11 @@ impl Host {
             Err(_) => Outcome::Unknown,
         };
         env.world().note(format!("{} {id:?} ends {outcome:?}", self.export));
+        let has_crashed = coverage.count(Mark::Crash) > crashes;
+        coverage.mark_if(has_crashed && range.count > 1, Mark::CrashDuringWrite);
+        coverage.mark_if(outcome == Outcome::Done, Mark::WriteDone);
+        coverage.mark_if(outcome == Outcome::Refused, Mark::WriteHeld);
+        coverage.mark_if(self.oracle.is_fenced(id), Mark::FencedWrite);
         let ended = self.oracle.write_ends(id, outcome);
         self.judge(env, ended);
     }

@@ -208,6 +208,13 @@ impl Oracle {
         newer.map(Fence::Epoch)
     }
 
+    /// Whether the write's attachment or lease has been replaced by now.
+    pub fn is_fenced(&self, id: WriteId) -> bool {
+        let write = &self.writes.borrow()[(id.0 - 1) as usize];
+        let has_fence = write.author.attachment != u64::MAX || write.author.epoch != 0;
+        write.fenced.is_some() || has_fence && write.deadline != u64::MAX
+    }
+
     /// The write `id` ended.
     ///
     /// # Errors
