@@ -28,7 +28,7 @@ use crate::world::World;
 
 /// Blocks that hosts use: few enough that a stray write is soon read.
 pub const USED_BLOCKS: u64 = 24;
-/// Size of the first instance in blocks. Each instance is one block larger than the last, so a host that
+/// Size of the first instance in blocks. Each is one block larger than the last, so a host that
 /// connects by name alone can tell which one it got.
 const BLOCKS: u64 = 1 << 10;
 /// Hosts of a claim.
