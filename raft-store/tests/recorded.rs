@@ -18,10 +18,8 @@ use crate::support::crash::{IN_FLIGHT, InFlight, Random, env_of, leave_in_flight
 use crate::support::pool::path;
 use crate::support::{Image, WriteRecord, run};
 use ballast_block::ReplicaId;
-use ballast_env::clock::Clock;
 use ballast_env::linux::LinuxShard;
 use ballast_env::record::{Event as Recorded, Log, Recorder};
-use ballast_env::spawn::Spawn;
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Health;

@@ -17,7 +17,6 @@ use crate::support::pool::path;
 use crate::support::{AsEnv, Image, MemoryEnv, run};
 use ballast_block::{BLOCK_SIZE, ReplicaId};
 use ballast_env::clock::Clock;
-use ballast_env::spawn::Spawn;
 use ballast_raft_store::format::{PoolGeometry, SegmentNumber};
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Health;

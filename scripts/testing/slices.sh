@@ -45,13 +45,14 @@ modules() {
 }
 
 # The end-to-end tests of every other module are in `processes`.
-of_faults=$(modules failover network pause damage space brim memory shards five)
+of_faults=$(modules failover network pause damage export recover)
 of_csi=$(modules 'csi\w*' map)
 of_sources=$(modules deploy chart)
 of_packages=$(modules package)
 
 run_simulator() {
     nextest simulator "package(ballast-sim) | ($long - $end_to_end)" BALLAST_LONG=1
+    nextest stalled-volumes 'package(ballast-sim) & test(disks_that_stall)' BALLAST_SIM_VOLUMES=1000
     nextest store-histories 'binary_id(ballast-raft-store::all) & test(/^snapshots::/)' BALLAST_STORE_SEEDS=3000
 }
 

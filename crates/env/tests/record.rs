@@ -11,10 +11,9 @@ use std::rc::Rc;
 
 use ballast_block::{AlignedBuf, BLOCK_SIZE};
 use ballast_env::conformance;
-use ballast_env::disk::{Disk, File, OpenMode};
+use ballast_env::disk::{File, OpenMode};
 use ballast_env::linux::LinuxShard;
 use ballast_env::record::{Event, Log, RecordError, Recorder};
-use ballast_env::spawn::Spawn;
 
 const BLOCK: u64 = BLOCK_SIZE as u64;
 

@@ -97,7 +97,11 @@ fn public_root() -> PathBuf {
 }
 
 /// The folder of the built binaries, derived from the path of the running test or benchmark.
+/// `BALLAST_PROGRAMS` names another folder of `target`, such as that of a release build.
 pub fn binaries() -> PathBuf {
+    if let Some(folder) = std::env::var_os("BALLAST_PROGRAMS") {
+        return folder.into();
+    }
     let test = std::env::current_exe().expect("a process knows its program");
     let folder = test.parent().expect("a program lies in a folder");
     match folder.ends_with("deps") {

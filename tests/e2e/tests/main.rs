@@ -15,6 +15,7 @@ mod csi_kills;
 mod csi_modes;
 mod csi_snapshots;
 mod damage;
+mod demo;
 mod deploy;
 mod dev;
 mod discard;

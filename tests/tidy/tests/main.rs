@@ -4,6 +4,6 @@ mod dependencies;
 mod deploy;
 mod documents;
 mod guarantees;
-mod rooms;
+mod modules;
 mod source;
 mod stages;

@@ -1,5 +1,11 @@
 //! A test's NBD server: sessions over real sockets in front of a volume in memory.
 
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "serves real programs on real sockets"
+)]
+
 use std::collections::BTreeMap;
 use std::io::{IoSlice, IoSliceMut, Read, Write};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};

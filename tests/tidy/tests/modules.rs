@@ -1,13 +1,13 @@
-//! Inside a crate, too, arrows point down only: a room uses the rooms on the floors below it.
+//! Inside a crate, too, arrows point down only: a module uses the modules on the floors below it.
 //!
-//! A room is a folder or a file directly under one of the roots below. Every path that begins with
+//! A module is a folder or a file directly under one of the roots below. Every path that begins with
 //! `crate` or `super` counts, also outside `use` lines. Unit tests are left out.
 
 use std::collections::BTreeSet;
 
 use ballast_tidy::{mask, rust_files, words};
 
-/// Floors from the top down. The rooms of one floor may use each other.
+/// Floors from the top down. The modules of one floor may use each other.
 type Floors = &'static [&'static [&'static str]];
 
 const NODE: Floors = &[
@@ -48,6 +48,31 @@ const ADMIN: Floors = &[
     &["access", "ancestry", "change", "errors"],
 ];
 
+const ATTACH: Floors = &[
+    &["map"],
+    &["protocols"],
+    &["attacher"],
+    &["link"],
+    &["route"],
+    &["nbd"],
+    &["error"],
+    &["cluster"],
+    &["host"],
+    &["servers"],
+    &["address", "logging", "names", "steps"],
+    &["limits"],
+];
+
+const DRIVER: Floors = &[
+    &["main"],
+    &["serve"],
+    &["cli", "controller", "identity", "node"],
+    &["parameters"],
+    &["answer", "context", "locks", "modes", "size"],
+    &["error", "names"],
+    &["limits", "v1"],
+];
+
 /// The first names of the paths in `text`, which is a path or a group in braces.
 fn first_names(text: &str) -> Vec<&str> {
     fn name(text: &str) -> &str {
@@ -79,46 +104,56 @@ fn used<'a>(code: &'a str, root: &str, depth: usize) -> BTreeSet<&'a str> {
 }
 
 fn check(folder: &str, root: &str, floors: Floors) {
-    let floor = |room: &str| floors.iter().position(|floor| floor.contains(&room));
+    let floor = |module: &str| floors.iter().position(|floor| floor.contains(&module));
     let (mut seen, mut findings) = (BTreeSet::new(), Vec::new());
     for file in rust_files() {
         let Some(path) = file.path.strip_prefix(folder) else { continue };
         if ["lib.rs", "mod.rs"].contains(&path) || path.contains("/tests") {
             continue;
         }
-        let module: Vec<&str> =
+        let parts: Vec<&str> =
             path.trim_end_matches(".rs").trim_end_matches("/mod").split('/').collect();
-        seen.insert(module[0].to_owned());
+        seen.insert(parts[0].to_owned());
         let masked = mask(&file.text);
         let code = masked.split("mod tests {").next().unwrap_or_default();
-        // A name that is no room comes from the root, which stands above all floors.
-        let above = used(code, root, module.len())
+        // A name that is no module comes from the root, which stands above all floors.
+        let above = used(code, root, parts.len())
             .into_iter()
-            .filter(|room| floor(room) < floor(module[0]));
-        findings.extend(above.map(|room| format!("{} uses {room}", file.path)));
+            .filter(|module| floor(module) < floor(parts[0]));
+        findings.extend(above.map(|module| format!("{} uses {module}", file.path)));
     }
     let listed: BTreeSet<String> = floors.concat().into_iter().map(str::to_owned).collect();
-    assert_eq!(seen, listed, "every room of {folder} needs a floor");
+    assert_eq!(seen, listed, "every module of {folder} needs a floor");
     assert!(findings.is_empty(), "arrows point up:\n  {}", findings.join("\n  "));
 }
 
 #[test]
-fn rooms_of_the_node_use_only_lower_ones() {
+fn modules_of_the_node_use_only_lower_ones() {
     check("crates/node/src/", "crate::", NODE);
 }
 
 #[test]
-fn rooms_of_the_store_use_only_lower_ones() {
+fn modules_of_the_store_use_only_lower_ones() {
     check("raft-store/src/", "crate::", STORE);
 }
 
 #[test]
-fn rooms_of_the_admin_service_use_only_lower_ones() {
+fn modules_of_the_admin_service_use_only_lower_ones() {
     check("daemon/src/admin/", "crate::admin::", ADMIN);
 }
 
 #[test]
-fn every_way_to_name_another_room_is_seen() {
+fn modules_of_the_attach_crate_use_only_lower_ones() {
+    check("crates/attach/src/", "crate::", ATTACH);
+}
+
+#[test]
+fn modules_of_the_driver_use_only_lower_ones() {
+    check("csi-shim/src/", "crate::", DRIVER);
+}
+
+#[test]
+fn every_way_to_name_another_module_is_seen() {
     let code = "use crate::{a::{x, y}, b,}; use super::own; super::super::c::f(); crate::d::T;";
     assert_eq!(used(code, "crate::", 2), BTreeSet::from(["a", "b", "c", "d"]));
 }

@@ -1,0 +1,28 @@
+//! `scripts/demo.sh`, the README's first command, on the programs that are built.
+
+use ballast_e2e::process::{Running, output, run};
+use ballast_e2e::repository;
+use ballast_e2e::scratch::{self, Scratch};
+use ballast_e2e::wait::until_true;
+
+#[test]
+fn the_demo_survives_a_killed_node_and_stays_up_until_it_is_stopped() {
+    let scratch = Scratch::new("demo");
+    let (data, log) = (scratch.file("cluster"), scratch.path().join("log"));
+    let programs = format!("BALLAST_PROGRAMS={}", scratch::binaries().display());
+    let script = repository().join("scripts/demo.sh").display().to_string();
+    let mut demo = Running::start(&log, &["env", &programs, &script, &data], false);
+    until_true("the end of the demo's text", 120, || {
+        assert!(demo.is_running(), "{}", demo.log());
+        demo.log().contains("volume list")
+    });
+    let text = demo.log();
+    assert!(text.contains("Every block holds its last acknowledged write"), "{text}");
+    assert!(text.contains("nvme connect -t tcp"), "{text}");
+    let pasted = text.lines().find(|line| line.starts_with("  qemu-io ")).expect("a line for NBD");
+    assert!(run("bash", &["-c", pasted]).contains("read 1048576/1048576 bytes"));
+
+    run("kill", &[&demo.pid().to_string()]);
+    until_true("the demo's end", 60, || !demo.is_running());
+    assert!(!output("pgrep", &["-f", &data]).status.success(), "a node outlived the demo");
+}
