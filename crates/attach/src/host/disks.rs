@@ -79,7 +79,9 @@ pub fn remove_nameless_loop(device: &Path) -> Result<(), HostError> {
 /// When losetup fails.
 pub fn refresh_loop(device: &Path) -> Result<(), HostError> {
     let device = device.display().to_string();
-    tools::must("losetup", &["--set-capacity", &device], TOOL_TIME).map(drop)
+    // If it is killed while the kernel asks FUSE for the file's size, the device shrinks to
+    // nothing, and the file system on it shuts down.
+    tools::must_finish("losetup", &["--set-capacity", &device], TOOL_TIME)
 }
 
 /// Bytes of a device or file.

@@ -1,7 +1,7 @@
 //! Runs external programs: mkfs, fsck, losetup.
 //!
 //! A program dies with the thread that waits for it, so a killed driver leaves none running
-//! alongside the one that a repeated call starts.
+//! alongside the one that a repeated call starts. [`must_finish`] is the exception.
 
 use std::io::Read;
 use std::process::{Child, Command, Stdio};
@@ -27,11 +27,32 @@ pub struct Ended {
 /// # Errors
 /// When it can't be started, or times out and is killed.
 pub fn run(program: &str, arguments: &[&str], time: Duration) -> Result<Ended, HostError> {
+    run_with(IfLeft::Dies, program, arguments, time)
+}
+
+/// What becomes of a program when nobody waits for it any more.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum IfLeft {
+    Dies,
+    Finishes,
+}
+
+fn run_with(
+    if_left: IfLeft,
+    program: &str,
+    arguments: &[&str],
+    time: Duration,
+) -> Result<Ended, HostError> {
     use std::os::unix::process::ExitStatusExt;
     let missing = |error| HostError::ProgramMissing { program: program.to_owned(), error };
     let start = Instant::now();
     let mut child = Command::new("setpriv")
-        .args(["--pdeathsig", "KILL", "--", program])
+        .args([
+            "--pdeathsig",
+            if if_left == IfLeft::Dies { "KILL" } else { "clear" },
+            "--",
+            program,
+        ])
         .args(arguments)
         .stdin(Stdio::null())
         .stdout(Stdio::piped())
@@ -42,7 +63,10 @@ pub fn run(program: &str, arguments: &[&str], time: Duration) -> Result<Ended, H
     let output = child.stdout.take().map(read_all);
     let errors = child.stderr.take().map(read_all);
     let Some(status) = poll(time, || child.try_wait().ok().flatten()) else {
-        end(program, child);
+        match if_left {
+            IfLeft::Dies => end(program, child),
+            IfLeft::Finishes => drop(std::thread::spawn(move || child.wait())),
+        }
         return Err(HostError::Slow { what: program.to_owned(), after: time });
     };
     let text = |reader: Option<std::thread::JoinHandle<String>>| {
@@ -79,6 +103,16 @@ pub fn must(program: &str, arguments: &[&str], time: Duration) -> Result<String,
     if ended.code == 0 { Ok(ended.output) } else { Err(failed(program, &ended)) }
 }
 
+/// As [`must`], for a program that does harm when it is killed and none when it ends late. Neither
+/// a time-out nor the end of this process kills it.
+///
+/// # Errors
+/// When it does not succeed in time.
+pub fn must_finish(program: &str, arguments: &[&str], time: Duration) -> Result<(), HostError> {
+    let ended = run_with(IfLeft::Finishes, program, arguments, time)?;
+    if ended.code == 0 { Ok(()) } else { Err(failed(program, &ended)) }
+}
+
 /// The error for a program that failed.
 pub fn failed(program: &str, ended: &Ended) -> HostError {
     let said = format!("{} {}", ended.errors.trim(), ended.output.trim());
@@ -105,6 +139,15 @@ fn read_all(mut pipe: impl Read + Send + 'static) -> std::thread::JoinHandle<Str
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_program_that_must_finish_survives_its_caller() {
+        let signal = |if_left| {
+            run_with(if_left, "setpriv", &["--dump"], Duration::from_secs(20)).unwrap().output
+        };
+        assert!(signal(IfLeft::Dies).contains("death signal: KILL"));
+        assert!(signal(IfLeft::Finishes).contains("death signal: [none]"));
+    }
 
     #[test]
     fn programs_end_well_badly_or_are_killed() {
