@@ -1,6 +1,6 @@
 //! `scripts/demo.sh`, the README's first command, on the programs that are built.
 
-use ballast_e2e::process::{Running, output, run};
+use ballast_e2e::process::{Running, run, with_argument_below};
 use ballast_e2e::repository;
 use ballast_e2e::scratch::{self, Scratch};
 use ballast_e2e::wait::until_true;
@@ -24,5 +24,5 @@ fn the_demo_survives_a_killed_node_and_stays_up_until_it_is_stopped() {
 
     run("kill", &[&demo.pid().to_string()]);
     until_true("the demo's end", 60, || !demo.is_running());
-    assert!(!output("pgrep", &["-f", &data]).status.success(), "a node outlived the demo");
+    assert!(with_argument_below(scratch.path()).is_empty(), "a node outlived the demo");
 }

@@ -133,7 +133,7 @@ fn every_dependency_is_used() {
 #[test]
 fn the_tests_of_each_crate_share_one_build_of_the_dependencies() {
     let built = |selection: &[&str]| -> BTreeSet<String> {
-        let tree = ["tree", "--offline", "--prefix", "none", "--format", "{p} {f}"];
+        let tree = ["tree", "--locked", "--prefix", "none", "--format", "{p} {f}"];
         let lines = cargo(&[&tree, selection].concat());
         lines.lines().map(|line| line.trim_end_matches(" (*)").to_owned()).collect()
     };

@@ -1,7 +1,7 @@
 //! Inside a crate, too, arrows point down only: a module uses the modules on the floors below it.
 //!
-//! A module is a folder or a file directly under one of the roots below. Every path that begins with
-//! `crate` or `super` counts, also outside `use` lines. Unit tests are left out.
+//! A module is a folder or a file directly under one of the roots below. Every path that begins
+//! with `crate` or `super` counts, also outside `use` lines. Unit tests are left out.
 
 use std::collections::BTreeSet;
 

@@ -299,6 +299,18 @@ impl Shared {
                 return Err(HostError::Slow { what, after: time });
             }
         };
+        self.take_over(streams, index, attachment, route, opened)
+    }
+
+    /// Gives a reconnected device its server's size, and keeps the new connections.
+    fn take_over(
+        &self,
+        streams: &mut Streams,
+        index: u32,
+        attachment: &Attachment,
+        route: &Route,
+        opened: Opened,
+    ) -> Result<(), HostError> {
         streams.clear();
         // Setting an unchanged size would only stall requests.
         if disks::size(&path_of(index))? != opened.size()

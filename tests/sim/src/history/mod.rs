@@ -2,7 +2,8 @@
 //!
 //! Owns the list of those that exist, and a machine that reads them. Checks nothing itself: it
 //! reports to the oracle. A request that was abandoned may still take effect, so the cluster can
-//! have snapshots and clones that are not listed here; `tests/sim/src/ballast/audit.rs` covers those too.
+//! have snapshots and clones that are not listed here; `tests/sim/src/ballast/audit.rs` covers
+//! those too.
 
 mod ask;
 mod random;
