@@ -27,7 +27,7 @@ const SELECTIONS: [(Selection, usize); 7] = [
     (Selection { name: "topology", focus: TOPOLOGY, has_topology: true, at_once: 4, ..USUAL }, 4),
     // The driver can't grow a mounted ext4 on this cluster.
     (Selection { name: "growth", focus: GROWTH, class: "ballast-xfs", ..USUAL }, 11),
-    (Selection { name: "sources", focus: SOURCES, skip: &[SERIAL], ..USUAL }, 19),
+    (Selection { name: "sources", focus: SOURCES, skip: &[SERIAL], ..USUAL }, 18),
     (Selection { name: "several", focus: SEVERAL, ..USUAL }, 30),
     (
         Selection {
