@@ -3,6 +3,7 @@
 //! Owns the running members, the attachments that this node vouches for, and whether the cluster
 //! has accepted the pool. Knows no host protocol, and repairs nothing.
 
+mod agenda;
 mod ask_leader;
 mod attach;
 mod attach_messages;

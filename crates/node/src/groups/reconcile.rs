@@ -13,6 +13,7 @@ use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, Volu
 use ballast_env::clock::{Instant, timeout};
 use ballast_volume::volume_group::VolumeGroup;
 
+use super::agenda::{Agenda, Due};
 use super::standing::{self, announce, space};
 use super::{Groups, birth, forming, leases, successor};
 use crate::cluster_group::cluster_replica;
@@ -28,7 +29,9 @@ impl Groups {
     pub(crate) async fn run_reconcile(self: Rc<Self>) {
         start_existing(&self).await;
         form_cluster(&self).await;
-        let (mut changes, mut agenda) = (self.cluster.changes(), Agenda::default());
+        // The pool does not signal what it holds, so the full pass is frequent: only that finds
+        // predecessors and strays.
+        let (mut changes, agenda) = (self.cluster.changes(), Agenda::new(ROUND_MAX));
         loop {
             let env = &self.env;
             changes.seen();
@@ -42,7 +45,7 @@ impl Groups {
                 announce(&self).await;
             }
             if self.is_accepted() {
-                round(&self, &mut agenda).await;
+                round(&self, &agenda).await;
             }
             tokio::select! {
                 biased;
@@ -50,7 +53,7 @@ impl Groups {
                     // Shard 0 has stopped, so this shard no longer receives the cluster state.
                     return self.refuse("shard 0 of this node takes no part any more");
                 },
-                () = env.sleep(agenda.pause(env.now())) => {}
+                () = env.sleep(pause(&agenda, env.now())) => {}
             }
         }
     }
@@ -117,54 +120,39 @@ async fn form_cluster(groups: &Rc<Groups>) {
     }
 }
 
-/// Which groups a round looks at. A round follows every change of the cluster's state, so only one
-/// in each [`ROUND_MAX`] may take time for every volume.
-#[derive(Default)]
-struct Agenda {
-    /// The state that the last round saw.
-    seen: Option<ClusterState>,
-    /// The groups that the last round had work for.
-    open: BTreeSet<GroupId>,
-    /// When all are looked at again.
-    all_at: Instant,
+/// How long the next round may wait for a change.
+fn pause(agenda: &Agenda, now: Instant) -> Duration {
+    Some(agenda.full_pass_at().since(now)).filter(|left| !left.is_zero()).unwrap_or(ROUND_MAX)
 }
 
-impl Agenda {
-    /// How long the next round may wait for a change.
-    fn pause(&self, now: Instant) -> Duration {
-        Some(self.all_at.since(now)).filter(|left| !left.is_zero()).unwrap_or(ROUND_MAX)
+/// The replicas on this pool that need work, by id. They stay on the agenda.
+fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume>)> {
+    let (state, pool) = (groups.cluster.state(), groups.pool.id());
+    if state.pool(pool).is_none_or(|it| it.shard != groups.shard) {
+        agenda.add_all();
     }
-
-    /// The replicas on this pool that need work, by id.
-    fn take(&mut self, groups: &Groups) -> Vec<(Replica, Option<Volume>)> {
-        let (state, now, pool) = (groups.cluster.state(), groups.env.now(), groups.pool.id());
-        let is_here = state.pool(pool).is_some_and(|it| it.shard == groups.shard);
-        let own = match self.seen.replace(state.clone()).filter(|_| is_here && now < self.all_at) {
-            Some(seen) => {
-                self.open.extend(state.groups_changed_since(&seen));
-                let mut some: Vec<_> =
-                    self.open.iter().flat_map(|&id| state.replicas_of(id)).collect();
-                some.sort_by_key(|replica| replica.id);
-                own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
-            }
-            None => {
-                self.all_at = now.after(ROUND_MAX);
-                warn_of_strays(groups, &state);
-                let replaced = groups_with_predecessors(groups);
-                let is_done = |replica: &Replica, volume: &Volume| {
-                    !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
-                };
-                let all = state.replicas_on_shard(groups.config.node, groups.shard);
-                own_replicas(&state, all, pool, is_done)
-            }
-        };
-        self.open = own.iter().map(|(replica, _)| replica.group_id).collect();
-        own
-    }
+    let own = match agenda.take(&state, groups.env.now()) {
+        Due::Only(ids) => {
+            let mut some: Vec<_> = ids.iter().flat_map(|&id| state.replicas_of(id)).collect();
+            some.sort_by_key(|replica| replica.id);
+            own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
+        }
+        Due::All => {
+            warn_of_strays(groups, &state);
+            let replaced = groups_with_predecessors(groups);
+            let is_done = |replica: &Replica, volume: &Volume| {
+                !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
+            };
+            let all = state.replicas_on_shard(groups.config.node, groups.shard);
+            own_replicas(&state, all, pool, is_done)
+        }
+    };
+    own.iter().for_each(|(replica, _)| agenda.keep(replica.group_id));
+    own
 }
 
-async fn round(groups: &Rc<Groups>, agenda: &mut Agenda) {
-    let own = agenda.take(groups);
+async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
+    let own = due_replicas(groups, agenda);
     let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
         match (replica.state, volume) {
