@@ -111,6 +111,9 @@ impl Node {
         Ok(())
     }
 
+    /// The loops that follow the cluster's records visit only the groups on their agenda
+    /// (`crates/node/src/groups/agenda.rs`). Retention, repair and usage poll the pool, which does
+    /// not signal what they wait for. The pool's level follows events, and the rest are timers.
     fn run_background(&self) {
         let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.modules;
         self.spawn(groups.clone().run_reconcile());

@@ -137,7 +137,7 @@ impl Groups {
         }
         catch_up_or_hand_over(self, &member, ask).await?;
         if ask.cluster_revision > 0 {
-            self.snapshots_asked.notify_one();
+            self.snapshot_agenda.add(group_id);
         }
         commit_leases_and_size(self, &member).await?;
         let lease = Epoch::new(ask.epoch);

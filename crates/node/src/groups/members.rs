@@ -20,6 +20,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
 
+/// Paces the steps of a change. A round visits only the groups on the agenda.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// How long a round waits for a change of members. One that takes longer stays in the log, and a
@@ -47,10 +48,14 @@ async fn round(groups: &Groups, unsettled: &mut BTreeMap<GroupId, u32>) {
     if let Some(group) = groups.cluster.group() {
         timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
     }
-    let volume_groups = groups.volume_groups();
+    let volume_groups = groups.take_due(&groups.member_agenda);
     let mut before = std::mem::take(unsettled);
     for member in volume_groups {
         let group = member.group();
+        let id = group.replica().group_id();
+        if may_need_change(groups, group) {
+            groups.member_agenda.keep(id);
+        }
         if group.leading_term().is_some() && tell_who_is_left(groups, group).await {
             continue;
         }
@@ -58,7 +63,6 @@ async fn round(groups: &Groups, unsettled: &mut BTreeMap<GroupId, u32>) {
         if group.leading_term().is_some() {
             timeout(&groups.env, CHANGE_MAX, settle(group, wanted)).await;
         } else if is_unsettled(group, &wanted) {
-            let id = group.replica().group_id();
             let rounds = before.remove(&id).unwrap_or(0) + 1;
             unsettled.insert(id, rounds);
             if rounds.is_multiple_of(ASK_ROUNDS)
@@ -68,6 +72,19 @@ async fn round(groups: &Groups, unsettled: &mut BTreeMap<GroupId, u32>) {
             }
         }
     }
+}
+
+/// Whether the group must be visited again even if no event names it. Its next step may wait for a
+/// learner to catch up, for a probe, or for a pool to appear or gain space.
+fn may_need_change(groups: &Groups, group: &Group) -> bool {
+    let group_id = group.replica().group_id();
+    let lacks_replica = {
+        let state = groups.cluster.state();
+        let Some(volume) = state.volume_of_group(group_id) else { return false };
+        let left = state.replicas_of(group_id).filter(|it| it.state != ReplicaState::Lost).count();
+        left < volume.replicas.len().max(volume.replica_count as usize)
+    };
+    lacks_replica || wanted_of_volume(groups, group).is_some_and(|it| !members_of(group).are(&it))
 }
 
 /// After a recovery a group may have fewer members than its volume needs. Reports the survivors to
@@ -158,6 +175,15 @@ struct Members {
     is_joint: bool,
 }
 
+impl Members {
+    /// Whether a leader has nothing to change.
+    fn are(&self, wanted: &BTreeMap<u64, Member>) -> bool {
+        !self.is_joint
+            && self.voters.iter().eq(wanted.keys())
+            && lost_learners(&self.voters, &self.known).is_empty()
+    }
+}
+
 fn members_of(group: &Group) -> Members {
     let caught_up = group.caught_up();
     let metrics = group.raft().metrics();
@@ -197,14 +223,12 @@ async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
     if group.leading_term().is_none() {
         return;
     }
-    let Members { voters, known, caught_up, is_joint } = members_of(group);
+    let members = members_of(group);
+    if members.are(&wanted) || is_outdated(&wanted, &members.known) {
+        return;
+    }
+    let Members { voters, known, caught_up, is_joint } = members;
     let lost_learners = lost_learners(&voters, &known);
-    if !is_joint && voters.iter().eq(wanted.keys()) && lost_learners.is_empty() {
-        return;
-    }
-    if is_outdated(&wanted, &known) {
-        return;
-    }
     // The group may be asleep, and must be awake to change its members.
     if group.wake_and_pass_gate().await.is_err() {
         return;

@@ -33,6 +33,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
+use self::agenda::{Agenda, Due, SAFETY_PASS};
 use self::standing::Standing;
 use ballast_block::buffer::BufferPool;
 use ballast_block::{AttachmentId, GroupId, NodeId, ReplicaId, ShardId};
@@ -87,8 +88,10 @@ pub(crate) struct Groups {
     started: Notify,
     /// Volume groups led here whose snapshots a task is committing right now.
     committing_snapshots: RefCell<BTreeSet<GroupId>>,
-    /// Starts a round of `snapshots` before its time.
-    snapshots_asked: Notify,
+    /// The groups whose snapshots may differ from the cluster's records.
+    snapshot_agenda: Agenda,
+    /// The groups whose members may differ from the cluster's records.
+    member_agenda: Agenda,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
     /// Attachments that a client of this node holds now.
@@ -126,7 +129,8 @@ impl Groups {
             changing: RefCell::default(),
             started: Notify::new(),
             committing_snapshots: RefCell::default(),
-            snapshots_asked: Notify::new(),
+            snapshot_agenda: Agenda::new(SAFETY_PASS),
+            member_agenda: Agenda::new(SAFETY_PASS),
             led: Cell::new(None),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
@@ -159,6 +163,14 @@ impl Groups {
     /// All volume groups that run on this shard.
     pub(crate) fn volume_groups(&self) -> Vec<VolumeGroup> {
         self.volume_groups.borrow().values().cloned().collect()
+    }
+
+    /// Takes the volume groups that are due on `agenda` and run on this shard.
+    fn take_due(&self, agenda: &Agenda) -> Vec<VolumeGroup> {
+        match agenda.take(&self.cluster.state(), self.env.now()) {
+            Due::All => self.volume_groups(),
+            Due::Only(ids) => ids.into_iter().filter_map(|id| self.volume_group(id)).collect(),
+        }
     }
 
     /// How many buffers have been allocated for hosts' and peers' data.

@@ -24,7 +24,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use super::{Groups, leases};
 use crate::peers::redirect::Redirect;
 
-/// How long a round waits for a change of the cluster's state before it polls anyway.
+/// How long a round waits for an event. It then visits only what is on the agenda.
 const ROUND_MAX: Duration = Duration::from_secs(1);
 
 /// The same while a volume here has open snapshots: this node may become its leader at any time.
@@ -48,7 +48,7 @@ impl Groups {
             tokio::select! {
                 biased;
                 going_on = changes.next() => if !going_on { return },
-                () = self.snapshots_asked.notified() => {}
+                () = self.snapshot_agenda.until_added() => {}
                 () = self.env.sleep(pause) => {}
             }
         }
@@ -58,15 +58,16 @@ impl Groups {
 /// Starts a task for each group led here that has open snapshots. Returns all groups here that have
 /// some, each with its next probe; `before` is the last round's result.
 fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<GroupId, Instant> {
+    let due = groups.take_due(&groups.snapshot_agenda);
     let (now, state) = (groups.env.now(), groups.cluster.state());
     let mut open = BTreeMap::new();
-    for volume in state.volumes().filter(|it| it.snapshot_revision > 0 && it.shard == groups.shard)
-    {
-        let Some(member) = groups.volume_group(volume.group_id) else { continue };
+    for member in due {
+        let id = member.group().replica().group_id();
+        let Some(volume) = state.volume_of_group(id) else { continue };
         if !is_due(volume, member.state().snapshots()) {
             continue;
         }
-        let id = volume.group_id;
+        groups.snapshot_agenda.keep(id);
         let mut probe = before.get(&id).copied().unwrap_or(now.after(PROBE_AFTER));
         if member.group().leading_term().is_some() {
             if groups.committing_snapshots.borrow_mut().insert(id) {

@@ -1,11 +1,12 @@
 //! Starts, stops and removes this node's volume groups, as the cluster group directs.
 
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
+use tokio::sync::watch;
 
 use super::{Groups, doubt};
 use crate::context::checkpoint_of;
@@ -14,7 +15,7 @@ use crate::space::{Space, SpaceClaim};
 
 struct Services {
     /// Weak, because `Groups` owns the volume group that owns these services.
-    groups: std::rc::Weak<Groups>,
+    groups: Weak<Groups>,
     space: Rc<Space>,
     group_id: GroupId,
 }
@@ -51,6 +52,21 @@ impl NodeServices for Services {
     }
 }
 
+/// Queues a group when its member starts, and whenever that applies more than writes and trims: a
+/// change of members or snapshots, a resync, or the first entry of a new leader. Ends with the
+/// member.
+async fn feed_agendas(groups: Weak<Groups>, id: GroupId, mut controlled: watch::Receiver<()>) {
+    loop {
+        if let Some(groups) = groups.upgrade() {
+            groups.snapshot_agenda.add(id);
+            groups.member_agenda.add(id);
+        }
+        if controlled.changed().await.is_err() {
+            return;
+        }
+    }
+}
+
 impl Groups {
     /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
     /// caller must retry.
@@ -77,6 +93,8 @@ impl Groups {
         match started.await {
             Ok(member) => {
                 tracing::info!(family = %group_id, volume = member.founding().name, "volume group started");
+                let controlled = member.group().controlled();
+                self.env.spawn(feed_agendas(Rc::downgrade(self), group_id, controlled));
                 let before = self.volume_groups.borrow_mut().insert(group_id, member);
                 assert!(before.is_none(), "{group_id} has two members on one shard");
                 self.started.notify_waiters();
