@@ -12,6 +12,7 @@ use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use ballast_raft_store::stream::PoolFailed;
 use ballast_volume::volume_group::VolumeGroup;
+use futures_util::future::LocalBoxFuture;
 use tokio::sync::{mpsc, watch};
 
 use crate::admin::Admin;
@@ -54,7 +55,16 @@ impl Node {
     ///
     /// # Errors
     /// [`StartNodeError`].
-    pub async fn start_at(
+    pub fn start_at(
+        env: Env,
+        config: NodeConfig,
+        wiring: ShardWiring,
+    ) -> LocalBoxFuture<'static, Result<Self, StartNodeError>> {
+        // An `async fn` is compiled where it is awaited, with all the tasks that it spawns.
+        Box::pin(Self::open_and_serve(env, config, wiring))
+    }
+
+    async fn open_and_serve(
         env: Env,
         config: NodeConfig,
         wiring: ShardWiring,
