@@ -85,7 +85,7 @@ pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 /// same time after a start. An idle group that is awake costs about a thousandth of a core.
 pub const GROUPS_AWAKE_MAX: usize = 64;
 
-/// NBD clients connected to one node: well within its file descriptors and memory.
+/// NBD clients connected to one shard: well within the node's file descriptors and memory.
 pub const NBD_CONNECTIONS_MAX: usize = 1024;
 
 /// NVMe connections to one shard: 20 hosts with 100 volumes each, and two connections per path.

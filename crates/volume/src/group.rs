@@ -376,18 +376,18 @@ impl Group {
         match self.inner.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => {}
             Err(error) => {
-                tracing::error!(family = %group_id, %error, "can't form group");
+                tracing::error!(family = %group_id, %error, "cannot initialise the Raft group");
                 return Err(ProposeError::Stopped);
             }
         }
         match self.inner.replica.settle_log().await {
             Ok(true) => Ok(()),
             Ok(false) => {
-                tracing::error!(family = %group_id, "can't form group: this replica has a vote and no log");
+                tracing::error!(family = %group_id, "cannot initialise the Raft group: this replica has a vote and no log");
                 Err(ProposeError::Stopped)
             }
             Err(error) => {
-                tracing::error!(family = %group_id, %error, "can't form group");
+                tracing::error!(family = %group_id, %error, "cannot initialise the Raft group");
                 Err(ProposeError::Stopped)
             }
         }

@@ -208,7 +208,7 @@ impl VolumeGroup {
                 ExecuteError::NotLeader { hint: None }
             }
             error => {
-                tracing::error!(%error, "read failed");
+                tracing::error!(%error, "cannot read the volume's blocks");
                 ExecuteError::Failed(IoError::Damaged)
             }
         }

@@ -84,18 +84,14 @@ impl Snapshots {
     /// Returns what has changed; `None` if an id is malformed, and then nothing has.
     pub(crate) fn set(&mut self, command: &SetSnapshotsV1, now: &Cut) -> Option<SnapshotChange> {
         let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
-        let (mut cut, mut forget) = (ids(&command.cut)?, ids(&command.delete)?);
+        let (mut cut, mut delete) = (ids(&command.cut)?, ids(&command.delete)?);
         self.revision = self.revision.max(command.revision);
         // After the end there is nothing left to cut: a snapshot would be empty.
         cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
         self.snapshots.extend(cut.iter().map(|&id| (id, now.clone())));
-        forget.retain(|id| self.snapshots.remove(id).is_some());
+        delete.retain(|id| self.snapshots.remove(id).is_some());
         let ends = command.end && !std::mem::replace(&mut self.has_ended, true);
-        Some(SnapshotChange {
-            cut,
-            delete: forget,
-            end: ends.then_some(Sequence(now.sequence.0 + 1)),
-        })
+        Some(SnapshotChange { cut, delete, end: ends.then_some(Sequence(now.sequence.0 + 1)) })
     }
 
     /// `None` if there never was a snapshot: older versions can read such a state.

@@ -91,7 +91,7 @@ impl Upstream {
                     }
                     Err(error) if start.elapsed() > LINK_OPEN_TIME => return Err(error),
                     Err(error) => {
-                        tracing::warn!(%error, "trying the next server");
+                        tracing::warn!(%error, "cannot use this server; trying the next");
                         round.failed(&error);
                     }
                 }
@@ -206,7 +206,7 @@ async fn find(
                     FromTask::Refused(error.to_string())
                 }
                 Err(error @ ConnectError::OtherVolume { .. }) if warned_of.insert(address) => {
-                    tracing::warn!(%error, "trying the next server");
+                    tracing::warn!(%error, "cannot use this server; trying the next");
                     continue;
                 }
                 Err(error) => {

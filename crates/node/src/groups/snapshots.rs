@@ -159,7 +159,7 @@ fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
         volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
     };
     let (cut, mut delete) = (ids(SnapshotPhase::Cutting), ids(SnapshotPhase::Deleting));
-    if groups.env.is_planted(PlantedBug::BaseForgotten) {
+    if groups.env.is_planted(PlantedBug::BaseDeleted) {
         let deleted = volume.snapshots.iter().filter(|it| it.listing == Listing::Deleted);
         delete.extend(deleted.map(|it| it.id));
     }

@@ -118,7 +118,7 @@ impl Space {
             let is_held = self.table.held() > 0;
             if is_held && !held {
                 tracing::warn!(
-                    "writes that add blocks are held: a pool is full, or their volume has filled it nearly"
+                    "writes that add blocks are held: a pool is full, or their volume has nearly filled it"
                 );
             }
             held = is_held;

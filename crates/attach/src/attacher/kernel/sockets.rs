@@ -76,7 +76,7 @@ pub(super) fn open(
                     }
                     // Our volume may have been deleted and its name reused.
                     ConnectError::OtherVolume { .. } => {
-                        tracing::warn!(%error, "trying the next server");
+                        tracing::warn!(%error, "cannot use this server; trying the next");
                         last = NotOpen::NoVolume(error);
                     }
                     _ if matches!(last, NotOpen::NoVolume(_)) => {}

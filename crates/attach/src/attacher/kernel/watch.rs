@@ -192,7 +192,7 @@ impl Shared {
             // The device was abandoned: the kernel accepts no more connections for it.
             Err(HostError::LeaseOver(_) | HostError::VolumeDeleted(_)) => true,
             Err(error) => {
-                tracing::error!(index, export, %error, "not connected");
+                tracing::error!(index, export, %error, "cannot reconnect the device; will retry");
                 false
             }
         }

@@ -54,7 +54,7 @@ impl Hosts {
             if now.since(before) < LATE {
                 all.iter().for_each(|association| check_times(&self, association, now));
             }
-            let polls = !self.env.is_planted(PlantedBug::NobodyLooks);
+            let polls = !self.env.is_planted(PlantedBug::NobodyPolls);
             for association in &all {
                 // Spreads the volumes over the rounds.
                 let turn = round + association.target.group_id.0;
