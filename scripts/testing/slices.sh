@@ -7,15 +7,17 @@ slices=(simulator processes kubernetes seeds faults conformance-data fuzz csi gu
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes ;;
+        docs/guide/*) echo processes faults csi sources packages ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | csi-shim/*) echo csi guest kubernetes conformance-data conformance-mounts ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
         deploy/*) echo sources kubernetes conformance-data conformance-mounts ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
+        crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
         raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes ;;
         crates/env/src/linux/*) echo faults processes release ;;
+        tools/src/bin/ballastctl/map.rs) echo csi guest ;;
         crates/api/* | daemon/* | tools/*) echo processes faults ;;
         crates/*) echo simulator seeds faults ;;
         tests/sim/*) echo simulator seeds ;;
@@ -24,6 +26,9 @@ slices_for() {
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes conformance-data conformance-mounts ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
+        tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
+        tests/e2e/tests/package.rs) echo packages ;;
+        benches/volumes.py) echo release ;;
         tests/e2e/*) echo processes faults csi ;;
     esac
 }
@@ -76,7 +81,7 @@ run_csi() { nextest csi "$of_csi" BALLAST_LONG=1; }
 run_guest() {
     guest guest BALLAST_LONG=1 vm::
     # Before Linux 6.10 the driver has to remove the paths of a lease that has ended.
-    guest old-kernel BALLAST_GUEST_KERNEL=6.1 vm::nvme
+    guest old-kernel BALLAST_GUEST_KERNEL=6.1 vm::nvme vm::long::nvme_driver
 }
 
 # on_kubernetes NAME PROGRAM [ARGUMENT...]
@@ -105,9 +110,11 @@ run_fuzz() {
 
 # The programs as they are shipped: optimised, without debug assertions, and aborting at a panic.
 run_release() {
+    local programs=BALLAST_PROGRAMS=$PWD/target/release
     stage release-build \
         cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-csi-shim
-    nextest release "$end_to_end - $in_guest - $long" "BALLAST_PROGRAMS=$PWD/target/release"
+    nextest release "($end_to_end - $in_guest - $long) | $of_faults" "$programs"
+    guest release-guest "$programs" vm:: --skip long::
     # A pool holds 4,096 replicas.
     stage volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
 }
