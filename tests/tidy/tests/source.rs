@@ -2,12 +2,19 @@
 //!
 //! Each test lists everything that breaks its rule, as `path:line what`.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use ballast_tidy::{SourceFile, files, functions, mask, rust_files, words};
 
 /// Lines in one file, without its unit tests. Past this, a file holds more than one thing.
 const FILE_LINES: usize = 600;
 /// Lines in one function, signature and braces included.
 const FUNCTION_LINES: usize = 70;
+/// Files of a crate with methods of one type. Past this, nobody can tell who changes its state.
+const FILES_PER_TYPE: usize = 12;
+/// The types that have more, with their numbers of files, which must not rise.
+const LARGE_TYPES: [(&str, usize); 3] =
+    [("ReplicaInner", 24), ("Groups", 19), ("ClusterState", 14)];
 /// Where `unsafe` may stand: aligned buffers, the outside world, and the simulator's replacement of
 /// a C function.
 const UNSAFE_PLACES: [&str; 3] =
@@ -51,6 +58,29 @@ fn functions_are_at_most_70_lines() {
     }
     assert!(seen > 50, "only {seen} functions found: the counter is broken");
     assert_none("a function has at most 70 lines", long);
+}
+
+#[test]
+fn a_type_has_its_methods_in_few_files() {
+    let mut places = BTreeMap::<_, BTreeSet<_>>::new();
+    for file in rust_files() {
+        let Some((package, _)) = file.path.split_once("/src/") else { continue };
+        for line in mask(&file.text).lines() {
+            let Some(name) = line.strip_prefix("impl ").and_then(|it| it.strip_suffix(" {")) else {
+                continue;
+            };
+            let of_type = places.entry((package.to_owned(), name.to_owned())).or_default();
+            of_type.insert(file.path.clone());
+        }
+    }
+    assert!(places.len() > 50, "only {} types found: the search is broken", places.len());
+    let most = |name: &str| BTreeMap::from(LARGE_TYPES).get(name).copied();
+    let spread = places
+        .iter()
+        .filter(|((_, name), files)| files.len() > most(name).unwrap_or(FILES_PER_TYPE))
+        .map(|((package, name), files)| format!("{name} of {package} is in {}", files.len()))
+        .collect();
+    assert_none("a type has methods in at most 12 files: split it by its state", spread);
 }
 
 #[test]
