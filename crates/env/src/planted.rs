@@ -35,7 +35,7 @@ pub enum PlantedBug {
     /// A resync carries only the newest version of each block (hazard **resync-without-history**).
     OnlyNewestVersions,
     /// A resync carries versions that are newer than the offered pin.
-    VersionsBeyondView,
+    VersionsBeyondPin,
     /// A resync's map learns of the offered snapshots only at the install, after their versions.
     SnapshotsAfterVersions,
     /// The pin of a resync does not hold the snapshots that it offers.
@@ -46,7 +46,7 @@ pub enum PlantedBug {
     /// A clone's replica is made before a checkpoint has its base (hazard **missing-base**).
     CloneBeforeCheckpoint,
     /// A snapshot that its user deletes is dropped although clones rest on it.
-    BaseForgotten,
+    BaseDeleted,
     /// A clone's trim leaves no tombstone where the clone has written nothing.
     TrimShowsBase,
     /// A clone's replica takes a base that is not on its pool for an empty one.
@@ -56,9 +56,11 @@ pub enum PlantedBug {
     /// A slow NVMe command is answered with a path error, and goes on.
     PathErrorAfterStart,
     /// Only events open a standby NVMe path.
-    NobodyLooks,
+    NobodyPolls,
     /// An NVMe path is optimized as soon as it opens (hazard **two-open-paths**).
     OpensOptimized,
+    /// Sleeping volumes that lose their leader all wait equally long (hazard **election-storm**).
+    WakeTogether,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ballast_block::NodeId;
 use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Health;
 use ballast_raft_store::types::LogId;
 use openraft::async_runtime::WatchReceiver;
@@ -207,7 +208,10 @@ impl Group {
         }
         let inner = self.inner.clone();
         let (min, max) = (inner.settings.election_min, inner.settings.election_max);
-        let spread = u64::try_from(max.saturating_sub(min).as_millis()).unwrap_or(0) + 1;
+        let spread = match inner.env.is_planted(PlantedBug::WakeTogether) {
+            true => 1,
+            false => u64::try_from(max.saturating_sub(min).as_millis()).unwrap_or(0) + 1,
+        };
         let wait = min + Duration::from_millis(inner.env.random_u64() % spread);
         let hold = ElectionHold::new(&inner);
         self.wake();

@@ -236,7 +236,7 @@ impl ReplicaInner {
     /// The wrong pin that a planted bug reads a page from.
     fn planted_pin(&self, pin: &Pin) -> Option<PinId> {
         let env = self.shared.streams.env();
-        if env.is_planted(PlantedBug::VersionsBeyondView) {
+        if env.is_planted(PlantedBug::VersionsBeyondPin) {
             let now = self.applied.borrow().sequence;
             return Some(pin.map.pin_with(now, pin.snapshots.values().copied()));
         }

@@ -48,7 +48,7 @@ use crate::world::World;
 
 pub use self::acts::Act;
 pub use self::parts::{Parts, parts_of};
-pub use self::replicas::ReplicaView;
+pub use self::replicas::ReplicaContents;
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.

@@ -20,7 +20,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, ReplicaView};
+use crate::ballast::{Act, Ballast, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::coverage::Mark;
 use crate::history::{self, Administrator};
@@ -424,7 +424,7 @@ impl Cluster {
         let what = "all replicas apply the same entries";
         let digests = self.within(self.plan.liveness_ms, what, self.level_replicas(rotten)).await?;
         for (node, replica) in &digests {
-            let at_one_position = |other: &&(NodeId, ReplicaView)| {
+            let at_one_position = |other: &&(NodeId, ReplicaContents)| {
                 let is_readable = replica.digest.is_none() || other.1.digest.is_some();
                 (other.1.volume, other.1.applied) == (replica.volume, replica.applied)
                     && is_readable
@@ -442,7 +442,7 @@ impl Cluster {
     /// Waits until each volume's replicas have applied the same entries, and returns them all.
     ///
     /// A rotten node may be unable to open or read its pool, so after a while it is not required.
-    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaView)> {
+    async fn level_replicas(&self, rotten: Option<NodeId>) -> Vec<(NodeId, ReplicaContents)> {
         let volumes = self.ballast.volumes();
         let claimed = self.claims.iter().filter(|claim| claim.last().is_some());
         let claimed = claimed.map(|claim| (claim.index(), volumes[0].replicas as usize));

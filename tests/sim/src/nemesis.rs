@@ -430,7 +430,7 @@ impl Nemesis {
     /// Ends all faults: links, disks, processes.
     pub fn heal(&self) {
         self.calm.set(true);
-        self.world.note("mend everything");
+        self.world.note("repair everything");
         let machines = self.world.machines();
         for from in &machines {
             from.disk().set_faults(DiskFaults::default());

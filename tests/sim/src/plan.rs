@@ -203,7 +203,6 @@ fn mix_of(rng: &Rng, ballast: &Ballast, volume_blocks: u64) -> Mix {
         zero_rate: *rng.pick(&[0, 20_000, 150_000]),
         pause_ms_max: *rng.pick(&[0, 5, 50]),
         patience_ms: *rng.pick(&[500, 3_000, 15_000]),
-        fenced: true,
         rests: ballast.sleeps_soon(),
         reader: false,
         leave_after: 0,

@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::knobs::Knob;
+use ballast_env::planted::PlantedBug;
 use ballast_sim::ballast::Sizes;
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
-use ballast_sim::scene::{Scene, ScriptHost, play};
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 use ballast_volume::group::RaftSettings;
 use openraft::async_runtime::WatchReceiver;
 
@@ -128,9 +129,11 @@ async fn a_leader_of_many_dies(scene: Scene) {
 
 #[test]
 fn only_volumes_whose_leader_died_wake_and_their_elections_are_staggered() {
+    let sizes = || Sizes { volumes: MANY, ..Sizes::default() };
     for seed in seeds(SEEDS) {
-        play(seed, Sizes { volumes: MANY, ..Sizes::default() }, None, a_leader_of_many_dies);
+        play(seed, sizes(), None, a_leader_of_many_dies);
     }
+    fails(sizes(), PlantedBug::WakeTogether, "all campaigned within", a_leader_of_many_dies);
 }
 
 /// A sleeping leader expects no messages, so it does not notice being cut off. A new leader accepts

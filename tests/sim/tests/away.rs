@@ -167,7 +167,7 @@ fn a_snapshot_made_during_a_resync_has_what_it_must() {
 
 #[test]
 fn a_resync_with_versions_beyond_its_pin_is_found() {
-    finds(PlantedBug::VersionsBeyondView, "None was seen although", is_cut_during_the_transfer);
+    finds(PlantedBug::VersionsBeyondPin, "None was seen although", is_cut_during_the_transfer);
 }
 
 /// Until the log brings the deletion, the replica may serve a reader that has not heard of it.

@@ -130,7 +130,7 @@ fn sources_are_deleted_before_their_clones_and_go_with_the_last() {
 
 #[test]
 fn a_base_that_is_deleted_under_its_clone_is_found() {
-    finds(PlantedBug::BaseForgotten, "can't be read: blocks", sources_go_first);
+    finds(PlantedBug::BaseDeleted, "can't be read: blocks", sources_go_first);
 }
 
 /// Node 3 returns alone, and must have the base before it applies anything of its source's log.

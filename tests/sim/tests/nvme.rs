@@ -152,7 +152,7 @@ fn a_standby_that_misses_every_event_opens_by_polling() {
     with_seeds(a_deaf_standby_opens);
     fails(
         Sizes::default(),
-        PlantedBug::NobodyLooks,
+        PlantedBug::NobodyPolls,
         "an open path within 10 s",
         a_deaf_standby_opens,
     );

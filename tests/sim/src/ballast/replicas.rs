@@ -13,7 +13,7 @@ use crate::world::World;
 
 /// A replica as the harness sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReplicaView {
+pub struct ReplicaContents {
     /// The volume's index in [`Ballast::volumes`]; claims are numbered after those.
     pub volume: usize,
     /// The log position that is applied.
@@ -25,7 +25,7 @@ pub struct ReplicaView {
 impl Ballast {
     /// The applied state of the node's replicas, for comparison. Omits those that can't be read
     /// now.
-    pub async fn replicas(&self, world: &World, id: NodeId) -> Vec<ReplicaView> {
+    pub async fn replicas(&self, world: &World, id: NodeId) -> Vec<ReplicaContents> {
         let Some(machine) = world.machine(id).filter(|machine| machine.is_running()) else {
             return Vec::new();
         };
@@ -48,7 +48,7 @@ impl Ballast {
         Vec::new()
     }
 
-    async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaView> {
+    async fn replica(&self, id: NodeId, volume: usize) -> Option<ReplicaContents> {
         let member = self.member(id, volume)?;
         // A lagging node may still resolve the name to a deleted volume.
         let of_name = self.nodes().filter_map(|node| self.member(node, volume));
@@ -67,7 +67,7 @@ impl Ballast {
             Err(_) => return None,
         };
         // If entries were applied during the read, the digest matches no log position.
-        (member.group().applied_id()?.1 == applied).then_some(ReplicaView {
+        (member.group().applied_id()?.1 == applied).then_some(ReplicaContents {
             volume,
             applied,
             digest,

@@ -139,7 +139,7 @@ impl NetState {
         if before.cut == link.cut {
             return;
         }
-        world.note(format!("link {from} to {to} {}", if link.cut { "cut" } else { "mended" }));
+        world.note(format!("link {from} to {to} {}", if link.cut { "cut" } else { "restored" }));
         let over: Vec<_> = self.connections.borrow().values().cloned().collect();
         for connection in over.into_iter().filter(|connection| connection.uses(from, to)) {
             if link.cut {

@@ -40,7 +40,7 @@ const STUCK_RATE: u64 = 3_000;
 /// A device, and the tasks that keep its paths connected.
 pub struct Multipath {
     device: Rc<Device>,
-    keepers: RefCell<Vec<Option<OwnedTask>>>,
+    path_tasks: RefCell<Vec<Option<OwnedTask>>>,
 }
 
 struct Device {
@@ -117,7 +117,7 @@ impl Multipath {
         });
         let keep =
             |(index, node)| Some(OwnedTask(env.spawn(device.clone().keep(index, portal(node)))));
-        Self { keepers: RefCell::new(nodes.iter().enumerate().map(keep).collect()), device }
+        Self { path_tasks: RefCell::new(nodes.iter().enumerate().map(keep).collect()), device }
     }
 
     /// Loses no association by itself from now on.
@@ -127,7 +127,7 @@ impl Multipath {
 
     /// Disconnects a path for good.
     pub fn remove(&self, index: usize) {
-        self.keepers.borrow_mut()[index] = None;
+        self.path_tasks.borrow_mut()[index] = None;
         self.device.set(index, Path::Removed);
     }
 
@@ -154,10 +154,10 @@ impl Multipath {
 
     /// Whether the lease is over. One final refusal is enough, as it is for the CSI driver.
     pub fn is_refused(&self) -> bool {
-        let (paths, keepers) = (self.device.paths.borrow(), self.keepers.borrow());
+        let (paths, path_tasks) = (self.device.paths.borrow(), self.path_tasks.borrow());
         paths
             .iter()
-            .zip(&*keepers)
+            .zip(&*path_tasks)
             .any(|(path, kept)| matches!(path, Path::Removed) && kept.is_some())
     }
 

@@ -65,8 +65,6 @@ pub struct Mix {
     pub pause_ms_max: u64,
     /// How long a host waits for an answer before it drops the connection, in milliseconds.
     pub patience_ms: u64,
-    /// Whether a new connection fences the unanswered writes of older ones.
-    pub fenced: bool,
     /// Whether it rests now and then, at the same time as all others.
     pub rests: bool,
     /// Whether it only reads, through the export for readers.
@@ -472,7 +470,7 @@ impl Host {
         assert!(path.size() >= self.mix.blocks * self.mix.unit, "the export is smaller");
         env.world().note(format!("{} connected to {target}", self.export));
         // A retried request spans attachments: a new one fences earlier attempts, not the request.
-        let fences = self.mix.fenced && !self.mix.reader && self.mix.conns == 0;
+        let fences = !self.mix.reader && self.mix.conns == 0;
         let attached = || self.oracle.attached(self.volume, began);
         let attachment = if fences { attached() } else { u64::MAX };
         if self.mix.leave_after > 0 && self.mix.conns == 0 {
