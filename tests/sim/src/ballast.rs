@@ -47,6 +47,7 @@ use crate::sizes::LEVEL_AT_ONCE_MS;
 use crate::world::World;
 
 pub use self::acts::Act;
+pub use self::audit::Harm;
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
 pub use crate::sizes::Sizes;

@@ -20,7 +20,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, ReplicaContents};
+use crate::ballast::{Act, Ballast, Harm, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::coverage::Mark;
 use crate::history::{self, Administrator};
@@ -177,7 +177,8 @@ impl Cluster {
         self.power_loss(rotten, whole).await?;
         self.compare(rotten).await?;
         if let Some(administrator) = self.administrator.get() {
-            let audited = administrator.history().audit(rotten, self.plan.liveness_ms).await;
+            let harm = Harm { rotten, has_lost_headers: whole.is_some() };
+            let audited = administrator.history().audit(harm, self.plan.liveness_ms).await;
             audited.map_err(Failure::History)?;
         }
         self.check_nodes(true)?;

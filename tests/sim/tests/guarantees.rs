@@ -33,7 +33,7 @@ fn atomic_write() {
 
 #[test]
 fn fenced() {
-    holds(1006, "isolate,reset-connections,kill", "fenced-write");
+    holds(1005, "isolate,reset-connections,kill", "fenced-write");
 }
 
 #[test]
@@ -78,7 +78,7 @@ fn point_in_time() {
 
 #[test]
 fn nothing_lost_when_full() {
-    for seed in seeds(2).map(|nth| 1023 + nth) {
+    for seed in seeds(2).map(|nth| 1023 - nth) {
         passes(&format!("--seed={seed} --full --steps=600 --reach=pool-full,write-held"));
     }
 }
@@ -115,6 +115,9 @@ mod long {
 
     /// A node found a block or an entry missing that no fault had touched.
     const DAMAGE: &str = "has damage although no disk was harmed";
+
+    /// The audit found a damaged block in a snapshot, on a disk that no fault had touched.
+    const DAMAGED_SNAPSHOT: &str = "Failed(Damaged)";
 
     /// Two replicas at one log position have different contents.
     const DIVERGED: &str = " differ";
@@ -178,7 +181,7 @@ mod long {
             "install-anew",
             26,
             "--faults=crash-in-install --every=3000",
-            &[DAMAGE, STALE, DIVERGED],
+            &[DAMAGE, DAMAGED_SNAPSHOT, STALE, DIVERGED],
         );
     }
 

@@ -142,14 +142,21 @@ fn disks_that_stall_for_five_seconds_end_no_path_of_many_volumes() {
 mod long {
     use super::*;
 
+    fn sizes() -> Sizes {
+        Sizes { volumes: 4, volume_blocks: 8 << 10, ..Sizes::default() }
+    }
+
     #[test]
     fn queues_that_outlast_the_hosts_timeout_are_repeated_and_still_get_done() {
-        let sizes = Sizes { volumes: 4, volume_blocks: 8 << 10, ..Sizes::default() };
-        play(0, sizes, None, |scene| async move {
+        play(0, sizes(), None, |scene| async move {
             let (slowdown, losses) = overload(&scene, 32).await;
             assert!(losses > 0 && slowdown < 3.0, "{slowdown} times as long, {losses} losses");
         });
-        play(0, sizes, None, |scene| async move {
+    }
+
+    #[test]
+    fn queues_shorter_than_the_hosts_timeout_are_not_repeated() {
+        play(0, sizes(), None, |scene| async move {
             let (slowdown, losses) = overload(&scene, 4).await;
             assert!(losses == 0 && slowdown < 1.2, "{slowdown} times as long, {losses} losses");
         });

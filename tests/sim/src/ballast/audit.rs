@@ -26,6 +26,15 @@ const AGAIN_MS: u64 = 200;
 /// Time for a node to start and to sweep its pools, in milliseconds.
 const SWEEP_MS: u64 = 5_000;
 
+/// What the faults of a run have done to the disks.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Harm {
+    /// The node whose disk may have damage that is never repaired.
+    pub rotten: Option<NodeId>,
+    /// Whether other disks may have lost batch headers, which nothing restores.
+    pub has_lost_headers: bool,
+}
+
 enum Finding {
     /// May pass once the cluster has settled.
     NotYet(String),
@@ -37,19 +46,14 @@ type Sums = BTreeMap<Option<SnapshotId>, u64>;
 
 impl Ballast {
     /// Waits up to `limit_ms` until every replica has exactly the snapshots of the cluster's state,
-    /// then compares their contents. The `rotten` node is compared only as far as it can be read.
+    /// then compares their contents. The rotten node is compared only as far as it can be read.
     ///
     /// # Errors
     /// What is wrong.
-    pub async fn audit(
-        &self,
-        world: &World,
-        rotten: Option<NodeId>,
-        limit_ms: u64,
-    ) -> Result<(), String> {
+    pub async fn audit(&self, world: &World, harm: Harm, limit_ms: u64) -> Result<(), String> {
         let end = world.now_ms() + limit_ms;
         loop {
-            match self.audit_once(world, rotten).await {
+            match self.audit_once(world, harm).await {
                 Ok(()) => return Ok(()),
                 Err(Finding::Wrong(what)) => return Err(what),
                 Err(Finding::NotYet(what)) if world.now_ms() >= end => {
@@ -60,7 +64,8 @@ impl Ballast {
         }
     }
 
-    async fn audit_once(&self, world: &World, rotten: Option<NodeId>) -> Result<(), Finding> {
+    async fn audit_once(&self, world: &World, harm: Harm) -> Result<(), Finding> {
+        let rotten = harm.rotten;
         let is_up = |id: &NodeId| world.machine(*id).is_some_and(|it| it.is_running());
         let up: Vec<NodeId> = self.nodes().filter(is_up).collect();
         let nodes = up.iter().filter_map(|id| self.running(*id));
@@ -75,7 +80,7 @@ impl Ballast {
             self.compare_sums(world, volume, &nodes, rotten).await?;
         }
         for id in up.into_iter().filter(|id| Some(*id) != rotten) {
-            self.count_live(world, id).await?;
+            self.count_live(world, id, harm).await?;
         }
         Ok(())
     }
@@ -141,7 +146,7 @@ impl Ballast {
     }
 
     /// Checks that the segments of each pool keep exactly the blocks that its maps refer to.
-    async fn count_live(&self, world: &World, id: NodeId) -> Result<(), Finding> {
+    async fn count_live(&self, world: &World, id: NodeId, harm: Harm) -> Result<(), Finding> {
         for shard in self.shards() {
             let counted = self.call(world, id, shard, |node| async move {
                 // Only a checkpoint disposes of the map of an installed resync.
@@ -158,6 +163,10 @@ impl Ballast {
                     let what = format!("{id} {shard}: live blocks by maps and segments: {other:?}");
                     if self.shard(id, shard).is_some_and(|node| node.pool().awaits_sweep()) {
                         self.let_sweep(world, id).await;
+                        let node = self.shard(id, shard);
+                        if harm.has_lost_headers && node.as_ref().is_some_and(has_swept_in_vain) {
+                            continue;
+                        }
                     }
                     return Err(Finding::NotYet(what));
                 }
@@ -176,6 +185,13 @@ impl Ballast {
         start_if_down(self, world, id);
         world.sleep_ms(SWEEP_MS).await;
     }
+}
+
+/// Whether a sweep is still open although it could visit every segment. It finds the owners of
+/// blocks in batch headers, so those behind a damaged one stay until their segment is cleaned.
+fn has_swept_in_vain(node: &Node) -> bool {
+    let (_, has_segments_in_use) = node.pool().segments().used_before(u64::MAX);
+    node.pool().awaits_sweep() && !has_segments_in_use
 }
 
 fn has_history(volume: &Volume) -> bool {
