@@ -36,9 +36,9 @@ const SELECTIONS: [(Selection, usize); 7] = [
             skip: &[GROWTH, TOPOLOGY, CAPACITY, SOURCES, SEVERAL, SERIAL],
             ..USUAL
         },
-        49,
+        48,
     ),
-    (Selection { name: "serial", focus: SERIAL, at_once: 1, ..USUAL }, 2),
+    (Selection { name: "serial", focus: SERIAL, at_once: 1, ..USUAL }, 4),
     (Selection { name: "capacity", focus: CAPACITY, has_topology: true, at_once: 1, ..USUAL }, 1),
 ];
 

@@ -298,7 +298,11 @@ fn a_repair_under_way_ends_with_its_device() {
     let silent = host.serving();
     let begun = || host.console().matches("looking for a server").count();
     let ended = || {
-        let ends = ["connected again", "not connected", "abandoning the device: every request"];
+        let ends = [
+            "connected again",
+            "cannot reconnect the device",
+            "abandoning the device: every request",
+        ];
         ends.iter().map(|it| host.console().matches(it).count()).sum::<usize>()
     };
     let (begun_before, ended_before) = (begun(), ended());
