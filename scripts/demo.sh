@@ -18,7 +18,7 @@ esac
 target=$(realpath -m "${CARGO_TARGET_DIR:-$repository/target}")
 data=$(realpath -m "${1:-$target/demo}")
 programs=${BALLAST_PROGRAMS:-$target/debug}
-work='' cluster='' verify=''
+work='' cluster='' restarted='' verify=''
 
 build() {
     command -v cargo >/dev/null || fail "cargo is missing: install Rust from https://rustup.rs"
@@ -35,11 +35,12 @@ build() {
 
 clean_up() {
     [[ -z $verify ]] || kill "$verify" 2>/dev/null || true
-    # `ballastd dev` stops all nodes of its folder.
+    [[ -z $restarted ]] || kill "$restarted" 2>/dev/null || true
+    # `ballastd dev` stops the nodes of its folder.
     [[ -z $cluster ]] || kill "$cluster" 2>/dev/null || true
     wait
     rm -rf "$work"
-    [[ -z $cluster ]] || echo "The cluster has stopped. Its data stays in $data."
+    [[ -z $cluster ]] || echo "The cluster has stopped. Its data (3 GiB) stays in $data, until you delete that."
 }
 
 # field NAME NUMBER: that field of a node in dev.json.
@@ -52,7 +53,8 @@ start_cluster() {
         --volume demo=256MiB --volume leased=256MiB --volume check=64MiB >>"$work/cluster.log" 2>&1 &
     cluster=$!
     until grep -q 'keeps its data' "$work/cluster.log"; do
-        kill -0 "$cluster" 2>/dev/null || { cluster=''; fail "the cluster did not start: $(<"$work/cluster.log")"; }
+        kill -0 "$cluster" 2>/dev/null || { cluster=''; fail "the cluster did not start: $(<"$work/cluster.log")
+To start afresh, delete $data, or give another folder: scripts/demo.sh FOLDER"; }
         sleep 0.2
     done
     grep '^  node ' "$work/cluster.log"
@@ -71,7 +73,7 @@ await_writes() {
 }
 
 kill_under_load() {
-    local writes=0 last='' stop events line report=''
+    local writes=0 last='' stop events line pid report=''
     mkfifo "$work/stop" "$work/events"
     step "Writing to the volume \"check\", which has a replica on each node, through node 1"
     "$programs/ballast-verify" --until-stdin-closes "$(field nbd 1)/check" "$(field nbd 2)/check" "$(field nbd 3)/check" \
@@ -81,7 +83,8 @@ kill_under_load() {
     await_writes 3000
     echo "$writes writes are acknowledged."
     step "Killing node 1 with SIGKILL, while writes are in flight"
-    kill -KILL "$(field pid 1)"
+    pid=$(field pid 1)
+    kill -KILL "$pid"
     until [[ $last == *'"event":"lost"'* ]]; do
         read -r last <&"$events" || fail "ballast-verify ended before it lost its connection"
         [[ ! $last =~ \"writes\":([0-9]+) ]] || writes=${BASH_REMATCH[1]}
@@ -101,6 +104,7 @@ restart_node() {
     local end=$((SECONDS + 120))
     step "Starting node 1 again; it catches up by itself"
     "$programs/ballastd" dev-node --data "$data" --id 1 >>"$data/node-1/log" 2>&1 &
+    restarted=$!
     until "$programs/ballastctl" status --exit-code >"$work/status" 2>&1; do
         ((SECONDS < end)) || fail "the cluster is not healthy: $(<"$work/status")"
         sleep 0.5
@@ -110,7 +114,8 @@ restart_node() {
 
 say_how_to_connect() {
     local lease
-    lease=$("$programs/ballastctl" volume attach leased --host demo-host)
+    # An earlier run may have left the lease with another host.
+    lease=$("$programs/ballastctl" volume attach leased --host demo-host --force --reason demo --yes)
     step "The cluster stays up until Ctrl-C"
     cat <<END
 
@@ -131,7 +136,7 @@ END
 [[ -n ${BALLAST_PROGRAMS:-} ]] || build
 work=$(mktemp -d)
 trap clean_up EXIT
-trap 'exit 0' INT TERM
+trap 'exit 0' HUP INT TERM
 start_cluster
 kill_under_load
 restart_node
