@@ -82,7 +82,7 @@ pub enum Failure {
         missing: String,
     },
     /// A volume was verified, and something is wrong with it.
-    #[error("volume {volume:?} is damaged, or not all of it could be verified: see the output")]
+    #[error("verification of volume {volume:?} found a problem or is incomplete: see the output")]
     NotWell {
         /// The volume.
         volume: String,
