@@ -44,6 +44,9 @@ const ROTTEN_MS: u64 = 15_000;
 /// In the second half of a run, hosts idle until this many milliseconds before each fault.
 const RUN_UP_MS: u64 = 40;
 
+/// A run that has not reached its marks after this many times its steps is given up.
+const REACH_STEPS_FACTOR: u64 = 8;
+
 /// After this many milliseconds of the liveness phase, hosts that have had their answers stop. A
 /// writer without a lease may otherwise hold the volume whenever the other one asks for it.
 const YIELD_MS: u64 = 30_000;
@@ -293,7 +296,8 @@ impl Cluster {
                 || self.answered() >= 2 * self.plan.steps
         };
         let missing = || self.world.coverage().missing(reach);
-        while !(enough() && missing().is_empty()) && self.world.now_ms() < end {
+        let is_in_vain = || self.answered() >= REACH_STEPS_FACTOR * self.plan.steps;
+        while !(enough() && (missing().is_empty() || is_in_vain())) && self.world.now_ms() < end {
             self.world.sleep_ms(100).await;
             if !reach.is_empty() {
                 self.ballast.observe(&self.world);

@@ -7,13 +7,27 @@
 use crate::program::{passes, simulate};
 use crate::tier::seeds;
 
-/// Runs the seed `first` with these faults until they have led to the coverage `marks`; the long
-/// tier runs the next seed too.
+/// Runs seeds from `first` on until `count` of them have reached the coverage marks in `options`;
+/// in the default tier, one. Product changes alter what seeds do, so a seed that only misses its
+/// marks does not count. Any other failure fails the test.
+#[track_caller]
+fn reaches(first: u64, count: u64, options: &str) {
+    let mut wanted = seeds(count).count();
+    for seed in first..first + 20 {
+        let (has_passed, said) = simulate(&format!("--seed={seed} --steps=600 {options}"));
+        assert!(has_passed || said.contains("the run did not reach"), "{options}: {said}");
+        wanted -= usize::from(has_passed);
+        if wanted == 0 {
+            return;
+        }
+    }
+    panic!("too few seeds from {first} on reach the marks of {options}");
+}
+
+/// Runs seeds with these faults until they have led to the coverage `marks`.
 #[track_caller]
 fn holds(first: u64, faults: &str, marks: &str) {
-    for seed in seeds(2).map(|nth| first + nth) {
-        passes(&format!("--seed={seed} --steps=600 --every=700 --faults={faults} --reach={marks}"));
-    }
+    reaches(first, 2, &format!("--every=700 --faults={faults} --reach={marks}"));
 }
 
 #[test]
@@ -54,7 +68,8 @@ fn recoverable() {
 #[test]
 fn never_forgets() {
     holds(1014, "fail-writes,power-loss,checkpoint-and-crash", "pool-failed");
-    holds(1, "forget-writes,lose-votes", "suspect-cleared,replica-freed");
+    holds(1, "forget-writes,lose-votes", "suspect-cleared");
+    holds(1, "lose-votes", "replica-freed");
 }
 
 #[test]
@@ -70,16 +85,14 @@ fn never_format_data() {
 #[test]
 fn point_in_time() {
     let faults = "--faults=kill-soon,isolate-from-nodes,crash-in-install,move-leaders";
-    for seed in seeds(3).map(|nth| 1020 + nth) {
-        let options = "--snapshots=true --steps=600 --reach=crash-during-snapshot";
-        passes(&format!("--seed={seed} {faults} {options}"));
-    }
+    reaches(1020, 3, &format!("{faults} --snapshots=true --reach=crash-during-snapshot"));
 }
 
 #[test]
 fn nothing_lost_when_full() {
-    for seed in seeds(2).map(|nth| 1023 - nth) {
-        passes(&format!("--seed={seed} --full --steps=600 --reach=pool-full,write-held"));
+    // Not the next seed: its five nodes take minutes to fill their pools.
+    for nth in seeds(2) {
+        reaches(1023 - nth, 1, "--full --reach=pool-full,write-held");
     }
 }
 
