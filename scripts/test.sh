@@ -23,6 +23,15 @@ export PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1}
 
 refuse() { echo "test.sh: $*" >&2; exit 2; }
 
+# The number of commits. A shallow clone always has the same number, so there the commit's hash decides.
+turn() {
+    if [[ $(git rev-parse --is-shallow-repository) == true ]]; then
+        echo $((16#$(git rev-parse HEAD | cut -c 1-7)))
+    else
+        git rev-list --count HEAD
+    fi
+}
+
 # Sets `plan` to the stages and slices that the arguments name.
 make_plan() {
     local called_for
@@ -33,7 +42,7 @@ make_plan() {
             default) plan+=("${default_stages[@]}") ;;
             long) plan+=("${slices[@]}") ;;
             rotation)
-                plan+=("${slices[$(git rev-list --count HEAD) % ${#slices[@]}]}")
+                plan+=("${slices[$(turn) % ${#slices[@]}]}")
                 BALLAST_FIRST_SEED=${BALLAST_FIRST_SEED:-1000}
                 ;;
             changed)

@@ -2,7 +2,10 @@
 # The slices of the long tier, and the paths that call for each: one function `run_NAME` for each, which scripts/test.sh
 # calls. None may take more than 40 minutes after the default tier.
 
-slices=(simulator processes kubernetes seeds faults conformance-data fuzz csi guest conformance-mounts release sources packages)
+slices=(
+    simulator processes kubernetes seeds faults conformance fuzz csi kubernetes-faults guest conformance-multi release
+    sources packages long-run volumes
+)
 
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
@@ -10,25 +13,25 @@ slices_for() {
         docs/guide/*) echo processes faults csi sources packages ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
-        crates/attach/* | csi-shim/*) echo csi guest kubernetes conformance-data conformance-mounts ;;
+        crates/attach/* | csi-shim/*) echo csi guest kubernetes kubernetes-faults conformance conformance-multi ;;
         deploy/package/* | deploy/check/package.sh | scripts/package.sh) echo packages ;;
-        deploy/*) echo sources kubernetes conformance-data conformance-mounts ;;
+        deploy/*) echo sources kubernetes kubernetes-faults conformance conformance-multi ;;
         crates/nbd/* | crates/session/* | nvme-tcp/*) echo simulator seeds fuzz guest ;;
         crates/node/src/hosts/*) echo simulator seeds faults processes guest ;;
-        raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes ;;
+        raft-store/* | crates/node/*) echo simulator seeds fuzz faults processes long-run ;;
         crates/env/src/linux/*) echo faults processes release ;;
         tools/src/bin/ballastctl/map.rs) echo csi guest ;;
         crates/api/* | daemon/* | tools/*) echo processes faults ;;
         crates/*) echo simulator seeds faults ;;
         tests/sim/*) echo simulator seeds ;;
         tests/fuzz/*) echo fuzz ;;
-        tests/e2e/*conformance*) echo conformance-data conformance-mounts ;;
-        tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes conformance-data conformance-mounts ;;
+        tests/e2e/*conformance*) echo conformance conformance-multi ;;
+        tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes kubernetes-faults conformance conformance-multi ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;
         tests/e2e/tests/package.rs) echo packages ;;
-        benches/volumes.py) echo release ;;
+        benches/volumes.py) echo volumes ;;
         tests/e2e/*) echo processes faults csi ;;
     esac
 }
@@ -67,7 +70,13 @@ run_seeds() {
     stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate
     test_stage seeds "$simulate" --first "$first_seed" --hours 0.2 --jobs "$(nproc)"
     test_stage nvme-seeds "$simulate" --nvme --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
-    test_stage long-seed "$simulate" --seed "$first_seed" --steps 1000000 --limit 7200
+}
+
+# Always the same seed: it sets the rate of faults, and with many a million steps take hours.
+run_long_run() {
+    stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate
+    stage long-run target/sim/simulate --seed 1000 --steps 1000000 --limit "$stage_seconds"
+    passed=$((passed + 1))
 }
 
 run_processes() {
@@ -86,15 +95,22 @@ run_guest() {
 
 # on_kubernetes NAME PROGRAM [ARGUMENT...]
 on_kubernetes() {
+    local target=${CARGO_TARGET_DIR:-target} parts=()
     run_build
+    [[ $2 != conformance ]] || parts=(conformance)
+    stage kubernetes-build scripts/kubernetes.sh "$target/kubernetes" "$target/debug" "${parts[@]}"
     test_stage "$1" cargo test --locked -p ballast-e2e --test "$2" -- "${@:3}"
 }
 
-run_kubernetes() { on_kubernetes kubernetes kubernetes; }
+kubernetes_faults=(kubelet-gone all-killed installed-again power-loss)
 
-run_conformance_data() { on_kubernetes conformance-data conformance growth sources serial capacity; }
+run_kubernetes() { on_kubernetes kubernetes kubernetes "${kubernetes_faults[@]/#/--skip=}"; }
 
-run_conformance_mounts() { on_kubernetes conformance-mounts conformance topology several mounts; }
+run_kubernetes_faults() { on_kubernetes kubernetes-faults kubernetes "${kubernetes_faults[@]}" nothing-left; }
+
+run_conformance() { on_kubernetes conformance conformance topology growth sources mounts serial capacity; }
+
+run_conformance_multi() { on_kubernetes conformance-multi conformance several; }
 
 run_fuzz() {
     local target fuzz=(env RUSTC_BOOTSTRAP=1 cargo fuzz) # The sanitizer's flags are unstable.
@@ -108,15 +124,24 @@ run_fuzz() {
     done
 }
 
+build_release() {
+    stage release-build cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-csi-shim
+}
+
 # The programs as they are shipped: optimised, without debug assertions, and aborting at a panic.
 run_release() {
-    local programs=BALLAST_PROGRAMS=$PWD/target/release
-    stage release-build \
-        cargo build --release --locked -p ballast-daemon -p ballast-tools -p ballast-csi-shim
+    local programs
+    programs=BALLAST_PROGRAMS=$(realpath -m target/release)
+    build_release
     nextest release "($end_to_end - $in_guest - $long) | $of_faults" "$programs"
     guest release-guest "$programs" vm:: --skip long::
+}
+
+run_volumes() {
+    build_release
     # A pool holds 4,096 replicas.
     stage volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
+    passed=$((passed + 1))
 }
 
 run_sources() {

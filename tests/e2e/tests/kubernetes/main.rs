@@ -1,6 +1,6 @@
 //! Ballast on a real Kubernetes, used by `kubectl` only.
 //!
-//!     cargo test -p ballast-e2e --test kubernetes [NAME...]
+//!     cargo test -p ballast-e2e --test kubernetes [NAME...] [--skip=NAME...]
 //!
 //! Each test has a namespace of its own, which must go with all that is in it. `BALLAST_E2E_KEEP=1`
 //! leaves the cluster running after them, until Ctrl-C, and says how to reach it.
@@ -63,7 +63,8 @@ fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     // Ignore the options of cargo's standard test harness.
     let names: Vec<&String> = arguments.iter().filter(|it| !it.starts_with('-')).collect();
-    let is_wanted = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
+    let is_named = |name: &str| names.is_empty() || names.iter().any(|it| name.contains(&**it));
+    let is_wanted = |name: &str| is_named(name) && !arguments.contains(&format!("--skip={name}"));
     let [together, alone] = [TOGETHER, ALONE].map(|tests| {
         tests.iter().copied().filter(|(name, _)| is_wanted(name)).collect::<Vec<Test>>()
     });
