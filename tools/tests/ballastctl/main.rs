@@ -168,7 +168,8 @@ fn a_volume_is_verified() {
     {
         let run = ballastctl(&node.url(), line);
         assert_eq!(run.code, 1);
-        assert!(run.err.starts_with("error: volume \"bad\" is damaged"), "{}", run.err);
+        let error = "error: verification of volume \"bad\" found a problem";
+        assert!(run.err.starts_with(error), "{}", run.err);
         assert_golden(golden, &run.out);
     }
 }
