@@ -1,7 +1,8 @@
 """What many volumes cost: `benches/run.sh --many 2000`.
 
-Creates them one after the other with `ballastctl`, lets them go to sleep, kills all nodes and waits
-until every volume has its leader and all its replicas again. Fails if that takes ten minutes.
+Creates them with `ballastctl`: the first and the last hundred one by one and timed, the others
+several at once. Then lets them go to sleep, kills all nodes and waits until every volume has its
+leader and all its replicas again. Fails if that takes ten minutes.
 """
 
 import argparse
@@ -11,27 +12,36 @@ import signal
 import statistics
 import sys
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import bench
 import targets
 
 SAMPLE = 100
+AT_ONCE = 8
 
 
 def resident_kib(target: targets.Ours) -> float:
     return max(bench.resident_mib(pid) for pid in target.pids().values()) * 1024
 
 
-def create(target: targets.Ours, count: int) -> list[float]:
-    """How long each took, in ms."""
-    times = []
-    for number in range(count):
-        begun = time.monotonic()
-        target.ctl("volume", "create", f"many-{number}", "--size", "64MiB", "--wait")
-        times.append((time.monotonic() - begun) * 1000)
-        if (number + 1) % 1000 == 0:
-            print(f"{number + 1} created", file=sys.stderr)
-    return times
+def create_one(target: targets.Ours, number: int) -> float:
+    """How long it took, in ms."""
+    begun = time.monotonic()
+    target.ctl("volume", "create", f"many-{number}", "--size", "64MiB", "--wait")
+    if (number + 1) % 1000 == 0:
+        print(f"{number + 1} created", file=sys.stderr)
+    return (time.monotonic() - begun) * 1000
+
+
+def create(target: targets.Ours, count: int) -> tuple[float, float]:
+    """The median times of the first and of the last volumes, in ms."""
+    last_from = max(count - SAMPLE, SAMPLE)
+    first = [create_one(target, number) for number in range(SAMPLE)]
+    with ThreadPoolExecutor(AT_ONCE) as threads:
+        list(threads.map(lambda number: create_one(target, number), range(SAMPLE, last_from)))
+    last = [create_one(target, number) for number in range(last_from, count)]
+    return statistics.median(first), statistics.median(last or first)
 
 
 def are_healthy(target: targets.Ours, count: int) -> bool:
@@ -64,7 +74,7 @@ def main() -> None:
     try:
         target.start()
         before = resident_kib(target)
-        times = create(target, count)
+        first, last = create(target, count)
         time.sleep(bench.ASLEEP_AFTER)
         kib = (resident_kib(target) - before) / count
         idle = max(bench.idle(target, 5).values())
@@ -72,7 +82,6 @@ def main() -> None:
         kib_after = (resident_kib(target) - before) / count
     finally:
         target.stop()
-    first, last = statistics.median(times[:SAMPLE]), statistics.median(times[-SAMPLE:])
     print(f"| {count:,} volumes | measured |\n|---|--:|",
           f"| creating one of the first hundred | {first:.1f} ms |",
           f"| creating one of the last hundred | {last:.1f} ms, {last / first:.2f} x |",
