@@ -26,6 +26,14 @@ pub enum Feature {
     PackedPages,
     /// Volumes that read through to a snapshot, and deleted volumes that stay for their snapshots.
     Clones,
+    /// Writes of a volume's own leader: rollback and flatten.
+    OwnWrites,
+    /// The time at which a snapshot was cut.
+    CutTimes,
+    /// A checkpoint's list of the blocks that a map has lost, and what is kept of its damaged parts.
+    LostPages,
+    /// A clone's trim as one record of a range.
+    WideHoles,
 }
 
 impl Feature {
@@ -36,6 +44,9 @@ impl Feature {
             Feature::History => Level(3),
             Feature::Snapshots | Feature::PackedPages => Level(4),
             Feature::Clones => Level(5),
+            Feature::OwnWrites | Feature::CutTimes | Feature::LostPages | Feature::WideHoles => {
+                Level(6)
+            }
         }
     }
 }
@@ -44,7 +55,7 @@ impl Level {
     /// The level of versions that predate feature levels.
     pub const FIRST: Level = Level(1);
     /// The highest level that this version knows.
-    pub const NEWEST: Level = Level(5);
+    pub const NEWEST: Level = Level(6);
 
     /// Decodes a stored or received level. Versions that predate levels leave the number at 0.
     pub fn from_number(number: u32) -> Self {

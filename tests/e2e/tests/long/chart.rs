@@ -83,7 +83,7 @@ fn assert_same(mut made: Objects, folders: &[&str]) {
         // Substitute the image as kustomization.yaml does.
         let whole = object
             .to_string()
-            .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.1.0\"");
+            .replace("\"image\":\"ballast\"", "\"image\":\"registry.example/ballast:0.2.0\"");
         is_ours.then(|| serde_json::from_str(&whole).expect("JSON"))
     });
     let mut manifests = by_name(manifests);
