@@ -128,7 +128,7 @@ impl Command {
     }
 
     /// Whether the extent map may change when it is applied.
-    pub(crate) fn changes_map(&self) -> bool {
+    pub fn changes_map(&self) -> bool {
         !matches!(self.body, Body::Control(_))
     }
 }

@@ -163,13 +163,28 @@ pub const CLEANER_VICTIMS_MIN: u32 = 4;
 /// read the segment.
 pub const CLEANER_STUCK_SECONDS: u64 = 60;
 
-/// How long the search for orphans skips a segment with an unreadable header, in seconds: longer
-/// than a disk's reset, and seldom enough not to wear a disk that is failing.
-pub const ORPHAN_RETRY_SECONDS: u64 = 600;
+/// Damaged blocks that the cleaner remembers for repair, per replica. The scrub finds the rest.
+pub const UNMOVED_BLOCKS_MAX: usize = 64;
 
-/// Segments that a checkpoint lists as still to be searched for orphans: about one block of it.
-/// With more, a restart begins the search anew.
-pub const ORPHAN_SEGMENTS_SAVED_MAX: usize = 1024;
+/// The collector of leaked blocks rests this many times as long as its last pass took, because a
+/// pass reads every page of every map.
+pub const RECLAIM_TIME_ONE_IN: u32 = 10;
+
+/// Lost blocks that one trim leaves tombstones for (256 MiB): apply must not take long. If it meets
+/// more, they stay lost.
+pub const LOST_TRIM_BLOCKS_MAX: u64 = 1 << 16;
+
+/// Runs of a clone's base that its list of long trims holds: some 20 KiB of a checkpoint. Further
+/// trims leave tombstones.
+pub const HIDDEN_RUNS_MAX: usize = 1024;
+
+/// A trim of this many blocks (256 MiB) goes into that list even if it is full. The volume's size
+/// bounds their number.
+pub const HIDDEN_ALWAYS_BLOCKS: u64 = 1 << 16;
+
+/// Ids of dropped replicas that a pool lists; older ones are refused by a floor. Four times as many
+/// as a pool holds replicas, and some 50 KiB of a checkpoint.
+pub const DROPPED_IDS_MAX: usize = 1 << 14;
 
 /// Bytes discarded per second on a device. Segments become free no faster on most disks, and a
 /// device with slow discards can serve other I/O in between.

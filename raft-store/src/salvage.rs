@@ -10,14 +10,11 @@ use std::rc::Rc;
 
 use ballast_env::Env;
 use ballast_env::overlay::Overlay;
-use ballast_extent_map::{ExtentMap, Gaps};
 
 use crate::pool::shared::Shared;
 use crate::pool::{OpenPoolError, open};
-use crate::replica::LostBlocks;
 use crate::replica::Replica;
-use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::saved::ReplicaV1;
+use crate::replica::core::ReplicaInner;
 use crate::stream::{Finding, PoolInfo, identify};
 
 /// A pool opened for salvage. Locked until it is dropped.
@@ -60,29 +57,13 @@ impl Drop for SalvagedPool {
     }
 }
 
-/// Loads the readable part of a replica's map, with the blocks that are lost if none is.
-pub(crate) async fn load_map(
-    shared: &Shared,
-    saved: &ReplicaV1,
-) -> (Map, Option<LostBlocks>, Gaps) {
-    let io = shared.map_io.clone();
-    match ExtentMap::load_what_is_left(&saved.map, io.clone(), &shared.pages).await {
-        Ok((map, gaps)) => (map, None, gaps),
-        Err(error) => {
-            let mut gaps = Gaps::default();
-            gaps.problems.push(error.to_string());
-            (ExtentMap::new(io, &shared.pages), Some(LostBlocks::ALL), gaps)
-        }
-    }
-}
-
 impl ReplicaInner {
     /// When salvaging, records `problem` and continues. Otherwise returns it as an error.
     pub(crate) fn tolerate<P: Display>(&self, problem: P) -> Result<(), P> {
         if !self.shared.salvages {
             return Err(problem);
         }
-        self.damage.gaps.borrow_mut().lost_anything(problem.to_string());
+        self.shared.tolerated.borrow_mut().push((self.descriptor.replica, problem.to_string()));
         Ok(())
     }
 }

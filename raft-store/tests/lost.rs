@@ -1,9 +1,9 @@
 //! Damaged pages of an extent map: only reads of the blocks they mapped are refused, and a peer
 //! restores those blocks while the log keeps advancing.
 
-mod orphans;
+mod last_copy;
+mod leaks;
 
-use std::pin::pin;
 use std::time::Duration;
 
 use crate::store::node::trim;
@@ -11,16 +11,14 @@ use crate::store::{self, Machine, append, blocks, read, write};
 use crate::support::crash::Random;
 use crate::support::pool::path;
 use crate::support::{Image, MemoryEnv, run};
-use ballast_block::{BLOCK_SIZE, ReplicaId, Sequence};
+use ballast_block::{BLOCK_SIZE, Level, ReplicaId, Sequence};
 use ballast_env::clock::Clock;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::pool::Pool;
-use ballast_raft_store::replica::{Health, LostBlocks, ReadError, ResyncBase, ResyncError};
+use ballast_raft_store::replica::{Health, ReadError, ResyncBase, ResyncError};
 use ballast_raft_store::stream::StreamId;
 use ballast_raft_store::types::Entry;
-use futures_util::FutureExt;
 use openraft::storage::{RaftLogReader, RaftLogStorage};
-use tokio::task::coop::unconstrained;
 
 /// Spans three map pages, all in one leaf.
 const BLOCKS: u64 = 700;
@@ -77,8 +75,6 @@ struct Pair {
     damaged: Node,
     behind: Vec<Entry>,
     index: u64,
-    /// Blocks that sweeps gave back.
-    freed: u64,
 }
 
 impl Pair {
@@ -146,8 +142,8 @@ impl Pair {
         let resync = replica.resync(ResyncBase::Lost).await.unwrap();
         self.go_on(3).await;
         let pin = self.whole.machine.replica.pin();
-        resync.expect(pin.snapshots(), pin.sequence());
-        while let Some(lost) = replica.lost() {
+        resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
+        while let Some((lost, _)) = replica.lost().and_then(|lost| lost.runs().next()) {
             let (since, bytes) = (Sequence(0), BLOCK_SIZE * 100);
             let page = self.whole.machine.replica.diff(&pin, since, lost.start, bytes).await;
             let page = page.unwrap();
@@ -157,7 +153,7 @@ impl Pair {
                 // The resync hit another damaged page.
                 return;
             }
-            if !resync.found(page.next.unwrap_or(u64::MAX)) {
+            if !resync.found(lost.start..page.next.unwrap_or(u64::MAX)) {
                 return;
             }
             match self.random.below(12) {
@@ -171,36 +167,23 @@ impl Pair {
 }
 
 impl Pair {
-    /// Checks that a sweep frees all leaked blocks: live space then matches the intact replica's,
-    /// apart from map pages.
-    async fn sweep(&mut self, seed: u64) {
-        // Open segments can't be swept, so write enough to close them.
-        for _ in 0..12 {
-            let entry = write(self.index, 0, blocks(40, self.index));
-            self.index += 1;
-            self.whole.take(vec![entry.clone()]).await;
-            self.damaged.take(vec![entry]).await;
-        }
-        for node in [&self.whole, &self.damaged] {
-            let applied = node.machine.replica.applied().unwrap();
-            node.machine.replica.log().purge(applied).await.unwrap();
-            node.merge().await;
-            node.pool.checkpoint().await.unwrap();
-            node.pool.checkpoint().await.unwrap();
-        }
-        let freed = self.damaged.machine.replica.sweep().await.unwrap();
-        self.freed += freed;
-        let live = |node: &Node| node.pool.stats().space.live / BLOCK_SIZE as u64;
-        let (right, left) = (live(&self.whole), live(&self.damaged));
-        assert!(left <= right + 20, "seed {seed}: {left} blocks live for {right}, {freed} freed");
+    /// Checks that the pool frees all leaked blocks by itself, although nothing is written.
+    async fn collect(&mut self, seed: u64) {
+        self.damaged.merge().await;
+        self.damaged.env.sleep(Duration::from_secs(5)).await;
+        self.damaged.pool.checkpoint().await.unwrap();
+        let right = self.whole.pool.count_live().await.unwrap();
+        assert_eq!(self.damaged.pool.count_live().await.unwrap(), right, "seed {seed}");
+        assert!(right.is_some() && !self.damaged.pool.may_have_leaks(), "seed {seed}");
     }
 }
 
-/// Returns how many leaked blocks the sweep freed.
-async fn story(seed: u64, seen: &mut [u64; 3]) -> u64 {
+async fn story(seed: u64, seen: &mut [u64; 3]) {
     let (whole, damaged) = (Node::fresh().await, Node::fresh().await);
-    let mut pair =
-        Pair { random: Random(seed), whole, damaged, behind: Vec::new(), index: 0, freed: 0 };
+    if seed % 4 != 1 {
+        damaged.pool.raise_level(Level::NEWEST).await.unwrap();
+    }
+    let mut pair = Pair { random: Random(seed), whole, damaged, behind: Vec::new(), index: 0 };
     for _ in 0..10 {
         pair.go_on(6).await;
     }
@@ -214,10 +197,10 @@ async fn story(seed: u64, seen: &mut [u64; 3]) -> u64 {
     pair.damaged.merge().await;
     let refused = pair.compare().await;
     let lost = pair.damaged.machine.replica.lost();
-    assert_eq!(lost.is_some(), refused > 0, "seed {seed}");
+    assert!(lost.is_some() || refused == 0, "seed {seed}");
     seen[match lost {
         None => 0,
-        Some(lost) if lost == LostBlocks::ALL => 1,
+        Some(lost) if lost.count() > 1 << 20 => 1,
         Some(_) => 2,
     }] += 1;
     while pair.damaged.machine.replica.lost().is_some() {
@@ -227,23 +210,21 @@ async fn story(seed: u64, seen: &mut [u64; 3]) -> u64 {
     }
     let heard = std::mem::take(&mut pair.behind);
     pair.damaged.take(heard).await;
-    pair.sweep(seed).await;
+    pair.collect(seed).await;
     assert_eq!(pair.compare().await, 0, "seed {seed}");
     assert_eq!(pair.damaged.machine.replica.health(), Health::Good, "seed {seed}");
     pair.damaged.pool.checkpoint().await.unwrap();
     pair.crash(0).await;
     assert_eq!(pair.compare().await, 0, "seed {seed}");
-    pair.freed
 }
 
 #[test]
 fn lost_blocks_are_restored_while_the_log_advances() {
-    let (mut seen, mut freed) = ([0; 3], 0);
+    let mut seen = [0; 3];
     for seed in 0..SEEDS {
-        freed += run(story(seed, &mut seen));
+        run(story(seed, &mut seen));
     }
     assert!(seen.iter().all(|count| *count > 3), "{seen:?}");
-    assert!(freed > 1000, "{freed}");
 }
 
 /// A pool with more than a segment of payload that only a lost map referred to.
@@ -273,56 +254,4 @@ fn first_header_with_payload(image: &Image) -> u64 {
         batch.is_ok_and(|it| it.fields.stream == StreamId::Hot && it.fields.payload_blocks > 0)
     };
     image.written_blocks().find(has_payload).unwrap()
-}
-
-#[test]
-fn a_sweep_that_could_not_read_a_header_is_not_the_last() {
-    run(async {
-        for is_readable in [true, false] {
-            let mut image = without_map().await;
-            let header = first_header_with_payload(&image);
-            if !is_readable {
-                image.make_unreadable(header);
-            }
-            let node = Node::open(image).await;
-            // Write enough to close the open segment.
-            for index in 20..40 {
-                node.take(vec![write(index, 0, blocks(35, index))]).await;
-            }
-            let replica = &node.machine.replica;
-            node.pool.checkpoint().await.unwrap();
-            replica.log().purge(replica.applied().unwrap()).await.unwrap();
-            node.pool.checkpoint().await.unwrap();
-            assert!(replica.sweep().await.unwrap() > 0);
-            assert_eq!(replica.has_leaked(), !is_readable);
-        }
-    });
-}
-
-#[test]
-fn an_apply_that_waits_for_space_is_woken_when_a_sweep_merges() {
-    run(async {
-        let node = Node::open(without_map().await).await;
-        let replica = &node.machine.replica;
-        assert!(replica.has_leaked());
-        // Each trim takes more than half of the budget for unmerged changes.
-        let trims = vec![trim(20, 0, BLOCKS), trim(21, 0, BLOCKS)];
-        append(replica, trims.clone()).await.unwrap();
-
-        // Once its checkpoint is done, a sweep needs no other task.
-        let mut sweep = pin!(unconstrained(replica.sweep()));
-        assert!(sweep.as_mut().now_or_never().is_none());
-        node.env.sleep(Duration::from_millis(2_500)).await;
-
-        // No await from here on: the keeper gets no turn.
-        for entry in trims {
-            node.machine.apply_one(entry);
-        }
-        let mut available = pin!(unconstrained(replica.wait_for_map_memory()));
-        assert!(available.as_mut().now_or_never().is_none(), "the map is not full");
-        let freed = (0..10_000).find_map(|_| sweep.as_mut().now_or_never());
-        assert!(freed.expect("the sweep waits").unwrap() > 0, "the sweep has not merged");
-        replica.wait_for_map_memory().now_or_never().expect("the sweep made no space").unwrap();
-        available.now_or_never().expect("there is space, and the apply was not woken").unwrap();
-    });
 }

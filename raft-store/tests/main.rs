@@ -15,6 +15,7 @@ mod golden;
 mod history_space;
 mod in_place;
 mod lost;
+mod neighbours;
 mod openraft_suite;
 mod prewrite;
 mod read_cache;

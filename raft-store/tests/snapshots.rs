@@ -161,11 +161,8 @@ impl Pair {
                 }
                 Err(error) => panic!("{error}"),
             }
-            if since == Sequence(0)
-                && !holes
-                && self.follower.replica().lost().is_some_and(|it| it.start >= blocks.start)
-            {
-                resync.found(page.next.unwrap_or(u64::MAX));
+            if since == Sequence(0) && !holes {
+                resync.found(from.block..page.next.unwrap_or(u64::MAX));
             }
             self.meanwhile().await;
             if self.random.below(60) == 0 {
@@ -179,8 +176,11 @@ impl Pair {
         let Some(lost) = self.follower.replica().lost() else { return Ok(()) };
         let resync = self.follower.replica().resync(ResyncBase::Lost).await.unwrap();
         let pin = self.leader.replica().pin();
-        resync.expect(pin.snapshots(), pin.sequence());
-        self.pull((&pin, &resync), Sequence(0), lost.start..lost.end, false).await
+        resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
+        for (blocks, _) in lost.runs() {
+            self.pull((&pin, &resync), Sequence(0), blocks, false).await?;
+        }
+        Ok(())
     }
 
     async fn resync(&mut self) -> Result<(), Ended> {
@@ -192,7 +192,7 @@ impl Pair {
             _ => ResyncBase::InPlace(pin.sequence()),
         };
         let resync = replica.resync(base).await.unwrap();
-        resync.expect(pin.snapshots(), pin.sequence());
+        resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
         if resync.is_in_place() {
             self.pull((&pin, &resync), resync.since(), 0..u64::MAX, true).await?;
         }
@@ -203,7 +203,7 @@ impl Pair {
             self.leader_goes_on(8).await;
             let first = pin.sequence();
             (pin, state) = (self.leader.replica().pin(), self.leader.install_state());
-            resync.expect(pin.snapshots(), pin.sequence());
+            resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
             self.pull((&pin, &resync), first, 0..border, false).await?;
         }
         self.pull((&pin, &resync), resync.since(), border..u64::MAX, false).await?;
@@ -255,6 +255,8 @@ impl Pair {
             // Reads every page, and so meets the damage that nothing else has.
             let _counted = self.follower.pool.count_live().await;
             if self.follower.replica().lost().is_none() {
+                // Time for the collector.
+                self.follower.env.sleep(Duration::from_secs(3)).await;
                 break;
             }
             let _again = self.refill().await;
@@ -329,7 +331,7 @@ fn a_block_that_no_replica_can_read_travels_as_damaged() {
         let page =
             leader.replica().diff_despite(&pin, since, 0.into(), bytes, &scrubbed.damaged).await;
         let resync = follower.replica().resync(ResyncBase::Applied).await.unwrap();
-        resync.expect(pin.snapshots(), pin.sequence());
+        resync.expect(pin.snapshots(), pin.hidden(), pin.sequence());
         resync.put(page.unwrap().records).await.unwrap();
         resync.install(leader.install_state()).await.unwrap();
 

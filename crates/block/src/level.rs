@@ -30,10 +30,16 @@ pub enum Feature {
     OwnWrites,
     /// The time at which a snapshot was cut.
     CutTimes,
-    /// A checkpoint's list of the blocks that a map has lost, and what is kept of its damaged parts.
+    /// A checkpoint's list of the blocks that a map has lost, and maps that are stale.
     LostPages,
     /// A clone's trim as one record of a range.
     WideHoles,
+    /// A floor in place of the oldest ids of dropped replicas.
+    DroppedFloor,
+    /// The size of a volume in the offer of a resync.
+    OfferSizes,
+    /// Clones that the CSI driver makes for readers of a file system that needs its journal.
+    ReplayCopies,
 }
 
 impl Feature {
@@ -44,9 +50,13 @@ impl Feature {
             Feature::History => Level(3),
             Feature::Snapshots | Feature::PackedPages => Level(4),
             Feature::Clones => Level(5),
-            Feature::OwnWrites | Feature::CutTimes | Feature::LostPages | Feature::WideHoles => {
-                Level(6)
-            }
+            Feature::OwnWrites
+            | Feature::CutTimes
+            | Feature::LostPages
+            | Feature::WideHoles
+            | Feature::DroppedFloor
+            | Feature::OfferSizes
+            | Feature::ReplayCopies => Level(6),
         }
     }
 }

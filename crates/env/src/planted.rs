@@ -17,6 +17,10 @@ pub enum PlantedBug {
     SkippedReadGate,
     /// The cleaner frees a block that the map still points to (hazard **segment-reuse**).
     LiveBlockFreed,
+    /// The collector of leaked blocks frees the payload of entries that are not applied yet.
+    CollectorSkipsLog,
+    /// A map that has lost a version of a block shows an older one as certain.
+    OlderVersionForLost,
     /// A checkpoint does not wait for what it covers to be durable (hazard **apply-before-flush**).
     EarlyCheckpoint,
     /// A volume's formatting state is not tied to a holder, so formatting may restart even though

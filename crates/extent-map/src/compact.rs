@@ -103,7 +103,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub async fn free_from(&self, mut from: u64) -> Result<(), MapError> {
         while let Some((next, runs)) = self.next_versions(from).await? {
             for run in runs {
-                run.data.iter().for_each(|data| self.io.freed(data.first, run.count));
+                run.data.iter().for_each(|data| self.free(data.first, run.count));
             }
             from = next;
             crate::turn().await;

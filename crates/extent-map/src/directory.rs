@@ -4,6 +4,7 @@
 //! copy it. On disk a leaf is usually one page, rewritten when anything in it has changed.
 
 use std::cell::Cell;
+use std::ops::RangeInclusive;
 use std::rc::Rc;
 
 use bytes::Bytes;
@@ -116,6 +117,11 @@ impl Range {
 
     pub fn has_history(&self) -> bool {
         self.labels().next().is_some()
+    }
+
+    /// Whether the head page is lost, so that the newest versions that are left lie in chunks.
+    pub fn lacks_head(&self) -> bool {
+        self.slots().first().is_some_and(|slot| !slot.kind.is_head())
     }
 
     /// The label of each history chunk.
@@ -274,13 +280,13 @@ pub(crate) fn encode_leaf(
     pages
 }
 
-/// The reverse of [`encode_leaf`], page by page.
+/// The reverse of [`encode_leaf`], page by page. Returns the first and the last range listed.
 pub(crate) fn decode_leaf(
     number: u32,
     page: &[u8],
     crc: u32,
     ranges: &mut [Range],
-) -> Result<(), &'static str> {
+) -> Result<RangeInclusive<u8>, &'static str> {
     let header = PageHeader::open(page, crc)?;
     if header.kind != PageKind::Leaf || header.subject != number {
         return Err("page of something else");
@@ -298,7 +304,7 @@ pub(crate) fn decode_leaf(
             ..Range::default()
         };
     }
-    if rest.is_empty() { Ok(()) } else { Err("length") }
+    if rest.is_empty() { Ok(header.first..=header.last) } else { Err("length") }
 }
 
 /// Decodes the entry of one page, and advances `rest` past it.

@@ -1,26 +1,22 @@
-//! A map's checkpoint: captured atomically, written in the background, loaded at start.
+//! A map's checkpoint: captured atomically, and written in the background.
 //!
 //! The root refers to directory leaves, which refer to pages; only changed ones are rewritten.
 //! Unmerged changes are written once each, in one run per checkpoint. Each range records up to
 //! which run it is merged.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, stream};
 
 use crate::delta::Delta;
-use crate::directory::{LEAF_RANGES, Range, decode_leaf, encode_leaf, split};
-use crate::limits::{CHANGES_PAGE_BYTES, GENERATIONS_MAX, LOAD_DEPTH, RUNS_MAX, RUNS_WASTE_BYTES};
-use crate::page::{HEADER_BYTES, Page, PageHeader, PageKind};
+use crate::directory::{LEAF_RANGES, Range, encode_leaf, split};
+use crate::limits::{CHANGES_PAGE_BYTES, GENERATIONS_MAX, RUNS_MAX, RUNS_WASTE_BYTES};
+use crate::page::{Page, PageHeader, PageKind};
 use crate::root::{PageRef, Root, WideTrim};
-use crate::salvage::Gaps;
 use crate::state::{ChangesRun, State};
-use crate::types::{FreedSink, MapError, PageAddress, PageIo, PageSubject};
-use crate::version::{RANGE_BLOCKS, get32};
-use crate::{ExtentMap, PageCache, turn};
+use crate::types::{FreedSink, MapError, PageAddress, PageIo};
+use crate::version::get32;
+use crate::{ExtentMap, turn};
 
 /// A map as it stood when it was frozen. Its memory is shared with the map until either changes.
 pub struct FrozenMap {
@@ -278,162 +274,4 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
         Ok(pages)
     }
-
-    /// Loads the map of a checkpoint: reads the directory and the unmerged changes.
-    ///
-    /// # Errors
-    /// [`MapError`].
-    pub async fn load(root: &[u8], io: Rc<I>, cache: &PageCache) -> Result<Self, MapError> {
-        let (map, mut lost) = Self::load_partly(root, io, cache).await?;
-        lost.pop().map_or(Ok(map), Err)
-    }
-
-    /// Like [`Self::load`], but skips damaged directory leaves and returns their errors. The map no
-    /// longer knows what their blocks held, nor which payload belonged to them.
-    ///
-    /// # Errors
-    /// [`MapError`]: unmerged changes of any block may be missing.
-    pub async fn load_partly(
-        root: &[u8],
-        io: Rc<I>,
-        cache: &PageCache,
-    ) -> Result<(Self, Vec<MapError>), MapError> {
-        Self::load_without(root, io, cache, |_, error| Err(error)).await
-    }
-
-    /// Like `load_partly`, but also skips damaged pages of changes. Returns what is missing.
-    ///
-    /// # Errors
-    /// [`MapError::DamagedRoot`].
-    pub async fn load_what_is_left(
-        root: &[u8],
-        io: Rc<I>,
-        cache: &PageCache,
-    ) -> Result<(Self, Gaps), MapError> {
-        let mut gaps = Gaps::default();
-        let note = |generation, error| {
-            gaps.lost_changes(generation, &error);
-            Ok(())
-        };
-        let (map, leaves) = Self::load_without(root, io, cache, note).await?;
-        leaves.iter().for_each(|error| gaps.lost_leaf(error));
-        Ok((map, gaps))
-    }
-
-    /// `lost_changes` decides whether loading continues when a generation's page of changes is
-    /// lost.
-    async fn load_without(
-        root: &[u8],
-        io: Rc<I>,
-        cache: &PageCache,
-        mut lost_changes: impl FnMut(u32, MapError) -> Result<(), MapError>,
-    ) -> Result<(Self, Vec<MapError>), MapError> {
-        let root = Root::decode(root).map_err(MapError::DamagedRoot)?;
-        let mut state = State::new(root.holds);
-        state.generation = root.generation;
-        state.floor = root.floor;
-        let lost = load_leaves(&mut state, &*io, &root.leaves).await;
-        for (generation, pages) in root.runs {
-            for &(at, crc) in &pages {
-                let what = PageSubject::Changes;
-                let damaged = |problem| MapError::DamagedPage { what, at, problem };
-                let restored = read(&*io, what, at, crc).await.and_then(|bytes| {
-                    restore(&mut state, generation, &bytes, crc).map_err(damaged)
-                });
-                if let Err(error) = restored {
-                    lost_changes(generation, error)?;
-                }
-            }
-            let bytes = pages.iter().map(|(at, _)| at.length as usize).sum();
-            state.runs.push(ChangesRun { generation, pages, bytes });
-        }
-        for wide in root.wide {
-            state.trim_wide(wide.sequence, wide.start, wide.end);
-        }
-        state.find_history();
-        state.estimate_usage();
-        state.charges = root.charges;
-        root.unpruned.as_slice().iter().for_each(|label| state.unpruned.note(*label));
-        Ok((Self { state: Rc::new(RefCell::new(state)), io, cache: cache.clone() }, lost))
-    }
-}
-
-/// Reads the directory. A leaf with a damaged page is left empty.
-async fn load_leaves(
-    state: &mut State,
-    io: &impl PageIo,
-    leaves: &[(u32, Vec<PageRef>)],
-) -> Vec<MapError> {
-    let pages = leaves.iter();
-    let pages = pages.flat_map(|(number, pages)| pages.iter().map(|page| (*number, *page)));
-    let mut pages = stream::iter(pages)
-        .map(|(number, page)| {
-            let what =
-                PageSubject::Directory(u64::from(number) * LEAF_RANGES as u64 * RANGE_BLOCKS);
-            async move { (number, page, what, read(io, what, page.0, page.1).await) }
-        })
-        .buffered(LOAD_DEPTH);
-    let mut damaged = BTreeMap::new();
-    while let Some((number, (at, crc), what, read)) = pages.next().await {
-        let leaf = state.directory.leaf_mut(number * LEAF_RANGES as u32);
-        let ranges = Rc::get_mut(&mut leaf.ranges).expect("not shared yet");
-        let decoded = read.and_then(|bytes| {
-            decode_leaf(number, &bytes, crc, ranges).map_err(|problem| MapError::DamagedPage {
-                what,
-                at,
-                problem,
-            })
-        });
-        match decoded {
-            Ok(()) => leaf.at.push((at, crc)),
-            Err(error) => _ = damaged.insert(number, error),
-        }
-    }
-    drop(pages);
-    for &number in damaged.keys() {
-        state.lose_leaf(number);
-    }
-    damaged.into_values().collect()
-}
-
-/// Reads and checks a page. Retries once, in case the fault was in the transfer and not on disk.
-async fn read(
-    io: &impl PageIo,
-    what: PageSubject,
-    at: PageAddress,
-    crc: u32,
-) -> Result<Bytes, MapError> {
-    let once = async || {
-        let bytes = io.read_page(at).await;
-        let bytes = bytes.map_err(|source| MapError::ReadPage { what, at, source })?;
-        let header = PageHeader::open(&bytes, crc);
-        header.map_err(|problem| MapError::DamagedPage { what, at, problem })?;
-        Ok(bytes)
-    };
-    match once().await {
-        Err(_) => once().await,
-        whole => whole,
-    }
-}
-
-/// Loads a page of changes, skipping ranges that have already merged them.
-fn restore(state: &mut State, generation: u32, page: &[u8], crc: u32) -> Result<(), &'static str> {
-    let header = PageHeader::open(page, crc)?;
-    if header.kind != PageKind::Changes || header.subject != generation {
-        return Err("page of something else");
-    }
-    let mut rest = &page[HEADER_BYTES..];
-    for _ in 0..header.count {
-        let (entry, behind) = rest.split_at_checked(8).ok_or("length")?;
-        let (range, length) = (get32::<4>(entry, 0), get32::<4>(entry, 4) as usize);
-        let (records, behind) = behind.split_at_checked(length).ok_or("length")?;
-        if u64::from(range) >= 1 << 26 {
-            return Err("range number");
-        }
-        if state.directory.range(range).is_none_or(|entry| entry.merged < generation) {
-            state.restore(range, records, generation as u8)?;
-        }
-        rest = behind;
-    }
-    if rest.is_empty() { Ok(()) } else { Err("length") }
 }

@@ -27,6 +27,7 @@ use self::page::Page;
 use self::state::State;
 use self::version::TOMBSTONE;
 
+mod block_runs;
 mod cache;
 mod charges;
 mod compact;
@@ -38,13 +39,15 @@ mod history;
 mod holds;
 mod label;
 pub mod limits;
+mod load;
 mod lookup;
+mod loss;
 mod merge;
 mod page;
 mod place;
+mod places;
 mod prune;
 mod root;
-mod salvage;
 mod scrub;
 mod snapshots;
 mod state;
@@ -65,14 +68,16 @@ pub fn pages_of(root: &[u8]) -> Result<Vec<(PageAddress, u32)>, &'static str> {
     Ok(lists.flat_map(|(_, pages)| pages).collect())
 }
 
+pub use block_runs::BlockRuns;
 pub use cache::PageCache;
 pub use freeze::FrozenMap;
+pub use load::Unread;
+pub use loss::{Loss, LostBlocks};
 pub use place::{PLACE_BITS, Place};
-pub use salvage::{Certainty, Gaps};
 pub use scrub::PagesSeen;
 pub use snapshots::snapshots_in;
 pub use types::{
-    BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, Loss, MapError, Move,
+    BlockVersion, DiffCursor, DiffData, DiffPage, DiffRun, FreedSink, Lacks, MapError, Move,
     PageAddress, PageIo, PageIoError, PageSubject, PinId, Run, RunContent,
 };
 pub use version::{ONLY_BRANCH, RANGE_BLOCKS};
@@ -139,7 +144,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             assert!(one.to.0 > 0 && one.to.0 < TOMBSTONE && one.block < BLOCKS_MAX);
             self.state.borrow_mut().relocate(one);
         }
-        moves.iter().for_each(|one| self.io.freed(one.from, 1));
+        moves.iter().for_each(|one| self.free(one.from, 1));
     }
 
     /// What `range` holds, now or at a pinned sequence: runs in order, without gaps.
@@ -195,8 +200,9 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     /// [`MapError`].
     pub async fn holds(&self, block: u64, place: Place) -> Result<Option<Sequence>, MapError> {
         let versions = self.with_pages(|state, loaded| state.versions_of(block, loaded)).await?;
-        let found = versions.iter().find(|version| version.place == place.0);
-        Ok(found.map(|one| Sequence(one.sequence)))
+        // In a stale map, an older version may name the same place.
+        let found = versions.iter().filter(|version| version.place == place.0);
+        Ok(found.map(|one| Sequence(one.sequence)).max())
     }
 
     /// Memory of unmerged changes, in bytes.
@@ -241,7 +247,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
                 Ok(merged) => {
                     self.cache.subtract(merged.uncached);
                     for (place, count) in merged.freed {
-                        self.io.freed(Place(place), count);
+                        self.free(Place(place), count);
                     }
                     turn().await;
                     return Ok(());

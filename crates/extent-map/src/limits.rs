@@ -41,3 +41,6 @@ pub const RANGES_AT_ONCE_MAX: u64 = 1 << 14;
 
 /// About how many versions [`crate::ExtentMap::next_versions`] returns at a time: 4 MiB of payload.
 pub const STEP_VERSIONS: usize = 1024;
+
+/// Separate runs of lost blocks that a map keeps track of: some 20 KiB of a checkpoint.
+pub const LOST_RUNS_MAX: usize = 1024;

@@ -168,7 +168,7 @@ impl State {
     ) {
         let last = first + (best.len() - 1) as u8;
         // History matters only for blocks whose newest version is newer than `at`.
-        let mut settled = self.holds.has_head();
+        let mut settled = false;
         if let Some(slot) = slots.iter().find(|slot| slot.kind.is_head()) {
             let Some(page) = page_of(slot, loaded) else {
                 missing.push(Missing::of(range, slot));

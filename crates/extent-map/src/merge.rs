@@ -119,6 +119,7 @@ impl State {
         let sequences = sequences.filter(|it| it.kind != ChangeKind::Move).map(|it| it.sequence);
         let mut sequences = sequences.chain(wide.iter().map(|wide| wide.sequence));
         let needs_history = prune == Prune::All
+            || entry.lacks_head()
             || entry.has_history() && sequences.any(|sequence| sequence <= entry.newest);
         let gathered = if needs_history { Gathered::All } else { Gathered::Heads };
         let mut work = Work::gather(range, entry, gathered, loaded)?;

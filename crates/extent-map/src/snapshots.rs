@@ -6,7 +6,7 @@ use crate::ExtentMap;
 use crate::charges::Charges;
 use crate::root::Root;
 use crate::state::range_of;
-use crate::types::{FreedSink, Loss, MapError, PageAddress, PageIo, PageSubject};
+use crate::types::{FreedSink, MapError, PageIo, PageSubject};
 
 /// The sequences of the snapshots in a root; none if it is damaged.
 pub fn snapshots_in(root: &[u8]) -> Vec<Sequence> {
@@ -77,21 +77,6 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     pub fn expire_tombstones(&self, sequence: Sequence) {
         let state = &mut *self.state.borrow_mut();
         state.floor = state.floor.max(sequence.0);
-    }
-
-    /// Abandons the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
-    /// knows which payload the page referred to.
-    pub fn lose(&self, first: u64, at: PageAddress) -> Loss {
-        let (state, range) = (&mut *self.state.borrow_mut(), range_of(first));
-        if !state.has_page_at(range, at) {
-            return Loss::Nothing;
-        }
-        let (uncached, loss) = match state.lose_chunk(range, at) {
-            Some((uncached, end)) => (uncached, Loss::Before(Sequence(end))),
-            None => (state.lose(range), Loss::Everything),
-        };
-        self.cache.subtract(uncached);
-        loss
     }
 
     /// Destroys the map of a dropped or replaced replica: reports all its places and pages as

@@ -6,11 +6,11 @@ use std::rc::Rc;
 use crate::charges::Charges;
 use crate::delta::{ChangeKind, Delta};
 use crate::diff::Pinned;
-use crate::directory::{Directory, Leaf, Slot, Slots, split};
+use crate::directory::{Directory, split};
 use crate::holds::Holds;
 use crate::label::Label;
 use crate::limits::{RANGES_AT_ONCE_MAX, WAITING_WIDE_MAX, WIDE_RANGES};
-use crate::page::{Page, PageKind};
+use crate::page::Page;
 use crate::prune::Unpruned;
 use crate::types::{Move, PageAddress};
 use crate::usage::Usage;
@@ -82,6 +82,8 @@ pub(crate) struct State {
     pub freezing: bool,
     /// Some run pages must move, so the next freeze rewrites all unmerged changes.
     pub rewrite_runs: bool,
+    /// Some places may belong to others: see [`crate::places`].
+    pub is_stale: bool,
     /// Ranges with changes, by the size class of their delta; stale entries are skipped.
     classes: Vec<VecDeque<u32>>,
     classed: usize,
@@ -115,6 +117,7 @@ impl State {
             charges: Charges::default(),
             freezing: false,
             rewrite_runs: false,
+            is_stale: false,
             classes: vec![VecDeque::new(); usize::BITS as usize + 1],
             classed: 0,
             deltas: 0,
@@ -382,43 +385,6 @@ impl State {
         self.clean_bytes -= uncached;
         self.history.remove(&range);
         uncached
-    }
-
-    /// Like `drop_range`, and makes the next root record the range as empty.
-    pub fn lose(&mut self, range: u32) -> usize {
-        let uncached = self.drop_range(range);
-        // Otherwise the next load would restore changes that were merged into the lost pages.
-        self.directory.range_mut(range).merged = self.generation;
-        self.directory.leaf_mut(range).dirty = true;
-        uncached
-    }
-
-    /// Drops the history chunk at `at`, which can't be read. Returns the bytes that left the cache,
-    /// and the sequence from which on no snapshot or pin shows anything of it. `None` if it is no
-    /// such chunk.
-    pub fn lose_chunk(&mut self, range: u32, at: PageAddress) -> Option<(usize, u64)> {
-        let pages = self.directory.range(range).filter(|_| self.holds.has_head())?;
-        let is_it = |slot: &Slot| !slot.dirty && slot.at == at && slot.kind == PageKind::Chunk;
-        let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
-        let mut slots = pages.slots().to_vec();
-        let lost = slots.remove(nth);
-        self.directory.range_mut(range).slots = Slots::from_vec(slots);
-        self.directory.leaf_mut(range).dirty = true;
-        self.superseded.push(at);
-        self.note_history(range);
-        let uncached = lost.page.map_or(0, |page| page.memory());
-        self.clean_bytes -= uncached;
-        Some((uncached, lost.label.highest().min(newest)))
-    }
-
-    /// Like `lose`, for all ranges of a leaf, while the map is being loaded.
-    pub fn lose_leaf(&mut self, number: u32) {
-        let mut leaf = Leaf::default();
-        let merged = self.generation;
-        let ranges = Rc::get_mut(&mut leaf.ranges).expect("not shared yet");
-        ranges.iter_mut().for_each(|range| range.merged = merged);
-        leaf.dirty = true;
-        self.directory.leaves[number as usize] = Some(Box::new(leaf));
     }
 
     /// Releases and returns every page on disk that is part of the map, or was since the last

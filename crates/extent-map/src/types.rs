@@ -52,6 +52,9 @@ pub trait FreedSink {
     /// given to [`crate::ExtentMap::write`] or as `to` of a [`Move`] is reported exactly once.
     fn freed(&self, place: Place, count: u32);
 
+    /// A stale map has dropped a place without reporting it: see [`crate::ExtentMap::is_stale`].
+    fn leaked(&self) {}
+
     /// The page there is not part of the root that [`crate::ExtentMap::write_frozen`] is about to
     /// return. The space may be reused once the checkpoint with that root is durable, not before.
     fn page_freed(&self, at: PageAddress);
@@ -136,29 +139,6 @@ pub enum Lacks {
     Version,
     /// At least one block takes new space.
     Block,
-}
-
-/// What the blocks of a range have lost with one of its pages.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Loss {
-    /// The page was abandoned or replaced already.
-    Nothing,
-    /// History: snapshots and pins before this sequence may be wrong. Later ones and the head are
-    /// intact.
-    Before(Sequence),
-    /// All versions. The blocks are unmapped until they are rewritten.
-    Everything,
-}
-
-impl Loss {
-    /// Whether it concerns the snapshot or pin at `at`; `None` is the head.
-    pub fn concerns(self, at: Option<Sequence>) -> bool {
-        match self {
-            Loss::Nothing => false,
-            Loss::Before(end) => at.is_some_and(|at| at < end),
-            Loss::Everything => true,
-        }
-    }
 }
 
 /// One page of a diff: the changes of consecutive blocks.

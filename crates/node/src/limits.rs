@@ -77,8 +77,12 @@ pub const SCRUB_BYTES_PER_SECOND_MAX: u64 = 64 << 20;
 /// Unrepaired scrub findings that a pool remembers and rechecks. All findings are logged.
 pub const SCRUB_FINDINGS_MAX: usize = 1000;
 
-/// Longest trim of a clone in one log entry, in blocks (256 MiB). It leaves a record for each MiB
-/// in which the base has data, and apply must not take long.
+/// Pages that a peer may refuse in one attempt to refill a map: enough to step over a whole volume
+/// twice, and few enough for a peer that refuses all.
+pub const REFILL_REFUSALS_MAX: usize = 64;
+
+/// Longest trim of a clone in one log entry, in blocks (256 MiB). Before feature level 6 it leaves
+/// a record for each MiB in which the base has data, and apply must not take long.
 pub const CLONE_TRIM_BLOCKS_MAX: u64 = 1 << 16;
 
 /// Idle groups of a shard that stay awake for the usual time, and groups that elect a leader at the

@@ -50,6 +50,8 @@ pub struct Acks {
     commits: Rc<RefCell<VecDeque<(Instant, u64)>>>,
     /// When each member was last notified that it has lost entries.
     told: Rc<RefCell<BTreeMap<u64, Instant>>>,
+    /// The term and the entry of the last resync that was offered to each member.
+    offered: Rc<RefCell<BTreeMap<u64, (u64, Option<LogId>)>>>,
     wanted_gone: Rc<Cell<u64>>,
     unsendable: Rc<Cell<Option<u64>>>,
     heard: Rc<Notify>,
@@ -82,6 +84,18 @@ impl Acks {
     /// tells neither whether it is whole nor, for a lease, when it last followed.
     pub fn note_installed(&self, member: ReplicaId, term: u64, entry: Option<LogId>) {
         self.note(member, Answer { term, sent: Instant::default(), matched: entry, whole: false });
+    }
+
+    /// Records that the leader of `term` offers `member` a resync up to `entry`.
+    pub fn note_offered(&self, member: ReplicaId, term: u64, entry: Option<LogId>) {
+        self.offered.borrow_mut().insert(member.0, (term, entry));
+    }
+
+    /// Whether the leader of `term` has offered `member` a resync that it still needs. It gets no
+    /// entries meanwhile.
+    pub fn awaits_resync(&self, member: ReplicaId, term: u64) -> bool {
+        let offered = self.offered.borrow().get(&member.0).copied();
+        offered.is_some_and(|(of, entry)| of == term && self.acknowledged(member, term) < entry)
     }
 
     /// Returns at the next answer after this call.

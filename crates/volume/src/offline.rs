@@ -7,8 +7,11 @@ use std::cell::RefCell;
 use std::io;
 use std::rc::Rc;
 
-use ballast_raft_store::replica::Replica;
-use ballast_raft_store::types::LogId;
+use ballast_block::{BlockRange, SnapshotId};
+use ballast_raft_store::entry::{Body, Command};
+use ballast_raft_store::replica::{Health, Replica, Salvaged};
+use ballast_raft_store::types::{EntryPayload, LogId};
+use bytes::Bytes;
 use openraft::storage::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 use tokio::sync::watch;
@@ -36,6 +39,62 @@ pub struct OfflineVolume {
     pub voted: u64,
     /// Why the log was not applied to its end.
     pub stopped: Option<String>,
+}
+
+impl OfflineVolume {
+    /// What may be wrong with all of the head or of a snapshot in `replica`, whose log this is.
+    pub fn doubts(&self, replica: &Replica, snapshot: Option<SnapshotId>) -> Vec<String> {
+        let mut doubts = replica.tolerated();
+        if replica.health() != Health::Good {
+            doubts.push("later entries may be missing: records of its log were damaged".into());
+        }
+        if snapshot.is_none() && replica.is_partly_resynced() {
+            doubts.push("it was catching up: blocks are of different moments".into());
+        }
+        if snapshot.is_none() && !replica.is_voter() {
+            doubts.push("it was still being built, or was replaced: it may be far behind".into());
+        }
+        doubts.extend(self.stopped.iter().map(|why| format!("its log ends early: {why}")));
+        doubts
+    }
+
+    /// What is left of some blocks of the head or of a snapshot: see [`Replica::salvage`].
+    pub async fn salvage(
+        &self,
+        replica: &Replica,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Vec<Salvaged> {
+        match snapshot {
+            Some(id) => replica.salvage_snapshot(id, range).await,
+            None if has_nothing(replica) => {
+                let problem = Some("this copy has nothing of the volume".to_owned());
+                vec![Salvaged { content: None, count: range.count, problem }]
+            }
+            None => replica.salvage(range).await,
+        }
+    }
+}
+
+/// Whether a replica has no entry of its group. It writes the first one itself, so with only that
+/// it would show zeroes instead of the volume.
+pub fn has_nothing(replica: &Replica) -> bool {
+    replica.last().max(replica.applied()).is_none_or(|id| id.index == 0)
+}
+
+/// The control commands in the log of `replica` that it has not applied. `None` if it may lack
+/// some.
+pub async fn unapplied_commands(replica: &Replica) -> Option<Vec<Bytes>> {
+    let next = replica.applied().map_or(0, |id| id.index + 1);
+    let entries = replica.log().try_get_log_entries(next..).await.ok()?;
+    let is_whole = entries.first().is_none_or(|first| first.log_id.index == next)
+        && replica.health() == Health::Good
+        && replica.is_voter();
+    let commands = entries.into_iter().filter_map(|entry| match entry.payload {
+        EntryPayload::Normal(Command { body: Body::Control(bytes), .. }) => Some(bytes),
+        _ => None,
+    });
+    is_whole.then(|| commands.collect())
 }
 
 /// Applies the whole log of `replica`.

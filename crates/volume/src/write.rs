@@ -10,7 +10,7 @@ use std::rc::Rc;
 use ballast_block::checksum::crcs_at;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError, NodeId};
+use ballast_block::{AlignedBuf, BlockRange, ByteRange, IoError, NodeId, ReplicaId};
 use ballast_env::clock::Instant;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::types::{ApplyReply, Rejection};
@@ -67,8 +67,9 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_request_window(&origin)?;
         self.admit(range).await?;
-        // Usually the edge of a trim, which must work on a full pool: count no added data.
-        self.reserve_space(origin, range.covering_blocks(), 0).await?;
+        let blocks = range.covering_blocks();
+        let adds = if self.is_known_hole(blocks).await { 0 } else { self.adds(blocks).await };
+        self.reserve_space(origin, blocks, adds).await?;
         self.read_modify_write(origin, range, Patch::Zeroes).await
     }
 
@@ -101,6 +102,12 @@ impl VolumeGroup {
         let (_, reply) = self.inner.group.propose(command, None).await?;
         self.inner.services.give_back(freed * BLOCK_SIZE_U64);
         outcome(reply)
+    }
+
+    /// Whether this replica leads, and has applied the write already.
+    pub fn has_applied(&self, origin: &Origin) -> bool {
+        self.inner.group.leading_term().is_some()
+            && self.state().certain_rejection(origin) == Some(Rejection::Duplicate)
     }
 
     /// Makes the caller retry later while too many requests are applied ahead of unanswered ones.
@@ -160,11 +167,30 @@ impl VolumeGroup {
         self.inner.group.replica().reclaimable(blocks).await.unwrap_or(0)
     }
 
-    /// The nodes that will store a write, learners included.
+    /// Whether space is scarce, and none of `blocks` has data.
+    async fn is_known_hole(&self, blocks: BlockRange) -> bool {
+        self.inner.services.is_scarce(&self.members())
+            && self
+                .inner
+                .group
+                .replica()
+                .allocation(blocks)
+                .await
+                .is_ok_and(|runs| runs.iter().all(|(is_allocated, _)| !is_allocated))
+    }
+
+    /// The nodes whose space a write depends on: those of the voters that follow the log. A learner
+    /// or a voter in need of a resync counts no more than a dead node.
     fn members(&self) -> Vec<NodeId> {
-        let metrics = self.inner.group.raft().server_metrics();
+        let (group, term) = (&self.inner.group, self.inner.group.leading_term().unwrap_or(0));
+        let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
-        metrics.membership_config.membership().nodes().map(|(_, member)| member.node).collect()
+        let members = metrics.membership_config.membership();
+        let counts = |id: &u64| {
+            members.get_joint_config().iter().any(|voters| voters.contains(id))
+                && !group.acks().awaits_resync(ReplicaId(*id), term)
+        };
+        members.nodes().filter(|(id, _)| counts(id)).map(|(_, member)| member.node).collect()
     }
 
     /// Releases the intake permits that a write has held since `taken`.
@@ -190,6 +216,7 @@ impl VolumeGroup {
         let at = usize::try_from(range.offset % BLOCK_SIZE_U64).expect("less than a block");
         let length = usize::try_from(range.length).expect("admitted");
         let target = &mut buffer[at..at + length];
+        let mut changes = true;
         match patch {
             Patch::Data(data, crcs) => {
                 target.copy_from_slice(&data);
@@ -199,9 +226,19 @@ impl VolumeGroup {
                     return Err(IoError::Damaged.into());
                 }
             }
-            Patch::Zeroes => target.fill(0),
+            Patch::Zeroes => {
+                // Only the edges were read.
+                let has_whole_block =
+                    range.offset.div_ceil(BLOCK_SIZE_U64) < range.end() / BLOCK_SIZE_U64;
+                changes = has_whole_block || target.iter().any(|byte| *byte != 0);
+                target.fill(0);
+            }
         }
-        let command = Command::write(origin, blocks.start, buffer.freeze());
+        let command = match changes {
+            true => Command::write(origin, blocks.start, buffer.freeze()),
+            // A hole stays one. The log must still confirm the leader and the writer's lease.
+            false => Command { origin, body: Body::Trim { start: blocks.start, count: 0 } },
+        };
         let written = self.propose_write(start, command, blocks, Some(term)).await;
         self.give_back(permits, taken);
         written

@@ -8,6 +8,7 @@
 use std::io;
 use std::rc::Rc;
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_env::planted::PlantedBug;
@@ -106,8 +107,9 @@ impl ReplicaInner {
         };
         let blocks = payload.as_ref().map_or(0, |bytes| bytes.len() / BLOCK_SIZE);
         if let Some(bytes) = payload.filter(|_| !self.follows_another()) {
-            let (key, charge) = (self.shared.key_of(appended.place), bytes.len());
-            self.shared.cache.borrow_mut().put(key, bytes, charge);
+            // The cache keeps the whole buffer, not only the bytes that are used.
+            let charge = BufferPool::capacity_of(bytes.len());
+            self.shared.cache.borrow_mut().put(self.shared.key_of(appended.place), bytes, charge);
         }
         let slot = Slot {
             entry: without_payload(entry.clone()),
@@ -129,13 +131,13 @@ impl ReplicaInner {
     /// Queues the commit hint after the new entries, if it changed. On failure it goes with the
     /// next append.
     fn append_committed_hint(&self) {
-        if !self.committed_unsaved.get() {
+        if !self.records.has_unsaved_hint() {
             return;
         }
         let body = LogPointV1::of(self.log.borrow().committed).encode_to_vec();
         let kind = RecordKind::Committed;
         if self.append(SpaceClass::Normal, kind, &body, None, &[]).is_ok() {
-            self.committed_unsaved.set(false);
+            self.records.note_hint_saved();
         }
     }
 
@@ -152,7 +154,7 @@ impl ReplicaInner {
         let log = self.log.borrow();
         let still_there = log.get(last.index).is_some_and(|slot| slot.entry.log_id == last);
         if still_there || log.purged >= Some(last) {
-            self.durable.set(self.durable.get().max(Some(last)));
+            self.records.note_durable(Some(last));
             self.check();
         }
     }
@@ -165,13 +167,13 @@ impl ReplicaInner {
         let body = VoteV1::from(vote).encode_to_vec();
         let kind = RecordKind::Vote;
         let appended = self.append_or_wait(SpaceClass::Control, kind, &body, None, &[]).await?;
-        let op = self.op.get();
+        let op = self.records.last_op();
         self.log.borrow_mut().vote = Some(*vote);
         let streams = &self.shared.streams;
         let record = streams.durable(StreamId::Hot, appended.at);
         let slot =
             streams.write_vote_slot(self.vote_slot, self.descriptor.replica, op, body.into());
-        if self.durable.get().is_none() {
+        if self.records.durable().is_none() {
             // A vote alone makes the group look formed, so it must not survive a crash that loses
             // the group's first entry. That entry precedes the vote record in the stream.
             record.await?;
@@ -204,9 +206,7 @@ impl ReplicaInner {
     /// The in-memory part of a truncation.
     pub fn truncate_index(&self, last: Option<LogId>) {
         let removed = self.log.borrow_mut().truncate_after(last);
-        if self.durable.get() > last {
-            self.durable.set(last);
-        }
+        self.records.note_truncated(last);
         self.release(&removed, true);
     }
 
@@ -218,7 +218,7 @@ impl ReplicaInner {
     pub async fn purge(&self, upto: LogId) -> Result<(), PurgeError> {
         self.alive()?;
         let applied = self.applied.borrow().id;
-        if self.checkpointed.get() < applied.min(Some(upto)) {
+        if self.checkpointed.applied() < applied.min(Some(upto)) {
             self.shared.checkpoint().await?;
         }
         let body = LogPointV1::of(Some(upto)).encode_to_vec();

@@ -102,7 +102,7 @@ impl RaftLogStorage<TypeConfig> for Log {
     async fn save_committed(&mut self, committed: Option<LogId>) -> io::Result<()> {
         let inner = &self.replica.inner;
         inner.log.borrow_mut().committed = committed;
-        inner.committed_unsaved.set(true);
+        inner.records.note_hint_changed();
         Ok(())
     }
 

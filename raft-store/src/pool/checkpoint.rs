@@ -7,9 +7,9 @@
 
 use std::rc::Rc;
 
-use ballast_block::ReplicaId;
+use ballast_block::{Feature, ReplicaId};
 use ballast_env::planted::PlantedBug;
-use ballast_extent_map::{FrozenMap, Loss};
+use ballast_extent_map::FrozenMap;
 use bytes::Bytes;
 use prost::Message;
 use tokio::sync::oneshot;
@@ -19,7 +19,7 @@ use crate::pool::{CheckpointError, PoolFailure};
 use crate::replica::Snapshots;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::record::{DescriptorV1, MembershipV1, SnapshotV1};
-use crate::replica::saved::{PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
+use crate::replica::saved::{LeaksV1, PoolV1, ReplicaV1, ResyncV1, SuspectV1, pack};
 use crate::stream::PoolFailed;
 use crate::types::{LogId, StoredMembership};
 
@@ -56,10 +56,9 @@ impl Shared {
         let _one = self.checkpointing.lock().await;
         self.check()?;
         self.free_unused_maps().await?;
-        self.repaired_since.set(None);
+        self.requests.note_frozen();
         let streams = self.streams.freeze();
-        let dropped = self.dropped.borrow().iter().map(|id| id.0).collect();
-        let orphans = self.freeze_orphans();
+        let pool = self.freeze();
         let frozen: Vec<Frozen> = self.all().into_iter().map(ReplicaInner::freeze).collect();
         // Wait for everything that the frozen maps point at: entries and moved blocks.
         self.streams.frozen_durable(&streams).await.map_err(PoolFailure::from)?;
@@ -76,21 +75,33 @@ impl Shared {
             replicas.push(saved);
             covered.push((replica, applied, membership, snapshots));
         }
-        let body = PoolV1 { replicas, dropped, orphans }.encode_to_vec();
+        let body = PoolV1 { replicas, ..pool }.encode_to_vec();
         self.streams.commit_checkpoint(streams, vec![body.into()]).await?;
         for (replica, applied, membership, snapshots) in covered {
-            replica.checkpointed.set(applied);
-            *replica.checkpointed_membership.borrow_mut() = membership;
-            *replica.checkpointed_snapshots.borrow_mut() = snapshots;
+            replica.checkpointed.set(applied, membership, snapshots);
             replica.check();
         }
-        self.orphans.note_checkpoint();
-        self.finds_again.set(false);
-        self.has_replayed.set(false);
+        self.requests.note_durable();
         count(&self.counters.checkpoints, 1);
         self.freed.notify_waiters();
         self.purge.notify_one();
         Ok(())
+    }
+
+    /// What a checkpoint keeps of the pool, apart from its replicas.
+    fn freeze(&self) -> PoolV1 {
+        if self.streams.level().has(Feature::DroppedFloor) {
+            self.dropped.shorten();
+        }
+        // The unused maps that a checkpoint leaves are pinned, and a restart would lose track of
+        // them.
+        let may_leak = self.leaks.may_exist() || self.unused_maps.exist();
+        PoolV1 {
+            replicas: Vec::new(),
+            dropped: self.dropped.listed().into_iter().map(|id| id.0).collect(),
+            dropped_below: self.dropped.floor().0,
+            leaks: may_leak.then_some(LeaksV1 {}),
+        }
     }
 
     async fn write_map(
@@ -120,11 +131,11 @@ impl ReplicaInner {
         let mut entries = Vec::new();
         log.slots().for_each(|slot| pack(slot, &mut entries));
         let suspect = SuspectV1::of(&self.health.borrow());
-        let resync = self.resync.borrow().clone();
-        let snapshots = self.snapshots.borrow().clone();
-        let saved = ReplicaV1 {
+        let resync = self.resync.current();
+        let snapshots = self.snapshots.all();
+        let mut saved = ReplicaV1 {
             descriptor: Some(DescriptorV1::new(&self.descriptor, self.vote_slot)),
-            op: self.op.get(),
+            op: self.records.last_op(),
             vote: log.vote.as_ref().map(Into::into),
             purged: log.purged.map(Into::into),
             committed: log.committed.map(Into::into),
@@ -141,25 +152,21 @@ impl ReplicaInner {
                 installed: resync.installed.get(),
                 map: Bytes::new(),
                 from_empty: resync.from_empty,
+                hidden: resync.hidden.borrow().encode(),
                 moved: match self.shared.streams.env().is_planted(PlantedBug::InstallAnew) {
                     true => Some(0),
                     false => Some(resync.moved.get()),
                 },
             }),
-            resyncs: self.resyncs.get(),
-            map_lost: self.lost().is_some(),
-            lost_from: self.lost().map_or(0, |lost| lost.start),
-            lost_end: self.lost().map_or(0, |lost| lost.end),
-            lost_before: match self.lost().and(self.damage.loss.get()) {
-                Some(Loss::Before(end)) => end.0,
-                _ => 0,
-            },
-            resynced_upto: self.resynced_upto().map_or(0, |upto| upto.0),
-            doubtful: self.damage.doubtful_since.get().map(Into::into),
-            leaked_from: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.start),
-            leaked_end: self.damage.leaked.get().map_or(0, |leaked| leaked.blocks.end),
+            resyncs: self.resync.begun(),
+            resynced_upto: self.resync.in_place_upto().map_or(0, |upto| upto.0),
+            doubtful: self.damage.doubtful_since().map(Into::into),
             snapshots: SnapshotV1::list(&snapshots),
+            map_is_stale: self.map().is_stale(),
+            hidden: self.hidden.borrow().encode(),
+            ..ReplicaV1::default()
         };
+        saved.set_lost(&self.losses.all(), self.shared.streams.level());
         let map = self.map();
         let frozen = map.freeze();
         let resync = resync.map(|resync| (resync.map.clone(), resync.map.freeze()));

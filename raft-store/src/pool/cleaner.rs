@@ -2,7 +2,8 @@
 //! path of a write.
 //!
 //! Its victims are full segments that hold no retained entry and precede the recovery start. It
-//! verifies their live blocks, copies them to the cold stream and updates the maps. The next
+//! verifies their live blocks, copies them to the cold stream, the damaged ones as they are, and
+//! updates the maps. The next
 //! checkpoint makes that durable and frees the segment; an earlier crash leaves it unchanged. A
 //! block's owner comes from the segment's batch headers, and is trusted only if the owner's map
 //! agrees. The cleaner never waits for space or for a merge: it runs in the keeper, which provides
@@ -12,7 +13,7 @@ use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BLOCKS_MAX;
-use ballast_block::{Payload, ReplicaId, Sequence};
+use ballast_block::{AlignedBuf, Payload, ReplicaId, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{MapError, Move, Place};
 use bytes::Bytes;
@@ -48,35 +49,36 @@ pub(crate) enum Cleaned {
 }
 
 /// Blocks of a segment, read ahead.
-struct Window {
+#[derive(Default)]
+pub(super) struct Window {
     first: u32,
     bytes: Bytes,
-    /// How many are read at a time.
-    blocks: u32,
 }
 
-impl Window {
-    /// For reading a whole segment.
-    const WIDE: Self = Self::of((CLEANER_READ_BYTES / BLOCK_SIZE) as u32);
-    /// For reading only the headers.
-    const NARROW: Self = Self::of(1);
-
-    const fn of(blocks: u32) -> Self {
-        Self { first: 1, bytes: Bytes::new(), blocks }
-    }
+/// What becomes of a live block that the disk can't read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unreadable {
+    /// It keeps its segment from being freed.
+    Stays,
+    /// Zeroes take its place. They fail its checksum, so it is still known to be damaged.
+    IsAbandoned,
 }
 
 impl Shared {
     /// Moves a segment's live data to the cold stream.
-    pub(crate) async fn clean(&self, victim: Victim) -> Result<Cleaned, CheckpointError> {
+    pub(crate) async fn clean(
+        &self,
+        victim: Victim,
+        unreadable: Unreadable,
+    ) -> Result<Cleaned, CheckpointError> {
         let segments = self.streams.segments().clone();
         let first = segments.geometry().place(victim.segment, 1);
         let _pin = self.streams.pin_segment(first);
-        let (mut window, mut block, mut read) = (Window::WIDE, 1, Vec::new());
+        let (mut window, mut block, mut read) = (Window::default(), 1, Vec::new());
         while let Some((batch, header)) = self.batch_at(&mut window, victim.segment, block).await {
             for record in &batch.records {
                 let place = header.plus(1 + u64::from(record.payload_first));
-                self.read_live(record, place, &mut read).await?;
+                self.read_live(record, place, unreadable, &mut read).await?;
             }
             let blocks: usize = read.iter().map(|run: &ReadRun| run.crcs.len()).sum();
             if blocks >= TRANSFER_BLOCKS_MAX && !self.append_all(&mut read).await? {
@@ -87,9 +89,6 @@ impl Shared {
         if !self.append_all(&mut read).await? {
             return Ok(Cleaned::NoSpace);
         }
-        if segments.has_payload(victim.segment) {
-            self.free_orphans_of_victim(victim.segment).await;
-        }
         self.check().map_err(CheckpointError::Pool)?;
         match segments.live_runs(victim.segment).is_empty() {
             true => Ok(Cleaned::Empty),
@@ -98,15 +97,14 @@ impl Shared {
     }
 
     /// Whether all live data in a segment can be found and read. Notes damaged blocks for repair.
-    /// Frees the orphans of a segment without damage.
-    pub(crate) async fn can_be_emptied(&self, victim: Victim) -> bool {
+    pub(crate) async fn can_be_emptied(&self, victim: Victim, unreadable: Unreadable) -> bool {
         let segments = self.streams.segments().clone();
         let _pin = self.streams.pin_segment(segments.geometry().place(victim.segment, 1));
-        let (mut window, mut block, mut found) = (Window::WIDE, 1, 0);
+        let (mut window, mut block, mut found) = (Window::default(), 1, 0);
         while let Some((batch, header)) = self.batch_at(&mut window, victim.segment, block).await {
             for record in &batch.records {
                 let place = header.plus(1 + u64::from(record.payload_first));
-                match self.readable(record, place).await {
+                match self.readable(record, place, unreadable).await {
                     Some(live) => found += live,
                     None => return false,
                 }
@@ -116,15 +114,16 @@ impl Shared {
             }
             block += 1 + batch.fields.payload_blocks;
         }
-        let is_all = || found >= segments.live_runs(victim.segment).iter().map(|run| run.1).sum();
-        if !is_all() {
-            self.free_orphans_of_victim(victim.segment).await;
-        }
-        is_all()
+        found >= segments.live_runs(victim.segment).iter().map(|run| run.1).sum()
     }
 
     /// Counts the live blocks of a record's payload; `None` if one of them can't be read.
-    async fn readable(&self, record: &BatchRecord, place: Place) -> Option<u32> {
+    async fn readable(
+        &self,
+        record: &BatchRecord,
+        place: Place,
+        unreadable: Unreadable,
+    ) -> Option<u32> {
         let segments = self.streams.segments();
         let is_live = |nth: usize| segments.is_live(place.plus(nth as u64));
         let live = (0..record.payload_blocks as usize).filter(|&nth| is_live(nth)).count() as u32;
@@ -143,12 +142,32 @@ impl Shared {
                 replica.note_unmoved(&owner, block, &crcs[nth..], &[0]);
             }
         }
-        bad.is_empty().then_some(live)
+        for nth in bad {
+            self.read_damaged(place.plus(nth as u64), unreadable).await?;
+        }
+        Some(live)
+    }
+
+    /// The bytes to move for a block that has failed its checksum, so that it does not keep a whole
+    /// segment from its neighbours. They stay as they are, and so does the checksum. Two reads must
+    /// agree, or the fault may be in the transfer.
+    async fn read_damaged(&self, place: Place, unreadable: Unreadable) -> Option<Bytes> {
+        let read = async || {
+            let buffer = self.streams.buffers().get(BLOCK_SIZE);
+            self.streams.read_blocks(place, 1, buffer).await.ok().map(AlignedBuf::freeze)
+        };
+        match (read().await, read().await) {
+            (Some(first), Some(second)) if first == second => Some(first),
+            (None, None) if unreadable == Unreadable::IsAbandoned => {
+                Some(vec![0; BLOCK_SIZE].into())
+            }
+            _ => None,
+        }
     }
 
     /// The batch whose header is at `block` of a segment, and its place; `None` after the last
     /// batch.
-    async fn batch_at(
+    pub(super) async fn batch_at(
         &self,
         window: &mut Window,
         segment: SegmentNumber,
@@ -170,26 +189,6 @@ impl Shared {
         is_its.then_some((batch, header))
     }
 
-    /// The records with payload in a segment of this generation, each with its payload's place.
-    /// Also the first block that no readable header accounts for.
-    pub(crate) async fn records_in(
-        &self,
-        segment: SegmentNumber,
-        generation: u64,
-    ) -> (Vec<(Place, BatchRecord)>, u32) {
-        let (mut window, mut block, mut records) = (Window::NARROW, 1, Vec::new());
-        while let Some((batch, header)) = self.batch_at(&mut window, segment, block).await {
-            if batch.fields.generation != generation {
-                break;
-            }
-            block += 1 + batch.fields.payload_blocks;
-            let with_payload = batch.records.into_iter().filter(|it| it.payload_blocks > 0);
-            records
-                .extend(with_payload.map(|it| (header.plus(1 + u64::from(it.payload_first)), it)));
-        }
-        (records, block)
-    }
-
     /// Reads one block through the read-ahead window, or alone if the larger read fails.
     async fn header_at(&self, window: &mut Window, place: Place, block: u32) -> Option<Bytes> {
         let held = |window: &Window| {
@@ -200,7 +199,7 @@ impl Shared {
             return Some(found);
         }
         let left = self.streams.segments().geometry().segment_blocks - block;
-        for blocks in [left.min(window.blocks), 1] {
+        for blocks in [left.min((CLEANER_READ_BYTES / BLOCK_SIZE) as u32), 1] {
             let buffer = self.streams.buffers().get(blocks as usize * BLOCK_SIZE);
             if let Ok(read) = self.streams.read_blocks(place, blocks, buffer).await {
                 (window.first, window.bytes) = (block, read.freeze());
@@ -215,6 +214,7 @@ impl Shared {
         &self,
         record: &BatchRecord,
         place: Place,
+        unreadable: Unreadable,
         read: &mut Vec<ReadRun>,
     ) -> Result<(), CheckpointError> {
         let segments = self.streams.segments();
@@ -228,7 +228,7 @@ impl Shared {
         let Some((start, crcs)) = owner_of(record) else { return Ok(()) };
         let mut nth = 0;
         while nth < blocks {
-            let (count, run) = replica.read_to_move(start, &crcs, place, nth).await?;
+            let (count, run) = replica.read_to_move(start, &crcs, place, nth, unreadable).await?;
             read.extend(run);
             nth += count;
         }
@@ -255,7 +255,7 @@ pub(crate) fn map_failed(replica: ReplicaId, error: &MapError) -> CheckpointErro
 }
 
 /// The first volume block of a record's payload, and the checksums of its blocks.
-pub(crate) fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
+fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
     match record.kind {
         RecordKind::Entry => {
             let entry = entry::decode(&record.body, Some(WriteData::Stored)).ok()?;
@@ -278,9 +278,6 @@ pub(crate) fn owner_of(record: &BatchRecord) -> Option<(u64, Vec<u32>)> {
     }
     .filter(|(_, crcs)| crcs.len() == record.payload_blocks as usize)
 }
-
-/// Most damaged blocks remembered per replica. The cleaner finds the rest again later.
-const UNMOVED_MAX: usize = 64;
 
 /// The version that a payload belongs to, and the map in which it was found.
 struct Owner {
@@ -320,9 +317,7 @@ impl ReplicaInner {
         }
         let sequence = owner.sequence;
         let name = |&at: &usize| DamagedBlock { block: first + at as u64, sequence, crc: crcs[at] };
-        let mut unmoved = self.damage.unmoved.borrow_mut();
-        let available = UNMOVED_MAX.saturating_sub(unmoved.len());
-        unmoved.extend(bad.iter().take(available).map(name));
+        self.damage.note_found(bad.iter().map(name));
     }
 
     /// Reads a run of blocks of one version, from the `nth` block of a record's payload. Returns
@@ -333,21 +328,28 @@ impl ReplicaInner {
         crcs: &[u32],
         place: Place,
         nth: u32,
+        unreadable: Unreadable,
     ) -> Result<(u32, Option<ReadRun>), CheckpointError> {
         let found = self.run_to_move(start, crcs.len() as u32, place, nth).await?;
         let Some((owner, blocks)) = found else { return Ok((1, None)) };
         let crcs = &crcs[nth as usize..(nth + blocks) as usize];
         let (from, block) = (place.plus(nth.into()), start + u64::from(nth));
-        let Ok((payload, bad)) = self.read_payload(from, crcs).await else {
+        let Ok((mut payload, bad)) = self.read_payload(from, crcs).await else {
             return Ok((blocks, None));
         };
         if !bad.is_empty() {
-            // Leave the run: the layer above repairs the damaged blocks, which relocates them.
             count(&self.shared.counters.damaged_blocks, bad.len() as u64);
             self.note_unmoved(&owner, block, crcs, &bad);
             tracing::error!(replica = %self.descriptor.replica, %from, block, count = bad.len(),
-                "blocks are damaged; their segment cannot be cleaned until they are repaired");
-            return Ok((blocks, None));
+                "the cleaner found damaged blocks");
+            let mut run = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);
+            run[..payload.len()].copy_from_slice(&payload);
+            for nth in bad {
+                let read = self.shared.read_damaged(from.plus(nth as u64), unreadable).await;
+                let Some(bytes) = read else { return Ok((blocks, None)) };
+                run[nth * BLOCK_SIZE..][..BLOCK_SIZE].copy_from_slice(&bytes);
+            }
+            payload = run.freeze();
         }
         let (replica, crcs) = (self.clone(), crcs.to_vec());
         Ok((blocks, Some(ReadRun { replica, owner, from, block, crcs, payload })))
@@ -377,6 +379,8 @@ impl ReplicaInner {
             };
             let sequence = owner.sequence;
             map.relocate(&[Move { block, sequence, from, to }]);
+            // A stale map does not free the old place, but its header has vouched for this one.
+            segments.mark_dead(from, 1);
             moved += BLOCK_SIZE as u64;
         }
         count(&self.shared.counters.cleaner_bytes_moved, moved);
@@ -393,7 +397,7 @@ impl ReplicaInner {
             return Some(own);
         }
         match resync.filter(|resync| block >= resync.moved.get()) {
-            Some(resync) => self.is_current(resync).then(|| resync.map.clone()),
+            Some(resync) => self.resync.is(resync).then(|| resync.map.clone()),
             None => Rc::ptr_eq(&owner.map, &own).then_some(own),
         }
     }
@@ -430,7 +434,7 @@ impl ReplicaInner {
         if let Some(sequence) = held.map_err(failed)? {
             return Ok(Some(Owner { sequence, map, resync: None }));
         }
-        let Some(resync) = self.resync.borrow().clone() else { return Ok(None) };
+        let Some(resync) = self.resync.current() else { return Ok(None) };
         let held = resync.map.holds(block, place).await.map_err(failed)?;
         let resync = Some(resync);
         Ok(held.map(|sequence| Owner { sequence, map, resync }))

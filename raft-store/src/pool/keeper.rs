@@ -1,7 +1,7 @@
 //! The keeper of a pool: merges map changes, makes checkpoints, requests log purges, cleans
 //! segments. Not on the path of a write.
 //!
-//! It schedules this work by the pool's budget ([`crate::pool::budget`]) and frees space the
+//! It takes this work in the order of [`crate::pool::chores`], and frees space the
 //! cheapest way first: a checkpoint frees dead segments; a purge drops log, so lagging followers
 //! must resync; the cleaner compacts live data. It wakes when a segment is taken and few are left,
 //! when changes need merging, and once a second. With nothing more urgent to do it prunes
@@ -20,7 +20,8 @@ use crate::limits::{
 };
 use crate::pool::CheckpointError;
 use crate::pool::budget::Pressure;
-use crate::pool::cleaner::{Cleaned, map_failed};
+use crate::pool::chores::{Chore, Situation, chores};
+use crate::pool::cleaner::{Cleaned, Unreadable, map_failed};
 use crate::pool::map_io::blocks_of;
 use crate::pool::shared::{Shared, count};
 use crate::replica::core::ReplicaInner;
@@ -39,7 +40,6 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
     let mut stuck = Stuck::new();
     let env = shared.streams.env().clone();
     while shared.check().is_ok() {
-        shared.sweep_orphans_if_due();
         match shared.keep_once(&mut stuck).await {
             Ok(true) => continue,
             Ok(false) => {}
@@ -57,30 +57,35 @@ pub(crate) async fn keep(shared: Rc<Shared>) {
 impl Shared {
     /// Does the most urgent job. Returns whether there may be more to do.
     async fn keep_once(self: &Rc<Self>, stuck: &mut Stuck) -> Result<bool, CheckpointError> {
-        if self.wants_merge() && !self.must_flush_first() && self.merge_some().await {
-            return Ok(true);
-        }
-        let pressure = self.pressure();
-        if self.wants_checkpoint(pressure) {
-            self.checkpoint().await?;
-            return Ok(true);
-        }
-        if self.compact_meta().await? {
-            return Ok(true);
-        }
-        self.settle_accounts(pressure).await;
-        // Before the cleaner, which would move blocks that are about to be freed. A pass may take
-        // minutes, so once segments run out the two take turns.
-        let pruned = (pressure >= Pressure::Pressed || self.is_full()) && self.prune_some().await;
-        if pruned && pressure < Pressure::Tight {
-            return Ok(true);
+        let situation = self.situation();
+        let (pressure, mut gained) = (situation.pressure, false);
+        for chore in chores(&situation, &self.budget) {
+            let is_enough = match chore {
+                Chore::Merge => self.merge_some().await,
+                Chore::Checkpoint => self.checkpoint().await.map(|()| true)?,
+                Chore::CompactMeta => self.compact_meta().await?,
+                Chore::Settle => {
+                    self.settle().await;
+                    false
+                }
+                Chore::Prune => {
+                    gained = self.prune_some().await;
+                    // A pass may take minutes, so once segments run out it takes turns with the
+                    // cleaner.
+                    gained && pressure < Pressure::Tight
+                }
+                Chore::MakeSpace => {
+                    gained |= self.make_space(pressure, stuck).await?;
+                    false
+                }
+            };
+            if is_enough {
+                return Ok(true);
+            }
         }
         if pressure == Pressure::None {
             stuck.clear();
-            self.useless_since.set(None);
-            return Ok(false);
         }
-        let gained = self.make_space(pressure, stuck).await? || pruned;
         // Under less pressure only cheap segments are tried, so gaining nothing proves nothing.
         let in_vain = !gained && pressure == Pressure::Tight;
         let since = self.useless_since.get().unwrap_or_else(|| self.streams.env().now());
@@ -88,49 +93,30 @@ impl Shared {
         Ok(gained)
     }
 
-    /// Whether a checkpoint must come before further merges. A trim under a snapshot or over a base
-    /// dirties pages at almost no cost to its host, so such trims could keep a merge due for ever.
-    fn must_flush_first(&self) -> bool {
+    fn situation(&self) -> Situation {
+        let segments = self.streams.segments();
+        let (meta, meta_live) = segments.meta();
+        let meta_needed = 2 * meta_live.div_ceil(u64::from(segments.geometry().segment_blocks));
         let shares = |one: &Rc<ReplicaInner>| one.base_blocks() > 0 || one.map().has_snapshots();
-        self.is_dirty_full() && self.replicas.borrow().values().any(shares)
+        Situation {
+            pressure: self.pressure(),
+            is_full: self.is_full() || segments.counts().live_blocks >= self.budget.capacity_blocks,
+            wants_merge: self.wants_merge(),
+            is_dirty_full: self.is_dirty_full(),
+            shares_blocks: self.replicas.borrow().values().any(shares),
+            checkpoint_is_asked: self.requests.is_due(self.streams.env().now())
+                || self.unused_maps.hold_space(),
+            log_bytes: self.streams.log_since_checkpoint(),
+            spare_meta: u64::from(meta).saturating_sub(meta_needed),
+            unmerged_blocks: self.unmerged_blocks.get(),
+            is_unpruned: self.unpruned.get(),
+        }
     }
 
-    /// Whether a checkpoint is due: the log or the dirty map pages reached their limit, blocks were
-    /// repaired, an unused map holds space or holds up the search for orphans, or the recovery
-    /// start should move past the replayed log.
-    fn wants_checkpoint(&self, pressure: Pressure) -> bool {
-        let log = match pressure >= Pressure::Pressed {
-            true => self.budget.checkpoint_log / 2,
-            false => self.budget.checkpoint_log,
-        };
-        // Damage comes in bursts, so the repairs of one period share a checkpoint.
-        let period = Duration::from_millis(KEEPER_PERIOD_MS);
-        self.finds_again.get()
-            || self
-                .repaired_since
-                .get()
-                .is_some_and(|at| self.streams.env().now() >= at.after(period))
-            || self.has_replayed.get()
-            || self.streams.log_since_checkpoint() >= log
-            || self.can_wipe()
-            || self.orphans.may_exist() && !self.drained.borrow().is_empty()
-            || self.is_dirty_full()
-    }
-
-    /// Merges the maps to reveal dead blocks when the pool is full or very short of segments.
-    async fn settle_accounts(&self, pressure: Pressure) {
-        let live = self.streams.segments().counts().live_blocks;
-        let unknown = self.unmerged_blocks.get();
-        let full = self.is_full() || live >= self.budget.capacity_blocks;
-        let near = full || pressure == Pressure::Tight;
-        // A dropped snapshot or pin leaves dead versions, even if no more writes are allowed.
-        let dead = unknown > self.budget.unmerged_blocks / 16 || self.unpruned.get();
-        if near && dead {
-            self.unpruned.set(false);
-            if let Err(error) = self.merge_all(0).await {
-                tracing::error!(%error,
-                    "cannot merge an extent map; its dead blocks stay allocated");
-            }
+    async fn settle(&self) {
+        self.unpruned.set(false);
+        if let Err(error) = self.merge_all(0).await {
+            tracing::error!(%error, "cannot merge an extent map; its dead blocks stay allocated");
         }
     }
 
@@ -188,26 +174,38 @@ impl Shared {
             if seen.is_some_and(|seen| !is_old(seen) || !std::mem::take(&mut again)) {
                 continue;
             }
+            // A disk may only be resetting, and a peer may still supply the block.
+            let unreadable = match seen.is_some() && pressure == Pressure::Tight {
+                true => Unreadable::IsAbandoned,
+                false => Unreadable::Stays,
+            };
             // Damage comes in bursts, so check first: partly emptying a segment only wastes space.
-            if !stuck.is_empty() && !self.can_be_emptied(victim).await {
-                stuck.insert(segment, (live, env.now()));
+            if !stuck.is_empty() && !self.can_be_emptied(victim, unreadable).await {
+                self.note_stuck(stuck, victim);
                 continue;
             }
             available = left;
-            match self.clean(victim).await {
+            match self.clean(victim, unreadable).await {
                 Ok(Cleaned::Empty) => {
                     emptied = true;
                     stuck.remove(&segment);
                     count(&self.counters.cleaner_segments, 1);
                 }
                 Ok(Cleaned::Stuck) | Err(CheckpointError::Map { .. }) => {
-                    stuck.insert(segment, (live, env.now()));
+                    self.note_stuck(stuck, victim)
                 }
                 Ok(Cleaned::NoSpace) => break,
                 Err(error) => return Err(error),
             }
         }
         Ok(emptied)
+    }
+
+    fn note_stuck(&self, stuck: &mut Stuck, victim: Victim) {
+        if stuck.insert(victim.segment, (victim.live_blocks, self.streams.env().now())).is_none() {
+            // Its live blocks may belong to nobody.
+            self.leaks.suspect();
+        }
     }
 
     /// How many blocks the cleaner may move. Allows for their headers: one per block at worst, or
@@ -220,19 +218,13 @@ impl Shared {
         free.saturating_sub(segment).max((free + open) / 2)
     }
 
-    /// Rewrites the pages in mostly dead meta segments, if there are many such segments. Returns
-    /// whether that freed any.
+    /// Rewrites the pages in mostly dead meta segments. Returns whether that freed any.
     async fn compact_meta(self: &Rc<Self>) -> Result<bool, CheckpointError> {
         let segments = self.streams.segments().clone();
         let geometry = segments.geometry();
-        let (taken, live) = segments.meta();
-        let needed = 2 * live.div_ceil(u64::from(geometry.segment_blocks));
-        if u64::from(taken) <= needed + u64::from(self.budget.meta) {
-            return Ok(false);
-        }
         // Move no more than one checkpoint's budget of dirty pages.
         let mut available = (self.budget.dirty_bytes / ballast_block::BLOCK_SIZE) as u64;
-        let victims = segments.meta_victims(taken as usize, geometry.segment_blocks / 2);
+        let victims = segments.meta_victims(usize::MAX, geometry.segment_blocks / 2);
         let fits = |victim: &Victim| match available.checked_sub(victim.live_blocks.into()) {
             Some(left) => {
                 available = left;
@@ -250,7 +242,7 @@ impl Shared {
             found.is_some_and(|(segment, _)| victims.contains(&segment))
         };
         for replica in self.all() {
-            let resync = replica.resync.borrow().as_ref().map(|resync| resync.map.clone());
+            let resync = replica.resync.current().map(|resync| resync.map.clone());
             for map in [Some(replica.map()), resync].into_iter().flatten() {
                 if let Err(error) = map.rewrite(there).await {
                     self.check()?;
@@ -301,7 +293,7 @@ impl ReplicaInner {
         if let Err(error) = &merged {
             self.note_map_damage(error);
         }
-        let resync = self.resync.borrow().clone();
+        let resync = self.resync.current();
         if let Some(resync) = resync {
             let aside = resync.map.merge(target(resync.map.delta_bytes())).await;
             if let Err(error) = &aside {

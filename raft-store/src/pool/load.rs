@@ -13,6 +13,7 @@ use crate::log::index::Slot;
 use crate::pool::OpenPoolError;
 use crate::pool::recovering::{Recoveries, Recovering};
 use crate::pool::shared::{Shared, count};
+use crate::replica::Hidden;
 use crate::replica::core::{Applied, ReplicaInner};
 use crate::replica::lost::load_map;
 use crate::replica::record::{DescriptorV1, SnapshotV1};
@@ -36,9 +37,10 @@ pub(super) enum Unread {
 pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries, OpenPoolError> {
     let unreadable = |problem: String| OpenPoolError::Refused(format!("checkpoint: {problem}"));
     let body = PoolV1::decode(body).map_err(|error| unreadable(error.to_string()))?;
-    shared.dropped.borrow_mut().extend(body.dropped.iter().map(|&id| ReplicaId(id)));
-    if let Some(orphans) = &body.orphans {
-        shared.recall_orphans(orphans);
+    body.dropped.iter().for_each(|&id| shared.dropped.add(ReplicaId(id)));
+    shared.dropped.raise_floor(ReplicaId(body.dropped_below));
+    if body.leaks.is_some() || body.replicas.iter().any(|saved| saved.leaked_end > 0) {
+        shared.leaks.suspect();
     }
     let mut all = Recoveries::new();
     for saved in body.replicas {
@@ -53,53 +55,28 @@ pub(super) async fn load(shared: &Rc<Shared>, body: Bytes) -> Result<Recoveries,
 async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recovering, String> {
     let descriptor = saved.descriptor.as_ref().and_then(DescriptorV1::split);
     let (descriptor, slot) = descriptor.ok_or("no descriptor")?;
-    let (map, lost, gaps) = load_map(shared, descriptor.replica, &saved).await;
+    let (map, lost) = load_map(shared, descriptor.replica, &saved).await;
     let replica = Rc::new(ReplicaInner::with_map(shared.clone(), descriptor, slot, map));
     let mut one = Recovering::new(replica.clone());
-    *replica.damage.gaps.borrow_mut() = gaps;
-    replica.recall_lost(lost, &saved);
+    replica.recall_lost(&lost);
+    replica.hidden.replace(Rc::new(Hidden::decode(&saved.hidden)));
 
-    replica.op.set(saved.op);
-    replica.resyncs.set(saved.resyncs);
+    replica.records.note_op(saved.op);
+    replica.resync.recall(saved.resyncs, Some(Sequence(saved.resynced_upto)).filter(|it| it.0 > 0));
     one.recorded_suspicion = saved.suspect;
-    replica.damage.doubtful_since.set(saved.doubtful.map(Into::into));
+    replica.damage.set_doubtful_since(saved.doubtful.map(Into::into));
     let membership = saved.membership.unwrap_or_default().decode_membership();
     let membership = membership.map_err(|error| error.to_string())?;
-    replica.checkpointed.set(saved.applied.map(Into::into));
-    *replica.checkpointed_membership.borrow_mut() = membership.clone();
-    *replica.applied.borrow_mut() = Applied {
-        id: saved.applied.map(Into::into),
-        membership,
-        sequence: Sequence(saved.sequence),
-    };
+    let snapshots = SnapshotV1::snapshots(&saved.snapshots).ok_or("a snapshot has no id")?;
+    replica.snapshots.change(|all| *all = snapshots);
+    let applied = saved.applied.map(Into::into);
+    replica.checkpointed.set(applied, membership.clone(), replica.snapshots.all());
+    *replica.applied.borrow_mut() =
+        Applied { id: applied, membership, sequence: Sequence(saved.sequence) };
     replica.restored.borrow_mut().state = saved.state;
-    let snapshots = Rc::new(SnapshotV1::snapshots(&saved.snapshots).ok_or("a snapshot has no id")?);
-    *replica.checkpointed_snapshots.borrow_mut() = snapshots.clone();
-    *replica.snapshots.borrow_mut() = snapshots;
     replica.drop_unnamed();
-    if let Some(ResyncV1 { id, since, installed, map, from_empty, moved }) = saved.resync {
-        let io = shared.map_io.clone();
-        let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
-        if let Err(error) = &map {
-            tracing::error!(replica = %replica.descriptor.replica, %error,
-                "changes of a resync are lost");
-            count(&shared.counters.damaged_pages, 1);
-        }
-        let state = ResyncState {
-            id,
-            since: Sequence(since),
-            from_empty,
-            // Only needed while changes arrive; those received so far are in the map.
-            in_place: Cell::new(None),
-            trims: RefCell::default(),
-            losses: 0,
-            damaged: Cell::new(map.is_err()),
-            map: Rc::new(map.unwrap_or_else(|_| ExtentMap::new(io, &shared.pages))),
-            installed: installed.into(),
-            moved: moved.unwrap_or(0).into(),
-            moved_is_unknown: installed && moved.is_none(),
-        };
-        *replica.resync.borrow_mut() = Some(Rc::new(state));
+    if let Some(resync) = saved.resync {
+        replica.resync.begin(Rc::new(load_resync(shared, &replica, resync).await));
     }
     {
         let mut log = replica.log.borrow_mut();
@@ -112,6 +89,32 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     let known = saved.suspect.and_then(|suspect| suspect.end).map(LogId::from);
     one.reached = last.max(known).map(|id| (StreamPosition::default(), id));
     Ok(one)
+}
+
+async fn load_resync(shared: &Shared, replica: &ReplicaInner, saved: ResyncV1) -> ResyncState {
+    let ResyncV1 { id, since, installed, map, from_empty, moved, hidden } = saved;
+    let io = shared.map_io.clone();
+    let map = ExtentMap::load(&map, io.clone(), &shared.pages).await;
+    if let Err(error) = &map {
+        tracing::error!(replica = %replica.descriptor.replica, %error,
+            "changes of a resync are lost");
+        count(&shared.counters.damaged_pages, 1);
+    }
+    ResyncState {
+        id,
+        since: Sequence(since),
+        from_empty,
+        // Only needed while changes arrive; those received so far are in the map.
+        in_place: Cell::new(None),
+        trims: RefCell::default(),
+        hidden: RefCell::new(Hidden::decode(&hidden)),
+        losses: 0,
+        damaged: Cell::new(map.is_err()),
+        map: Rc::new(map.unwrap_or_else(|_| ExtentMap::new(io, &shared.pages))),
+        installed: installed.into(),
+        moved: moved.unwrap_or(0).into(),
+        moved_is_unknown: installed && moved.is_none(),
+    }
 }
 
 /// Loads a checkpoint's retained entries. Returns the id of the last one, even if it is unreadable.

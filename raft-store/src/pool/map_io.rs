@@ -5,17 +5,20 @@
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
+use std::rc::Rc;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{AlignedBuf, Feature, ReplicaId};
 use ballast_extent_map::{FreedSink, PageAddress, PageIo, PageIoError, Place};
 use bytes::Bytes;
 
+use crate::pool::reclaim::Leaks;
 use crate::stream::{RecordHead, RecordKind, SpaceClass, StreamId, StreamSet};
 
 /// The disk as maps see it.
 pub(crate) struct MapIo {
     streams: StreamSet,
+    leaks: Rc<Leaks>,
     /// The pages in use in each shared block: see [`bit_of`]. In memory only, because opening a
     /// pool lists all pages anyway.
     shared: RefCell<BTreeMap<Place, u128>>,
@@ -34,8 +37,8 @@ fn bit_of(at: PageAddress) -> u128 {
 }
 
 impl MapIo {
-    pub fn new(streams: StreamSet) -> Self {
-        Self { streams, shared: RefCell::default() }
+    pub fn new(streams: StreamSet, leaks: Rc<Leaks>) -> Self {
+        Self { streams, leaks, shared: RefCell::default() }
     }
 
     /// Sets the meta stream's live blocks afresh, from the pages of all maps.
@@ -118,6 +121,10 @@ impl PageIo for MapIo {
 impl FreedSink for MapIo {
     fn freed(&self, place: Place, count: u32) {
         self.streams.segments().mark_dead(place, count);
+    }
+
+    fn leaked(&self) {
+        self.leaks.suspect();
     }
 
     fn page_freed(&self, at: PageAddress) {

@@ -6,24 +6,29 @@
 
 pub mod budget;
 mod checkpoint;
+mod chores;
 pub(crate) mod cleaner;
 mod discard;
+mod dropped;
 mod keeper;
 mod load;
 pub(crate) mod map_io;
 pub(crate) mod open;
-mod orphans;
 mod prewrite;
 mod pruning;
+pub(crate) mod reclaim;
 mod recovering;
+mod relink;
 mod replay;
+pub(crate) mod requests;
 pub(crate) mod shared;
 mod types;
-mod unused_maps;
+pub(crate) mod unused_maps;
 
 use std::path::Path;
 use std::rc::Rc;
 
+use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Level, PoolId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -36,6 +41,7 @@ pub use types::{
 };
 
 use budget::Budget;
+use cleaner::Unreadable;
 
 pub use crate::format::create::{FormatOptions, FormatPoolError};
 pub use crate::format::superblock::Lineage;
@@ -50,6 +56,7 @@ use crate::replica::{Health, Replica};
 use crate::segment::SegmentTable;
 use crate::stream::{PoolFailed, RecordKind, SpaceClass, StreamId};
 use shared::Shared;
+use unused_maps::Owns;
 
 /// An open pool. A cheap handle: clones share everything and stay on one thread. Dropping the last
 /// handle stops the pool as if by a crash, so call [`Pool::close`] first.
@@ -65,8 +72,9 @@ impl Clone for Pool {
 
 struct PoolInner {
     shared: Rc<Shared>,
-    /// The keeper task (checkpoints, merges, cleaning), and those that discard and prewrite.
-    _keepers: [OwnedTask; 3],
+    /// The keeper task (checkpoints, merges, cleaning), and those that collect leaked blocks,
+    /// discard and prewrite.
+    _keepers: [OwnedTask; 4],
 }
 
 impl Drop for PoolInner {
@@ -115,7 +123,8 @@ impl Pool {
         let keeper = OwnedTask(env.spawn(crate::pool::keeper::keep(shared.clone())));
         let discarding = OwnedTask(env.spawn(crate::pool::discard::discard(shared.clone())));
         let prewriting = OwnedTask(env.spawn(crate::pool::prewrite::prewrite(shared.clone())));
-        let _keepers = [keeper, discarding, prewriting];
+        let collecting = OwnedTask(env.spawn(reclaim::collect(shared.clone())));
+        let _keepers = [keeper, discarding, prewriting, collecting];
         Ok((Self { inner: Rc::new(PoolInner { shared, _keepers }) }, report))
     }
 
@@ -188,9 +197,9 @@ impl Pool {
         self.shared().holder_of(base).map(|inner| Replica { inner })
     }
 
-    /// Ids of replicas that were here once and were dropped (hazard **resurrection**).
+    /// The newest ids of replicas that were here and were dropped (hazard **resurrection**).
     pub fn dropped(&self) -> Vec<ReplicaId> {
-        self.shared().dropped.borrow().iter().copied().collect()
+        self.shared().dropped.listed()
     }
 
     /// Makes a replica with an empty log and map; durable when it returns.
@@ -206,7 +215,7 @@ impl Pool {
         if descriptor.bytes.len() > DESCRIPTOR_BYTES_MAX {
             return Err(CreateReplicaError::DescriptorTooLong(descriptor.bytes.len()));
         }
-        if shared.dropped.borrow().contains(&id) || shared.replicas.borrow().contains_key(&id) {
+        if shared.dropped.contains(id) || shared.replicas.borrow().contains_key(&id) {
             return Err(CreateReplicaError::SeenBefore(id));
         }
         let most = shared.budget.replicas;
@@ -258,6 +267,12 @@ impl Pool {
     /// Current space usage.
     pub fn space(&self) -> Space {
         self.shared().space()
+    }
+
+    /// The live data that resyncs may still add, in bytes.
+    pub fn space_for_resyncs(&self) -> u64 {
+        let shared = self.shared();
+        shared.budget.most_blocks.saturating_sub(shared.settled_live()) * BLOCK_SIZE_U64
     }
 
     /// The space that leaders may currently count on.
@@ -319,9 +334,9 @@ impl Pool {
         Ok(())
     }
 
-    /// The payload blocks that the maps refer to, and those that the segments count as live. They
-    /// are equal unless space has leaked. `None` if the pool is not quiet: anything is being
-    /// applied, resynced, repaired or freed. Reads every map page, so it is for tests.
+    /// The payload blocks that maps and logs refer to, and those that the segments count as live.
+    /// They are equal unless space has leaked. `None` if the pool is not quiet: anything is being
+    /// applied, resynced or freed. Reads every map page, so it is for tests.
     ///
     /// # Errors
     /// [`CheckpointError`].
@@ -329,37 +344,37 @@ impl Pool {
         self.quiesce_maps().await?;
         let shared = self.shared();
         let _no_map_ends = shared.checkpointing.lock().await;
-        let (before, mut mapped) = (self.segments().live_payload(), 0);
+        let (before, mut held) = (self.segments().live_payload(), 0);
         for replica in self.replicas() {
-            let held = replica.held_blocks().await;
-            let Ok(blocks) = held.inspect_err(|error| tracing::debug!(%error, "not counted"))
+            let mapped = replica.held_blocks().await;
+            let Ok(blocks) = mapped.inspect_err(|error| tracing::debug!(%error, "not counted"))
             else {
                 return Ok(None);
             };
-            mapped += blocks;
+            let unapplied = replica.inner.unapplied_payload();
+            held += blocks + unapplied.iter().map(|(_, count)| u64::from(*count)).sum::<u64>();
         }
         let is_quiet = |one: &Rc<ReplicaInner>| {
-            let last = one.log.borrow().last();
-            let doings = [
-                ("has another map", !one.has_one_map()),
-                ("has leaked", one.damage.leaked.get().is_some()),
-                ("is not merged", one.map().delta_bytes() > 0),
-                ("needs pruning", one.needs_pruning()),
-                ("has entries to apply", last > one.applied.borrow().id),
-            ];
-            let Some((why, _)) = doings.into_iter().find(|(_, is)| *is) else { return true };
-            tracing::debug!(replica = %one.descriptor.replica, why, "not counted");
-            false
+            one.resync.current().is_none() && one.map().delta_bytes() == 0 && !one.needs_pruning()
         };
-        let is_quiet = shared.all().iter().all(is_quiet) && shared.abandoned.borrow().is_empty();
-        Ok((is_quiet && before == self.segments().live_payload()).then_some((mapped, before)))
+        let is_quiet = shared.all().iter().all(is_quiet) && !shared.unused_maps.exist();
+        Ok((is_quiet && before == self.segments().live_payload()).then_some((held, before)))
     }
 
-    /// Whether the pool knows of live payload that no map may refer to, and has yet to sweep it.
-    /// A replica's own counts once nothing is lost any more.
-    pub fn awaits_sweep(&self) -> bool {
-        let awaits = |one: &Replica| one.has_leaked() && one.lost().is_none();
-        self.shared().orphans.may_exist() || self.replicas().iter().any(awaits)
+    /// Whether payload may count as live that nothing refers to.
+    pub fn may_have_leaks(&self) -> bool {
+        self.shared().leaks.may_exist()
+    }
+
+    /// Frees leaked blocks now, and returns their number. That includes the payload of lost pages,
+    /// which otherwise stays while the pool has space.
+    ///
+    /// # Errors
+    /// [`CheckpointError`].
+    pub async fn reclaim(&self) -> Result<u64, CheckpointError> {
+        // Only a merge drops the versions that a refill has replaced.
+        self.shared().merge_all(0).await?;
+        reclaim::pass(self.shared(), |_| true).await
     }
 
     /// Cleans every segment that may be cleaned, however little that gains. For tests of behaviour
@@ -369,7 +384,7 @@ impl Pool {
     /// [`CheckpointError`].
     pub async fn clean(&self) -> Result<(), CheckpointError> {
         for victim in self.segments().victims(usize::MAX, u32::MAX) {
-            self.shared().clean(victim).await?;
+            self.shared().clean(victim, Unreadable::Stays).await?;
         }
         Ok(())
     }
@@ -386,7 +401,7 @@ impl Pool {
         let written = shared.streams.stats(StreamId::Hot);
         let replicas = shared.all();
         let is_whole =
-            |one: &ReplicaInner| *one.health.borrow() == Health::Good && one.lost().is_none();
+            |one: &ReplicaInner| *one.health.borrow() == Health::Good && one.losses.is_empty();
         let suspects = replicas.iter().filter(|one| !is_whole(one)).count();
         let counters = &shared.counters;
         PoolStats {
@@ -457,7 +472,7 @@ impl Shared {
     pub(crate) fn remove_replica(&self, replica: &Rc<ReplicaInner>) {
         let id = replica.descriptor.replica;
         self.replicas.borrow_mut().remove(&id);
-        self.dropped.borrow_mut().insert(id);
+        self.dropped.add(id);
         replica.dropped.set(true);
         // Applied payload belongs to the map and is freed only with it: a pin may keep the map for
         // a long time, and its space must not be reused meanwhile.
@@ -468,13 +483,10 @@ impl Shared {
         let purged = replica.log.borrow().purged;
         replica.truncate_index(purged);
         replica.abandon_resync();
-        if replica.damage.leaked.get().is_some() {
-            self.note_orphans();
-        }
         self.delta_bytes.set(self.delta_bytes.get() - replica.unmerged.bytes.replace(0));
         let unmerged = self.unmerged_blocks.get() - replica.unmerged.blocks.replace(0);
         self.unmerged_blocks.set(unmerged);
-        self.abandon(id, replica.map());
+        self.unused_maps.add(id, replica.map(), Owns::All);
         // Wake tasks waiting for map memory: either some is free now, or their replica is gone.
         self.merged.notify_waiters();
     }

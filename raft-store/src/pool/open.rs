@@ -18,6 +18,7 @@ use crate::format::vote_slot::{SlotNumber, SlotState};
 use crate::pool::load::load;
 use crate::pool::recovering::{Recoveries, Recovering, refused};
 use crate::pool::replay::replay_one;
+use crate::pool::requests::Reason;
 use crate::pool::shared::{Shared, count};
 use crate::pool::{OpenPoolError, PoolExpectation, RecoveryReport};
 use crate::replica::record::{VoteV1, later_vote};
@@ -59,8 +60,12 @@ pub(super) async fn open(
     };
     // No peer can catch up a sole copy, so its log stays as it is pending a decision.
     let is_undecided = suspects().any(|one| one.is_alone());
-    shared.finds_again.set(suspects().any(|one| !one.is_alone()));
-    shared.has_replayed.set(!replay.is_empty() && !is_undecided);
+    if suspects().any(|one| !one.is_alone()) {
+        shared.request_checkpoint(Reason::Suspects);
+    }
+    if !replay.is_empty() && !is_undecided {
+        shared.request_checkpoint(Reason::Replayed);
+    }
     for finding in &findings {
         tracing::warn!(?finding, pool = %shared.streams.info().pool,
             "recovery found damage or an unfinished write");
@@ -111,7 +116,7 @@ async fn recover(
         None => Recoveries::new(),
     };
     let known: BTreeMap<ReplicaId, u64> =
-        shared.all().iter().map(|one| (one.descriptor.replica, one.op.get())).collect();
+        shared.all().iter().map(|one| (one.descriptor.replica, one.records.last_op())).collect();
     for record in replay {
         if let Err(error) = replay_one(shared, &mut all, record).await {
             let replica = shared.replicas.borrow().get(&record.replica).cloned();
@@ -137,19 +142,16 @@ async fn recover(
 /// Completes the resyncs that were installed before the stop, and abandons the others.
 async fn finish_resyncs(shared: &Shared) -> Result<(), OpenPoolError> {
     for replica in shared.all() {
-        let installed = replica.resync.borrow().as_ref().map(|resync| resync.installed.get());
+        let installed = replica.resync.current().map(|resync| resync.installed.get());
         match installed {
             None => {}
             // The resync's changes since the checkpoint are lost.
             Some(false) => replica.abandon_resync(),
             Some(true) => match replica.drain_at_open().await {
                 Ok(()) => {}
-                Err(error) if shared.salvages => {
-                    replica.damage.gaps.borrow_mut().lost_anything(format!("install: {error}"));
-                }
                 // Peers restore the lost blocks.
                 Err(ResyncError::Damaged(_)) => {}
-                Err(error) => return Err(refused(&replica, &format!("install: {error}"))),
+                Err(error) => replica.tolerate(refused(&replica, &format!("install: {error}")))?,
             },
         }
     }
@@ -160,10 +162,8 @@ async fn finish_resyncs(shared: &Shared) -> Result<(), OpenPoolError> {
 /// list more: pages that the previous process released after the checkpoint.
 fn count_pages(shared: &Shared) {
     let replicas = shared.all();
-    let resyncs = replicas.iter().filter_map(|one| Some(one.resync.borrow().as_ref()?.map.clone()));
-    let (abandoned, drained) = (shared.abandoned.borrow(), shared.drained.borrow());
-    let unused = abandoned.iter().map(|it| it.map.clone());
-    let unused = unused.chain(drained.iter().map(|it| it.map.clone()));
+    let resyncs = replicas.iter().filter_map(|one| Some(one.resync.current()?.map.clone()));
+    let unused = shared.unused_maps.all();
     let maps = replicas.iter().map(|one| one.map()).chain(resyncs).chain(unused);
     shared.map_io.count_pages(&maps.flat_map(|map| map.pages()).collect::<Vec<_>>());
 }
@@ -201,7 +201,7 @@ async fn read_votes(shared: &Rc<Shared>, suspects: &BTreeMap<ReplicaId, Suspicio
             *health = Health::Suspect { vote_lost, term: term.max(last_term), end: None };
         } else if let (SlotState::Damaged, Some(vote)) = (slot, log.vote) {
             let body = VoteV1::from(&vote).encode_to_vec().into();
-            rewrite.push((replica.vote_slot, id, replica.op.get(), body));
+            rewrite.push((replica.vote_slot, id, replica.records.last_op(), body));
         }
     }
     // Rewrite damaged slots whose vote is certain from the first copy.

@@ -40,9 +40,8 @@ impl Shared {
 
 impl ReplicaInner {
     pub(crate) fn needs_pruning(&self) -> bool {
-        let resync = self.resync.borrow();
         self.map.borrow().needs_pruning()
-            || resync.as_ref().is_some_and(|it| !it.damaged.get() && it.map.needs_pruning())
+            || self.resync.current().is_some_and(|it| !it.damaged.get() && it.map.needs_pruning())
     }
 
     /// Whether the map has snapshots and unmerged changes, and nothing was written for a while.
@@ -74,7 +73,7 @@ impl ReplicaInner {
         if let Err(error) = &pruned {
             self.note_map_damage(error);
         }
-        let resync = self.resync.borrow().clone();
+        let resync = self.resync.current();
         if let Some(resync) = resync.filter(|it| !it.damaged.get()) {
             let aside = resync.map.prune(PRUNE_RANGES, dirty).await;
             pruned = pruned.and(aside.inspect_err(|it| self.note_resync_damage(&resync, it)));

@@ -169,11 +169,11 @@ impl Recovering {
     pub fn set_log_positions(&self) {
         let applied = self.replica.applied.borrow();
         let mut log = self.replica.log.borrow_mut();
-        self.replica.durable.set(log.last());
+        self.replica.records.note_durable(log.last());
         // The hint may be ahead of a suspect's log, or name an entry that replaced one in it.
         let committed = log.committed.filter(|id| Some(*id) <= applied.id || log.holds(*id));
         log.committed = committed.or(applied.id);
-        self.replica.committed_unsaved.set(false);
+        self.replica.records.note_hint_saved();
         self.replica.restored.borrow_mut().sequence = applied.sequence;
     }
 }

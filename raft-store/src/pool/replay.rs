@@ -71,7 +71,7 @@ pub(super) async fn replay_one(
             return Err(OpenPoolError::Refused(format!("{}: no descriptor", record.replica)));
         };
         let replica = Rc::new(ReplicaInner::empty(shared.clone(), descriptor, slot));
-        replica.op.set(record.op);
+        replica.records.note_op(record.op);
         shared.replicas.borrow_mut().insert(record.replica, replica.clone());
         all.insert(record.replica, Recovering::new(replica));
         return Ok(());
@@ -83,12 +83,12 @@ pub(super) async fn replay_one(
         return Ok(());
     };
     let replica = one.replica.clone();
-    if record.op != replica.op.get() + 1 {
+    if record.op != replica.records.last_op() + 1 {
         // The log of a sole voter is never truncated, so lost records can't have changed it.
         one.log_gap |= !one.is_alone();
         one.reached = None;
     }
-    replica.op.set(record.op);
+    replica.records.note_op(record.op);
     let problem = |problem: String| refused(&replica, &problem);
     match record.kind {
         RecordKind::Entry => one.replay_entry(record).await.map_err(problem)?,
@@ -215,7 +215,7 @@ impl Recovering {
                 "the record that installed a resync is damaged; the replica needs a full resync");
             free_payload(&self.replica.shared, record);
             count(&self.replica.shared.counters.damaged_blocks, 1);
-            self.replica.lose_all();
+            self.replica.lose_resync();
             self.suspect();
             self.reached = None;
             return Ok(());
@@ -236,13 +236,13 @@ impl Recovering {
             }
         };
         let install = InstallV1::decode(encoded).map_err(|error| unreadable(&error.to_string()))?;
-        let resync = self.replica.resync.borrow().clone();
+        let resync = self.replica.resync.current();
         let resync = resync.filter(|resync| resync.id == install.resync);
         let Some(resync) = resync else {
             // The resync's changes are lost. Treat this like an unreadable install record.
             tracing::error!(replica = %self.replica.descriptor.replica,
                 "the changes of an installed resync are lost; the replica needs a full resync");
-            self.replica.lose_all();
+            self.replica.lose_resync();
             self.suspect();
             self.reached = None;
             return Ok(());

@@ -1,7 +1,7 @@
 //! A pool's internal state, shared by all its replicas.
 
 use std::cell::{Cell, RefCell};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -18,12 +18,13 @@ use crate::limits::{
 };
 use crate::log::cache::{PayloadCache, PayloadKey};
 use crate::pool::budget::{Budget, Pressure};
+use crate::pool::dropped::DroppedIds;
 use crate::pool::map_io::MapIo;
-use crate::pool::orphans::Orphans;
-use crate::pool::unused_maps::Abandoned;
+use crate::pool::reclaim::Leaks;
+use crate::pool::requests::{Reason, Requests};
+use crate::pool::unused_maps::UnusedMaps;
 use crate::pool::{PoolFailure, Space, SpaceReport};
 use crate::replica::core::ReplicaInner;
-use crate::replica::install::Drained;
 use crate::segment::SegmentCounts;
 use crate::stream::{PoolFailed, StreamSet};
 
@@ -31,10 +32,11 @@ use crate::stream::{PoolFailed, StreamSet};
 pub(crate) struct Shared {
     /// The pool is open for salvage: damaged parts are skipped and the rest is loaded.
     pub salvages: bool,
+    /// What salvage has skipped, and of which replica.
+    pub tolerated: RefCell<Vec<(ReplicaId, String)>>,
     pub streams: StreamSet,
     pub replicas: RefCell<BTreeMap<ReplicaId, Rc<ReplicaInner>>>,
-    /// Ids of dropped replicas.
-    pub dropped: RefCell<BTreeSet<ReplicaId>>,
+    pub dropped: DroppedIds,
     /// Recent payload.
     pub cache: RefCell<PayloadCache>,
     /// Payload that hosts have read.
@@ -58,12 +60,9 @@ pub(crate) struct Shared {
     pub dense_slots: Cell<Option<usize>>,
     /// The replica that the keeper has pruned last.
     pub pruned_last: Cell<ReplicaId>,
-    /// Maps that nothing uses any more and whose blocks are to be freed.
-    pub abandoned: RefCell<Vec<Abandoned>>,
-    /// Unused maps whose blocks another map took over.
-    pub drained: RefCell<Vec<Drained>>,
-    /// Payload of dropped replicas that no map will free.
-    pub orphans: Orphans,
+    pub unused_maps: UnusedMaps,
+    pub leaks: Rc<Leaks>,
+    pub requests: Requests,
     /// One checkpoint at a time.
     pub checkpointing: Mutex<()>,
     /// Notified when the keeper has work.
@@ -72,6 +71,9 @@ pub(crate) struct Shared {
     pub freed: Notify,
     /// Notified when maps merged changes, or their replica was dropped.
     pub merged: Notify,
+    /// The tasks that wait for the memory which a merge frees, and their order.
+    pub waiting_for_merge: Cell<u32>,
+    pub merge_turns: Mutex<()>,
     /// Notified when the log should be purged, or more of it has become purgeable.
     pub purge: Notify,
     /// The count of opened segments when the append path last considered waking the keeper.
@@ -80,19 +82,11 @@ pub(crate) struct Shared {
     pub useless_since: Cell<Option<Instant>>,
     /// Live data reached the capacity and has not dropped well below it since.
     full: Cell<bool>,
-    /// Recovery found suspects, and no checkpoint was made since. The next recovery would find them
-    /// suspect again, even if they have caught up.
-    pub finds_again: Cell<bool>,
-    /// Recovery replayed records, and no checkpoint was made since. One more damaged block could
-    /// lead the next recovery to a different result.
-    pub has_replayed: Cell<bool>,
-    /// Time of the first repair that no checkpoint covers yet. A crash would bring the damage back.
-    pub repaired_since: Cell<Option<Instant>>,
     /// Where the hot stream stood when the pool was opened.
     opened_at: u64,
     pub failure: watch::Receiver<Option<PoolFailed>>,
     pub counters: Counters,
-    /// Host reads in progress.
+    /// Host reads in progress. Less urgent I/O yields to them.
     pub reads: Cell<u32>,
     /// Encoded headers are built here, to save an allocation per entry.
     pub scratch: RefCell<Vec<u8>>,
@@ -118,17 +112,17 @@ pub(crate) struct Counters {
     pub prewritten_bytes: Cell<u64>,
 }
 
-/// Counts as a host read in progress until dropped. Less urgent I/O yields to it.
-pub(crate) struct Reading<'a>(&'a Cell<u32>);
+/// Adds one to a number until it is dropped.
+pub(crate) struct Counted<'a>(&'a Cell<u32>);
 
-impl<'a> Reading<'a> {
-    pub fn among(reads: &'a Cell<u32>) -> Self {
-        reads.set(reads.get() + 1);
-        Self(reads)
+impl<'a> Counted<'a> {
+    pub fn among(number: &'a Cell<u32>) -> Self {
+        number.set(number.get() + 1);
+        Self(number)
     }
 }
 
-impl Drop for Reading<'_> {
+impl Drop for Counted<'_> {
     fn drop(&mut self) {
         self.0.set(self.0.get() - 1);
     }
@@ -145,37 +139,38 @@ impl Shared {
         let mut budget = Budget::new(streams.segments().geometry());
         budget.unmerged_blocks = env.knob(Knob::UnmergedBlocks, budget.unmerged_blocks);
         budget.checkpoint_log = env.knob(Knob::CheckpointLogBytes, budget.checkpoint_log);
+        let leaks = Rc::<Leaks>::default();
         Self {
             salvages,
+            tolerated: RefCell::default(),
             replicas: RefCell::default(),
-            dropped: RefCell::default(),
+            dropped: DroppedIds::default(),
             cache: RefCell::new(PayloadCache::new(
                 env.knob(Knob::LogCacheBytes, LOG_CACHE_BYTES_MAX),
             )),
             read_cache: RefCell::new(PayloadCache::new(0)),
             windows: RefCell::new(PayloadCache::new(0)),
             pages: PageCache::new(env.knob(Knob::MapCacheBytes, MAP_CACHE_BYTES_MAX)),
-            map_io: Rc::new(MapIo::new(streams.clone())),
+            map_io: Rc::new(MapIo::new(streams.clone(), leaks.clone())),
             budget,
             delta_bytes: Cell::new(0),
             unmerged_blocks: Cell::new(0),
             unpruned: Cell::new(false),
             dense_slots: Cell::new(None),
             pruned_last: Cell::default(),
-            abandoned: RefCell::default(),
-            drained: RefCell::default(),
-            orphans: Orphans::default(),
+            unused_maps: UnusedMaps::default(),
+            leaks,
+            requests: Requests::default(),
             checkpointing: Mutex::new(()),
             work: Notify::new(),
             freed: Notify::new(),
             merged: Notify::new(),
+            waiting_for_merge: Cell::new(0),
+            merge_turns: Mutex::new(()),
             purge: Notify::new(),
             rung_at: Cell::new(0),
             useless_since: Cell::new(None),
             full: Cell::new(false),
-            finds_again: Cell::new(false),
-            has_replayed: Cell::new(false),
-            repaired_since: Cell::new(None),
             opened_at: streams.hot_position(),
             failure: streams.failure(),
             counters: Counters::default(),
@@ -193,10 +188,15 @@ impl Shared {
         }
     }
 
+    /// Asks the keeper for a checkpoint.
+    pub fn request_checkpoint(&self, reason: Reason) {
+        self.requests.add(reason, self.streams.env().now());
+    }
+
     /// Registers the start of a host read.
-    pub fn note_read(&self) -> Reading<'_> {
+    pub fn note_read(&self) -> Counted<'_> {
         count(&self.counters.host_reads, 1);
-        Reading::among(&self.reads)
+        Counted::among(&self.reads)
     }
 
     /// Payload that is in memory: not yet durable, or recent.
@@ -316,7 +316,7 @@ impl Shared {
         let replicas = std::mem::take(&mut *self.replicas.borrow_mut());
         for replica in replicas.values() {
             let source = replica.state_source.borrow_mut().take();
-            let resync = replica.resync.borrow_mut().take();
+            let resync = replica.resync.end();
             drop((source, resync));
         }
     }

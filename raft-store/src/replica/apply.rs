@@ -3,12 +3,15 @@
 //! Before: `raft-store/src/replica/mod.rs`, called by `crates/volume/src/machine.rs`. After:
 //! `crates/extent-map/src/lib.rs`.
 
+use std::pin::pin;
+
 use ballast_block::Sequence;
 use bytes::Bytes;
 
 use crate::entry::Body;
 use crate::log::index::Slot;
 use crate::pool::PoolFailure;
+use crate::pool::shared::Counted;
 use crate::replica::core::ReplicaInner;
 use crate::types::{Entry, EntryPayload, LogId, Membership, StoredMembership};
 
@@ -47,6 +50,7 @@ impl ReplicaInner {
 
     pub fn apply_trim(&self, id: LogId, sequence: Sequence, start: u64, count: u64) {
         self.hide_base(sequence, start, count);
+        self.trim_lost(sequence, start, count);
         self.unmap(sequence, start, count);
         self.advance(id, Some(sequence));
     }
@@ -54,8 +58,7 @@ impl ReplicaInner {
     /// Trims the replica's own blocks, and those that a resync in place has yet to bring.
     pub(super) fn unmap(&self, sequence: Sequence, start: u64, count: u64) {
         let waits = self.map.borrow().trim(sequence, start, count);
-        if let Some(resync) = self.resync.borrow().as_ref().filter(|it| it.in_place.get().is_some())
-        {
+        if let Some(resync) = self.resync.current().filter(|it| it.in_place.get().is_some()) {
             let end = start.saturating_add(count);
             resync.trims.borrow_mut().note(sequence, start, end);
         }
@@ -109,7 +112,7 @@ impl ReplicaInner {
             applied.sequence = sequence;
         }
         drop(applied);
-        if self.unnamed.get().is_some_and(|at| Some(at) < sequence) {
+        if sequence.is_some_and(|applied| self.snapshots.is_name_overdue(applied)) {
             self.drop_unnamed();
         }
         self.check();
@@ -127,22 +130,35 @@ impl ReplicaInner {
         }
     }
 
-    /// Waits until the maps have memory for more unmerged changes. Fails if the replica was dropped
+    /// Waits until the maps have memory for more unmerged changes. Waiters are served in turn, or a
+    /// replica with a backlog would take all that each merge frees. Fails if the replica was dropped
     /// meanwhile, because its log and space may already be reused.
     pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
+        if self.shared.delta_is_full() || self.shared.waiting_for_merge.get() > 0 {
+            Box::pin(self.wait_in_turn()).await;
+        }
+        self.alive()
+    }
+
+    async fn wait_in_turn(&self) {
+        let shared = &self.shared;
+        let _waiting = Counted::among(&shared.waiting_for_merge);
+        let (mut next_turn, mut turn) = (pin!(shared.merge_turns.lock()), None);
         // A damaged resync map can't be merged, and holds its memory until the resync ends. Stop
         // waiting, so that the resync's caller sees the damage.
-        let is_broken = || self.resync.borrow().as_ref().is_some_and(|it| it.damaged.get());
-        while self.alive().is_ok() && self.shared.delta_is_full() && !is_broken() {
-            let mut failure = self.shared.failure.clone();
-            let merged = self.shared.merged.notified();
-            self.shared.work.notify_one();
+        let is_broken = || self.resync.current().is_some_and(|it| it.damaged.get());
+        while self.alive().is_ok() && (turn.is_none() || shared.delta_is_full()) && !is_broken() {
+            let mut failure = shared.failure.clone();
+            let merged = shared.merged.notified();
+            if shared.delta_is_full() {
+                shared.work.notify_one();
+            }
             tokio::select! {
                 biased;
+                mine = &mut next_turn, if turn.is_none() => turn = Some(mine),
                 () = merged => {}
                 _ended = failure.wait_for(Option::is_some) => {}
             }
         }
-        self.alive()
     }
 }

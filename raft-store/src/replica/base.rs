@@ -7,7 +7,7 @@
 
 use std::rc::Rc;
 
-use ballast_block::{BlockRange, ReplicaId, Sequence, SnapshotId};
+use ballast_block::{BlockRange, Feature, ReplicaId, Sequence, SnapshotId};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::RANGE_BLOCKS;
 
@@ -31,7 +31,8 @@ impl Replica {
 
     /// Whether a trim of `range` must leave tombstones to hide the base.
     pub fn trim_hides_base(&self, range: BlockRange) -> bool {
-        !self.inner.over_base(range.start, range.end()).is_empty()
+        let (inner, start, end) = (&self.inner, range.start, range.end());
+        !inner.lists_trim(start, end) && !inner.over_base(start, end).is_empty()
     }
 }
 
@@ -62,7 +63,7 @@ impl ReplicaInner {
 
     /// Whether this replica has that snapshot, and has lost none of its blocks.
     fn has_whole(&self, snapshot: SnapshotId) -> bool {
-        self.snapshot_at(snapshot).is_some_and(|at| self.lost_for(Some(at)).is_none())
+        self.snapshot_at(snapshot).is_some_and(|at| !self.losses.concern(Some(at)))
     }
 
     pub(crate) fn has_base(&self) -> bool {
@@ -108,16 +109,31 @@ impl ReplicaInner {
         }
     }
 
-    /// Leaves tombstones where a trim hides the base. A trim of unmapped blocks leaves none.
+    /// Hides the base behind a trim, which by itself leaves no trace of unmapped blocks.
     pub(crate) fn hide_base(&self, sequence: Sequence, start: u64, count: u64) {
         if self.shared.streams.env().is_planted(PlantedBug::TrimShowsBase) {
             return;
         }
-        for (start, end) in self.over_base(start, start.saturating_add(count)) {
+        let end = start.saturating_add(count).min(self.base_blocks());
+        if self.lists_trim(start, end) {
+            let snapshots = self.map().snapshots();
+            return Rc::make_mut(&mut self.hidden.borrow_mut()).add(
+                start..end,
+                sequence,
+                &snapshots,
+            );
+        }
+        for (start, end) in self.over_base(start, end) {
             self.map.borrow().mark_hole(sequence, start, end - start);
             // Each may need a page of its own, even if the trim itself is left to pruning.
             self.note_changed(1);
         }
+    }
+
+    /// Whether a trim of `start..end` goes into the list of hidden runs.
+    fn lists_trim(&self, start: u64, end: u64) -> bool {
+        self.hidden.borrow().takes(end.min(self.base_blocks()).saturating_sub(start))
+            && self.shared.streams.level().has(Feature::WideHoles)
     }
 
     /// The parts of `start..end`, MiB by MiB, in which a base may have data. Reads no page.

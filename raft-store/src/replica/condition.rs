@@ -1,6 +1,6 @@
 //! What can be wrong with a replica, and the check that its parts agree.
 //!
-//! The log ([`Health`]) and the map ([`MapState`]) are damaged and repaired independently, so every
+//! The log ([`Health`]) and the map ([`super::lost`]) are damaged and repaired independently, so every
 //! pair of their states exists. [`Condition`] names the worst of them:
 //!
 //! | condition | votes and acknowledges | is handed the lead | map answers reads | ends by |
@@ -8,14 +8,12 @@
 //! | `Whole` | yes | yes | yes | |
 //! | `PartlyResynced` | yes | yes | no | the install, or applying the log that far |
 //! | `BaseMissing` | yes | no | outside the base | the repair of the base's replica |
-//! | `MapLost` | yes | no | outside the lost blocks | pulling those from a peer |
+//! | `MapLost` | yes | no | outside the lost blocks | rewriting those, or a refill |
 //! | `Suspect` | within limits ([`super::suspicion`]) | no | as above | catching up in a newer term |
 //! | `Dropped` | no | no | no | never |
 
-use ballast_block::Sequence;
-
+use super::Health;
 use super::core::ReplicaInner;
-use super::{Health, LostBlocks};
 use crate::types::LogId;
 
 /// A replica's most serious problem.
@@ -43,34 +41,13 @@ impl Condition {
     }
 }
 
-/// How far a replica's extent map can be trusted.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum MapState {
-    /// The map reflects the applied entries.
-    Whole,
-    /// A resync in place wrote blocks as new as `upto`. Once that is applied, this equals `Whole`.
-    ResyncedInPlace { upto: Sequence },
-    /// The mapping of `blocks` is lost. A resync in place may be restoring it.
-    Lost { blocks: LostBlocks, resynced_upto: Option<Sequence> },
-}
-
-impl MapState {
-    pub fn new(lost: Option<LostBlocks>, resynced_upto: Option<Sequence>) -> Self {
-        match (lost, resynced_upto) {
-            (Some(blocks), _) => Self::Lost { blocks, resynced_upto },
-            (None, Some(upto)) => Self::ResyncedInPlace { upto },
-            (None, None) => Self::Whole,
-        }
-    }
-}
-
 impl ReplicaInner {
     pub fn condition(&self) -> Condition {
         if self.dropped.get() {
             Condition::Dropped
         } else if *self.health.borrow() != Health::Good {
             Condition::Suspect
-        } else if self.lost().is_some() {
+        } else if !self.losses.is_empty() {
             Condition::MapLost
         } else if !self.has_base() {
             Condition::BaseMissing
@@ -81,44 +58,13 @@ impl ReplicaInner {
         }
     }
 
-    /// The blocks that the map has lost.
-    pub fn lost(&self) -> Option<LostBlocks> {
-        match self.map_state.get() {
-            MapState::Lost { blocks, .. } => Some(blocks),
-            MapState::Whole | MapState::ResyncedInPlace { .. } => None,
-        }
-    }
-
-    /// The newest write that a resync in place may have put into the map.
-    pub fn resynced_upto(&self) -> Option<Sequence> {
-        match self.map_state.get() {
-            MapState::Whole => None,
-            MapState::ResyncedInPlace { upto } => Some(upto),
-            MapState::Lost { resynced_upto, .. } => resynced_upto,
-        }
-    }
-
     /// Whether some blocks of the map are newer than the last applied entry.
     pub fn is_partly_resynced(&self) -> bool {
-        self.resynced_upto() > Some(self.applied.borrow().sequence)
-    }
-
-    pub fn set_lost(&self, lost: Option<LostBlocks>) {
-        self.set_map_state(MapState::new(lost, self.resynced_upto()));
-    }
-
-    /// A resync is about to put writes up to `upto` straight into the map.
-    pub fn note_resynced_in_place(&self, upto: Sequence) {
-        self.set_map_state(MapState::new(self.lost(), self.resynced_upto().max(Some(upto))));
-    }
-
-    pub fn set_map_state(&self, state: MapState) {
-        self.map_state.set(state);
-        self.check();
+        self.resync.in_place_upto() > Some(self.applied.borrow().sequence)
     }
 
     /// Asserts, in constant time, the invariants that hold after every append, truncation, purge,
-    /// apply, install, checkpoint and change of the map's state.
+    /// apply, install and checkpoint.
     ///
     /// `applied <= last` and `purged <= applied` are not invariants: recovery may cut a damaged log
     /// short of the checkpoint, and openraft may purge for an install that is still under way.
@@ -130,7 +76,8 @@ impl ReplicaInner {
         let id = self.descriptor.replica;
         let index = |id: Option<LogId>| id.map(|id| id.index);
         let (log, applied) = (self.log.borrow(), index(self.applied.borrow().id));
-        let (checkpointed, durable) = (index(self.checkpointed.get()), index(self.durable.get()));
+        let (checkpointed, durable) =
+            (index(self.checkpointed.applied()), index(self.records.durable()));
         let (purged, last) = (index(log.purged), index(log.last()));
         assert!(
             checkpointed <= applied,
@@ -138,7 +85,5 @@ impl ReplicaInner {
         );
         assert!(purged <= last, "{id}: purged {purged:?} > last {last:?}");
         assert!(durable <= last.max(applied), "{id}: durable {durable:?} > last {last:?}");
-        let lost = self.lost();
-        assert!(lost.is_none_or(|lost| lost.start < lost.end), "{id}: lost blocks are {lost:?}");
     }
 }

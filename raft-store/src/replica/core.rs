@@ -8,7 +8,7 @@ use std::rc::{Rc, Weak};
 
 use ballast_block::Sequence;
 use ballast_env::clock::Instant;
-use ballast_extent_map::{ExtentMap, Gaps, Loss};
+use ballast_extent_map::{ExtentMap, Place};
 use bytes::Bytes;
 
 use crate::format::vote_slot::SlotNumber;
@@ -16,11 +16,11 @@ use crate::log::index::{LogIndex, Slot};
 use crate::pool::map_io::MapIo;
 use crate::pool::shared::Shared;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
-use crate::replica::condition::MapState;
+use crate::replica::Health;
+use crate::replica::hidden::Hidden;
+use crate::replica::lost::Losses;
+use crate::replica::parts::{Checkpointed, Damage, IncomingResync, Records, SnapshotNames};
 use crate::replica::read_ahead::Reader;
-use crate::replica::resync::ResyncState;
-use crate::replica::sweep::Leaked;
-use crate::replica::{DamagedBlock, Health, Snapshots};
 use crate::stream::{AppendError, Appended, RecordHead, RecordKind, SpaceClass, StreamId};
 use crate::types::{LogId, StoredMembership};
 
@@ -47,30 +47,6 @@ pub(crate) struct Applied {
     pub sequence: Sequence,
 }
 
-/// Damage that was found on a replica, and its repairs under way.
-#[derive(Default)]
-pub(crate) struct Damage {
-    /// Damaged payload from this entry on may never have been fully written; see `doubt`.
-    pub doubtful_since: Cell<Option<LogId>>,
-    /// A peer confirmed, since the pool was opened, that the log is committed up to this entry.
-    pub confirmed_committed: Cell<Option<LogId>>,
-    /// Damaged blocks that keep their segments from being cleaned.
-    pub unmoved: RefCell<Vec<DamagedBlock>>,
-    /// Blocks applied with damaged payload, kept until they are known to be intact or overwritten.
-    pub torn: RefCell<Vec<DamagedBlock>>,
-    /// The parts of the map that could not be read. Only used when salvaging.
-    pub gaps: RefCell<Gaps>,
-    /// Blocks that the map lost since the last complete sweep. Their payload may still count as
-    /// live.
-    pub leaked: Cell<Option<Leaked>>,
-    /// Number of running repairs, whose new payload is not in any map yet.
-    pub repairs: Cell<usize>,
-    /// Which snapshots and pins the lost blocks concern, while there are any; `None` for all.
-    pub loss: Cell<Option<Loss>>,
-    /// How many times the map has lost blocks.
-    pub losses: Cell<u64>,
-}
-
 /// A replica's share of the pool's unmerged map changes.
 #[derive(Default)]
 pub(crate) struct Unmerged {
@@ -94,15 +70,10 @@ pub(crate) struct ReplicaInner {
     // The log. Changed in `log/append.rs`.
     /// The retained entries, with the vote, commit hint and purge point.
     pub log: RefCell<LogIndex>,
-    /// The last operation number used.
-    pub op: Cell<u64>,
-    /// The commit hint changed since it was last appended.
-    pub committed_unsaved: Cell<bool>,
-    /// The last entry that is durable here.
-    pub durable: Cell<Option<LogId>>,
+    pub records: Records,
 
     // What is applied. Changed in `apply.rs` and `install.rs`.
-    /// The extent map. A resync from empty or a total loss replaces it.
+    /// The extent map. A resync from empty replaces it.
     pub map: RefCell<Rc<Map>>,
     pub unmerged: Unmerged,
     /// How far the log has been applied.
@@ -116,10 +87,9 @@ pub(crate) struct ReplicaInner {
     pub state_is_restored: Cell<bool>,
 
     // Snapshots and the base. Changed in `snapshots.rs` and `base.rs`.
-    /// The snapshots that are complete here. `map` holds the sequence of each.
-    pub snapshots: RefCell<Rc<Snapshots>>,
-    /// The oldest snapshot of `map` that has no name yet.
-    pub unnamed: Cell<Option<Sequence>>,
+    pub snapshots: SnapshotNames,
+    /// What long trims have hidden of the base. Pins share it.
+    pub hidden: RefCell<Rc<Hidden>>,
     /// The replica in which a clone found its base last.
     pub last_holder: RefCell<Weak<Self>>,
     /// The applied sequence that the keeper saw last, and since when.
@@ -128,30 +98,19 @@ pub(crate) struct ReplicaInner {
     /// What is known of the volume's reader. Changed in `read_ahead.rs`.
     pub(super) reader: Reader,
 
-    // The last checkpoint. Changed in `pool/checkpoint.rs`.
-    /// The last applied entry in the last durable checkpoint.
-    pub checkpointed: Cell<Option<LogId>>,
-    /// The membership as of `checkpointed`.
-    pub checkpointed_membership: RefCell<StoredMembership>,
-    /// The snapshots as of `checkpointed`.
-    pub checkpointed_snapshots: RefCell<Rc<Snapshots>>,
+    /// Changed in `pool/checkpoint.rs`.
+    pub checkpointed: Checkpointed,
 
     // What is wrong with the replica. `condition.rs` has the combinations.
-    /// Whether the log is suspect. With the next two fields it makes up the [`super::Condition`].
+    /// Whether the log is suspect.
     pub health: RefCell<Health>,
-    /// Whether the map has lost blocks or was resynced in place.
-    pub(super) map_state: Cell<MapState>,
+    pub losses: Losses,
     /// The replica was removed from its pool; remaining handles return errors.
     pub dropped: Cell<bool>,
     pub damage: Damage,
 
-    // An incoming resync. Changed in `resync.rs` and `install.rs`.
-    /// The incoming resync, until it is abandoned or its changes have moved into `map`.
-    pub resync: RefCell<Option<Rc<ResyncState>>>,
-    /// Resyncs begun so far.
-    pub resyncs: Cell<u64>,
-    /// The value of [`Self::progress`] when a resync ran out of space.
-    pub resync_out_of_space_at: Cell<Option<u64>>,
+    /// Changed in `resync.rs` and `install.rs`.
+    pub resync: IncomingResync,
 }
 
 /// Returns the state of the layer above.
@@ -177,30 +136,24 @@ impl ReplicaInner {
             descriptor,
             vote_slot,
             log: RefCell::default(),
-            op: Cell::new(0),
-            committed_unsaved: Cell::new(false),
-            durable: Cell::new(None),
+            records: Records::default(),
             map: RefCell::new(Rc::new(map)),
             applied: RefCell::new(Applied { sequence, ..Applied::default() }),
             state_source: RefCell::new(None),
             restored: RefCell::new(Restored { sequence, ..Restored::default() }),
-            snapshots: RefCell::default(),
-            unnamed: Cell::new(None),
+            snapshots: SnapshotNames::default(),
+            hidden: RefCell::default(),
             last_holder: RefCell::default(),
             seen_at: Cell::new(None),
             reader: Reader::default(),
-            checkpointed_snapshots: RefCell::default(),
             state_is_restored: Cell::new(true),
             health: RefCell::new(Health::Good),
             dropped: Cell::new(false),
-            map_state: Cell::new(MapState::Whole),
-            resync_out_of_space_at: Cell::new(None),
-            checkpointed: Cell::new(None),
-            checkpointed_membership: RefCell::default(),
-            resync: RefCell::new(None),
+            losses: Losses::default(),
+            checkpointed: Checkpointed::default(),
+            resync: IncomingResync::default(),
             damage: Damage::default(),
             unmerged: Unmerged::default(),
-            resyncs: Cell::new(0),
         };
         replica.note_delta();
         replica
@@ -216,12 +169,19 @@ impl ReplicaInner {
         self.applied.borrow().id.map_or(0, |id| id.index + 1)
     }
 
+    /// The payload that only the log holds: that of the writes which are not applied yet.
+    pub fn unapplied_payload(&self) -> Vec<(Place, u32)> {
+        let log = self.log.borrow();
+        let writes = log.range(self.progress(), u64::MAX).filter(|slot| slot.is_write());
+        writes.map(|slot| (slot.place, slot.blocks)).collect()
+    }
+
     /// Updates the pool's total of unmerged changes. Call it after every change to the map.
     pub fn note_delta(&self) {
         if self.dropped.get() {
             return;
         }
-        let resync = self.resync.borrow().as_ref().map_or(0, |resync| resync.map.delta_bytes());
+        let resync = self.resync.current().map_or(0, |resync| resync.map.delta_bytes());
         let now = self.map.borrow().delta_bytes() + resync;
         let total = &self.shared.delta_bytes;
         let before = self.unmerged.bytes.replace(now);
@@ -233,7 +193,7 @@ impl ReplicaInner {
 
     /// Bytes of map pages waiting for a checkpoint, including those of a resync.
     pub fn dirty_bytes(&self) -> usize {
-        let resync = self.resync.borrow().as_ref().map_or(0, |resync| resync.map.dirty_bytes());
+        let resync = self.resync.current().map_or(0, |resync| resync.map.dirty_bytes());
         self.map.borrow().dirty_bytes() + resync
     }
 
@@ -277,10 +237,10 @@ impl ReplicaInner {
         payload: Option<Bytes>,
         crcs: &[u32],
     ) -> Result<Appended, AppendError> {
-        let op = self.op.get() + 1;
+        let op = self.records.last_op() + 1;
         let head = RecordHead { kind, replica: self.descriptor.replica, op, body };
         let appended = self.shared.streams.append(StreamId::Hot, class, head, payload, crcs)?;
-        self.op.set(op);
+        self.records.note_op(op);
         Ok(appended)
     }
 

@@ -20,19 +20,18 @@ use crate::types::{EntryPayload, LogId, Membership};
 impl ReplicaInner {
     /// Notes during recovery that damaged payload from entry `id` on is in doubt.
     pub fn note_doubt(&self, id: LogId) {
-        let since = self.damage.doubtful_since.get();
-        self.damage.doubtful_since.set(Some(since.map_or(id, |since| since.min(id))));
+        let since = self.damage.doubtful_since();
+        self.damage.set_doubtful_since(Some(since.map_or(id, |since| since.min(id))));
     }
 
     /// The first entry in doubt. An entry known to be committed is not in doubt.
     pub fn doubtful(&self) -> Option<LogId> {
-        let since = self.damage.doubtful_since.get()?;
+        let since = self.damage.doubtful_since()?;
         let log = self.log.borrow();
-        let known =
-            log.committed.max(self.applied.borrow().id).max(self.damage.confirmed_committed.get());
+        let known = log.committed.max(self.applied.borrow().id).max(self.damage.confirmed());
         let damaged = log.slots().filter(|slot| slot.damaged).map(|slot| slot.entry.log_id);
         let mut damaged = damaged.filter(|id| *id >= since).peekable();
-        self.damage.doubtful_since.set(damaged.peek().copied());
+        self.damage.set_doubtful_since(damaged.peek().copied());
         damaged.find(|id| Some(*id) > known)
     }
 
@@ -40,7 +39,7 @@ impl ReplicaInner {
     /// may have been torn, even committed ones, are no sign of a bad disk.
     pub fn damaged_for_certain(&self) -> u64 {
         self.doubtful();
-        let since = self.damage.doubtful_since.get();
+        let since = self.damage.doubtful_since();
         let log = self.log.borrow();
         let damaged = log.slots().filter(|slot| slot.damaged);
         damaged.filter(|slot| since.is_none_or(|since| slot.entry.log_id < since)).count() as u64
@@ -49,7 +48,7 @@ impl ReplicaInner {
     /// The last step of recovery: records the doubt for the next recovery.
     pub fn record_doubt(&self) -> Result<(), AppendError> {
         self.doubtful();
-        let Some(id) = self.damage.doubtful_since.get() else { return Ok(()) };
+        let Some(id) = self.damage.doubtful_since() else { return Ok(()) };
         let point = LogPointV1::of(self.log.borrow().committed);
         let body = LogPointV1 { doubtful: Some(id.into()), ..point }.encode_to_vec();
         self.append(SpaceClass::Control, RecordKind::Committed, &body, None, &[]).map(|_| ())
@@ -67,10 +66,7 @@ impl Replica {
     /// Notes that a peer knows the log to be committed at this entry's index. The entry stays, and
     /// its payload must be fetched from a peer.
     pub fn end_doubt(&self, id: LogId) {
-        self.inner
-            .damage
-            .confirmed_committed
-            .set(self.inner.damage.confirmed_committed.get().max(Some(id)));
+        self.inner.damage.confirm(id);
     }
 
     /// Truncates the log before entry `id`: no replica has its payload, so it was never
@@ -95,6 +91,11 @@ impl Replica {
             _ => None,
         });
         in_log.last().unwrap_or_else(|| self.membership().membership().clone())
+    }
+
+    /// Whether the replica votes in [`Replica::last_membership`].
+    pub fn is_voter(&self) -> bool {
+        self.last_membership().voter_ids().any(|id| id == self.id().0)
     }
 
     /// The members in [`Replica::last_membership`], each with its node and whether it votes.

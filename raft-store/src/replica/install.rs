@@ -7,15 +7,14 @@ use std::time::Duration;
 use ballast_block::checksum::block_crcs;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{AlignedBuf, BlockRange, ReplicaId};
+use ballast_block::{AlignedBuf, BlockRange};
 use ballast_env::knobs::Knob;
 use ballast_extent_map::MapError;
 
 use crate::entry::INLINE_BYTES_MAX;
 use crate::pool::PoolFailure;
-use crate::replica::condition::MapState;
-use crate::replica::core::{Map, ReplicaInner, Restored};
-use crate::replica::lost::LostBlocks;
+use crate::pool::unused_maps::Owns;
+use crate::replica::core::{ReplicaInner, Restored};
 use crate::replica::resync::ResyncState;
 use crate::replica::{InstallState, ResyncError, Snapshots};
 use crate::stream::{RecordKind, SpaceClass, StreamPosition};
@@ -25,28 +24,6 @@ const DRAIN_BLOCKS: usize = 4096;
 
 /// All changes have moved.
 const ALL: u64 = u64::MAX;
-
-/// The map of an installed resync that nothing uses any more.
-pub(crate) struct Drained {
-    pub owner: ReplicaId,
-    pub map: Rc<Map>,
-    /// Below this block, the payload belongs to the replica's map.
-    upto: u64,
-}
-
-impl Drained {
-    /// A map none of whose payload may be freed.
-    pub fn wholly(owner: ReplicaId, map: Rc<Map>) -> Self {
-        Self { owner, map, upto: ALL }
-    }
-
-    /// Frees the map's pages, and the payload that never moved.
-    pub async fn dispose(self) -> Result<(), MapError> {
-        let freed = if self.upto == ALL { Ok(()) } else { self.map.free_from(self.upto).await };
-        self.map.release_pages();
-        freed
-    }
-}
 
 impl ReplicaInner {
     /// Whether the encoded install fits in one record.
@@ -78,6 +55,7 @@ impl ReplicaInner {
     /// The switch itself: memory only, no await.
     pub fn switch(&self, state: &InstallState, snapshots: &Snapshots, resync: &ResyncState) {
         resync.installed.set(true);
+        Rc::make_mut(&mut self.hidden.borrow_mut()).add_all(&resync.hidden.borrow());
         self.switch_snapshots(snapshots, resync.from_empty.then_some(&*resync.map));
         {
             let mut applied = self.applied.borrow_mut();
@@ -120,11 +98,11 @@ impl ReplicaInner {
     }
 
     async fn drain_into_map(&self, in_turn: bool) -> Result<(), ResyncError> {
-        let Some(resync) = self.resync.borrow().clone() else { return Ok(()) };
+        let Some(resync) = self.resync.current() else { return Ok(()) };
         assert!(resync.installed.get());
         let damaged = ResyncError::Damaged(self.descriptor.replica);
         if resync.damaged.get() {
-            self.lose_all();
+            self.lose_resync();
             return Err(damaged);
         }
         let problem = |error: MapError| {
@@ -133,28 +111,24 @@ impl ReplicaInner {
         };
         if resync.from_empty {
             let old = self.map.replace(resync.map.clone());
-            if old.is_pinned() {
-                // Checkpoints leave it out, so a restart would lose track of its blocks.
-                self.note_leak(LostBlocks::ALL);
-            }
-            *self.resync.borrow_mut() = None;
-            self.set_map_state(MapState::Whole);
+            self.resync.end();
+            self.resync.note_map_replaced();
+            self.losses.end(0..u64::MAX);
             self.drop_unnamed();
             self.note_delta();
-            self.shared.abandon(self.descriptor.replica, old);
+            self.shared.unused_maps.add(self.descriptor.replica, old, Owns::All);
             self.shared.work.notify_one();
             return Ok(());
         }
         // Settle first, so that this map frees nothing that the replica's map has taken over.
         resync.map.settle().await.map_err(problem)?;
         self.move_changes(&resync, in_turn).await?;
-        if !self.is_current(&resync) {
+        if !self.resync.is(&resync) {
             // Another task found the resync damaged meanwhile.
             return Err(ResyncError::Damaged(self.descriptor.replica));
         }
-        *self.resync.borrow_mut() = None;
-        let drained = Drained::wholly(self.descriptor.replica, resync.map.clone());
-        self.shared.drained.borrow_mut().push(drained);
+        self.resync.end();
+        self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), Owns::Nothing);
         self.note_delta();
         Ok(())
     }
@@ -172,7 +146,7 @@ impl ReplicaInner {
                 self.note_resync_damage(resync, &error);
                 ResyncError::Damaged(self.descriptor.replica)
             })?;
-            if !self.is_current(resync) {
+            if !self.resync.is(resync) {
                 // Whoever abandoned the resync relies on `moved` as it was then.
                 return Ok(self.alive()?);
             }
@@ -208,21 +182,20 @@ impl ReplicaInner {
 
     /// Discards the changes of a resync that will not be installed, or whose replica is dropped.
     pub fn abandon_resync(&self) {
-        let Some(resync) = self.resync.borrow_mut().take() else { return };
+        let Some(resync) = self.resync.end() else { return };
         self.note_delta();
         if resync.damaged.get() || resync.moved_is_unknown {
-            self.note_leak(LostBlocks::ALL);
+            self.shared.leaks.suspect();
         }
-        let (owner, map) = (self.descriptor.replica, resync.map.clone());
         // After an install, the replica's map owns the blocks that have moved, and the cleaner may
         // have relocated them. If both maps freed them, the second could free reused space.
-        match resync.moved.get() {
-            _ if resync.moved_is_unknown => {
-                self.shared.drained.borrow_mut().push(Drained::wholly(owner, map))
-            }
-            0 => self.shared.abandon(owner, map),
-            upto => self.shared.drained.borrow_mut().push(Drained { owner, map, upto }),
-        }
+        let owns = match resync.moved.get() {
+            _ if resync.moved_is_unknown => Owns::Nothing,
+            0 => Owns::All,
+            ALL => Owns::Nothing,
+            block => Owns::From(block),
+        };
+        self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), owns);
         // Other tasks may be waiting for the memory that these changes used.
         self.shared.merged.notify_waiters();
         self.shared.work.notify_one();

@@ -1,312 +1,296 @@
-//! Blocks whose mapping a replica's extent map has lost.
+//! Blocks of which a replica's extent map has lost versions.
 //!
-//! When a page is unreadable even on retry, only its mappings are lost. Log and vote are intact, so
-//! the replica votes and acknowledges as before. Reads of these blocks are refused until a resync
-//! in place ([`ResyncBase::Lost`]) has restored them from a peer. The location of their old payload
-//! is lost too, so it stays allocated until a sweep finds it ([`super::sweep`]).
+//! When a page is unreadable even on retry, the map gives up that page and nothing else (guarantee
+//! **recoverable**). Log and vote are intact, so the replica votes and acknowledges as before. A
+//! lost block can't be read until it is written again, or a resync in place ([`ResyncBase::Lost`])
+//! has restored it from a peer. The payload that only the page knew of has leaked
+//! ([`crate::pool::reclaim`]).
 //!
-//! A page of history takes only older snapshots and pins with it. The head and newer snapshots stay
-//! readable, and the loss ends when the last snapshot that it concerns is deleted, so a sole copy
-//! survives it.
+//! A page of history takes only older snapshots and pins with it, and that loss ends when the last
+//! of them is deleted. So a sole copy survives any loss: its owner rewrites the blocks, and deletes
+//! the snapshots.
 //!
 //! [`ResyncBase::Lost`]: super::ResyncBase::Lost
 
-use std::collections::BTreeMap;
+use std::cell::{Cell, RefCell};
+use std::ops::Range;
 use std::rc::Rc;
 
-use ballast_block::{ReplicaId, Sequence};
-use ballast_extent_map::{ExtentMap, Gaps, Loss, MapError, PageSubject, snapshots_in};
+use ballast_block::{BlockRange, Feature, ReplicaId, Sequence};
+use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{
+    ExtentMap, Loss, LostBlocks, MapError, PageSubject, RANGE_BLOCKS, snapshots_in,
+};
 
+use crate::limits::LOST_TRIM_BLOCKS_MAX;
 use crate::pool::shared::{Shared, count};
-use crate::replica::condition::MapState;
+use crate::pool::unused_maps::Owns;
+use crate::replica::Replica;
 use crate::replica::core::{Map, ReplicaInner};
-use crate::replica::install::Drained;
 use crate::replica::resync::ResyncState;
 use crate::replica::saved::ReplicaV1;
 
-/// Blocks covered by one page of the map.
-const PAGE_BLOCKS: u64 = 256;
+/// Every block of any volume.
+const ALL: Range<u64> = 0..u64::MAX;
 
-/// Blocks covered by one leaf of the map's directory.
-const LEAF_BLOCKS: u64 = 256 * PAGE_BLOCKS;
-
-/// A range that covers all lost blocks, and possibly others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct LostBlocks {
-    /// The first block.
-    pub start: u64,
-    /// The first block after the range.
-    pub end: u64,
+/// What a replica's map has lost.
+#[derive(Default)]
+pub(crate) struct Losses {
+    blocks: RefCell<LostBlocks>,
+    times: Cell<u64>,
 }
 
-impl LostBlocks {
-    /// The whole volume.
-    pub const ALL: Self = Self { start: 0, end: u64::MAX };
-
-    /// The blocks that a page covered.
-    pub(crate) fn of(what: PageSubject) -> Self {
-        match what {
-            PageSubject::Blocks(start) => Self { start, end: start + PAGE_BLOCKS },
-            PageSubject::Directory(start) => Self { start, end: start + LEAF_BLOCKS },
-            PageSubject::Changes => Self::ALL,
-        }
+impl Losses {
+    pub fn is_empty(&self) -> bool {
+        self.blocks.borrow().is_empty()
     }
 
-    /// Whether the range overlaps `start..end`.
-    pub fn touches(self, start: u64, end: u64) -> bool {
-        start < self.end && self.start < end
+    /// How many times the map has lost blocks.
+    pub fn times(&self) -> u64 {
+        self.times.get()
     }
 
-    /// The smallest range that covers both `self` and `more`.
-    pub(crate) fn and(self, more: Option<Self>) -> Self {
-        match more {
-            None => self,
-            Some(more) => Self { start: self.start.min(more.start), end: self.end.max(more.end) },
+    /// The blocks that the head or any snapshot has lost.
+    pub fn all(&self) -> LostBlocks {
+        self.blocks.borrow().clone()
+    }
+
+    /// Those among `blocks` that the snapshot or pin at `at` has lost; `None` is the head.
+    pub fn of(&self, at: Option<Sequence>, blocks: Range<u64>) -> Vec<(Range<u64>, Loss)> {
+        self.blocks.borrow().within(blocks).filter(|(_, loss)| loss.concerns(at)).collect()
+    }
+
+    /// Whether the snapshot or pin at `at` has lost any block.
+    pub fn concern(&self, at: Option<Sequence>) -> bool {
+        self.blocks.borrow().runs().any(|(_, loss)| loss.concerns(at))
+    }
+
+    /// Notes that the map has all versions of `blocks` again.
+    pub fn end(&self, blocks: Range<u64>) {
+        self.blocks.borrow_mut().remove(blocks);
+    }
+
+    fn add(&self, blocks: Range<u64>, loss: Loss) {
+        self.blocks.borrow_mut().add(blocks, loss);
+        self.times.set(self.times.get() + 1);
+    }
+}
+
+impl Replica {
+    /// Blocks of which the map may lack versions. Reads of them fail until they are rewritten, or a
+    /// resync from [`super::ResyncBase::Lost`] has restored them. The log and the vote are intact.
+    pub fn lost(&self) -> Option<LostBlocks> {
+        Some(self.inner.losses.all()).filter(|lost| !lost.is_empty())
+    }
+
+    /// Like [`Self::lost`], without those that only older snapshots have lost.
+    pub fn lost_of_head(&self) -> Option<LostBlocks> {
+        let mut lost = self.inner.losses.all();
+        lost.keep_those_of(None);
+        Some(lost).filter(|lost| !lost.is_empty())
+    }
+
+    /// Ends the head's loss where hosts have rewritten all of it, from the start of each run on.
+    /// The volume has never had more than `blocks`.
+    pub async fn end_rewritten_losses(&self, blocks: u64) {
+        let inner = &self.inner;
+        if inner.is_partly_resynced() || inner.resync.is_draining() {
+            return;
         }
+        inner.losses.end(blocks..u64::MAX);
+        for (run, _) in inner.losses.of(None, ALL) {
+            let mut start = run.start;
+            while start < run.end {
+                let end = run.end.min((start / RANGE_BLOCKS + 1) * RANGE_BLOCKS);
+                if !inner.end_loss_if_rewritten(start..end).await {
+                    break;
+                }
+                start = end;
+            }
+        }
+        inner.end_idle_loss();
     }
 }
 
 impl ReplicaInner {
-    /// Handles an error of the replica's own map: marks the blocks of a damaged page as lost.
+    /// Handles an error of the replica's own map: gives up the page, and notes what is lost with
+    /// it.
     pub(crate) fn note_map_damage(&self, error: &MapError) {
         let (MapError::DamagedPage { what, at, .. } | MapError::ReadPage { what, at, .. }) = *error
         else {
             return;
         };
-        if self.dropped.get() || self.shared.check().is_err() {
-            return;
-        }
-        let loss = match what {
-            PageSubject::Blocks(first) => self.map.borrow().lose(first, at),
-            PageSubject::Directory(_) | PageSubject::Changes => Loss::Everything,
-        };
-        if loss == Loss::Nothing {
-            return;
-        }
+        // The other kinds of pages are read only by a load.
+        let PageSubject::Blocks(first) = what else { return };
+        let lost = self.alive().is_ok().then(|| self.map().lose(first, at));
+        let Some(loss) = lost.flatten() else { return };
         count(&self.shared.counters.damaged_pages, 1);
-        self.note_delta();
-        self.shared.merged.notify_waiters();
-        self.lose(LostBlocks::of(what), loss);
+        self.lose(first..first + RANGE_BLOCKS, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,
             "part of the extent map is lost");
     }
 
-    /// The blocks that the snapshot or pin at `at` has lost; `None` is the head.
-    pub(crate) fn lost_for(&self, at: Option<Sequence>) -> Option<LostBlocks> {
-        self.lost().filter(|_| self.damage.loss.get().is_none_or(|loss| loss.concerns(at)))
-    }
-
-    /// Ends a loss of history that concerns no snapshot any more.
-    pub(crate) fn end_idle_loss(&self) {
-        if self.lost().is_some() && self.lost_for(self.map().snapshots().first().copied()).is_none()
-        {
-            self.set_lost(None);
-        }
-    }
-
     /// Handles an error of a resync's map. A damaged resync accepts no more changes. If it is
-    /// already installed, the replica's own map is incomplete and counts as lost.
+    /// already installed, the replica's own map is incomplete.
     pub(crate) fn note_resync_damage(&self, resync: &Rc<ResyncState>, error: &MapError) {
         let is_damage = matches!(error, MapError::DamagedPage { .. } | MapError::ReadPage { .. });
         let is_known = resync.damaged.get() && !resync.installed.get();
-        if !is_damage || is_known || !self.is_current(resync) || self.shared.check().is_err() {
+        if !is_damage || is_known || !self.resync.is(resync) || self.shared.check().is_err() {
             return;
         }
         count(&self.shared.counters.damaged_pages, 1);
         tracing::error!(replica = %self.descriptor.replica, %error, "changes of a resync are lost");
         match resync.installed.get() {
-            true => self.lose_all(),
+            true => self.lose_resync(),
             false => resync.damaged.set(true),
         }
     }
 
-    /// Whether `resync` is the replica's current resync.
-    pub(crate) fn is_current(&self, resync: &Rc<ResyncState>) -> bool {
-        self.resync.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
-    }
-
-    /// Restores the map state and the leaked blocks from a checkpoint. `found` is what has been
-    /// lost since, with leaves or changes, which concern the head and every snapshot.
-    pub(crate) fn recall_lost(&self, found: Option<LostBlocks>, saved: &ReplicaV1) {
-        let known = saved.map_lost.then_some(match saved.lost_end {
-            0 => LostBlocks::ALL,
-            end => LostBlocks { start: saved.lost_from, end },
-        });
-        let lost = found.map(|found| found.and(known)).or(known);
-        let upto = (saved.resynced_upto > 0).then_some(Sequence(saved.resynced_upto));
-        self.set_map_state(MapState::new(lost, upto));
-        let before = Some(Sequence(saved.lost_before)).filter(|it| it.0 > 0 && found.is_none());
-        self.damage.loss.set(before.map(Loss::Before));
-        let leaked = LostBlocks { start: saved.leaked_from, end: saved.leaked_end };
-        let leaked = (leaked.end > 0).then_some(leaked);
-        leaked.into_iter().chain(lost).for_each(|blocks| self.note_leak(blocks));
-    }
-
-    fn lose(&self, more: LostBlocks, loss: Loss) {
-        let before = self.lost().map(|_| self.damage.loss.get().unwrap_or(Loss::Everything));
-        self.damage.loss.set(before.max(Some(loss)));
-        self.set_lost(Some(more.and(self.lost())));
-        self.note_leak(more);
-        self.damage.losses.set(self.damage.losses.get() + 1);
-        self.end_idle_loss();
-    }
-
-    /// Replaces an untrustworthy map with an empty one, and marks all blocks as lost.
-    pub(crate) fn lose_all(&self) {
-        let (owner, empty) = (self.descriptor.replica, self.empty_map());
-        let map = self.map.replace(Rc::new(empty));
-        let resync = self.resync.borrow_mut().take();
-        if let Some(resync) = resync {
-            // After an install, the map may already own some of the blocks. If both maps freed
-            // them, the second could free reused space. Blocks that only the resync had stay
-            // allocated until the sweep.
-            let map = resync.map.clone();
-            match resync.installed.get() {
-                true => self.shared.drained.borrow_mut().push(Drained::wholly(owner, map)),
-                false => self.shared.abandon(owner, map),
-            }
+    /// Gives up a resync that the replica has installed, or may have. Any block may then lack
+    /// versions. Those that the map has stay.
+    pub(crate) fn lose_resync(&self) {
+        if let Some(resync) = self.resync.end() {
+            // After an install, the replica's map may already own some of the blocks.
+            let owns = if resync.installed.get() { Owns::Nothing } else { Owns::All };
+            self.shared.unused_maps.add(self.descriptor.replica, resync.map.clone(), owns);
         }
-        self.set_map_state(MapState::new(Some(LostBlocks::ALL), None));
-        self.lose(LostBlocks::ALL, Loss::Everything);
-        self.note_delta();
-        self.shared.abandon(owner, map);
-        self.shared.merged.notify_waiters();
+        let map = self.map();
+        self.snapshots.all().values().for_each(|at| map.add_snapshot(*at));
+        self.lose(ALL, Loss { upto: self.newest_in_map(), before: None, is_recent: true });
         self.shared.work.notify_one();
     }
+
+    fn lose(&self, blocks: Range<u64>, loss: Loss) {
+        self.losses.add(blocks, loss);
+        self.end_idle_loss();
+        self.shared.leaks.suspect();
+        self.note_delta();
+        self.shared.merged.notify_waiters();
+    }
+
+    /// Restores the losses of a checkpoint, and those that its load found.
+    pub(crate) fn recall_lost(&self, lost: &LostBlocks) {
+        lost.runs().for_each(|(blocks, loss)| self.losses.add(blocks, loss));
+        if !lost.is_empty() || self.map().is_stale() {
+            self.shared.leaks.suspect();
+        }
+    }
+
+    /// Ends the losses of history that concern no snapshot any more.
+    pub(crate) fn end_idle_loss(&self) {
+        if !self.losses.is_empty() {
+            let oldest = self.map().snapshots().first().copied();
+            self.losses.blocks.borrow_mut().keep_those_of(oldest);
+        }
+    }
+
+    /// For each block of `range`, the loss that may have taken what the snapshot or pin at `at`
+    /// shows. A block has none if its version is newer than all that are lost.
+    pub(crate) async fn unknown_in(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+    ) -> Result<Vec<Option<Loss>>, MapError> {
+        let sequences = self.map().sequences(at, range).await?;
+        let trusts_any = self.shared.streams.env().is_planted(PlantedBug::OlderVersionForLost);
+        let mut unknown = vec![None; sequences.len()];
+        for (blocks, loss) in self.losses.of(at, range.start..range.end()) {
+            let newest_lost = if trusts_any { Sequence(0) } else { loss.upto };
+            for nth in blocks.map(|block| (block - range.start) as usize) {
+                unknown[nth] = (sequences[nth] <= newest_lost).then_some(loss);
+            }
+        }
+        Ok(unknown)
+    }
+
+    /// Leaves tombstones where a trim meets lost blocks: a plain trim leaves none over a version
+    /// that is missing, so the block would stay lost.
+    pub(crate) fn trim_lost(&self, sequence: Sequence, start: u64, count: u64) {
+        let lost = self.losses.of(None, start..start.saturating_add(count));
+        if lost.iter().map(|(run, _)| run.end - run.start).sum::<u64>() <= LOST_TRIM_BLOCKS_MAX {
+            let map = self.map();
+            lost.iter()
+                .for_each(|(run, _)| map.mark_hole(sequence, run.start, run.end - run.start));
+        }
+    }
+
+    /// `blocks` lie in one page.
+    async fn end_loss_if_rewritten(&self, blocks: Range<u64>) -> bool {
+        let (times, range) = (
+            self.losses.times(),
+            BlockRange::new(blocks.start, (blocks.end - blocks.start) as u32),
+        );
+        let is_known = async || {
+            let unknown = self.unknown_in(None, range).await?;
+            Ok(unknown.iter().all(Option::is_none))
+        };
+        // An unmerged trim looks like a version even if it will leave no tombstone. Without one, a
+        // resync would not tell a peer of it.
+        let checked = async {
+            if !is_known().await? {
+                return Ok(false);
+            }
+            self.map().merge_at(blocks.start).await?;
+            self.note_delta();
+            is_known().await
+        };
+        let is_known = checked.await.inspect_err(|error| self.note_map_damage(error));
+        let ends = is_known.is_ok_and(|is| is) && self.losses.times() == times;
+        if ends {
+            self.losses.blocks.borrow_mut().end_for_head(blocks, self.newest_in_map());
+        }
+        ends
+    }
+
+    /// Lets a stale map free its payload again, once no version from before the loss is left.
+    /// Returns whether it is still stale.
+    pub(crate) async fn end_staleness(&self) -> bool {
+        let map = self.map();
+        // A pin or a snapshot that is not pruned yet may hold such a version.
+        let may_end = || self.losses.is_empty() && !map.is_pinned() && !map.needs_pruning();
+        if map.is_stale() && may_end() && self.merge(|_| 0).await.is_ok() && may_end() {
+            map.set_stale(false);
+            self.shared.leaks.suspect();
+        }
+        map.is_stale()
+    }
 }
 
-/// Loads a checkpoint's extent map, and returns it with the blocks of its damaged pages. Log and
-/// vote are intact regardless, so the replica stays and fetches those blocks from its peers.
+/// Loads a checkpoint's extent map, and returns it with what it had lost before and has lost now.
+/// Log and vote are intact regardless, so the replica stays.
 pub(crate) async fn load_map(
-    shared: &Rc<Shared>,
+    shared: &Shared,
     replica: ReplicaId,
     saved: &ReplicaV1,
-) -> (Map, Option<LostBlocks>, Gaps) {
-    if shared.salvages {
-        return crate::salvage::load_map(shared, saved).await;
-    }
-    let empty = || {
-        let map = ExtentMap::new(shared.map_io.clone(), &shared.pages);
+) -> (Map, LostBlocks) {
+    let (io, upto) = (shared.map_io.clone(), saved.newest_in_map());
+    let empty = |errors| {
+        let (map, mut lost) = (ExtentMap::new(io.clone(), &shared.pages), LostBlocks::default());
         // The refill brings their versions back.
         snapshots_in(&saved.map).into_iter().for_each(|at| map.add_snapshot(at));
-        (map, Some(LostBlocks::ALL), Gaps::default())
+        lost.add(ALL, Loss { upto, before: None, is_recent: false });
+        (map, lost, errors)
     };
-    let io = shared.map_io.clone();
-    let (map, damaged) = match ExtentMap::load_partly(&saved.map, io, &shared.pages).await {
-        Ok(loaded) => loaded,
-        Err(error) => {
-            tracing::error!(%replica, %error, "extent map is lost");
-            count(&shared.counters.damaged_pages, 1);
-            return empty();
+    // An older version would let a stale map free its places.
+    let keeps_stale = shared.salvages || shared.streams.level().has(Feature::LostPages);
+    let loaded = ExtentMap::load_partly(&saved.map, io.clone(), &shared.pages, upto).await;
+    let (map, lost, errors) = match loaded {
+        Err(error) => empty(vec![error]),
+        Ok((map, unread)) if map.is_stale() && !keeps_stale => empty(unread.errors),
+        Ok((map, unread)) if saved.map_lost && saved.lost_end == 0 && !shared.salvages => {
+            shared.unused_maps.add(replica, Rc::new(map), Owns::All);
+            empty(unread.errors)
+        }
+        Ok((map, unread)) => {
+            map.set_stale(map.is_stale() || saved.map_is_stale);
+            let mut lost = saved.lost();
+            unread.lost.runs().for_each(|(blocks, loss)| lost.add(blocks, loss));
+            (map, lost, unread.errors)
         }
     };
-    if saved.map_lost && saved.lost_end == 0 {
-        shared.abandon(replica, Rc::new(map));
-        return empty();
-    }
-    let mut lost = None;
-    for error in damaged {
+    for error in errors {
         tracing::error!(%replica, %error, "part of the extent map is lost");
         count(&shared.counters.damaged_pages, 1);
-        if let MapError::DamagedPage { what, .. } | MapError::ReadPage { what, .. } = error {
-            lost = Some(LostBlocks::of(what).and(lost));
-        }
     }
-    (map, lost, Gaps::default())
-}
-
-/// The trims since a resync in place began. Trimming an unmapped block leaves no trace in the map,
-/// so the resync could otherwise resurrect older data.
-#[derive(Debug, Default)]
-pub(crate) struct Trims {
-    /// One for each snapshot that was cut meanwhile, which must not see a later trim in place of
-    /// the one before it.
-    before_cuts: Vec<NewestTrims>,
-    since_cut: NewestTrims,
-}
-
-impl Trims {
-    /// Records a trim of blocks `start..end`. `sequence` must rise from call to call.
-    pub fn note(&mut self, sequence: Sequence, start: u64, end: u64) {
-        self.since_cut.note(sequence, start, end);
-    }
-
-    /// Records that a snapshot was cut.
-    pub fn cut(&mut self) {
-        if !self.since_cut.0.is_empty() {
-            self.before_cuts.push(std::mem::take(&mut self.since_cut));
-        }
-    }
-
-    /// The trims later than `sequence` within `start..end` that the head or a snapshot may show:
-    /// each with its blocks.
-    pub fn after(&self, sequence: Sequence, start: u64, end: u64) -> Vec<(Sequence, u64, u64)> {
-        let all = self.before_cuts.iter().chain([&self.since_cut]);
-        all.flat_map(|trims| trims.after(sequence, start, end)).collect()
-    }
-}
-
-/// The newest trim of each block.
-#[derive(Debug, Default)]
-struct NewestTrims(BTreeMap<u64, Sequence>);
-
-impl NewestTrims {
-    fn note(&mut self, sequence: Sequence, start: u64, end: u64) {
-        let behind = self.at(end);
-        let within = self.0.range(start..=end);
-        let within: Vec<_> = within.map(|(&key, _)| key).collect();
-        within.iter().for_each(|key| _ = self.0.remove(key));
-        self.0.insert(start, sequence);
-        self.0.insert(end, behind);
-    }
-
-    fn at(&self, block: u64) -> Sequence {
-        let before = self.0.range(..=block).next_back();
-        before.map_or(Sequence(0), |(_, &sequence)| sequence)
-    }
-
-    fn after(&self, sequence: Sequence, start: u64, end: u64) -> Vec<(Sequence, u64, u64)> {
-        let borders = self.0.range(start + 1..end).map(|(&key, _)| key);
-        let starts = std::iter::once(start).chain(borders.clone());
-        let ends = borders.chain([end]);
-        let stretches = starts.zip(ends).map(|(from, to)| (self.at(from), from, to));
-        stretches.filter(|(trimmed, ..)| *trimmed > sequence).collect()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    const BLOCKS: u64 = 12;
-
-    #[test]
-    fn the_newest_trim_of_each_block_is_known() {
-        let mut state = 5_u64;
-        let mut below = |end: u64| {
-            state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
-            (state >> 33) % end
-        };
-        for _ in 0..300 {
-            let (mut trims, mut newest) = (Trims::default(), [0; BLOCKS as usize]);
-            for sequence in 1..=below(8) {
-                let start = below(BLOCKS);
-                let end = start + 1 + below(BLOCKS - start);
-                trims.note(Sequence(sequence), start, end);
-                newest[start as usize..end as usize].fill(sequence);
-            }
-            let since = below(8);
-            let start = below(BLOCKS);
-            let end = start + 1 + below(BLOCKS - start);
-            let mut told = [0; BLOCKS as usize];
-            for (sequence, from, to) in trims.after(Sequence(since), start, end) {
-                told[from as usize..to as usize].fill(sequence.0);
-            }
-            for block in 0..BLOCKS {
-                let known = newest[block as usize];
-                let wanted = (start..end).contains(&block) && known > since;
-                assert_eq!(told[block as usize], if wanted { known } else { 0 }, "{trims:?}");
-            }
-        }
-    }
+    (map, lost)
 }

@@ -15,8 +15,10 @@ mod condition;
 pub(crate) mod core;
 mod doubt;
 mod forced;
-pub(crate) mod install;
+mod hidden;
+mod install;
 pub(crate) mod lost;
+mod parts;
 mod read;
 mod read_ahead;
 pub(crate) mod record;
@@ -27,9 +29,9 @@ pub(crate) mod saved;
 mod scrub;
 mod snapshots;
 mod suspicion;
-pub(crate) mod sweep;
 mod torn;
 mod transfer;
+mod trims;
 mod types;
 
 use std::rc::Rc;
@@ -41,7 +43,7 @@ use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
 pub use condition::Condition;
-pub use lost::LostBlocks;
+pub use hidden::{Hidden, HiddenV1};
 pub use record::SnapshotV1;
 pub use resync::Resync;
 pub use salvage::Salvaged;
@@ -53,7 +55,7 @@ pub use types::{
     ReadContent, ReadError, ReadPart, RepairError, ResyncBase, ResyncError,
 };
 
-pub use ballast_extent_map::DiffCursor;
+pub use ballast_extent_map::{DiffCursor, LostBlocks};
 
 use crate::log::Log;
 use crate::pool::{PoolFailure, ReplicaDescriptor};
@@ -101,24 +103,13 @@ impl Replica {
     /// Whether an installed resync is still being moved into the map. Until that ends, the map lags
     /// behind the applied state.
     pub fn is_draining(&self) -> bool {
-        self.inner.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get())
-    }
-
-    /// Blocks whose mapping is lost. Reads of them fail until a resync from [`ResyncBase::Lost`]
-    /// has restored them. The log and the vote are intact.
-    pub fn lost(&self) -> Option<LostBlocks> {
-        self.inner.lost()
-    }
-
-    /// Like [`Self::lost`], unless only older snapshots have lost them.
-    pub fn lost_of_head(&self) -> Option<LostBlocks> {
-        self.inner.lost_for(None)
+        self.inner.resync.is_draining()
     }
 
     /// Whether no block of the head is out of reach: the map has lost none, and a clone has its
     /// base.
     pub fn can_read_all(&self) -> bool {
-        self.lost_of_head().is_none() && self.has_base()
+        !self.inner.losses.concern(None) && self.has_base()
     }
 
     /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log
@@ -131,7 +122,17 @@ impl Replica {
 
     /// Whether the replica needs a resync for which its pool has no space.
     pub fn lacks_space_for_resync(&self) -> bool {
-        self.inner.resync_out_of_space_at.get() == Some(self.inner.progress())
+        self.inner.resync.is_out_of_space(self.inner.progress())
+    }
+
+    /// Whether the pool has more live data than leaders may have admitted to it.
+    pub fn is_pool_overfull(&self) -> bool {
+        self.inner.shared.is_overfull()
+    }
+
+    /// Notes that the pool is too small for the resync that the replica needs.
+    pub fn note_no_space_for_resync(&self) {
+        self.inner.resync.note_out_of_space(self.inner.progress());
     }
 
     /// openraft's log storage of this replica.
@@ -151,7 +152,7 @@ impl Replica {
 
     /// The last entry that is durable here.
     pub fn durable(&self) -> Option<LogId> {
-        self.inner.durable.get()
+        self.inner.records.durable()
     }
 
     /// Waits until the current log is durable. Returns whether the log has any entry, purged or
@@ -299,10 +300,10 @@ impl Replica {
         self.inner.repair(damaged, payload).await
     }
 
-    /// Takes the damaged blocks that the cleaner found since the last call. Their segments can't be
-    /// freed until they are repaired.
+    /// Takes the damaged blocks that the cleaner found since the last call. They are to be
+    /// repaired.
     pub fn take_unmoved(&self) -> Vec<DamagedBlock> {
-        self.inner.damage.unmoved.take()
+        self.inner.damage.take_found()
     }
 
     /// Runs of allocated (true) and unallocated blocks that cover `range`.
@@ -362,15 +363,15 @@ impl Replica {
     /// The same, for a caller that asks every replica. `all` is what they retain together.
     pub fn purge_target_among(&self, bytes: u64, all: u64) -> Option<LogId> {
         let (bytes, horizon) = self.inner.shared.retention(bytes, all);
-        let covered = self.inner.checkpointed.get().min(self.applied());
+        let covered = self.inner.checkpointed.applied().min(self.applied());
         self.inner.log.borrow().purge_target(bytes, horizon, covered)
     }
 
     /// The last applied entry in the last durable checkpoint, and the membership as of that entry.
     /// `None` until a checkpoint covers an entry of this replica.
     pub fn checkpointed(&self) -> Option<(LogId, StoredMembership)> {
-        let id = self.inner.checkpointed.get()?;
-        Some((id, self.inner.checkpointed_membership.borrow().clone()))
+        let id = self.inner.checkpointed.applied()?;
+        Some((id, self.inner.checkpointed.membership()))
     }
 
     /// Ids of retained entries whose payload is damaged here: fetch them from a peer (hazard

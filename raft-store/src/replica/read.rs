@@ -133,27 +133,65 @@ impl ReplicaInner {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, ReadError> {
-        self.knows_at(at, range.start, range.end())?;
-        let (map, base_blocks) = (self.map(), self.base_blocks());
-        let runs = match (base_blocks == 0).then(|| map.try_lookup(at, range)).flatten() {
-            Some(runs) => Ok(runs),
-            None => map.lookup_over_base(at, range, base_blocks).await,
-        };
-        let runs = runs.map_err(|error| self.map_error(&error))?;
-        // Check again: blocks lost during the look-up would read as a hole.
-        self.knows_at(at, range.start, range.end())?;
+        let losses = self.losses.times();
+        if self.knows_at(at, range.start, range.end()).is_err() {
+            Box::pin(self.check_rewritten(at, range)).await?;
+        }
+        let runs =
+            self.lookup_unchecked(at, range).await.map_err(|error| self.map_error(&error))?;
+        // Blocks lost during the look-up would read as a hole, or as an older version.
+        match self.losses.times() == losses {
+            true => self.knows(0, 0)?,
+            false => self.knows_at(at, range.start, range.end())?,
+        }
         Ok(runs)
     }
 
-    /// Fails unless the map can serve blocks `start..end` of the head.
+    /// What the map shows, whether or not it has lost versions.
+    pub(super) async fn lookup_unchecked(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+    ) -> Result<Vec<Run>, MapError> {
+        let (map, base_blocks) = (self.map(), self.base_blocks());
+        if base_blocks == 0 {
+            return match map.try_lookup(at, range) {
+                Some(runs) => Ok(runs),
+                None => map.lookup(at, range).await,
+            };
+        }
+        let runs = map.lookup_over_base(at, range, base_blocks).await?;
+        Ok(self.hidden.borrow().apply(at.unwrap_or(self.applied.borrow().sequence), runs))
+    }
+
+    /// Fails unless every lost block of `range` was written again.
+    async fn check_rewritten(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+    ) -> Result<(), ReadError> {
+        self.knows(0, 0)?;
+        let unknown = self.unknown_in(at, range).await.map_err(|error| self.map_error(&error))?;
+        match unknown.iter().all(Option::is_none) {
+            true => Ok(()),
+            false => Err(ReadError::MapLost(self.descriptor.replica)),
+        }
+    }
+
+    /// Fails unless the map has lost nothing of blocks `start..end` of the head.
     pub(crate) fn knows(&self, start: u64, end: u64) -> Result<(), ReadError> {
         self.knows_at(None, start, end)
     }
 
-    fn knows_at(&self, at: Option<Sequence>, start: u64, end: u64) -> Result<(), ReadError> {
+    pub(crate) fn knows_at(
+        &self,
+        at: Option<Sequence>,
+        start: u64,
+        end: u64,
+    ) -> Result<(), ReadError> {
         self.shared.check()?;
         let id = self.descriptor.replica;
-        let is_lost = self.lost_for(at).is_some_and(|lost| lost.touches(start, end));
+        let is_lost = !self.losses.is_empty() && !self.losses.of(at, start..end).is_empty();
         match (self.dropped.get(), is_lost) {
             (true, _) => Err(ReadError::Dropped(id)),
             (_, true) => Err(ReadError::MapLost(id)),
@@ -171,7 +209,7 @@ impl ReplicaInner {
 
     pub(crate) fn map_error(&self, error: &MapError) -> ReadError {
         self.note_map_damage(error);
-        if self.lost().is_some() || matches!(error, MapError::DamagedPage { .. }) {
+        if !self.losses.is_empty() || matches!(error, MapError::DamagedPage { .. }) {
             return ReadError::MapLost(self.descriptor.replica);
         }
         ReadError::Disk { replica: self.descriptor.replica, problem: error.to_string() }

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::sync::Notify;
 
 use crate::limits::{READ_AHEAD_BLOCKS_MAX, READ_AHEAD_RUNS_MAX};
-use crate::pool::shared::{Reading, count};
+use crate::pool::shared::{Counted, count};
 use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
 
@@ -71,9 +71,9 @@ impl ReplicaInner {
         self: &Rc<Self>,
         target: ReadTarget,
         range: BlockRange,
-    ) -> Reading<'_> {
+    ) -> Counted<'_> {
         let reader = &self.reader;
-        let in_flight = Reading::among(&reader.in_flight);
+        let in_flight = Counted::among(&reader.in_flight);
         if reader.window.get().is_some_and(|it| it.start <= range.start && range.end() <= it.end())
         {
             reader.arrived.notified().await;

@@ -1,5 +1,6 @@
 //! Repair of damaged payload: reads a block version for a peer, and stores bytes fetched from one.
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::checksum::{block_crcs, crc32};
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload};
@@ -8,6 +9,7 @@ use prost::Message;
 
 use crate::log::index::Slot;
 use crate::pool::PoolFailure;
+use crate::pool::requests::Reason;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::record::{MovedEntryV1, MovedV1};
@@ -56,11 +58,11 @@ impl ReplicaInner {
         let body = body.encode_to_vec();
         let (to, at) =
             self.append_cold(SpaceClass::Cleaner, &body, payload, &[damaged.crc]).await?;
-        let _under_way = self.begin_repair();
+        let _held = self.shared.leaks.hold(to);
         let durable = self.shared.streams.durable(StreamId::Cold, at).await;
         durable.map_err(PoolFailure::from)?;
-        let from = self.place_of(&damaged).await?;
         let segments = self.shared.streams.segments();
+        let from = self.place_of(&damaged).await.inspect_err(|_| segments.mark_dead(to, 1))?;
         match from.filter(|from| segments.is_live(*from)) {
             Some(from) => {
                 let DamagedBlock { block, sequence, .. } = damaged;
@@ -70,8 +72,7 @@ impl ReplicaInner {
                 // Ask for a merge: until then the old place counts as live, and the cleaner has
                 // skipped its segment.
                 self.shared.unpruned.set(true);
-                let since = &self.shared.repaired_since;
-                since.set(since.get().or(Some(self.shared.streams.env().now())));
+                self.shared.request_checkpoint(Reason::Repaired);
                 count(&self.shared.counters.repaired_blocks, 1);
             }
             None => segments.mark_dead(to, 1),
@@ -110,7 +111,8 @@ impl ReplicaInner {
         let (class, kind) = (SpaceClass::Trim, RecordKind::MovedEntry);
         let appended =
             self.append_or_wait(class, kind, &body, Some(payload.clone()), &crcs).await?;
-        let (key, charge) = (self.shared.key_of(appended.place), payload.len());
+        let (key, charge) =
+            (self.shared.key_of(appended.place), BufferPool::capacity_of(payload.len()));
         self.shared.cache.borrow_mut().put(key, payload, charge);
         if !self.move_entry(id, appended.place) {
             self.shared.streams.segments().mark_dead(appended.place, crcs.len() as u32);

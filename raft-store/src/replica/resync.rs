@@ -13,6 +13,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -26,10 +27,10 @@ use prost::Message;
 use crate::limits::KEEPER_PERIOD_MS;
 use crate::pool::PoolFailure;
 use crate::replica::core::Map;
-use crate::replica::lost::{LostBlocks, Trims};
 use crate::replica::record::{InstallV1, MembershipV1, MovedV1, SnapshotV1};
+use crate::replica::trims::Trims;
 use crate::replica::{
-    DiffChange, DiffRecord, InstallState, Replica, ResyncBase, ResyncError, Snapshots,
+    DiffChange, DiffRecord, Hidden, InstallState, Replica, ResyncBase, ResyncError, Snapshots,
 };
 use crate::stream::{AppendError, Appended, SpaceClass, StreamId, StreamPosition};
 
@@ -43,7 +44,9 @@ pub(crate) struct ResyncState {
     pub in_place: Cell<Option<Sequence>>,
     /// Trims applied from the log since a resync in place began.
     pub trims: RefCell<Trims>,
-    /// The replica's `losses` when the resync began.
+    /// What the sender's long trims have hidden of the base. The install adds it to the replica's.
+    pub hidden: RefCell<Hidden>,
+    /// How many times the replica's map had lost blocks when the resync began.
     pub losses: u64,
     pub map: Rc<Map>,
     /// A page of `map` can't be read: the changes are not complete.
@@ -78,17 +81,24 @@ impl Resync {
         self.state.in_place.get().is_some()
     }
 
-    /// Declares that the next changes come from a state at sequence `upto` with these snapshots.
+    /// Declares that the next changes come from a state at sequence `upto` with these snapshots,
+    /// which hides that much of its base.
     /// Call it before the first change of each offer: a map frees what it takes for replaced
     /// (hazard **resync-without-history**). In place, that state must include everything the
     /// replica had applied when the resync began.
-    pub fn expect(&self, offered: &Snapshots, upto: Sequence) {
+    pub fn expect(&self, offered: &Snapshots, hidden: &Hidden, upto: Sequence) {
         let (inner, mut expected) = (&self.replica.inner, self.expected.borrow_mut());
         let is_late = inner.shared.streams.env().is_planted(PlantedBug::SnapshotsAfterVersions);
         let mut snapshots = offered.clone();
+        self.state.hidden.borrow_mut().add_all(hidden);
         if self.is_in_place() {
             self.state.in_place.set(Some(upto));
             inner.expect_in_place(offered, upto);
+            // A refill has no install, and may need these in place of tombstones that it lost.
+            if hidden.within(0..u64::MAX).any(|(_, sequence)| sequence > self.since()) {
+                inner.resync.note_in_place(upto);
+            }
+            Rc::make_mut(&mut inner.hidden.borrow_mut()).add_all(hidden);
         } else if !is_late {
             // What an earlier offer brought lacks the versions of a snapshot that it did not have.
             let map = &self.state.map;
@@ -101,14 +111,13 @@ impl Resync {
         *expected = (snapshots, upto);
     }
 
-    /// For a resync in place: marks the lost blocks below `block` as restored. Returns `false`
-    /// instead if the map lost more since the resync began, which may include those blocks.
-    pub fn found(&self, block: u64) -> bool {
-        let inner = &self.replica.inner;
-        let counts = self.is_in_place() && inner.damage.losses.get() == self.state.losses;
-        if let Some(lost) = inner.lost().filter(|_| counts) {
-            let start = lost.start.max(block);
-            inner.set_lost((start < lost.end).then_some(LostBlocks { start, ..lost }));
+    /// For a resync in place: marks the lost among `blocks` as restored. Returns `false` instead if
+    /// the map lost more since the resync began, which may include those blocks.
+    pub fn found(&self, blocks: Range<u64>) -> bool {
+        let losses = &self.replica.inner.losses;
+        let counts = self.is_in_place() && losses.times() == self.state.losses;
+        if counts {
+            losses.end(blocks);
         }
         counts
     }
@@ -120,7 +129,7 @@ impl Resync {
     /// [`ResyncError`].
     pub async fn put(&self, records: Vec<DiffRecord>) -> Result<(), ResyncError> {
         let inner = &self.replica.inner;
-        if !inner.is_current(&self.state) || self.state.damaged.get() {
+        if !inner.resync.is(&self.state) || self.state.damaged.get() {
             inner.alive()?;
             return Err(ResyncError::Damaged(self.replica.id()));
         }
@@ -201,7 +210,6 @@ impl Resync {
             Ok(()) | Err(ResyncError::Damaged(_)) => {}
             Err(error) => return Err(error),
         }
-        inner.resync_out_of_space_at.set(None);
         Ok(())
     }
 
@@ -220,7 +228,7 @@ impl Resync {
         if sequence > upto {
             return Err(ResyncError::TooLate { block, sequence, upto });
         }
-        self.replica.inner.note_resynced_in_place(upto);
+        self.replica.inner.resync.note_in_place(upto);
         Ok(())
     }
 
@@ -258,6 +266,11 @@ impl Resync {
     /// How much of a write the replica's map lacks.
     async fn lacks(&self, sequence: Sequence, range: BlockRange) -> Result<Lacks, ResyncError> {
         let inner = &self.replica.inner;
+        let is_lost = || inner.losses.all().within(range.start..range.end()).next().is_some();
+        if inner.map().is_stale() && is_lost() {
+            // The map may have this version at a place that it has left, and frees nothing.
+            return Ok(Lacks::Block);
+        }
         Ok(inner.map().lacks(sequence, range).await.map_err(|error| inner.map_error(&error))?)
     }
 
@@ -294,7 +307,7 @@ impl Resync {
         let inner = &self.replica.inner;
         let last_resort = self.is_in_place() || self.state.from_empty;
         if matches!(error, ResyncError::Full(_)) && last_resort {
-            inner.resync_out_of_space_at.set(Some(inner.progress()));
+            inner.resync.note_out_of_space(inner.progress());
         }
     }
 }
@@ -323,7 +336,7 @@ fn checked(start: u64, count: u64, change: DiffChange) -> Result<Option<Blocks>,
 impl Drop for Resync {
     fn drop(&mut self) {
         let inner = &self.replica.inner;
-        if !self.state.installed.get() && inner.is_current(&self.state) {
+        if !self.state.installed.get() && inner.resync.is(&self.state) {
             inner.abandon_resync();
         }
     }
@@ -337,18 +350,17 @@ impl Replica {
     pub async fn resync(&self, base: ResyncBase) -> Result<Resync, ResyncError> {
         let inner = &self.inner;
         inner.alive()?;
-        if inner.resync.borrow().is_some() {
+        if inner.resync.current().is_some() {
             return Err(ResyncError::Running(self.id()));
         }
         if matches!(base, ResyncBase::InPlace(_) | ResyncBase::Lost) {
             // Free the space of changes that an earlier resync staged.
             inner.shared.checkpoint().await?;
-            if inner.resync.borrow().is_some() {
+            if inner.resync.current().is_some() {
                 return Err(ResyncError::Running(self.id()));
             }
         }
-        let id = inner.resyncs.get() + 1;
-        inner.resyncs.set(id);
+        let id = inner.resync.begun() + 1;
         let (since, from_empty) = match base {
             ResyncBase::Applied | ResyncBase::InPlace(_) | ResyncBase::Lost => {
                 (inner.applied.borrow().sequence, false)
@@ -369,7 +381,8 @@ impl Replica {
             from_empty,
             in_place: Cell::new(in_place),
             trims: RefCell::default(),
-            losses: inner.damage.losses.get(),
+            losses: inner.losses.times(),
+            hidden: RefCell::default(),
             map,
             damaged: Cell::new(false),
             installed,
@@ -377,7 +390,7 @@ impl Replica {
             moved_is_unknown: false,
         };
         let state = Rc::new(state);
-        *inner.resync.borrow_mut() = Some(state.clone());
+        inner.resync.begin(state.clone());
         Ok(Resync { replica: self.clone(), state, expected: RefCell::default() })
     }
 }

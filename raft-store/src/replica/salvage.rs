@@ -1,11 +1,12 @@
 //! Reads what remains of a replica on a damaged pool, block by block.
 //!
-//! Only for salvage (`crate::salvage`). Like a normal read, it returns no byte whose checksum
-//! fails.
+//! Only for salvage (`crate::salvage`). It loses pages and judges blocks by the code that a node
+//! uses, so what a node would refuse to serve is never called certain. Like a normal read, it
+//! returns no byte whose checksum fails.
 
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_block::{BlockRange, Payload, Sequence, SnapshotId};
-use ballast_extent_map::{Certainty, Run, RunContent};
+use ballast_extent_map::{Loss, MapError, Run, RunContent};
 
 use crate::replica::{ReadContent, Replica};
 
@@ -27,9 +28,11 @@ impl Salvaged {
 }
 
 impl Replica {
-    /// What is wrong with the extent map as a whole.
-    pub fn map_problems(&self) -> Vec<String> {
-        self.inner.damage.gaps.borrow().problems.clone()
+    /// What a node would have refused the pool for, and salvage has passed over. Any block may
+    /// lack later writes then.
+    pub fn tolerated(&self) -> Vec<String> {
+        let all = self.inner.shared.tolerated.borrow();
+        all.iter().filter(|(id, _)| *id == self.id()).map(|(_, what)| what.clone()).collect()
     }
 
     /// The newest version of `range`, at most 256 blocks that do not cross a multiple of 256.
@@ -46,28 +49,41 @@ impl Replica {
     }
 
     async fn salvage_at(&self, at: Option<Sequence>, range: BlockRange) -> Vec<Salvaged> {
-        let map = self.inner.map();
-        let gaps = self.inner.damage.gaps.borrow().clone();
-        let sure = self.inner.restored.borrow().sequence;
-        let lost = self.inner.lost_for(at).map_or(0..0, |lost| lost.start..lost.end);
-        let base_blocks = self.inner.base_blocks();
-        let (runs, problem) = map.salvage(&gaps, &lost, at, sure, range, base_blocks).await;
-        let mut parts = Vec::with_capacity(runs.len());
-        for (certainty, run) in runs {
-            let before = parts.len();
-            match certainty {
-                Certainty::Lost => {
-                    let problem = problem.as_deref().unwrap_or("the map has lost what was here");
-                    parts.push(Salvaged::lost(run.count, problem));
-                }
-                Certainty::Sure | Certainty::MaybeOlder => self.salvage_run(run, &mut parts).await,
+        loop {
+            match self.salvage_known(at, range).await {
+                Ok(parts) => return parts,
+                // Each round gives up one page.
+                Err(error) if self.inner.alive().is_ok() => self.inner.note_map_damage(&error),
+                Err(error) => return vec![Salvaged::lost(range.count, &error.to_string())],
             }
-            if certainty == Certainty::MaybeOlder {
+        }
+    }
+
+    async fn salvage_known(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+    ) -> Result<Vec<Salvaged>, MapError> {
+        let (unknown, is_in_doubt) =
+            (self.inner.unknown_in(at, range).await?, !self.tolerated().is_empty());
+        let (mut parts, mut start) = (Vec::new(), range.start);
+        for alike in unknown.chunk_by(|one, next| one == next) {
+            let blocks = BlockRange::new(start, alike.len() as u32);
+            start = blocks.end();
+            if let Some(Loss { is_recent: false, .. }) = alike[0] {
+                parts.push(Salvaged::lost(blocks.count, "a page of the extent map is damaged"));
+                continue;
+            }
+            let before = parts.len();
+            for run in self.inner.lookup_unchecked(at, blocks).await? {
+                self.salvage_run(run, &mut parts).await;
+            }
+            if alike[0].is_some() || is_in_doubt {
                 let kept = parts[before..].iter_mut().filter(|part| part.content.is_some());
                 kept.for_each(|part| part.problem = Some("later writes may be missing".into()));
             }
         }
-        parts
+        Ok(parts)
     }
 
     async fn salvage_base(&self, range: BlockRange) -> Vec<Salvaged> {

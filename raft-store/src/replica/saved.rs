@@ -2,13 +2,17 @@
 //! the segment table (docs/internals/disk-format.md, "Checkpoint body"). Protobuf, with the
 //! retained entries packed: they are many.
 
-use ballast_extent_map::Place;
+use std::ops::Range;
+
+use ballast_block::{Feature, Level, Sequence};
+use ballast_extent_map::{Loss, LostBlocks, Place};
 use bytes::{Buf, BufMut, Bytes};
 use prost::Message;
 use thiserror::Error;
 
 use crate::entry::{self, DecodeEntryError, WriteData};
 use crate::log::index::Slot;
+use crate::replica::HiddenV1;
 use crate::replica::record::{DescriptorV1, LogIdV1, MembershipV1, SnapshotV1, VoteV1};
 use crate::types::{Entry, EntryPayload, LogId};
 
@@ -20,18 +24,17 @@ pub(crate) struct PoolV1 {
     /// Ids of dropped replicas (hazard **resurrection**).
     #[prost(uint64, repeated, tag = "2")]
     pub dropped: Vec<u64>,
-    /// Present while payload of dropped replicas may still count as live.
+    /// Present while payload may count as live that nothing refers to.
     #[prost(message, optional, tag = "3")]
-    pub orphans: Option<OrphansV1>,
+    pub leaks: Option<LeaksV1>,
+    /// All ids below this one count as dropped, too.
+    #[prost(uint64, tag = "4")]
+    pub dropped_below: u64,
 }
 
-/// Where to search for payload of dropped replicas.
-#[derive(Clone, PartialEq, Message)]
-pub(crate) struct OrphansV1 {
-    /// If empty, all.
-    #[prost(uint32, repeated, tag = "1")]
-    pub segments: Vec<u32>,
-}
+/// Asks for a pass of the collector. Release 0.1.0 lists segments in field 1.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LeaksV1 {}
 
 /// One replica as at the freeze.
 #[derive(Clone, PartialEq, Message)]
@@ -76,8 +79,8 @@ pub(crate) struct ReplicaV1 {
     /// that of `applied`. 0 = none.
     #[prost(uint64, tag = "16")]
     pub resynced_upto: u64,
-    /// With `map_lost`: the range of lost blocks. The end is 0 if written by a version that did not
-    /// track the range; its map may still show blocks that were trimmed since.
+    /// With `map_lost`: a range that covers the lost blocks. The end is 0 if written by a version that
+    /// did not track it; its map may still show blocks that were trimmed since.
     #[prost(uint64, tag = "17")]
     pub lost_from: u64,
     #[prost(uint64, tag = "18")]
@@ -85,10 +88,7 @@ pub(crate) struct ReplicaV1 {
     /// Damaged payload from this retained entry on may never have been fully written.
     #[prost(message, optional, tag = "19")]
     pub doubtful: Option<LogIdV1>,
-    /// Blocks whose old payload may be marked live although no map refers to it; the end is 0 if
-    /// there are none. Older versions drop this range, and the space stays allocated.
-    #[prost(uint64, tag = "20")]
-    pub leaked_from: u64,
+    /// Only read: release 0.1.0 notes here, and in field 20, which blocks may have leaked.
     #[prost(uint64, tag = "21")]
     pub leaked_end: u64,
     /// The snapshots that the map has complete.
@@ -97,6 +97,79 @@ pub(crate) struct ReplicaV1 {
     /// With `map_lost`: only snapshots before this sequence have lost the blocks. 0 = all have.
     #[prost(uint64, tag = "23")]
     pub lost_before: u64,
+    /// The lost blocks exactly. If empty, the fields above tell.
+    #[prost(message, repeated, tag = "60")]
+    pub lost_runs: Vec<LostV1>,
+    /// Some places of the map may belong to others.
+    #[prost(bool, tag = "61")]
+    pub map_is_stale: bool,
+    /// What long trims have hidden of a clone's base.
+    #[prost(message, repeated, tag = "62")]
+    pub hidden: Vec<HiddenV1>,
+}
+
+/// A run of blocks, and their [`Loss`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct LostV1 {
+    #[prost(uint64, tag = "1")]
+    pub start: u64,
+    #[prost(uint64, tag = "2")]
+    pub end: u64,
+    #[prost(uint64, tag = "3")]
+    pub upto: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub before: Option<u64>,
+    #[prost(bool, tag = "5")]
+    pub is_recent: bool,
+}
+
+impl ReplicaV1 {
+    /// The sequence of the newest version that its map may have.
+    pub fn newest_in_map(&self) -> Sequence {
+        Sequence(self.sequence.max(self.resynced_upto))
+    }
+
+    /// What its map had lost.
+    pub fn lost(&self) -> LostBlocks {
+        let mut lost = LostBlocks::default();
+        for &LostV1 { start, end, upto, before, is_recent } in &self.lost_runs {
+            lost.add(
+                start..end,
+                Loss { upto: Sequence(upto), before: before.map(Sequence), is_recent },
+            );
+        }
+        if self.map_lost && lost.is_empty() {
+            let blocks =
+                if self.lost_end == 0 { 0..u64::MAX } else { self.lost_from..self.lost_end };
+            let before = Some(Sequence(self.lost_before)).filter(|it| it.0 > 0);
+            // The range may cover whole pages, so what the map shows is worth salvaging.
+            lost.add(
+                blocks,
+                Loss { upto: self.newest_in_map(), before, is_recent: before.is_none() },
+            );
+        }
+        lost
+    }
+
+    /// The reverse of [`Self::lost`]. Before [`Feature::LostPages`] one range covers all runs.
+    pub fn set_lost(&mut self, lost: &LostBlocks, level: Level) {
+        let Some(((first, _), (last, _))) = lost.runs().next().zip(lost.runs().next_back()) else {
+            return;
+        };
+        (self.map_lost, self.lost_from, self.lost_end) = (true, first.start, last.end);
+        let ends: Option<Vec<Sequence>> = lost.runs().map(|(_, loss)| loss.before).collect();
+        self.lost_before = ends.into_iter().flatten().max().map_or(0, |end| end.0);
+        if level.has(Feature::LostPages) {
+            let saved = |(Range { start, end }, Loss { upto, before, is_recent })| LostV1 {
+                start,
+                end,
+                upto: upto.0,
+                before: before.map(|it| it.0),
+                is_recent,
+            };
+            self.lost_runs = lost.runs().map(saved).collect();
+        }
+    }
 }
 
 /// A suspect's state.
@@ -130,6 +203,9 @@ pub(crate) struct ResyncV1 {
     /// Absent in pools whose writer did not record it.
     #[prost(uint64, optional, tag = "7")]
     pub moved: Option<u64>,
+    /// What the sender's long trims have hidden of the base.
+    #[prost(message, repeated, tag = "8")]
+    pub hidden: Vec<HiddenV1>,
 }
 
 /// A checkpoint body that can't be understood: the pool is refused.

@@ -131,7 +131,7 @@ impl ReplicaInner {
         // Lost blocks would look like a hole.
         self.knows(from, next)?;
         cut_runs(&mut runs, next);
-        let installs = self.resync.borrow().as_ref().is_some_and(|resync| resync.installed.get());
+        let installs = self.resync.is_draining();
         let is_whole = !self.is_partly_resynced() && !installs;
         let applied = is_whole.then(|| self.applied.borrow().sequence);
         let written = runs.iter().map(|&DiffRun { start, sequence, ref data, .. }| {

@@ -10,11 +10,9 @@
 //! snapshot is always complete, apart from blocks that the map has lost.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Sequence, SnapshotId};
-use ballast_extent_map::ExtentMap;
 
 use crate::pool::CheckpointError;
 use crate::replica::core::{Map, ReplicaInner};
@@ -45,7 +43,7 @@ impl Replica {
 
     /// The snapshots that this replica has.
     pub fn snapshots(&self) -> Snapshots {
-        Snapshots::clone(&self.inner.snapshots.borrow())
+        Snapshots::clone(&self.inner.snapshots.all())
     }
 
     /// Whether this replica can serve that snapshot, apart from blocks that its map has lost.
@@ -88,7 +86,7 @@ impl Replica {
             let blocks = if charged.insert(at) { map.charged_to(at) } else { 0 };
             (id, blocks * BLOCK_SIZE_U64)
         };
-        self.inner.snapshots.borrow().iter().map(bytes).collect()
+        self.inner.snapshots.all().iter().map(bytes).collect()
     }
 
     /// The sum of [`Self::snapshot_bytes`]: what deleting all snapshots would free.
@@ -102,7 +100,7 @@ impl Replica {
     /// # Errors
     /// [`CheckpointError`].
     pub async fn save_snapshot(&self, id: SnapshotId) -> Result<(), CheckpointError> {
-        let is_saved = self.inner.checkpointed_snapshots.borrow().contains_key(&id);
+        let is_saved = self.inner.checkpointed.has_snapshot(id);
         match is_saved || !self.has_snapshot(id) {
             true => Ok(()),
             false => self.inner.shared.checkpoint().await,
@@ -113,10 +111,9 @@ impl Replica {
 impl ReplicaInner {
     /// The sequence of a snapshot that can be read here.
     pub(crate) fn snapshot_at(&self, id: SnapshotId) -> Option<Sequence> {
-        let at = self.snapshots.borrow().get(&id).copied()?;
+        let at = self.snapshots.sequence_of(id)?;
         // Until an installed resync has moved into the map, that has only the older versions.
-        let resync = self.resync.borrow();
-        let draining = resync.as_ref().filter(|resync| resync.installed.get());
+        let draining = self.resync.current().filter(|resync| resync.installed.get());
         let is_there = draining.is_none_or(|resync| !resync.from_empty && at <= resync.since);
         (is_there && !self.dropped.get()).then_some(at)
     }
@@ -125,13 +122,13 @@ impl ReplicaInner {
         let (map, at) = (self.map(), self.applied.borrow().sequence);
         if !change.cut.is_empty() && (map.has_snapshot(at) || Some(at) >= self.newest_in_place()) {
             map.add_snapshot(at);
-            self.rename(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
-            if let Some(resync) = &*self.resync.borrow() {
+            self.snapshots.change(|names| names.extend(change.cut.iter().map(|&id| (id, at))));
+            if let Some(resync) = self.resync.current() {
                 resync.trims.borrow_mut().cut();
             }
         }
         if !change.delete.is_empty() {
-            self.rename(|names| change.delete.iter().for_each(|id| _ = names.remove(id)));
+            self.snapshots.change(|names| change.delete.iter().for_each(|id| _ = names.remove(id)));
             self.drop_unnamed();
         }
         if let Some(sequence) = change.end {
@@ -140,26 +137,22 @@ impl ReplicaInner {
         self.advance(id, change.end);
     }
 
-    fn rename(&self, change: impl FnOnce(&mut Snapshots)) {
-        change(Rc::make_mut(&mut self.snapshots.borrow_mut()));
-    }
-
     /// The newest version that a resync in place has put into the map, or is about to.
     fn newest_in_place(&self) -> Option<Sequence> {
-        let coming = self.resync.borrow().as_ref().and_then(|resync| resync.in_place.get());
-        coming.max(self.resynced_upto())
+        let coming = self.resync.current().and_then(|resync| resync.in_place.get());
+        coming.max(self.resync.in_place_upto())
     }
 
     /// Drops the map's snapshots that have no name and can't get one any more.
     pub(crate) fn drop_unnamed(&self) {
         let (map, at) = (self.map(), self.applied.borrow().sequence);
-        let named: BTreeSet<Sequence> = self.snapshots.borrow().values().copied().collect();
+        let named: BTreeSet<Sequence> = self.snapshots.all().values().copied().collect();
         // The next entry may cut at `at`, and could not add that snapshot again below newer
         // versions.
         let may_be_cut = |cut_at| cut_at > at || cut_at == at && Some(at) < self.newest_in_place();
         let unnamed = map.snapshots().into_iter().filter(|cut_at| !named.contains(cut_at));
         let (kept, dropped): (Vec<_>, Vec<_>) = unnamed.partition(|cut_at| may_be_cut(*cut_at));
-        self.unnamed.set(kept.first().copied());
+        self.snapshots.expect_name_for(kept.first().copied());
         self.drop_from_map(&map, dropped);
     }
 
@@ -174,7 +167,8 @@ impl ReplicaInner {
 
     /// Readies the replica's own map for versions from a state at `upto` that has `offered`.
     pub(crate) fn expect_in_place(&self, offered: &Snapshots, upto: Sequence) {
-        self.rename(|names| names.retain(|id, at| *at >= upto || offered.contains_key(id)));
+        self.snapshots
+            .change(|names| names.retain(|id, at| *at >= upto || offered.contains_key(id)));
         let (map, newest) = (self.map(), self.newest_in_map());
         let sequences: BTreeSet<Sequence> = offered.values().copied().collect();
         let mut deleted = map.snapshots();
@@ -184,9 +178,10 @@ impl ReplicaInner {
         self.drop_unnamed();
     }
 
-    fn newest_in_map(&self) -> Sequence {
+    /// The sequence of the newest version that the map may have.
+    pub(crate) fn newest_in_map(&self) -> Sequence {
         let applied = self.applied.borrow().sequence;
-        self.resynced_upto().map_or(applied, |upto| upto.max(applied))
+        self.resync.in_place_upto().map_or(applied, |upto| upto.max(applied))
     }
 
     /// The part of an install's switch that concerns snapshots. Call it before the applied sequence
@@ -199,17 +194,6 @@ impl ReplicaInner {
         let mut names = installed.clone();
         names.retain(|_, at| is_complete(at));
         names.values().for_each(|at| map.add_snapshot(*at));
-        *self.snapshots.borrow_mut() = Rc::new(names);
-    }
-
-    /// An empty map with the snapshots of the present one, for a replica that has lost all its
-    /// blocks.
-    pub(crate) fn empty_map(&self) -> Map {
-        let map = ExtentMap::new(self.shared.map_io.clone(), &self.shared.pages);
-        let sequences = self.map().snapshots().into_iter();
-        for cut_at in sequences.chain(self.snapshots.borrow().values().copied()) {
-            map.add_snapshot(cut_at);
-        }
-        map
+        self.snapshots.change(|all| *all = names);
     }
 }

@@ -70,7 +70,7 @@ impl Replica {
     /// Whether clearing the suspicion now would survive a restart. It would not until a checkpoint
     /// has moved the recovery start past the loss.
     pub fn may_be_cleared(&self) -> bool {
-        !self.inner.shared.finds_again.get()
+        !self.inner.shared.requests.has_suspects()
     }
 
     /// Marks the replica as suspect because it lacks entries that it acknowledged to the leader of
@@ -142,7 +142,7 @@ impl Replica {
         if term_of(&commit) != term && !env.is_planted(PlantedBug::EarlyClear) {
             return Err(ClearSuspectError::OldCommit { term, commit });
         }
-        let durable = self.inner.durable.get();
+        let durable = self.inner.records.durable();
         if durable < Some(commit) {
             return Err(ClearSuspectError::Behind { durable, commit });
         }

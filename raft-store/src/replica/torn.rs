@@ -7,7 +7,6 @@
 use ballast_block::{BlockRange, Sequence};
 use ballast_extent_map::RunContent;
 
-use crate::limits::TORN_BLOCKS_MAX;
 use crate::pool::shared::count;
 use crate::replica::core::ReplicaInner;
 use crate::replica::{DamagedBlock, ReadError, Replica};
@@ -17,10 +16,8 @@ impl ReplicaInner {
     #[cold]
     pub fn note_torn(&self, sequence: Sequence, start: u64, crcs: &[u32]) {
         count(&self.shared.counters.torn_applied, 1);
-        let mut torn = self.damage.torn.borrow_mut();
-        let available = TORN_BLOCKS_MAX - torn.len();
-        let blocks = (start..).zip(crcs).take(available);
-        torn.extend(blocks.map(|(block, &crc)| DamagedBlock { block, sequence, crc }));
+        let blocks = (start..).zip(crcs);
+        self.damage.note_torn(blocks.map(|(block, &crc)| DamagedBlock { block, sequence, crc }));
     }
 
     /// Whether that version is the block's newest or a snapshot may show it, and it is damaged.
@@ -42,16 +39,18 @@ impl ReplicaInner {
 }
 
 impl Replica {
+    /// Whether the head or a snapshot may still show that version, and it is damaged here.
+    pub async fn is_still_damaged(&self, block: DamagedBlock) -> bool {
+        self.inner.is_torn(block).await.unwrap_or(true)
+    }
+
     /// Blocks that were applied with damaged payload and still have it, to be repaired.
     pub async fn torn_blocks(&self) -> Vec<DamagedBlock> {
-        // Rotate the list, because a repair stops at the first block that no peer can supply.
-        let shift = self.inner.damage.torn.borrow().len().min(1);
-        self.inner.damage.torn.borrow_mut().rotate_left(shift);
-        let (listed, mut torn) = (self.inner.damage.torn.borrow().clone(), Vec::new());
-        for block in listed {
+        let mut torn = Vec::new();
+        for block in self.inner.damage.torn_in_turn() {
             match self.inner.is_torn(block).await {
                 Ok(true) => torn.push(block),
-                Ok(false) => self.inner.damage.torn.borrow_mut().retain(|other| *other != block),
+                Ok(false) => self.inner.damage.note_not_torn(block),
                 // The map is being repaired; the next call tries again.
                 Err(_) => break,
             }

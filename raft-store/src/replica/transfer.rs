@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use ballast_block::geometry::BLOCK_SIZE;
-use ballast_block::{Payload, Sequence};
+use ballast_block::{Feature, Payload, Sequence};
 use ballast_env::planted::PlantedBug;
 use ballast_extent_map::{DiffData, DiffRun, MapError, PinId};
 use futures_util::future::join_all;
@@ -12,8 +12,8 @@ use crate::limits::PIN_GROWTH_ONE_IN;
 use crate::pool::shared::count;
 use crate::replica::core::{Map, ReplicaInner};
 use crate::replica::{
-    DamagedBlock, DiffChange, DiffCursor, DiffPage, DiffRecord, LostBlocks, ReadError, Replica,
-    Snapshots,
+    DamagedBlock, DiffChange, DiffCursor, DiffPage, DiffRecord, Hidden, LostBlocks, ReadError,
+    Replica, Snapshots,
 };
 use crate::types::LogId;
 
@@ -27,10 +27,11 @@ pub struct Pin {
     sequence: Sequence,
     /// The snapshots as of `applied`. The pin holds them, even if they are deleted meanwhile.
     snapshots: Rc<Snapshots>,
+    hidden: Rc<Hidden>,
     /// The replica was not partly resynced, so the pin reflects a single point in time.
     whole: bool,
     /// The map's lost blocks and its count of losses when the pin was taken.
-    lost: Option<LostBlocks>,
+    lost: LostBlocks,
     losses: u64,
     /// The pool's live blocks when the pin was taken.
     live_blocks: u64,
@@ -55,6 +56,17 @@ impl Pin {
     /// The snapshots whose versions a diff of this pin has.
     pub fn snapshots(&self) -> &Snapshots {
         &self.snapshots
+    }
+
+    /// What long trims had hidden of the base. A diff does not have that.
+    pub fn hidden(&self) -> &Hidden {
+        &self.hidden
+    }
+
+    /// About how many bytes of a pool the volume and its snapshots take, if peers may be told.
+    pub fn held_bytes(&self) -> Option<u64> {
+        let may_tell = self.replica.inner.shared.streams.level().has(Feature::OfferSizes);
+        may_tell.then(|| (self.map.mapped_blocks() + self.map.history_blocks()) * BLOCK_SIZE as u64)
     }
 
     /// An approximate upper bound on the payload bytes of a resync of `blocks` since `since`. Reads
@@ -102,12 +114,11 @@ impl Replica {
             (applied.id, applied.sequence)
         };
         let map = self.inner.map();
-        let (snapshots, env) =
-            (self.inner.snapshots.borrow().clone(), self.inner.shared.streams.env());
+        let (snapshots, env) = (self.inner.snapshots.all(), self.inner.shared.streams.env());
         let is_held = |_: &Sequence| !env.is_planted(PlantedBug::OnlyNewestVersions);
         let id = map.pin_with(sequence, snapshots.values().copied().filter(is_held));
         let whole = !self.is_partly_resynced();
-        let (lost, losses) = (self.lost(), self.inner.damage.losses.get());
+        let (lost, losses) = (self.inner.losses.all(), self.inner.losses.times());
         let live_blocks = self.inner.shared.settled_live();
         Pin {
             replica: self.clone(),
@@ -116,6 +127,7 @@ impl Replica {
             applied,
             sequence,
             snapshots,
+            hidden: self.inner.hidden.borrow().clone(),
             whole,
             lost,
             losses,
@@ -216,20 +228,16 @@ impl ReplicaInner {
             other => self.map_error(&other),
         })?;
         // Lost blocks look like a hole in this pin, even after they were restored.
-        if self.damage.losses.get() != pin.losses {
+        if self.losses.times() != pin.losses {
             return Err(ReadError::MapLost(id));
         }
-        let Some(lost) = pin.lost else { return Ok(page) };
-        if lost.touches(from_block, from_block + 1) {
+        let end = page.next.map_or(u64::MAX, |next| next + u64::from(page.partly.is_some()));
+        let Some((lost, _)) = pin.lost.within(from_block..end).next() else { return Ok(page) };
+        if lost.start == from_block {
             return Err(ReadError::MapLost(id));
         }
-        if lost.touches(
-            from_block,
-            page.next.map_or(u64::MAX, |next| next + u64::from(page.partly.is_some())),
-        ) {
-            page.runs.retain(|run| run.start < lost.start);
-            (page.next, page.partly) = (Some(lost.start), None);
-        }
+        page.runs.retain(|run| run.start < lost.start);
+        (page.next, page.partly) = (Some(lost.start), None);
         Ok(page)
     }
 

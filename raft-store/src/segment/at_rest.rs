@@ -14,66 +14,12 @@ fn may_be_cleaned(segment: &Segment, replayed_from: u64) -> bool {
         }
 }
 
-/// Whether a segment has live payload.
-fn has_payload(segment: &Segment) -> bool {
-    segment.live_blocks > 0
-        && match segment.state {
-            SegmentState::Open(stream) | SegmentState::Full(stream) => stream != StreamId::Meta,
-            _ => false,
-        }
-}
-
 impl SegmentTable {
-    /// Whether a segment has live payload.
-    pub(crate) fn has_payload(&self, segment: SegmentNumber) -> bool {
-        has_payload(&self.inner.borrow().segments[segment.0 as usize])
-    }
-
-    /// Whether any block of a segment is live, from `first` on.
-    pub(crate) fn is_live_from(&self, segment: SegmentNumber, first: u32) -> bool {
-        let geometry = self.geometry();
-        (first..geometry.segment_blocks).any(|block| self.is_live(geometry.place(segment, block)))
-    }
-
-    /// All segments that have live payload.
-    pub(crate) fn with_payload(&self) -> Vec<SegmentNumber> {
-        (0..self.geometry().segments)
-            .map(SegmentNumber)
-            .filter(|it| self.has_payload(*it))
-            .collect()
-    }
-
     /// The emptiest hot and cold segments that may be cleaned. They have 1 to `live_max` live
     /// blocks and no retained entries, and precede the recovery start of the last durable
     /// checkpoint.
     pub fn victims(&self, most: usize, live_max: u32) -> Vec<Victim> {
         self.victims_of(most, live_max, may_be_cleaned)
-    }
-
-    /// Among the segments up to `generation` with live payload, returns those that may be cleaned,
-    /// and whether there are others.
-    pub fn used_before(&self, generation: u64) -> (Vec<SegmentNumber>, bool) {
-        let at_rest = self.victims(usize::MAX, u32::MAX).into_iter().map(|victim| victim.segment);
-        let inner = self.inner.borrow();
-        let is_older = |it: &SegmentNumber| inner.segments[it.0 as usize].generation <= generation;
-        let at_rest: Vec<SegmentNumber> = at_rest.filter(is_older).collect();
-        let all =
-            inner.segments.iter().filter(|one| one.generation <= generation && has_payload(one));
-        let all = all.count();
-        let is_all = all == at_rest.len();
-        (at_rest, !is_all)
-    }
-
-    /// The generation of a segment that may be cleaned.
-    pub fn generation_at_rest(&self, segment: SegmentNumber) -> Option<u64> {
-        let inner = self.inner.borrow();
-        let one = &inner.segments[segment.0 as usize];
-        may_be_cleaned(one, inner.replayed_from).then_some(one.generation)
-    }
-
-    /// The generation of the last segment that was opened.
-    pub(crate) fn generation(&self) -> u64 {
-        self.inner.borrow().generation
     }
 
     /// The emptiest full segments of map pages, with at most so many live blocks each.

@@ -4,10 +4,12 @@
 mod at_rest;
 mod free;
 mod image;
+mod live_set;
 mod reserves;
 mod table;
 
 pub use image::DecodeTableError;
+pub(crate) use live_set::LiveSet;
 pub use reserves::Reserves;
 pub use table::{FrozenTable, SegmentCounts, SegmentPin, SegmentState, SegmentTable, Victim};
 

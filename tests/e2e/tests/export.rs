@@ -206,6 +206,26 @@ mod long {
     }
 
     #[test]
+    fn a_name_means_the_snapshot_that_had_it_last() {
+        let mut cluster =
+            Cluster::with("export-name", &Options { nodes: 1, ..Options::volume(16) });
+        let ctl = |line: &str| cluster.ballastctl(1, &line.split(' ').collect::<Vec<_>>());
+        let write = |command| run("qemu-io", &["-f", "raw", "-c", command, &cluster.uri(1)]);
+        write("write -P 1 0 4k");
+        ctl("snapshot create nightly --volume demo");
+        // A clone has its base written into a checkpoint.
+        ctl("volume create copy --from-snapshot nightly --wait");
+        ctl("snapshot delete nightly --yes");
+        write("write -P 2 0 4k");
+        ctl("snapshot create nightly --volume demo");
+        cluster.kill_all();
+        wait_unlocked(&cluster, 1);
+        let (code, said, file) = export(&cluster, 1, &["--snapshot", "nightly"]);
+        assert_eq!(code, 0, "{said:#}");
+        run("qemu-io", &["-f", "raw", "-c", "read -P 2 0 4k", &file]);
+    }
+
+    #[test]
     fn a_pool_gives_back_a_snapshot_and_a_clone_of_a_deleted_volume() {
         let options = Options { nodes: 1, volume_mib: 16, ..Options::default() };
         let mut cluster = Cluster::with("export-snapshot", &options);

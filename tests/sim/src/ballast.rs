@@ -11,6 +11,7 @@ mod parts;
 mod process;
 mod replace;
 mod replicas;
+mod salvage;
 mod standing;
 
 use std::cell::{Cell, RefCell};
@@ -47,9 +48,9 @@ use crate::sizes::LEVEL_AT_ONCE_MS;
 use crate::world::World;
 
 pub use self::acts::Act;
-pub use self::audit::Harm;
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
+pub use self::salvage::{Export, Exported, Exports, agree};
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.
@@ -73,6 +74,8 @@ struct Inner {
     torn: RefCell<BTreeSet<(NodeId, ShardId)>>,
     /// Pools that have been formatted.
     formatted: RefCell<BTreeSet<(NodeId, ShardId)>>,
+    /// The nodes whose next pools have another size, in bytes.
+    pool_bytes: RefCell<BTreeMap<NodeId, u64>>,
     /// The cluster group member id to use when a node's first pool is next formatted.
     replacements: RefCell<BTreeMap<NodeId, ReplicaId>>,
     /// Number of checkpoints requested; used to rotate through the shards.
@@ -93,6 +96,7 @@ impl Ballast {
             ended: RefCell::default(),
             torn: RefCell::default(),
             formatted: RefCell::default(),
+            pool_bytes: RefCell::default(),
             replacements: RefCell::default(),
             checkpoints: Cell::new(0),
             election_max: Cell::new(None),

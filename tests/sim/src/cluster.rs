@@ -20,7 +20,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::report::{Failure, Report};
-use crate::ballast::{Act, Ballast, Harm, ReplicaContents};
+use crate::ballast::{Act, Ballast, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
 use crate::coverage::Mark;
 use crate::history::{self, Administrator};
@@ -44,7 +44,7 @@ const ROTTEN_MS: u64 = 15_000;
 /// In the second half of a run, hosts idle until this many milliseconds before each fault.
 const RUN_UP_MS: u64 = 40;
 
-/// A run that has not reached its marks after this many times its steps is given up.
+/// A run that has not reached its marks after this many times its steps is abandoned.
 const REACH_STEPS_FACTOR: u64 = 8;
 
 /// After this many milliseconds of the liveness phase, hosts that have had their answers stop. A
@@ -179,11 +179,7 @@ impl Cluster {
         }
         self.power_loss(rotten, whole).await?;
         self.compare(rotten).await?;
-        if let Some(administrator) = self.administrator.get() {
-            let harm = Harm { rotten, has_lost_headers: whole.is_some() };
-            let audited = administrator.history().audit(harm, self.plan.liveness_ms).await;
-            audited.map_err(Failure::History)?;
-        }
+        self.audit(rotten).await?;
         self.check_nodes(true)?;
         if self.unharmed.get()
             && let Some(admitted) = self.ballast.admitted_copy(&self.world).await
@@ -191,6 +187,19 @@ impl Cluster {
             return Err(Failure::Forgets(admitted));
         }
         Ok(())
+    }
+
+    /// Compares snapshots, counts the live blocks of every pool, and exports a copy of one.
+    async fn audit(&self, rotten: Option<NodeId>) -> Result<(), Failure> {
+        let (ballast, world, limit_ms) = (&self.ballast, &self.world, self.plan.liveness_ms);
+        let audited = match self.administrator.get() {
+            Some(administrator) => administrator.history().audit(rotten, limit_ms).await,
+            None => ballast.audit(world, rotten, limit_ms).await,
+        };
+        audited.map_err(Failure::History)?;
+        let id = *world.rng("exported", 0).pick(&self.nodes);
+        let served = ballast.replicas(world, id).await;
+        ballast.check_exports(world, id, &served).await.map_err(Failure::History)
     }
 
     fn nemesis(&self, has_history: bool) -> Nemesis {

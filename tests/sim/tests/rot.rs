@@ -8,7 +8,7 @@ use ballast_node::node::Node;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::format::vote_slot::SlotNumber;
 use ballast_raft_store::stream::StreamId;
-use ballast_sim::ballast::{Harm, POOL, Sizes, volume_name};
+use ballast_sim::ballast::{POOL, Sizes, volume_name};
 use ballast_sim::env::disk::{DiskFaults, DiskImage};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::stamp::recognise;
@@ -302,7 +302,7 @@ async fn a_pool_falls_idle_after_losing_its_map(scene: Scene) {
     scene.level().await;
     find_damage(&scene, N3).await;
     until_whole(&scene, N3, before).await;
-    assert_eq!(scene.ballast.audit(&scene.world, Harm::default(), 60_000).await, Ok(()));
+    assert_eq!(scene.ballast.audit(&scene.world, None, 60_000).await, Ok(()));
     scene.end().await;
 }
 

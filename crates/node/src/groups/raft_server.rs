@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use ballast_cluster::VolumePhase;
 use ballast_env::clock::timeout;
-use ballast_raft_store::types::TypeConfig;
+use ballast_raft_store::types::{Entry, EntryPayload, TypeConfig};
 use ballast_volume::group::Group;
 use bytes::Bytes;
 use futures_util::StreamExt;
@@ -155,6 +155,14 @@ fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Res
             "{} may have lost entries: it waits for a leader of a newer term than {term}",
             group.replica().id()
         )));
+    }
+    // Leaders reserve no space for a learner, and it must not take what the voters here need.
+    let replica = group.replica();
+    let is_write =
+        |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(it) if it.changes_map());
+    if request.entries.iter().any(is_write) && replica.is_pool_overfull() && !replica.is_voter() {
+        replica.note_no_space_for_resync();
+        return Err(refused("its pool is too full for it to catch up"));
     }
     if let Some(commit) = request.leader_commit {
         group.note_commit(term, commit);

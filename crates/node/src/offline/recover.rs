@@ -366,9 +366,7 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
         Fate::Recovered(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
-        // A replica writes its first entry itself: with only that, it would serve zeroes instead of
-        // the volume. With no entry, it does not even know its group.
-        _ if replica.last().max(replica.applied()).is_none_or(|id| id.index == 0) => {
+        _ if offline::has_nothing(replica) => {
             Fate::Unfit("it was still being made: it has nothing of the volume".to_owned())
         }
         Fate::Recovered(left) => fit(replica).map_or(Fate::Recovered(left), Fate::Unfit),
@@ -388,7 +386,7 @@ async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fat
 
 /// Why a replica can't serve alone, if so: no peer is left to supply what it lacks.
 fn fit(replica: &Replica) -> Option<String> {
-    if !replica.map_problems().is_empty() || replica.lost_of_head().is_some() {
+    if !replica.tolerated().is_empty() || replica.lost_of_head().is_some() {
         return Some("its extent map is damaged".to_owned());
     }
     if replica.is_partly_resynced() {

@@ -294,9 +294,19 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
             return Err(unreachable(&error).into());
         };
         let snapshots = SnapshotV1::list(pin.snapshots());
+        let (hidden, held_bytes) = (pin.hidden().encode(), pin.held_bytes());
         let transfer = self.transfers.begin(pin);
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
-        let offer = OfferV1 { transfer: transfer.id, meta, state, sequence: sequence.0, snapshots };
+        let offer = OfferV1 {
+            transfer: transfer.id,
+            meta,
+            state,
+            sequence: sequence.0,
+            snapshots,
+            hidden,
+            held_bytes,
+        };
+        self.acks.note_offered(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering a resync");
         let reply = tokio::select! {

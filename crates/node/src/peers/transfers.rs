@@ -4,7 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
-use ballast_raft_store::replica::{Pin, SnapshotV1};
+use ballast_raft_store::replica::{HiddenV1, Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
 
@@ -26,6 +26,12 @@ pub struct OfferV1 {
     /// The snapshots whose versions the pages have.
     #[prost(message, repeated, tag = "5")]
     pub snapshots: Vec<SnapshotV1>,
+    /// What long trims have hidden of a clone's base.
+    #[prost(message, repeated, tag = "6")]
+    pub hidden: Vec<HiddenV1>,
+    /// About how much of a pool the volume and its snapshots take.
+    #[prost(uint64, optional, tag = "7")]
+    pub held_bytes: Option<u64>,
 }
 
 /// Pins that are being pulled by peers, by transfer id.

@@ -4,6 +4,7 @@
 //! Owns the running transfers and the scrub findings. Never changes the members of a group.
 
 mod compare;
+mod fit;
 mod messages;
 mod pages;
 mod progress;
@@ -32,6 +33,7 @@ use crate::peers::links::Links;
 use crate::peers::transfers::Transfers;
 
 pub use self::compare::{Difference, Side};
+use self::fit::Awaited;
 pub(crate) use self::messages::encode_page;
 use self::progress::Rebuilds;
 use self::refill::LentPins;
@@ -64,6 +66,7 @@ pub(crate) struct Repair {
     lent_pins: LentPins,
     /// Interrupted resyncs, kept so that they can resume.
     broken: RefCell<BTreeMap<ReplicaId, Incoming>>,
+    awaited: Awaited,
     /// The scrub findings.
     scrubs: Scrubs,
     /// The resyncs that peers are pulling from here.
@@ -94,6 +97,7 @@ impl Repair {
             groups: groups.clone(),
             lent_pins: LentPins::default(),
             broken: RefCell::default(),
+            awaited: Awaited::default(),
             scrubs: Scrubs::default(),
             rebuilds: Rebuilds::default(),
             resync_received: Cell::new(0),

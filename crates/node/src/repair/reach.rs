@@ -24,12 +24,12 @@ pub(crate) struct Gap {
 
 impl Reach {
     /// Starts with all blocks at `since`, except the `lost` ones, which need a full copy.
-    pub(crate) fn new(since: Sequence, lost: Option<LostBlocks>) -> Self {
+    pub(crate) fn new(since: Sequence, lost: Option<&LostBlocks>) -> Self {
         let mut reach = BTreeMap::from([(0, since)]);
-        if let Some(LostBlocks { start, end }) = lost {
-            reach.insert(start, Sequence(0));
-            if end < u64::MAX {
-                reach.insert(end, since);
+        for (blocks, _) in lost.into_iter().flat_map(LostBlocks::runs) {
+            reach.insert(blocks.start, Sequence(0));
+            if blocks.end < u64::MAX {
+                reach.insert(blocks.end, since);
             }
         }
         Self(reach)

@@ -9,17 +9,23 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{NodeId, ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
-use ballast_raft_store::replica::{DiffCursor, Pin, Resync, ResyncBase, ResyncError, SnapshotV1};
+use ballast_raft_store::replica::{
+    DiffCursor, HiddenV1, Pin, Replica, Resync, ResyncBase, ResyncError, SnapshotV1,
+};
 use ballast_volume::group::Group;
+use ballast_volume::machine::Machine;
 use prost::Message;
 
 use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
+use super::pages::PIN_DROPPED;
 use super::resync::Source;
-use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX};
+use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX, REFILL_REFUSALS_MAX};
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -28,12 +34,14 @@ use crate::peers::wire::{Frame, Kind};
 /// Longest wait for a pin: the peer may first have to catch up with the caller.
 const PIN_MAX: Duration = Duration::from_millis(2 * PIN_WAIT_MS_MAX);
 
-/// Pause between sweeps of a replica whose map is complete. The space still to be freed lies among
-/// retained log entries, and a sweep reads the header of every batch in the pool.
-const SWEEP_PAUSE: Duration = Duration::from_secs(3600);
-
 /// Pause after an attempt that ran out of space. Each attempt costs all the data that it pulled.
 const FULL_PAUSE: Duration = Duration::from_secs(60);
+
+/// Blocks of one page of the extent map.
+const PAGE_BLOCKS: u64 = 256;
+
+/// No volume has more blocks.
+const BLOCKS_MAX: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
 
 /// The first id of lent pins. The ids of offered pins start at 1.
 const NAMES: u64 = 1 << 63;
@@ -58,6 +66,9 @@ pub struct PinV1 {
     /// The snapshots whose versions its pages have.
     #[prost(message, repeated, tag = "3")]
     pub snapshots: Vec<SnapshotV1>,
+    /// What long trims have hidden of a clone's base.
+    #[prost(message, repeated, tag = "4")]
+    pub hidden: Vec<HiddenV1>,
 }
 
 /// The pins lent to peers, one per requesting replica.
@@ -129,51 +140,30 @@ impl Repair {
         }
         let pin = Rc::new(replica.pin());
         let (sequence, snapshots) = (pin.sequence().0, SnapshotV1::list(pin.snapshots()));
-        Ok(PinV1 { transfer: self.lent_pins.lend(to, pin, self.env.now()), sequence, snapshots })
+        let hidden = pin.hidden().encode();
+        let transfer = self.lent_pins.lend(to, pin, self.env.now());
+        Ok(PinV1 { transfer, sequence, snapshots, hidden })
     }
 }
 
 /// The refill tasks of replicas that have lost part of their map.
-pub(crate) struct Refills {
-    running: BTreeMap<ReplicaId, (Rc<Cell<bool>>, OwnedTask)>,
-    /// When each replica with a complete map was last swept.
-    swept: BTreeMap<ReplicaId, Instant>,
-}
+#[derive(Default)]
+pub(crate) struct Refills(BTreeMap<ReplicaId, (Rc<Cell<bool>>, OwnedTask)>);
 
 impl Refills {
-    pub(crate) fn new() -> Self {
-        Self { running: BTreeMap::new(), swept: BTreeMap::new() }
-    }
-
-    /// Starts a task that refills or sweeps this replica, unless one is running.
+    /// Starts a task that refills this replica, unless one is running.
     pub(crate) fn keep(&mut self, repair: &Rc<Repair>, group: &Group) {
-        self.running.retain(|_, (runs, _)| runs.get());
+        self.0.retain(|_, (runs, _)| runs.get());
         let id = group.replica().id();
-        if self.running.contains_key(&id) {
+        if self.0.contains_key(&id) {
             return;
-        }
-        if group.replica().lost().is_none() {
-            let now = repair.env.now();
-            if self.swept.get(&id).is_some_and(|last| now.since(*last) < SWEEP_PAUSE) {
-                return;
-            }
-            self.swept.insert(id, now);
         }
         let runs = Rc::new(Cell::new(true));
         let (ended, shared, group) = (runs.clone(), repair.clone(), group.clone());
         let task = repair.env.spawn(async move {
-            let replica = group.replica();
-            let refilled = match replica.lost() {
-                Some(_) => refill(&shared, &group).await,
-                None => Ok(()),
-            };
-            let is_full = matches!(refilled, Err(ResyncError::Full(_)));
-            // Free the lost part's old blocks if their space is needed or the refill is complete.
-            let swept = match is_full || replica.lost().is_none() {
-                true => replica.sweep().await.unwrap_or(0),
-                false => 0,
-            };
-            if is_full && swept == 0 {
+            end_rewritten(&shared, &group).await;
+            let is_full = matches!(refill(&shared, &group).await, Err(ResyncError::Full(_)));
+            if is_full && shared.pool.reclaim().await.unwrap_or(0) == 0 {
                 tracing::error!(replica = %id, "no space for what the map has lost: delete or trim \
                     volumes that are on this pool, or replace it by a larger one (`ballastctl pool \
                     replace`)");
@@ -181,20 +171,38 @@ impl Refills {
             }
             ended.set(false);
         });
-        self.running.insert(id, (runs, OwnedTask(task)));
+        self.0.insert(id, (runs, OwnedTask(task)));
+    }
+}
+
+/// Ends the losses that hosts have written over. For an only copy that is the one way.
+async fn end_rewritten(repair: &Repair, group: &Group) {
+    let replica = group.replica();
+    let size = repair.groups.volume_group(replica.group_id()).and_then(|member| {
+        let state = member.state();
+        // During an install the state lags behind the replica, and the volume may have grown.
+        (state.sequence() == replica.applied_sequence()).then(|| state.size())
+    });
+    if let Some(size) = size {
+        replica.end_rewritten_losses(size.div_ceil(BLOCK_SIZE_U64)).await;
     }
 }
 
 /// Pulls from each peer in turn, as one may have blocks that another lacks.
 async fn refill(repair: &Repair, group: &Group) -> Result<(), ResyncError> {
     let replica = group.replica();
+    let others = repair.groups.other_members(group);
+    if others.is_empty() || replica.lost().is_none() {
+        return Ok(());
+    }
     // An interrupted resync must not resume: it relies on the map as it was then.
     repair.broken.borrow_mut().remove(&replica.id());
     let resync = replica.resync(ResyncBase::Lost).await?;
     let index = replica.applied().map_or(0, |id| id.index);
-    for (peer, to) in repair.groups.other_members(group) {
+    for (peer, to) in others {
         let Some(lost) = replica.lost() else { break };
-        tracing::warn!(replica = %replica.id(), ?lost, %peer, "the extent map has lost blocks: fetching them from peers");
+        let (runs, first) = (lost.runs().count(), lost.runs().next().map(|(blocks, _)| blocks));
+        tracing::warn!(replica = %replica.id(), runs, ?first, %peer, "the extent map has lost blocks: fetching them from peers");
         let frame = Frame::plain(Kind::Call, 0, Tag::Pin.message(&PinAskV1 { index }));
         let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..frame };
         match fill(repair, group, &resync, peer, frame).await {
@@ -216,7 +224,7 @@ enum Stopped {
     Here(ResyncError),
 }
 
-/// Pulls the lost range from one peer, in block order.
+/// Pulls what is lost from one peer.
 async fn fill(
     repair: &Repair,
     group: &Group,
@@ -227,33 +235,53 @@ async fn fill(
     let source = Source::behind(repair, peer, &ask);
     let reply = repair.links.call(peer, Lane::Control, ask, PIN_MAX).await;
     let reply = reply.and_then(|reply| decode::<PinV1>(reply.body));
-    let PinV1 { transfer, sequence, snapshots } = reply.map_err(Stopped::Peer)?;
+    let PinV1 { transfer, sequence, snapshots, hidden } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
     if sequence < resync.since() {
         return Err(Stopped::Peer(refused("its pin is older than what is here")));
     }
-    resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, sequence);
+    let hidden = repair.accept_hidden(&hidden).await.map_err(Stopped::Peer)?;
+    resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
     reach(repair, group, sequence).await;
-    let replica = group.replica();
-    let mut last = None;
-    while let Some(lost) = replica.lost() {
-        let from =
-            last.filter(|it: &DiffCursor| it.block == lost.start).unwrap_or(lost.start.into());
-        let ask = ResyncPageAskV1::new(transfer, Sequence(0), from);
-        let mut page = source.pull(ask).await.map_err(Stopped::Peer)?;
-        last = page.cursor();
-        page.records.retain(|record| record.start < lost.end);
-        resync.put(page.records).await.map_err(Stopped::Here)?;
-        let next = page.next.unwrap_or(u64::MAX);
-        if (next, page.partly) <= (from.block, from.partly) {
+    pull_lost(group.replica(), resync, &source, transfer).await
+}
+
+/// Pulls the lost runs in block order. It steps over blocks that the peer refuses, as that may have
+/// lost them too. The steps double, because it may have lost very many.
+async fn pull_lost(
+    replica: &Replica,
+    resync: &Resync,
+    source: &Source<'_>,
+    transfer: u64,
+) -> Result<(), Stopped> {
+    let (mut at, mut step, mut refusals) = (DiffCursor::from(0), PAGE_BLOCKS, Vec::new());
+    let first_from = |block| Some(replica.lost()?.within(block..u64::MAX).next()?.0);
+    while let Some(lost) = first_from(at.block)
+        .filter(|it| it.start < BLOCKS_MAX && refusals.len() < REFILL_REFUSALS_MAX)
+    {
+        let from = if lost.start == at.block { at } else { lost.start.into() };
+        let mut page = match source.pull(ResyncPageAskV1::new(transfer, Sequence(0), from)).await {
+            Err(PeerError::Refused(reason)) if !reason.contains(PIN_DROPPED) => {
+                at = lost.end.min(from.block / PAGE_BLOCKS * PAGE_BLOCKS + step).into();
+                step = if at.block == lost.end { PAGE_BLOCKS } else { 2 * step };
+                refusals.push(reason);
+                continue;
+            }
+            page => page.map_err(Stopped::Peer)?,
+        };
+        let next = page.cursor().filter(|next| next.block < lost.end).unwrap_or(lost.end.into());
+        if (next.block, next.partly) <= (from.block, from.partly) {
             return Err(Stopped::Peer(refused("its pin goes back")));
         }
-        if !resync.found(next) {
+        page.records.retain(|record| record.start < lost.end);
+        resync.put(page.records).await.map_err(Stopped::Here)?;
+        if !resync.found(from.block..next.block) {
             // More of the map was lost meanwhile. A later attempt must fetch that too.
             return Ok(());
         }
+        (at, step) = (next, PAGE_BLOCKS);
     }
-    Ok(())
+    refusals.pop().map_or(Ok(()), |reason| Err(Stopped::Peer(PeerError::Refused(reason))))
 }
 
 /// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,

@@ -4,7 +4,7 @@
 //! If no peer has it, a leader purges its log up to that entry, and members that lack it get a
 //! resync; if the entry is not applied yet, the leader resigns instead. A suspect replica asks its
 //! leader to hand over, because it may catch up only under a newer term (hazard **lost-log-tail**).
-//! Damaged blocks that keep the cleaner from freeing a segment are fetched from a peer. Failed
+//! Damaged blocks that the cleaner has found are fetched from a peer. Failed
 //! repairs are retried in the next round.
 
 use std::collections::BTreeMap;
@@ -32,7 +32,7 @@ const ENTRIES_PER_ROUND: usize = 64;
 
 impl Repair {
     pub(crate) async fn run_replica_repair(self: Rc<Self>) {
-        let (mut held_up, mut refills) = (BTreeMap::new(), Refills::new());
+        let (mut held_up, mut refills) = (BTreeMap::new(), Refills::default());
         loop {
             let env = &self.env;
             resync::drop_stale(&self);
@@ -50,7 +50,7 @@ impl Repair {
         }
     }
 
-    /// Repairs blocks that the cleaner could not move or that a crash tore. Runs as its own task,
+    /// Repairs blocks that the cleaner found damaged or that a crash tore. Runs as its own task,
     /// because it may have to wait for space.
     pub(crate) async fn run_block_repair(self: Rc<Self>) {
         loop {
@@ -193,18 +193,18 @@ fn vote_lost(group: &Group) -> bool {
     matches!(group.replica().health(), Health::Suspect { vote_lost: true, .. })
 }
 
-/// Refills the lost part of the replica's map, and frees the space that it referenced. If the part
-/// is large and this replica leads, hands over to a member that can read it.
+/// Refills the lost part of the replica's map. If the part is large and this replica leads, hands
+/// over to a member that can read it.
 async fn refill(repair: &Rc<Repair>, group: &Group, refills: &mut Refills) {
-    let lost = group.replica().lost();
-    if lost.is_some() || group.replica().has_leaked() {
+    if group.replica().lost().is_some() {
         refills.keep(repair, group);
     }
     let Some(lost) = group.replica().lost_of_head() else { return };
     if let Some(term) = group.leading_term()
-        && lost.end - lost.start > SOON_BLOCKS
+        && lost.count() > SOON_BLOCKS
+        && !repair.groups.other_members(group).is_empty()
     {
-        tracing::warn!(replica = %group.replica().id(), term, ?lost, "the leader's extent map has lost blocks: transferring the leadership");
+        tracing::warn!(replica = %group.replica().id(), term, "the leader's extent map has lost blocks: transferring the leadership");
         repair.groups.pass_lead_on(group).await;
     }
 }

@@ -10,10 +10,11 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, ReplicaId, Sequence};
+use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
-    DiffChange, DiffCursor, DiffPage, Replica, Resync, ResyncBase, ResyncError, Snapshots,
+    DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
+    Snapshots,
 };
 use ballast_raft_store::types::{LogId, Vote};
 use ballast_volume::group::Group;
@@ -22,6 +23,7 @@ use openraft::raft::AppendEntriesRequest;
 use openraft::storage::Snapshot;
 
 use super::Repair;
+use super::fit::Share;
 use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
 use super::pages::{PIN_DROPPED, page_bytes};
 use super::reach::Reach;
@@ -60,6 +62,11 @@ impl Repair {
         if replica.lost().is_some() && sequence < replica.applied_sequence() {
             return Err(refused("the offer is older than the blocks that are lost here"));
         }
+        let hidden = self.accept_hidden(&offer.hidden).await?;
+        let Some(share) = self.share_for(&replica, offer.held_bytes) else {
+            replica.note_no_space_for_resync();
+            return Err(not_taken(self, &replica, ResyncError::Full(replica.id())).await);
+        };
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
         let source = Source {
@@ -69,8 +76,16 @@ impl Repair {
             from: frame.to,
             to: frame.from,
         };
-        let pulling =
-            Pulling { repair: self, source, transfer, sequence, snapshots, bytes: &bytes };
+        let pulling = Pulling {
+            repair: self,
+            source,
+            transfer,
+            sequence,
+            snapshots,
+            hidden,
+            share,
+            bytes: &bytes,
+        };
         let resync = pulling.complete(&replica).await?;
         let in_place = resync.is_in_place();
         let state = GroupSnapshot::Incoming { resync, state: offer.state, sequence };
@@ -83,6 +98,27 @@ impl Repair {
             "resync installed");
         counter::add(&self.resyncs, 1);
         Ok(installed.vote)
+    }
+
+    /// Decodes what a sender has hidden of a clone's base. The sender may have learnt of the level
+    /// that this takes before the pool here has.
+    pub(super) async fn accept_hidden(&self, runs: &[HiddenV1]) -> Result<Hidden, PeerError> {
+        if !runs.is_empty() && !self.pool.level().has(Feature::WideHoles) {
+            self.pool.raise_level(Feature::WideHoles.since()).await.map_err(refused)?;
+        }
+        Ok(Hidden::decode(runs))
+    }
+
+    /// Sets space aside for what a volume of `held_bytes` adds to the replica. `None` if the pool
+    /// does not have it.
+    fn share_for(&self, replica: &Replica, held_bytes: Option<u64>) -> Option<Share> {
+        // The replica's own count has neither leaked blocks nor those of an interrupted resync.
+        if replica.lost().is_some() || self.broken.borrow().contains_key(&replica.id()) {
+            return Some(Share::default());
+        }
+        let own = replica.used_bytes_max() + replica.history_bytes();
+        self.awaited
+            .take(held_bytes.unwrap_or(0).saturating_sub(own), self.pool.space_for_resyncs())
     }
 }
 
@@ -145,7 +181,7 @@ impl Incoming {
     ) -> Result<Self, PeerError> {
         let resync = replica.resync(base).await.map_err(refused)?;
         let lost = replica.lost().filter(|_| resync.is_in_place());
-        let (reach, applied) = (Reach::new(resync.since(), lost), replica.applied());
+        let (reach, applied) = (Reach::new(resync.since(), lost.as_ref()), replica.applied());
         let holes_from = resync.is_in_place().then_some(0);
         Ok(Self { resync, base, applied, reach, holes_from, sequence, kept_until: Instant(0) })
     }
@@ -216,6 +252,8 @@ struct Pulling<'a> {
     sequence: Sequence,
     /// The pin's snapshots.
     snapshots: Snapshots,
+    hidden: Hidden,
+    share: Share,
     /// Payload received, in bytes.
     bytes: &'a Cell<u64>,
 }
@@ -271,7 +309,7 @@ impl Pulling<'_> {
     }
 
     async fn all(&self, incoming: &mut Incoming) -> Result<(), Stopped> {
-        incoming.resync.expect(&self.snapshots, self.sequence);
+        incoming.resync.expect(&self.snapshots, &self.hidden, self.sequence);
         self.holes(incoming).await?;
         let (mut is_first, mut last) = (true, None);
         while let Some(gap) = incoming.reach.gap(self.sequence) {
@@ -284,11 +322,12 @@ impl Pulling<'_> {
             is_first = false;
             let more = page_bytes(&page);
             self.bytes.set(self.bytes.get() + more);
+            self.share.note_received(more);
             counter::add(&self.repair.resync_received, more);
             incoming.resync.put(page.records).await.map_err(Stopped::NotTaken)?;
             incoming.reach.filled(gap, page.next, self.sequence);
             let next = incoming.reach.gap(self.sequence).map_or(u64::MAX, |gap| gap.from);
-            incoming.resync.found(next);
+            incoming.resync.found(0..next);
         }
         Ok(())
     }

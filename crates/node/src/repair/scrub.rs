@@ -114,7 +114,10 @@ pub(crate) async fn read(
     let seen = replica.scrub(from, end, patience).await?;
     let mut unrepaired = Vec::new();
     for &damaged in &seen.damaged {
-        if !repair.repair_blocks(replica, vec![damaged]).await {
+        // Peers lack a version that was overwritten meanwhile, and nobody needs it.
+        if !repair.repair_blocks(replica, vec![damaged]).await
+            && replica.is_still_damaged(damaged).await
+        {
             unrepaired.push(damaged.block);
         }
     }

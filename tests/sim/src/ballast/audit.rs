@@ -8,32 +8,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
-use ballast_block::{ByteRange, GroupId, NodeId, SnapshotId};
+use ballast_block::{ByteRange, NodeId, SnapshotId};
 use ballast_cluster::{Volume, VolumePhase};
-use ballast_node::node::Node;
 use ballast_raft_store::replica::ReadError;
 use ballast_volume::volume_group::{OperationReply, VolumeGroup};
 
+use super::Ballast;
 use super::digest::{digest, digest_of};
-use super::{Act, Ballast};
-use crate::machine::Crash;
-use crate::nemesis::start_if_down;
 use crate::world::World;
 
 /// Pause between two attempts, in milliseconds.
 const AGAIN_MS: u64 = 200;
-
-/// Time for a node to start and to sweep its pools, in milliseconds.
-const SWEEP_MS: u64 = 5_000;
-
-/// What the faults of a run have done to the disks.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct Harm {
-    /// The node whose disk may have damage that is never repaired.
-    pub rotten: Option<NodeId>,
-    /// Whether other disks may have lost batch headers, which nothing restores.
-    pub has_lost_headers: bool,
-}
 
 enum Finding {
     /// May pass once the cluster has settled.
@@ -46,14 +31,20 @@ type Sums = BTreeMap<Option<SnapshotId>, u64>;
 
 impl Ballast {
     /// Waits up to `limit_ms` until every replica has exactly the snapshots of the cluster's state,
-    /// then compares their contents. The rotten node is compared only as far as it can be read.
+    /// then compares their contents. The `rotten` node, whose disk may have damage that is never
+    /// repaired, is compared only as far as it can be read.
     ///
     /// # Errors
     /// What is wrong.
-    pub async fn audit(&self, world: &World, harm: Harm, limit_ms: u64) -> Result<(), String> {
+    pub async fn audit(
+        &self,
+        world: &World,
+        rotten: Option<NodeId>,
+        limit_ms: u64,
+    ) -> Result<(), String> {
         let end = world.now_ms() + limit_ms;
         loop {
-            match self.audit_once(world, harm).await {
+            match self.audit_once(world, rotten).await {
                 Ok(()) => return Ok(()),
                 Err(Finding::Wrong(what)) => return Err(what),
                 Err(Finding::NotYet(what)) if world.now_ms() >= end => {
@@ -64,8 +55,7 @@ impl Ballast {
         }
     }
 
-    async fn audit_once(&self, world: &World, harm: Harm) -> Result<(), Finding> {
-        let rotten = harm.rotten;
+    async fn audit_once(&self, world: &World, rotten: Option<NodeId>) -> Result<(), Finding> {
         let is_up = |id: &NodeId| world.machine(*id).is_some_and(|it| it.is_running());
         let up: Vec<NodeId> = self.nodes().filter(is_up).collect();
         let nodes = up.iter().filter_map(|id| self.running(*id));
@@ -79,8 +69,8 @@ impl Ballast {
         for (volume, nodes) in settled {
             self.compare_sums(world, volume, &nodes, rotten).await?;
         }
-        for id in up.into_iter().filter(|id| Some(*id) != rotten) {
-            self.count_live(world, id, harm).await?;
+        for id in up {
+            self.count_live(world, id).await?;
         }
         Ok(())
     }
@@ -145,53 +135,24 @@ impl Ballast {
         Ok(())
     }
 
-    /// Checks that the segments of each pool keep exactly the blocks that its maps refer to.
-    async fn count_live(&self, world: &World, id: NodeId, harm: Harm) -> Result<(), Finding> {
+    /// Checks that the segments of each pool keep exactly the blocks that its maps and logs hold.
+    async fn count_live(&self, world: &World, id: NodeId) -> Result<(), Finding> {
         for shard in self.shards() {
             let counted = self.call(world, id, shard, |node| async move {
                 // Only a checkpoint disposes of the map of an installed resync.
                 node.pool().checkpoint().await?;
-                match has_unapplied_stray(&node) {
-                    true => Ok(None),
-                    false => node.pool().count_live().await.map(Some),
-                }
+                node.pool().count_live().await
             });
             match counted.await {
-                Some(Ok(None)) => {}
-                Some(Ok(Some(Some((by_maps, by_segments))))) if by_maps == by_segments => {}
+                Some(Ok(Some((held, live)))) if held == live => {}
                 other => {
-                    let what = format!("{id} {shard}: live blocks by maps and segments: {other:?}");
-                    if self.shard(id, shard).is_some_and(|node| node.pool().awaits_sweep()) {
-                        self.let_sweep(world, id).await;
-                        let node = self.shard(id, shard);
-                        if harm.has_lost_headers && node.as_ref().is_some_and(has_swept_in_vain) {
-                            continue;
-                        }
-                    }
+                    let what = format!("{id} {shard}: blocks that are held, and live: {other:?}");
                     return Err(Finding::NotYet(what));
                 }
             }
         }
         Ok(())
     }
-
-    /// Lets the pools of an idle node finish their sweep. It leaves out segments that are open or
-    /// hold retained log, and an idle pool neither fills the former nor purges the latter. A
-    /// restart closes the open segments, and begins the next pass.
-    async fn let_sweep(&self, world: &World, id: NodeId) {
-        self.act(world, id, Act::PurgeLogs).await;
-        self.act(world, id, Act::Stop).await;
-        world.machine(id).expect("a node").crash(Crash::Kill);
-        start_if_down(self, world, id);
-        world.sleep_ms(SWEEP_MS).await;
-    }
-}
-
-/// Whether a sweep is still open although it could visit every segment. It finds the owners of
-/// blocks in batch headers, so those behind a damaged one stay until their segment is cleaned.
-fn has_swept_in_vain(node: &Node) -> bool {
-    let (_, has_segments_in_use) = node.pool().segments().used_before(u64::MAX);
-    node.pool().awaits_sweep() && !has_segments_in_use
 }
 
 fn has_history(volume: &Volume) -> bool {
@@ -250,14 +211,4 @@ async fn snapshot_sum(member: &VolumeGroup, id: SnapshotId, size: u64) -> Result
         }
     }
     Ok(sum)
-}
-
-/// Whether the disk has lost the removal of a replica whose log nobody will apply any more.
-fn has_unapplied_stray(node: &Node) -> bool {
-    let state = node.admin().cluster_state();
-    node.pool().replicas().iter().any(|replica| {
-        let group_id = replica.group_id();
-        let is_known = group_id == GroupId::CLUSTER || state.volume_of_group(group_id).is_some();
-        !is_known && replica.last() > replica.applied()
-    })
 }

@@ -1,6 +1,7 @@
 //! Checks a node for problems that hosts cannot see: damage that no fault caused, and queues over
 //! their limits.
 
+use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
 use ballast_node::limits::{PEER_QUEUE_BYTES_MAX, READ_CACHE_BYTES};
 use ballast_node::node::Node;
@@ -53,6 +54,12 @@ pub(super) fn over_limit_on(node: &Node, sizes: Sizes, calm: bool) -> Option<Str
     }
     if calm && stats.retained_bytes > retained {
         return Some(over("retained log", stats.retained_bytes, retained));
+    }
+    // Overwritten blocks count as live until they are merged.
+    let budget = node.pool().budget();
+    let live_max = (budget.most_blocks + budget.unmerged_blocks) * BLOCK_SIZE_U64;
+    if calm && stats.space.live > live_max {
+        return Some(over("live data", stats.space.live, live_max));
     }
     let differing = node.admin().scrubbed().differing;
     if differing > 0 {

@@ -61,6 +61,11 @@ impl Ballast {
         self.0.replacements.borrow_mut().extend(replacement.map(|member| (id, member)));
     }
 
+    /// Gives the pools that the machine formats from now on this size.
+    pub fn format_with(&self, id: NodeId, bytes: u64) {
+        self.0.pool_bytes.borrow_mut().insert(id, bytes);
+    }
+
     /// Formats each pool once, as an administrator would, not at every start.
     async fn format(&self, env: &SimEnv) {
         let id = env.node();
@@ -68,7 +73,8 @@ impl Ballast {
             if self.0.formatted.borrow().contains(&(id, shard)) {
                 continue;
             }
-            let (config, bytes) = (self.config(id, shard), Some(self.0.sizes.pool_bytes));
+            let bytes = self.0.pool_bytes.borrow().get(&id).copied();
+            let (config, bytes) = (self.config(id, shard), bytes.or(Some(self.0.sizes.pool_bytes)));
             let replacement = self.0.replacements.borrow().get(&id).copied();
             // Retry if the disk happens to be failing writes, as an administrator would.
             for tries in 1.. {

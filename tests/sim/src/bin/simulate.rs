@@ -105,6 +105,8 @@ const PLANTS: &[(&str, Plant)] = &[
     ("early-ack", Plant::Bug(PlantedBug::EarlyAck)),
     ("skipped-read-gate", Plant::Bug(PlantedBug::SkippedReadGate)),
     ("live-block-freed", Plant::Bug(PlantedBug::LiveBlockFreed)),
+    ("collector-skips-log", Plant::Bug(PlantedBug::CollectorSkipsLog)),
+    ("older-version-for-lost", Plant::Bug(PlantedBug::OlderVersionForLost)),
     ("early-checkpoint", Plant::Bug(PlantedBug::EarlyCheckpoint)),
     ("loose-formatting", Plant::Bug(PlantedBug::LooseFormatting)),
     ("epochs-anew", Plant::Bug(PlantedBug::EpochsAnew)),

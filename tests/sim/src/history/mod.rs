@@ -16,7 +16,7 @@ use ballast_block::{NodeId, ShardId, SnapshotId, VolumeId};
 use ballast_node::admin::AdminError;
 
 pub use self::random::Administrator;
-use crate::ballast::{Ballast, Harm, volume_name};
+use crate::ballast::{Ballast, volume_name};
 use crate::coverage::Mark;
 use crate::env::SimEnv;
 use crate::host::islands::Layout;
@@ -131,8 +131,8 @@ impl History {
     ///
     /// # Errors
     /// What is wrong.
-    pub async fn audit(&self, harm: Harm, limit_ms: u64) -> Result<(), String> {
-        self.ballast.audit(&self.world, harm, limit_ms).await
+    pub async fn audit(&self, rotten: Option<NodeId>, limit_ms: u64) -> Result<(), String> {
+        self.ballast.audit(&self.world, rotten, limit_ms).await
     }
 
     /// The first guarantee that a snapshot was seen to break.

@@ -5,7 +5,6 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 
 use super::{PATIENCE_MS, Scene};
-use crate::ballast::Harm;
 use crate::history::{History, Source, Taken};
 use crate::host::islands::Layout;
 
@@ -88,7 +87,7 @@ impl Scene {
     /// Checks that all replicas have the same snapshots and clones, and reads every snapshot.
     pub async fn audit(&self) {
         let Some(history) = self.history.get() else { return };
-        if let Err(wrong) = history.audit(Harm::default(), PATIENCE_MS).await {
+        if let Err(wrong) = history.audit(None, PATIENCE_MS).await {
             panic!("{wrong}");
         }
         for taken in history.snapshots() {

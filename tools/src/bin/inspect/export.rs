@@ -9,14 +9,14 @@ use std::process::ExitCode;
 
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::{BlockRange, GroupId, SnapshotId};
-use ballast_cluster::ClusterState;
+use ballast_cluster::{ClusterState, Command};
 use ballast_env::Env;
 use ballast_env::linux::LinuxShard;
 use ballast_raft_store::pool::OpenPoolError;
 use ballast_raft_store::replica::{ReadContent, Replica, Salvaged};
 use ballast_raft_store::salvage::SalvagedPool;
 use ballast_raft_store::stream::OpenStoreError;
-use ballast_volume::offline::{OfflineVolume, replay_log};
+use ballast_volume::offline::{OfflineVolume, replay_log, unapplied_commands};
 use clap::Args;
 use futures_util::{StreamExt, stream};
 
@@ -88,15 +88,18 @@ impl Copy {
         self.replica.descriptor().volume.to_string()
     }
 
+    /// Whether only its snapshots are left.
+    pub fn is_deleted(&self) -> bool {
+        self.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended())
+    }
+
     /// The snapshot of that name or id; `None` for the volume itself.
     fn select_snapshot(&self, snapshot: Option<&str>) -> Result<Option<&Kept>, String> {
         let is = |kept: &&Kept| {
             kept.name.as_deref() == snapshot || Some(&*kept.id.to_string()) == snapshot
         };
         let problem = match snapshot {
-            None if !self.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended()) => {
-                return Ok(None);
-            }
+            None if !self.is_deleted() => return Ok(None),
             None => "was deleted; give --snapshot with one of its snapshots".to_owned(),
             Some(wanted) => match self.snapshots.iter().find(is) {
                 Some(kept) => return Ok(Some(kept)),
@@ -135,7 +138,12 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
         print!("{}", list(&copies, &asked.output));
         return Ok(ExitCode::SUCCESS);
     };
-    let found: Vec<&Copy> = copies.iter().filter(|copy| copy.is(wanted)).collect();
+    let mut found: Vec<&Copy> = copies.iter().filter(|copy| copy.is(wanted)).collect();
+    // A deleted volume may stay beside a new one of its name.
+    let has_it = |copy: &&Copy| copy.select_snapshot(asked.snapshot.as_deref()).is_ok();
+    if found.iter().any(has_it) {
+        found.retain(has_it);
+    }
     let [copy] = found[..] else {
         let problem = match found.len() {
             0 => format!("no volume {wanted:?} here; the pool has"),
@@ -151,7 +159,7 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
     let snapshot = snapshot.map(|kept| kept.id);
     let mut image = Image::create(path, volume.size, asked.force, &asked.pool)?;
     let mut report = Report::new(&pool, copy, volume, snapshot);
-    let written = write(copy, snapshot, volume.size, &mut image, &mut report).await;
+    let written = write(copy, snapshot, volume, &mut image, &mut report).await;
     written
         .and_then(|()| image.finish())
         .map_err(|error| format!("{}: {error}; what was written is not whole", path.display()))?;
@@ -163,8 +171,10 @@ async fn export(env: &Env, asked: &Export) -> Result<ExitCode, String> {
 async fn copies_of(pool: &SalvagedPool) -> Vec<Copy> {
     let (cluster, volumes): (Vec<_>, Vec<_>) =
         pool.replicas().into_iter().partition(|replica| replica.group_id() == GroupId::CLUSTER);
-    // Only the cluster's state has the names of snapshots, and here as of the last checkpoint.
-    let cluster = cluster.last().and_then(|it| ClusterState::decode(&it.applied_state()).ok());
+    let cluster = match cluster.last() {
+        Some(member) => cluster_state(pool, member).await,
+        None => None,
+    };
     let name = |id| {
         let (_, snapshot) = cluster.as_ref()?.snapshot(id)?;
         snapshot.is_listed().then(|| snapshot.name.clone())
@@ -180,6 +190,19 @@ async fn copies_of(pool: &SalvagedPool) -> Vec<Copy> {
         copies.push(Copy { replica, volume, snapshots });
     }
     copies
+}
+
+/// The cluster's state at the end of this copy of its log: only it has the names of snapshots.
+/// `None` if that copy is damaged, because a name may have gone to another snapshot since.
+async fn cluster_state(pool: &SalvagedPool, member: &Replica) -> Option<ClusterState> {
+    let mut state = match member.applied_state() {
+        saved if saved.is_empty() => ClusterState::new(pool.info().cluster),
+        saved => ClusterState::decode(&saved).ok()?,
+    };
+    for command in unapplied_commands(member).await? {
+        state.apply(Command::decode(&command).ok()?);
+    }
+    Some(state)
 }
 
 /// What to do about a pool that can't be opened.
@@ -203,21 +226,17 @@ fn explained(error: &OpenPoolError) -> String {
 async fn write(
     copy: &Copy,
     snapshot: Option<SnapshotId>,
-    size: u64,
+    volume: &OfflineVolume,
     image: &mut Image,
     report: &mut Report,
 ) -> io::Result<()> {
+    let size = volume.size;
     let blocks = size.div_ceil(BLOCK_SIZE_U64);
     let ranges = (0..blocks).step_by(STEP as usize).map(|start| {
         let count = (blocks - start).min(u64::from(STEP));
         BlockRange::new(start, count as u32)
     });
-    let read = |range: BlockRange| async move {
-        match snapshot {
-            Some(id) => (range, copy.replica.salvage_snapshot(id, range).await),
-            None => (range, copy.replica.salvage(range).await),
-        }
-    };
+    let read = |range| async move { (range, volume.salvage(&copy.replica, snapshot, range).await) };
     let mut parts = stream::iter(ranges).map(read).buffered(DEPTH);
     let mut progress = Progress::new(blocks);
     while let Some((range, parts)) = parts.next().await {

@@ -4,9 +4,7 @@ use std::fmt::Write;
 use std::path::Path;
 
 use ballast_block::SnapshotId;
-use ballast_raft_store::replica::Health;
 use ballast_raft_store::salvage::SalvagedPool;
-use ballast_raft_store::stream::Finding;
 use ballast_raft_store::types::{LogId, term_of};
 use ballast_volume::offline::OfflineVolume;
 use serde_json::{Value, json};
@@ -41,16 +39,7 @@ impl Report {
         volume: &OfflineVolume,
         snapshot: Option<SnapshotId>,
     ) -> Self {
-        let mut doubts = copy.replica.map_problems();
-        if copy.replica.health() != Health::Good {
-            let lost = pool.findings().iter().any(|it| matches!(it, Finding::BatchesLost { .. }));
-            let why = if lost { "records of its log are damaged" } else { "it was damaged before" };
-            doubts.push(format!("later entries may be missing: {why}"));
-        }
-        if copy.replica.is_partly_resynced() && snapshot.is_none() {
-            doubts.push("it was catching up: blocks are of different moments".into());
-        }
-        doubts.extend(volume.stopped.iter().map(|why| format!("its log ends early: {why}")));
+        let doubts = volume.doubts(&copy.replica, snapshot);
         Self {
             node: pool.info().node.to_string(),
             replica: copy.replica.id().to_string(),
@@ -131,15 +120,26 @@ impl Report {
             let head = if *kept { "OLDER?" } else { "MISSING" };
             line(head, format!("{bytes} bytes at {offset}: {problem}"));
         }
-        let lost: u64 = self.gaps.iter().filter(|gap| !gap.kept).map(|gap| gap.bytes).sum();
-        line(
-            "written",
-            match self.is_complete() {
-                true => format!("{}, complete", file.display()),
-                false => format!("{}, NOT complete: {lost} bytes are missing", file.display()),
-            },
-        );
+        line("written", format!("{}, {}", file.display(), self.verdict()));
         text
+    }
+
+    fn verdict(&self) -> String {
+        let bytes = |kept| -> u64 {
+            self.gaps.iter().filter(|gap| gap.kept == kept).map(|gap| gap.bytes).sum()
+        };
+        let (lost, older) = (bytes(false), bytes(true));
+        let wrong = [
+            (lost > 0).then(|| format!("{lost} bytes are missing")),
+            (older > 0).then(|| format!("{older} bytes may be older")),
+            (!self.doubts.is_empty()).then(|| "all of it is in doubt".to_owned()),
+        ];
+        match self.is_complete() {
+            true => "complete".to_owned(),
+            false => {
+                format!("NOT complete: {}", Vec::from_iter(wrong.into_iter().flatten()).join(", "))
+            }
+        }
     }
 }
 
@@ -161,7 +161,7 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             json!({
                 "volume": copy.name(), "id": copy.id(), "replica": copy.replica.id().to_string(),
                 "size": volume.ok().map(|it| it.size), "problem": volume.err(),
-                "deleted": volume.is_ok_and(|it| it.snapshots.has_ended()),
+                "deleted": copy.is_deleted(),
                 "snapshots": copy.snapshots.iter().map(
                     |it| json!({"id": it.id.to_string(), "name": it.name, "size": it.size})
                 ).collect::<Vec<_>>(),
@@ -182,8 +182,7 @@ pub fn list<'a>(copies: impl IntoIterator<Item = &'a Copy>, output: &str) -> Str
             Err(problem) => ("?".into(), problem.clone()),
         };
         let replica = copy.replica.id().to_string();
-        let is_deleted = copy.volume.as_ref().is_ok_and(|it| it.snapshots.has_ended());
-        let last = if is_deleted { last + ", deleted" } else { last };
+        let last = if copy.is_deleted() { last + ", deleted" } else { last };
         text += &row(copy.name(), &copy.id(), &replica, &size, &last);
         for kept in &copy.snapshots {
             let name = format!("  {}", kept.name.as_deref().unwrap_or("?"));

@@ -1,0 +1,213 @@
+//! What a map has lost with its unreadable pages.
+//!
+//! A map gives up only the page that it can't read. It then lacks some versions of some blocks, and
+//! every version that it still has is a real one. So a block is known again once it has a version
+//! that is newer than all that are missing, or once a peer has supplied those.
+
+use std::ops::Range;
+
+use ballast_block::{BlockRange, Sequence};
+
+use crate::ExtentMap;
+use crate::block_runs::BlockRuns;
+use crate::delta::ChangeKind;
+use crate::directory::{Slot, Slots};
+use crate::limits::LOST_RUNS_MAX;
+use crate::lookup::{Best, HEAD};
+use crate::merge::Prune;
+use crate::page::PageKind;
+use crate::state::{State, range_of};
+use crate::types::{FreedSink, MapError, PageAddress, PageIo};
+use crate::version::RANGE_BLOCKS;
+
+/// Which versions of a block may be missing.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Loss {
+    /// None that is newer than this.
+    pub upto: Sequence,
+    /// Only snapshots and pins before this sequence showed them; `None` if the head may have.
+    pub before: Option<Sequence>,
+    /// Only the last changes are missing, so what the map shows is worth salvaging.
+    pub is_recent: bool,
+}
+
+impl Loss {
+    /// Whether it concerns the snapshot or pin at `at`; `None` is the head.
+    pub fn concerns(self, at: Option<Sequence>) -> bool {
+        self.before.is_none_or(|end| at.is_some_and(|at| at < end))
+    }
+
+    fn and(self, other: Self) -> Self {
+        Self {
+            upto: self.upto.max(other.upto),
+            before: self.before.zip(other.before).map(|(one, other)| one.max(other)),
+            is_recent: self.is_recent && other.is_recent,
+        }
+    }
+}
+
+/// The blocks of which a map may lack versions.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LostBlocks(BlockRuns<Loss>);
+
+impl LostBlocks {
+    /// Whether there are none.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// All of them, in ascending runs.
+    pub fn runs(&self) -> impl DoubleEndedIterator<Item = (Range<u64>, Loss)> {
+        self.0.iter()
+    }
+
+    /// Those among `blocks`.
+    pub fn within(&self, blocks: Range<u64>) -> impl Iterator<Item = (Range<u64>, Loss)> {
+        self.0.within(blocks)
+    }
+
+    /// Their number.
+    pub fn count(&self) -> u64 {
+        self.runs().map(|(run, _)| run.end - run.start).sum()
+    }
+
+    /// Adds blocks. Beyond [`LOST_RUNS_MAX`], those between the closest runs count as lost too.
+    pub fn add(&mut self, blocks: Range<u64>, loss: Loss) {
+        self.0.add(blocks, loss, Loss::and);
+        let mut widest_gap = RANGE_BLOCKS;
+        while self.0.len() > LOST_RUNS_MAX {
+            self.0.join(|gap, one, next| (gap <= widest_gap).then(|| one.and(next)));
+            widest_gap = widest_gap.saturating_mul(2);
+        }
+    }
+
+    /// Takes blocks off whose versions are all there again. Returns whether it did: it does not if
+    /// that splits a run and there are too many.
+    pub fn remove(&mut self, blocks: Range<u64>) -> bool {
+        let mut left = self.0.clone();
+        left.remove(blocks);
+        let fits = left.len() <= LOST_RUNS_MAX;
+        if fits {
+            self.0 = left;
+        }
+        fits
+    }
+
+    /// Notes that the head knows `blocks` again, and so does every snapshot from `since` on.
+    pub fn end_for_head(&mut self, blocks: Range<u64>, since: Sequence) {
+        for (run, loss) in self.within(blocks).collect::<Vec<_>>() {
+            if loss.before.is_none() && self.remove(run.clone()) {
+                self.add(run, Loss { before: Some(since), ..loss });
+            }
+        }
+    }
+
+    /// Keeps those that the snapshot or pin at `at` has lost; `None` is the head. A later one has
+    /// lost no more than an earlier one.
+    pub fn keep_those_of(&mut self, at: Option<Sequence>) {
+        self.0.retain(|loss| loss.concerns(at));
+    }
+}
+
+impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
+    /// Abandons the unreadable page at `at`, of the 256 blocks from `first` on. The map no longer
+    /// knows which payload the page referred to. `None` if it was abandoned or replaced already.
+    pub fn lose(&self, first: u64, at: PageAddress) -> Option<Loss> {
+        let (uncached, loss) = self.state.borrow_mut().lose_page(range_of(first), at)?;
+        self.cache.subtract(uncached);
+        Some(loss)
+    }
+
+    /// The sequence of the version that each block of `range` shows, now or at a pinned sequence;
+    /// 0 for a block without one.
+    ///
+    /// # Errors
+    /// [`MapError`].
+    pub async fn sequences(
+        &self,
+        at: Option<Sequence>,
+        range: BlockRange,
+    ) -> Result<Vec<Sequence>, MapError> {
+        self.with_pages(|state, loaded| {
+            let mut best = vec![Best::NONE; range.count as usize];
+            state.look(at.map_or(HEAD, |at| at.0), range, loaded, &mut best)?;
+            Ok(best.into_iter().map(|best| Sequence(best.sequence)).collect())
+        })
+        .await
+    }
+
+    /// Merges the changes of the range that has `block`.
+    ///
+    /// # Errors
+    /// As [`Self::merge`].
+    pub async fn merge_at(&self, block: u64) -> Result<(), MapError> {
+        self.merge_range(range_of(block), Prune::Changed).await
+    }
+}
+
+impl State {
+    /// Returns the bytes that left the cache, and what the range has lost.
+    fn lose_page(&mut self, range: u32, at: PageAddress) -> Option<(usize, Loss)> {
+        let pages = self.directory.range(range)?;
+        let is_it = |slot: &Slot| !slot.dirty && slot.at == at;
+        let (nth, newest) = (pages.slots().iter().position(is_it)?, pages.newest);
+        let mut slots = pages.slots().to_vec();
+        let lost = slots.remove(nth);
+        self.directory.range_mut(range).slots = Slots::from_vec(slots);
+        self.directory.leaf_mut(range).dirty = true;
+        self.superseded.push(at);
+        self.note_history(range);
+        self.usage.changed(range);
+        let uncached = lost.page.map_or(0, |page| page.memory());
+        self.clean_bytes -= uncached;
+        let (upto, before) = if lost.kind == PageKind::Chunk {
+            let end = lost.label.highest().min(newest);
+            (end.saturating_sub(1), Some(Sequence(end)))
+        } else {
+            self.keep_trims(range);
+            (newest, None)
+        };
+        Some((uncached, Loss { upto: Sequence(upto), before, is_recent: false }))
+    }
+
+    /// Makes the unmerged trims of a range leave tombstones, although what they hide is lost.
+    fn keep_trims(&mut self, range: u32) {
+        let changes = self.directory.delta(range).into_iter().flat_map(|delta| delta.changes());
+        let narrow = changes.filter(|change| change.kind == ChangeKind::Trim);
+        let narrow = narrow.map(|change| (change.sequence, (change.start, change.last)));
+        let wide = self.wide.iter().filter_map(|wide| Some((wide.sequence, wide.within(range)?)));
+        for (sequence, (start, last)) in narrow.chain(wide).collect::<Vec<_>>() {
+            let first = u64::from(range) * RANGE_BLOCKS + u64::from(start);
+            self.trim(sequence, first, u64::from(last - start) + 1, true);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const HEAD_PAGE: Loss = Loss { upto: Sequence(7), before: None, is_recent: false };
+
+    #[test]
+    fn blocks_between_two_lost_pages_are_not_lost() {
+        let mut lost = LostBlocks::default();
+        lost.add(512..768, HEAD_PAGE);
+        lost.add(12_800..13_056, HEAD_PAGE);
+        assert_eq!((lost.count(), lost.within(768..12_800).count()), (512, 0));
+        lost.end_for_head(512..768, Sequence(20));
+        lost.keep_those_of(Some(Sequence(19)));
+        assert_eq!(lost.count(), 512);
+        lost.keep_those_of(Some(Sequence(20)));
+        assert_eq!(lost.runs().collect::<Vec<_>>(), [(12_800..13_056, HEAD_PAGE)]);
+    }
+
+    #[test]
+    fn too_many_runs_are_joined_and_none_is_forgotten() {
+        let mut lost = LostBlocks::default();
+        let starts = || (0..3 * LOST_RUNS_MAX as u64).map(|nth| nth * nth * RANGE_BLOCKS);
+        starts().for_each(|start| lost.add(start..start + 1, HEAD_PAGE));
+        assert!(lost.runs().count() <= LOST_RUNS_MAX);
+        assert!(starts().all(|start| lost.within(start..start + 1).count() == 1));
+    }
+}

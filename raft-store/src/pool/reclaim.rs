@@ -1,0 +1,190 @@
+//! The collector of leaked blocks: payload that counts as live although nothing refers to it. Not
+//! on the path of a write.
+//!
+//! Blocks leak when a page of a map can't be read, and when the process ends before an unused map
+//! is wiped. Whoever may have caused that calls [`Leaks::suspect`]. A pass then notes what is live,
+//! strikes off all that a log, a repair or a map holds, and frees the rest. It reads the maps only,
+//! so it needs no batch header, and works in open segments and on an idle pool.
+//!
+//! The pool goes on meanwhile. What is appended later is not among the noted blocks. Those can pass
+//! only from a log or a repair into a map, and from a resync's map into the replica's, so they are
+//! struck off in that order. A map that is given up frees its blocks itself, and the pass waits for
+//! that: a second free could hit reused space (hazard **segment-reuse**).
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_env::planted::PlantedBug;
+use ballast_extent_map::{MapError, Place};
+use tokio::sync::{Mutex, Notify};
+
+use crate::limits::{KEEPER_PERIOD_MS, RECLAIM_TIME_ONE_IN};
+use crate::pool::CheckpointError;
+use crate::pool::budget::Pressure;
+use crate::pool::relink::relink;
+use crate::pool::shared::Shared;
+use crate::replica::core::{Map, ReplicaInner};
+use crate::segment::LiveSet;
+
+const PERIOD: Duration = Duration::from_millis(KEEPER_PERIOD_MS);
+
+/// Whether a pool may have leaked blocks.
+#[derive(Default)]
+pub(crate) struct Leaks {
+    suspicions: Cell<u64>,
+    /// The value of `suspicions` when the last complete pass began.
+    cleared: Cell<u64>,
+    suspected: Notify,
+    one_pass: Mutex<()>,
+    /// Blocks that repairs have written and no map has yet.
+    repairs: RefCell<BTreeSet<Place>>,
+}
+
+/// Keeps the collector from a block until it is dropped.
+pub(crate) struct Held<'a>(&'a Leaks, Place);
+
+impl Drop for Held<'_> {
+    fn drop(&mut self) {
+        self.0.repairs.borrow_mut().remove(&self.1);
+    }
+}
+
+impl Leaks {
+    /// Asks for a pass that begins after this call.
+    pub fn suspect(&self) {
+        self.suspicions.set(self.suspicions.get() + 1);
+        self.suspected.notify_one();
+    }
+
+    pub fn may_exist(&self) -> bool {
+        self.suspicions.get() > self.cleared.get()
+    }
+
+    pub fn hold(&self, place: Place) -> Held<'_> {
+        self.repairs.borrow_mut().insert(place);
+        Held(self, place)
+    }
+}
+
+/// Runs until the pool stops.
+pub(crate) async fn collect(shared: Rc<Shared>) {
+    let env = shared.streams.env().clone();
+    // Maps become stale only when the pool is opened.
+    let no_pass = shared.leaks.one_pass.lock().await;
+    if let Err(error) = relink(&shared).await {
+        tracing::error!(%error, "cannot search for the moves that an extent map has lost");
+    }
+    drop(no_pass);
+    while shared.check().is_ok() {
+        let mut is_stale = false;
+        for replica in shared.all() {
+            is_stale |= replica.end_staleness().await;
+        }
+        let begun = env.now();
+        if !shared.leaks.may_exist() && !is_stale {
+            shared.leaks.suspected.notified().await;
+            continue;
+        }
+        if shared.leaks.may_exist()
+            && is_wanted(&shared)
+            && let Err(error) = pass(&shared, is_wanted).await
+        {
+            tracing::error!(%error, "cannot reclaim leaked blocks");
+        }
+        let took = env.now().since(begun);
+        // The refill of a stale map leaks as fast as it writes, so a crowded pool has no pause.
+        let rest = if shared.is_crowded() { PERIOD } else { took * RECLAIM_TIME_ONE_IN };
+        env.sleep(rest.max(PERIOD)).await;
+    }
+}
+
+/// The payload of lost pages may be the last copy, so it stays while its space is not needed.
+fn is_wanted(shared: &Shared) -> bool {
+    shared.is_crowded()
+        || shared.pressure() >= Pressure::Pressed
+        || shared.replicas.borrow().values().all(|one| one.losses.is_empty())
+}
+
+/// Frees all leaked blocks and returns their number, unless that is no longer `wanted` at the end.
+pub(crate) async fn pass(
+    shared: &Rc<Shared>,
+    wanted: fn(&Shared) -> bool,
+) -> Result<u64, CheckpointError> {
+    let (leaks, segments) = (&shared.leaks, shared.streams.segments());
+    let _one = leaks.one_pass.lock().await;
+    let (suspicions, replicas, mut unheld) =
+        (leaks.suspicions.get(), shared.all(), segments.live_set());
+    leaks.repairs.borrow().iter().for_each(|place| unheld.remove(*place, 1));
+    if !shared.streams.env().is_planted(PlantedBug::CollectorSkipsLog) {
+        let unapplied = replicas.iter().flat_map(|replica| replica.unapplied_payload());
+        unapplied.for_each(|(place, count)| unheld.remove(place, count));
+    }
+    for replica in replicas {
+        while !replica.dropped.get() && !strike_off_maps(&replica, &mut unheld).await {
+            shared.check()?;
+            shared.streams.env().sleep(PERIOD).await;
+        }
+    }
+    let _no_map_ends = loop {
+        let no_map_ends = shared.checkpointing.lock().await;
+        shared.check()?;
+        if !shared.unused_maps.exist() {
+            break no_map_ends;
+        }
+        drop(no_map_ends);
+        match shared.unused_maps.can_be_freed() {
+            true => shared.checkpoint().await?,
+            false => shared.streams.env().sleep(PERIOD).await,
+        }
+    };
+    if !wanted(shared) {
+        return Ok(0);
+    }
+    let freed = segments.mark_all_dead(&unheld);
+    leaks.cleared.set(suspicions);
+    if freed > 0 {
+        tracing::warn!(freed, "reclaimed leaked blocks");
+        shared.work.notify_one();
+    }
+    Ok(freed)
+}
+
+/// Returns whether it got through the replica's maps. If not, it must begin again.
+async fn strike_off_maps(replica: &ReplicaInner, unheld: &mut LiveSet) -> bool {
+    if let Some(resync) = replica.resync.current() {
+        let is_usable =
+            || replica.resync.is(&resync) && !resync.installed.get() && !resync.damaged.get();
+        let note = |error: &MapError| replica.note_resync_damage(&resync, error);
+        if !strike_off(&resync.map, is_usable, note, unheld).await {
+            return false;
+        }
+    }
+    let map = replica.map();
+    let is_usable = || replica.alive().is_ok() && Rc::ptr_eq(&map, &replica.map());
+    strike_off(&map, is_usable, |error| replica.note_map_damage(error), unheld).await
+}
+
+/// `note_damage` gives up the page that can't be read, or the whole map.
+async fn strike_off(
+    map: &Map,
+    is_usable: impl Fn() -> bool,
+    note_damage: impl Fn(&MapError),
+    unheld: &mut LiveSet,
+) -> bool {
+    let mut from = 0;
+    while is_usable() {
+        let step = map.next_places(from).await;
+        match step {
+            _ if !is_usable() => break,
+            Ok(None) => return true,
+            Ok(Some((next, places))) => {
+                places.into_iter().for_each(|place| unheld.remove(place, 1));
+                from = next;
+            }
+            Err(error) => note_damage(&error),
+        }
+    }
+    false
+}

@@ -1,0 +1,245 @@
+//! The small parts of a replica's state. Each keeps its fields to itself, and none does I/O.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+
+use ballast_block::{Sequence, SnapshotId};
+
+use crate::limits::{TORN_BLOCKS_MAX, UNMOVED_BLOCKS_MAX};
+use crate::replica::resync::ResyncState;
+use crate::replica::{DamagedBlock, Snapshots};
+use crate::types::{LogId, StoredMembership};
+
+/// How far the replica's records have got on their way to the disk.
+#[derive(Default)]
+pub(crate) struct Records {
+    last_op: Cell<u64>,
+    durable: Cell<Option<LogId>>,
+    has_unsaved_hint: Cell<bool>,
+}
+
+impl Records {
+    /// The operation number of the last record.
+    pub fn last_op(&self) -> u64 {
+        self.last_op.get()
+    }
+
+    pub fn note_op(&self, op: u64) {
+        self.last_op.set(op);
+    }
+
+    /// The last entry that is durable here.
+    pub fn durable(&self) -> Option<LogId> {
+        self.durable.get()
+    }
+
+    pub fn note_durable(&self, upto: Option<LogId>) {
+        self.durable.set(self.durable.get().max(upto));
+    }
+
+    pub fn note_truncated(&self, last: Option<LogId>) {
+        self.durable.set(self.durable.get().min(last));
+    }
+
+    /// Whether the commit hint has changed since it was last appended.
+    pub fn has_unsaved_hint(&self) -> bool {
+        self.has_unsaved_hint.get()
+    }
+
+    pub fn note_hint_changed(&self) {
+        self.has_unsaved_hint.set(true);
+    }
+
+    pub fn note_hint_saved(&self) {
+        self.has_unsaved_hint.set(false);
+    }
+}
+
+/// The replica in the last durable checkpoint.
+#[derive(Default)]
+pub(crate) struct Checkpointed {
+    applied: Cell<Option<LogId>>,
+    membership: RefCell<StoredMembership>,
+    snapshots: RefCell<Rc<Snapshots>>,
+}
+
+impl Checkpointed {
+    pub fn set(&self, applied: Option<LogId>, members: StoredMembership, names: Rc<Snapshots>) {
+        self.applied.set(applied);
+        self.membership.replace(members);
+        self.snapshots.replace(names);
+    }
+
+    pub fn applied(&self) -> Option<LogId> {
+        self.applied.get()
+    }
+
+    pub fn membership(&self) -> StoredMembership {
+        self.membership.borrow().clone()
+    }
+
+    pub fn has_snapshot(&self, id: SnapshotId) -> bool {
+        self.snapshots.borrow().contains_key(&id)
+    }
+}
+
+/// The snapshots that are complete here, by name. The map holds the sequence of each.
+#[derive(Default)]
+pub(crate) struct SnapshotNames {
+    names: RefCell<Rc<Snapshots>>,
+    oldest_unnamed: Cell<Option<Sequence>>,
+}
+
+impl SnapshotNames {
+    pub fn all(&self) -> Rc<Snapshots> {
+        self.names.borrow().clone()
+    }
+
+    pub fn sequence_of(&self, id: SnapshotId) -> Option<Sequence> {
+        self.names.borrow().get(&id).copied()
+    }
+
+    pub fn change(&self, change: impl FnOnce(&mut Snapshots)) {
+        change(Rc::make_mut(&mut self.names.borrow_mut()));
+    }
+
+    /// Notes the oldest snapshot of the map that may still get a name.
+    pub fn expect_name_for(&self, oldest: Option<Sequence>) {
+        self.oldest_unnamed.set(oldest);
+    }
+
+    /// Whether the log has passed a snapshot without naming it.
+    pub fn is_name_overdue(&self, applied: Sequence) -> bool {
+        self.oldest_unnamed.get().is_some_and(|at| at < applied)
+    }
+}
+
+/// The resync that the replica receives, and what earlier ones have left.
+#[derive(Default)]
+pub(crate) struct IncomingResync {
+    current: RefCell<Option<Rc<ResyncState>>>,
+    begun: Cell<u64>,
+    in_place_upto: Cell<Option<Sequence>>,
+    out_of_space_at: Cell<Option<u64>>,
+}
+
+impl IncomingResync {
+    /// Restores what a checkpoint kept.
+    pub fn recall(&self, begun: u64, in_place_upto: Option<Sequence>) {
+        self.begun.set(begun);
+        self.in_place_upto.set(in_place_upto);
+    }
+
+    /// The resync, until it is abandoned or its changes have moved into the replica's map.
+    pub fn current(&self) -> Option<Rc<ResyncState>> {
+        self.current.borrow().clone()
+    }
+
+    pub fn is(&self, resync: &Rc<ResyncState>) -> bool {
+        self.current.borrow().as_ref().is_some_and(|now| Rc::ptr_eq(now, resync))
+    }
+
+    /// Whether an installed resync is still being moved into the replica's map.
+    pub fn is_draining(&self) -> bool {
+        self.current.borrow().as_ref().is_some_and(|resync| resync.installed.get())
+    }
+
+    /// Resyncs begun so far. The next one has the next number.
+    pub fn begun(&self) -> u64 {
+        self.begun.get()
+    }
+
+    pub fn begin(&self, resync: Rc<ResyncState>) {
+        self.begun.set(self.begun.get().max(resync.id));
+        assert!(self.current.replace(Some(resync)).is_none(), "one resync at a time");
+    }
+
+    pub fn end(&self) -> Option<Rc<ResyncState>> {
+        self.current.take()
+    }
+
+    /// The newest write that a resync in place may have put into the replica's map.
+    pub fn in_place_upto(&self) -> Option<Sequence> {
+        self.in_place_upto.get()
+    }
+
+    /// A resync is about to put writes up to `upto` straight into the replica's map.
+    pub fn note_in_place(&self, upto: Sequence) {
+        self.in_place_upto.set(self.in_place_upto.get().max(Some(upto)));
+    }
+
+    pub fn note_map_replaced(&self) {
+        self.in_place_upto.set(None);
+    }
+
+    /// `progress` is the index after the last applied entry.
+    pub fn note_out_of_space(&self, progress: u64) {
+        self.out_of_space_at.set(Some(progress));
+    }
+
+    /// Whether a resync ran out of space, and nothing was applied since.
+    pub fn is_out_of_space(&self, progress: u64) -> bool {
+        self.out_of_space_at.get() == Some(progress)
+    }
+}
+
+/// Damaged payload that was found on a replica. Lost pages are in [`super::lost`].
+#[derive(Default)]
+pub(crate) struct Damage {
+    doubtful_since: Cell<Option<LogId>>,
+    confirmed: Cell<Option<LogId>>,
+    unmoved: RefCell<Vec<DamagedBlock>>,
+    torn: RefCell<Vec<DamagedBlock>>,
+}
+
+impl Damage {
+    /// Damaged payload from this entry on may never have been fully written; see `doubt`.
+    pub fn doubtful_since(&self) -> Option<LogId> {
+        self.doubtful_since.get()
+    }
+
+    pub fn set_doubtful_since(&self, first: Option<LogId>) {
+        self.doubtful_since.set(first);
+    }
+
+    /// The entry up to which a peer has confirmed the log as committed, since the pool was opened.
+    pub fn confirmed(&self) -> Option<LogId> {
+        self.confirmed.get()
+    }
+
+    pub fn confirm(&self, upto: LogId) {
+        self.confirmed.set(self.confirmed.get().max(Some(upto)));
+    }
+
+    /// Notes blocks that the cleaner found damaged.
+    pub fn note_found(&self, blocks: impl Iterator<Item = DamagedBlock>) {
+        add_some(&self.unmoved, blocks, UNMOVED_BLOCKS_MAX);
+    }
+
+    pub fn take_found(&self) -> Vec<DamagedBlock> {
+        self.unmoved.take()
+    }
+
+    /// Notes blocks that were applied with damaged payload.
+    pub fn note_torn(&self, blocks: impl Iterator<Item = DamagedBlock>) {
+        add_some(&self.torn, blocks, TORN_BLOCKS_MAX);
+    }
+
+    /// Each call begins one further, because a repair stops at the first that no peer can supply.
+    pub fn torn_in_turn(&self) -> Vec<DamagedBlock> {
+        let mut torn = self.torn.borrow_mut();
+        let shift = torn.len().min(1);
+        torn.rotate_left(shift);
+        torn.clone()
+    }
+
+    pub fn note_not_torn(&self, block: DamagedBlock) {
+        self.torn.borrow_mut().retain(|other| *other != block);
+    }
+}
+
+fn add_some(to: &RefCell<Vec<DamagedBlock>>, new: impl Iterator<Item = DamagedBlock>, most: usize) {
+    let mut list = to.borrow_mut();
+    let available = most.saturating_sub(list.len());
+    list.extend(new.take(available));
+}

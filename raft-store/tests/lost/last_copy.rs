@@ -1,0 +1,216 @@
+//! An only copy with a damaged map: running its node loses nothing more, an export is never certain
+//! of wrong bytes, and its owner can write over the loss.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use ballast_block::{BLOCK_SIZE, BlockRange, Level, ReplicaId, SnapshotId};
+use ballast_env::clock::Clock;
+use ballast_raft_store::replica::{ReadContent, ReadError, Replica};
+use ballast_raft_store::salvage::SalvagedPool;
+use ballast_raft_store::survey::{Kind, survey};
+use ballast_raft_store::types::Entry;
+use openraft::storage::{RaftLogReader, RaftLogStorage};
+
+use crate::store::node::{Node, trim};
+use crate::store::snapshots::{Expected, cut, delete, snapshot, words};
+use crate::store::{Machine, blocks, write};
+use crate::support::pool::path;
+use crate::support::{AsEnv, Image, MemoryEnv, run};
+
+/// Six pages of the map.
+const BLOCKS: u64 = 6 * 256;
+
+/// The head and the snapshots.
+fn views() -> [Option<SnapshotId>; 4] {
+    [None, Some(snapshot(1)), Some(snapshot(2)), Some(snapshot(3))]
+}
+
+fn page(number: u64) -> BlockRange {
+    BlockRange::new(number * 256, 256)
+}
+
+/// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
+/// Below feature level 4, so that no two pages share a block.
+async fn written() -> (Image, Expected) {
+    let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
+    let mut index = 0..;
+    for round in 1..=5 {
+        let mut next = || index.next().unwrap();
+        let mut entries: Vec<Entry> = (0..6)
+            .filter(|number| round < 4 || number % 2 == 0)
+            .map(|number| write(next(), number * 256 + round * 10, blocks(30, 10 * round + number)))
+            .collect();
+        entries.push(trim(next(), 512 + round * 12, 9));
+        entries.extend((round <= 3).then(|| cut(next(), round)));
+        entries.iter().for_each(|entry| expected.note(entry));
+        node.take(&entries).await;
+        if round <= 3 {
+            node.pool.quiesce_maps().await.unwrap();
+        }
+        if round <= 4 {
+            node.pool.checkpoint().await.unwrap();
+            node.replica().log().purge(node.replica().applied().unwrap()).await.unwrap();
+            node.pool.clean().await.unwrap();
+            node.pool.checkpoint().await.unwrap();
+        }
+    }
+    node.pool.raise_level(Level::NEWEST).await.unwrap();
+    (node.env.image(&path()), expected)
+}
+
+/// The offsets of the map's pages.
+async fn pages_of(image: &Image) -> BTreeSet<u64> {
+    let env = MemoryEnv::with_image(&path(), image.clone());
+    let places = survey(&env.as_env(), &path(), true).await.unwrap().places;
+    places.iter().filter(|place| place.kind == Kind::MapPage).map(|place| place.offset).collect()
+}
+
+fn rot(image: &mut Image, offset: u64) {
+    image.rot(offset / BLOCK_SIZE as u64, 40);
+}
+
+/// For each block of each view: its first word if it is in the export, and whether that is certain.
+async fn export(image: &Image) -> Vec<Vec<(Option<u64>, bool)>> {
+    let env = MemoryEnv::with_image(&path(), image.clone());
+    let pool = SalvagedPool::open(&env.as_env(), &path()).await.unwrap();
+    let replica = pool.replicas().pop().unwrap();
+    // The machine needs a pool only to wait for it.
+    let machine = Machine::new(Node::new().await.pool, replica.clone());
+    let next = replica.applied().unwrap().index + 1;
+    for entry in replica.log().try_get_log_entries(next..).await.unwrap() {
+        machine.apply_one(entry);
+    }
+    let mut all = Vec::new();
+    for view in views() {
+        all.push(export_view(&replica, view).await);
+    }
+    all
+}
+
+async fn export_view(replica: &Replica, view: Option<SnapshotId>) -> Vec<(Option<u64>, bool)> {
+    let mut found = Vec::new();
+    for range in (0..BLOCKS / 256).map(page) {
+        let parts = match view {
+            Some(id) => replica.salvage_snapshot(id, range).await,
+            None => replica.salvage(range).await,
+        };
+        for (part, nth) in parts.iter().flat_map(|it| (0..it.count as usize).map(move |n| (it, n)))
+        {
+            let word = part.content.as_ref().map(|content| match content {
+                ReadContent::Hole => 0,
+                ReadContent::Data(bytes) => {
+                    u64::from_le_bytes(bytes[nth * BLOCK_SIZE..][..8].try_into().unwrap())
+                }
+            });
+            found.push((word, part.problem.is_none()));
+        }
+    }
+    found
+}
+
+/// Starts a node, which reads everything, collects, cleans and makes checkpoints.
+async fn after_a_run(image: Image) -> Node {
+    let node = Node::on(image).await;
+    node.apply().await;
+    for (view, number) in views().into_iter().flat_map(|view| (0..6).map(move |it| (view, it))) {
+        let _met = words(node.replica(), view, page(number)).await;
+    }
+    while node.pool.quiesce_maps().await.is_err() {}
+    node.pool.checkpoint().await.unwrap();
+    node.replica().log().purge(node.replica().applied().unwrap()).await.unwrap();
+    node.pool.reclaim().await.unwrap();
+    node.pool.clean().await.unwrap();
+    node.env.sleep(Duration::from_secs(3)).await;
+    node.pool.checkpoint().await.unwrap();
+    node
+}
+
+#[test]
+fn whichever_page_is_damaged_an_export_gives_no_less_once_the_node_has_run() {
+    run(async {
+        let (whole, expected) = written().await;
+        let (pages, mut doubtful, mut missing) = (pages_of(&whole).await, 0, 0);
+        assert!(pages.len() > 12, "{pages:?}");
+        for offset in pages {
+            let mut image = whole.clone();
+            rot(&mut image, offset);
+            let before = export(&image).await;
+            let node = after_a_run(image).await;
+            assert!(node.replica().lost().is_some(), "the page at {offset} was not met");
+            let after = export(&node.env.image(&path())).await;
+            for (view, (before, after)) in views().into_iter().zip(before.iter().zip(&after)) {
+                let right = view.map_or(&expected.head, |id| &expected.ever[&id]);
+                for (block, (right, (before, after))) in
+                    right.iter().zip(before.iter().zip(after)).enumerate()
+                {
+                    let place = format!("page at {offset}, {view:?}, block {block}");
+                    for (word, is_certain) in [before, after] {
+                        assert!(!is_certain || *word == Some(*right), "{place}: {word:?}");
+                    }
+                    assert!(before.0 != Some(*right) || after.0 == before.0, "{place}: {after:?}");
+                    assert!(!before.1 || after.1, "{place} is no longer certain");
+                    doubtful += usize::from(after.0 == Some(*right) && *right != 0 && !after.1);
+                    missing += usize::from(after.0.is_none());
+                }
+            }
+        }
+        assert!(doubtful > 100 && missing > 100, "{doubtful} doubtful, {missing} missing");
+    });
+}
+
+/// The pool with those head pages damaged.
+async fn without_heads(numbers: &[u32]) -> (Node, Expected) {
+    let (mut image, expected) = written().await;
+    for offset in pages_of(&image).await {
+        // docs/internals/extent-map.md, "Page header".
+        let header = image.block(offset / BLOCK_SIZE as u64);
+        let number = u32::from_le_bytes(header[8..12].try_into().unwrap());
+        if matches!(header[4], 1 | 2) && numbers.contains(&number) {
+            rot(&mut image, offset);
+        }
+    }
+    (after_a_run(image).await, expected)
+}
+
+#[test]
+fn the_pages_between_two_lost_ones_are_read_also_after_a_restart() {
+    run(async {
+        let (node, expected) = without_heads(&[1, 5]).await;
+        let node = node.crash().await;
+        for number in 0..6 {
+            match words(node.replica(), None, page(number)).await {
+                Err(ReadError::MapLost(ReplicaId(1))) => assert!([1, 5].contains(&number)),
+                read => assert_eq!(read.unwrap(), expected.head[number as usize * 256..][..256]),
+            }
+        }
+        assert_eq!(node.replica().lost().unwrap().count(), 512);
+    });
+}
+
+#[test]
+fn a_loss_ends_when_its_blocks_are_rewritten_and_the_snapshots_are_deleted() {
+    run(async {
+        let (node, mut expected) = without_heads(&[1, 5]).await;
+        let (replica, index) = (node.replica(), node.replica().applied().unwrap().index);
+        let mut take = async |entries: &[Entry]| {
+            entries.iter().for_each(|entry| expected.note(entry));
+            node.take(entries).await;
+            node.pool.quiesce_maps().await.unwrap();
+            replica.end_rewritten_losses(BLOCKS).await;
+        };
+        take(&[write(index + 1, 256, blocks(200, 98))]).await;
+        assert_eq!(words(replica, None, BlockRange::new(300, 1)).await.unwrap(), [(98 << 16) + 44]);
+        assert!(words(replica, None, page(1)).await.is_err(), "the rest is still lost");
+        take(&[trim(index + 2, 456, 56), write(index + 3, 5 * 256, blocks(256, 99))]).await;
+        assert!(replica.can_read_all());
+        assert!(words(replica, Some(snapshot(3)), page(1)).await.is_err(), "it is older");
+        take(&[delete(index + 4, 1), delete(index + 5, 2), delete(index + 6, 3)]).await;
+        assert_eq!(replica.lost(), None);
+        let all = BlockRange::new(0, BLOCKS as u32);
+        assert_eq!(words(replica, None, all).await.unwrap(), expected.head);
+        node.env.sleep(Duration::from_secs(3)).await;
+        let needed = expected.needed().0;
+        assert_eq!(node.pool.count_live().await.unwrap(), Some((needed, needed)));
+    });
+}

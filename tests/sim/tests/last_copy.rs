@@ -1,0 +1,246 @@
+//! Damage to the maps of every node at once, and of only copies (guarantee **recoverable**).
+
+use std::path::Path;
+
+use ballast_block::{BlockRange, NodeId};
+use ballast_env::planted::PlantedBug;
+use ballast_sim::ballast::{Exported, Exports, POOL, Sizes, agree, parts_of};
+use ballast_sim::machine::Crash;
+use ballast_sim::oracle::Outcome;
+use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+
+use crate::away::purge_logs;
+use crate::snapshots::{sizes, write_blocks};
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+// docs/internals/extent-map.md, "Page header".
+const HEAD_PAGE: u8 = 1;
+const HISTORY: u8 = 3;
+const CHANGES: u8 = 5;
+
+fn only_copy() -> Sizes {
+    Sizes { nodes: 1, replicas: 1, ..sizes() }
+}
+
+fn page(number: u64) -> BlockRange {
+    BlockRange::new(number * 256, 256)
+}
+
+/// Writes the blocks of four pages of the map.
+async fn written(scene: &Scene) -> ScriptHost {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    write_blocks(&writer, 0..1024).await;
+    scene.level().await;
+    writer
+}
+
+/// Merges a node's maps, and writes them.
+async fn save(scene: &Scene, id: NodeId) {
+    let saved = scene.ask(id, |node| async move {
+        node.pool().quiesce_maps().await.expect("its pages are whole");
+        node.pool().checkpoint().await.expect("a checkpoint is made");
+    });
+    saved.await;
+}
+
+/// The offsets of a node's pages of that kind, each with the number in its header.
+fn pages(scene: &Scene, id: NodeId, kind: u8) -> Vec<(u64, u32)> {
+    let (disk, pool, mut found) = (scene.world.disk(id), Path::new(POOL), Vec::new());
+    for block in parts_of(&disk, pool).pages {
+        // Small pages share a block. A page's checksum tells where it ends.
+        let (bytes, mut at) = (disk.peek(pool, block, 4096).unwrap_or_default(), 0);
+        let is_page =
+            |page: &[u8]| page[..4] == ballast_block::checksum::crc32(&page[4..]).to_le_bytes();
+        while let Some(end) = (at + 32..=bytes.len()).find(|end| is_page(&bytes[at..*end])) {
+            // Both kinds of head page count as the first.
+            if bytes[at + 4] == kind || (kind, bytes[at + 4]) == (HEAD_PAGE, 2) {
+                let number = u32::from_le_bytes(bytes[at + 8..at + 12].try_into().unwrap());
+                found.push((block + at as u64, number));
+            }
+            at = end;
+        }
+    }
+    found
+}
+
+/// Kills a node, and flips a bit in each of its pages of that kind whose number is `wanted`.
+fn damage(scene: &Scene, id: NodeId, kind: u8, wanted: impl Fn(u32) -> bool) {
+    scene.machine(id).crash(Crash::Kill);
+    let mut pages = pages(scene, id, kind);
+    pages.retain(|(_, number)| wanted(*number));
+    assert!(!pages.is_empty(), "{id} has no such page");
+    let (disk, pool) = (scene.world.disk(id), Path::new(POOL));
+    for (offset, _) in pages {
+        let block = offset / 4096 * 4096;
+        let mut bytes = disk.peek(pool, block, 4096).expect("it is written");
+        bytes[(offset - block) as usize + 33] ^= 1;
+        disk.misplace(pool, block, &bytes);
+    }
+}
+
+/// Has a node's replica read each page by itself, so that it meets all damage.
+async fn meet_damage(scene: &Scene, id: NodeId) {
+    scene.until("it runs", || scene.ballast.member(id, 0).is_some()).await;
+    let replica = scene.member(id).group().replica().clone();
+    let read = scene.ask(id, |_| async move {
+        for number in 0..4 {
+            let _met = replica.allocation(page(number)).await;
+        }
+    });
+    read.await;
+}
+
+fn lost(scene: &Scene, id: NodeId) -> u64 {
+    scene.member(id).group().replica().lost().map_or(0, |lost| lost.count())
+}
+
+async fn export(scene: &Scene, id: NodeId) -> Exports {
+    scene.ballast.export(&scene.world, &scene.world.disk(id).image(), POOL.into(), &[]).await
+}
+
+#[test]
+fn two_nodes_that_have_lost_different_pages_repair_each_other() {
+    play(0, sizes(), None, async |scene: Scene| {
+        written(&scene).await;
+        purge_logs(&scene).await;
+        scene.machine(N3).crash(Crash::PowerLoss);
+        for (id, numbers) in [(N1, &[0, 3][..]), (N2, &[1])] {
+            save(&scene, id).await;
+            damage(&scene, id, HEAD_PAGE, |number| numbers.contains(&number));
+        }
+        // Each finds its damage while the other is away.
+        for (id, blocks) in [(N1, 512), (N2, 256)] {
+            scene.start_node(id);
+            meet_damage(&scene, id).await;
+            assert_eq!(lost(&scene, id), blocks);
+            scene.ask(id, |node| async move { node.pool().checkpoint().await.unwrap() }).await;
+            scene.machine(id).crash(Crash::Kill);
+        }
+        for id in [N1, N2] {
+            scene.start_node(id);
+            scene.until("it runs", || scene.ballast.member(id, 0).is_some()).await;
+        }
+        scene.until("both are whole", || lost(&scene, N1) + lost(&scene, N2) == 0).await;
+        scene.read_back(N2).await;
+        scene.end().await;
+    });
+}
+
+/// Node 1 must step over the page that node 2 has lost, and node 2 get that from node 3.
+#[test]
+fn a_cluster_with_damage_on_every_node_becomes_whole_and_leaks_nothing() {
+    play(0, sizes(), None, async |scene: Scene| {
+        let writer = written(&scene).await;
+        for id in [N1, N2, N3] {
+            save(&scene, id).await;
+        }
+        for number in 0..4 {
+            writer.must_write(BlockRange::new(number * 256, 3)).await;
+        }
+        scene.level().await;
+        save(&scene, N2).await;
+        save(&scene, N3).await;
+        purge_logs(&scene).await;
+        damage(&scene, N1, CHANGES, |_| true);
+        damage(&scene, N2, HEAD_PAGE, |number| number == 1);
+        damage(&scene, N3, HEAD_PAGE, |number| number == 2);
+        scene.heal();
+        for id in [N1, N2, N3] {
+            meet_damage(&scene, id).await;
+            assert!(scene.node(id).pool().stats().damaged_pages > 0, "{id}");
+        }
+        scene.until("all are whole", || [N1, N2, N3].iter().all(|id| lost(&scene, *id) == 0)).await;
+        assert_eq!(scene.ballast.audit(&scene.world, None, 60_000).await, Ok(()));
+        scene.end().await;
+    });
+}
+
+#[test]
+fn a_host_writes_over_what_an_only_copy_has_lost() {
+    play(0, only_copy(), None, async |scene: Scene| {
+        written(&scene).await;
+        purge_logs(&scene).await;
+        save(&scene, N1).await;
+        damage(&scene, N1, HEAD_PAGE, |number| number == 0 || number == 3);
+        scene.start_node(N1);
+        meet_damage(&scene, N1).await;
+        let host = scene.host();
+        host.attach(N1).await;
+        assert!(host.read(page(1)).within(1_000).await.flatten().is_some(), "it lies between");
+        write_blocks(&host, 0..256).await;
+        assert!(host.read(page(0)).within(1_000).await.flatten().is_some(), "it is rewritten");
+        assert_eq!(host.trim(page(3)).within(1_000).await, Some(Outcome::Done));
+        scene.until("the loss is over", || lost(&scene, N1) == 0).await;
+        assert_eq!(scene.ballast.audit(&scene.world, None, 60_000).await, Ok(()));
+        scene.end().await;
+    });
+}
+
+/// Damages a page of an only copy that has snapshots, and exports it before and after its node ran.
+async fn an_only_copy_is_exported(scene: Scene, kind: u8) {
+    let writer = written(&scene).await;
+    for _ in 0..3 {
+        scene.snapshot().await;
+        write_blocks(&writer, 0..64).await;
+        save(&scene, N1).await;
+    }
+    write_blocks(&writer, 8..16).await;
+    purge_logs(&scene).await;
+    let whole = export(&scene, N1).await;
+    damage(&scene, N1, kind, |_| true);
+    let before = export(&scene, N1).await;
+    scene.start_node(N1);
+    meet_damage(&scene, N1).await;
+    scene.world.sleep_ms(12_000).await;
+    purge_logs(&scene).await;
+    let after = export(&scene, N1).await;
+    assert_eq!(agree(&whole, &before).and(agree(&whole, &after)), Ok(()));
+    let count = |exports: &Exports, is: fn(&Exported) -> bool| {
+        exports.values().flat_map(|it| &it.blocks).filter(|it| is(it)).count()
+    };
+    let is_there: fn(&Exported) -> bool = |block| *block != Exported::Missing;
+    let is_certain: fn(&Exported) -> bool = |block| matches!(block, Exported::Certain(_));
+    assert!(count(&before, is_certain) < count(&whole, is_certain), "nothing was damaged");
+    for is in [is_there, is_certain] {
+        assert!(count(&after, is) >= count(&before, is), "the run has lost more");
+    }
+}
+
+#[test]
+fn running_the_node_of_an_only_copy_makes_no_less_of_it_recoverable() {
+    for kind in [CHANGES, HISTORY] {
+        play(0, only_copy(), None, |scene| an_only_copy_is_exported(scene, kind));
+    }
+}
+
+#[test]
+fn an_export_that_takes_an_older_version_for_a_lost_one_is_found() {
+    let script = |scene| an_only_copy_is_exported(scene, CHANGES);
+    fails(only_copy(), PlantedBug::OlderVersionForLost, "is certain of a wrong block", script);
+}
+
+/// The collector runs while a write waits in the leader's log for a majority.
+async fn blocks_are_collected_beside_a_write(scene: Scene) {
+    let writer = written(&scene).await;
+    scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+    for id in [N2, N3] {
+        scene.world.disk(id).stall_until(scene.world.now_ms() + 300);
+    }
+    let write = writer.write(BlockRange::new(0, 4));
+    scene.world.sleep_ms(50).await;
+    let freed = scene.ask(N1, |node| async move { node.pool().reclaim().await.unwrap() }).await;
+    assert!(!write.is_answered() && freed == 0, "{freed} blocks in use were freed");
+    assert_eq!(write.within(10_000).await, Some(Outcome::Done));
+    scene.end().await;
+}
+
+#[test]
+fn the_collector_spares_what_only_the_log_holds() {
+    play(0, sizes(), None, blocks_are_collected_beside_a_write);
+    let bug = PlantedBug::CollectorSkipsLog;
+    fails(sizes(), bug, "blocks in use were freed", blocks_are_collected_beside_a_write);
+}
