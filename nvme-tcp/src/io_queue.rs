@@ -2,6 +2,7 @@
 //!
 //! Never reads, writes or waits. Write path, steps 2 and 8.
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::limits::CONNECTION_INPUT_BYTES;
 use ballast_block::{AlignedBuf, IoCommand, IoError, IoReply};
 use ballast_session::{CommandId, InFlight, Input, READ_AHEAD_PAYLOAD_BYTES, Share, Want};
@@ -178,7 +179,7 @@ impl IoQueue {
         let cost = match &waiting {
             Receiving::Admitting { cost, .. } => *cost,
             Receiving::AdmittingData { transfer, .. } if transfer.held.is_none() => {
-                transfer.command.length
+                BufferPool::capacity_of(transfer.command.length)
             }
             Receiving::AdmittingData { .. } => 0,
             _ => return Stepped::Stuck(waiting),
@@ -203,8 +204,9 @@ impl IoQueue {
             }
             Receiving::AdmittingData { transfer, bytes } if transfer.held.is_none() => {
                 let slot = self.in_flight.insert(transfer.command.id, cost);
+                let length = transfer.command.length;
                 let next = Receiving::AwaitingBuffer { transfer, bytes, slot };
-                Stepped::Event(next, Event::PayloadBuffer { length: cost })
+                Stepped::Event(next, Event::PayloadBuffer { length })
             }
             Receiving::AdmittingData { transfer, bytes } => {
                 let (start, end) = (transfer.filled, transfer.filled + bytes);

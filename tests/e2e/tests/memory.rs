@@ -65,3 +65,21 @@ fn many_deep_queues_stay_within_the_memory_for_requests() {
         cluster.metric(1, "ballast_nbd_request_memory_bytes") == 0
     });
 }
+
+/// These sizes leave most of a pooled buffer unused. docs/internals/memory.md gives the log cache
+/// and the idle buffers 64 MiB each.
+#[test]
+fn writes_of_awkward_sizes_stay_within_the_budget_of_the_log_cache() {
+    let cluster =
+        Cluster::with("memory-sizes", &Options { nodes: 1, ..Options::volume(128) }.large_pools());
+    let (uri, pid) = (format!("--uri={}", cluster.uri(1)), cluster.node(1).pid);
+    let before = resident_bytes(pid);
+    for (size, all) in [("--bs=132k", "--size=40m"), ("--bs=20k", "--size=24m")] {
+        run(
+            "fio",
+            &["--ioengine=nbd", "--name=awkward", "--rw=write", "--iodepth=4", size, all, &uri],
+        );
+        let grown = resident_bytes(pid).saturating_sub(before);
+        assert!(grown < 128 * MIB, "{size}: memory grew by {} MiB", grown / MIB);
+    }
+}

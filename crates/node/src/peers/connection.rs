@@ -104,7 +104,7 @@ impl Connection {
             return Err(PeerError::ConnectionEnded);
         }
         let is_large = !frame.payload.is_empty();
-        if is_large && state.out.bytes() + frame.wire_bytes() > PEER_QUEUE_BYTES_MAX {
+        if is_large && state.out.bytes() + frame.held_bytes() > PEER_QUEUE_BYTES_MAX {
             return Err(PeerError::QueueFull);
         }
         state.out.push(frame);
@@ -268,7 +268,7 @@ impl Connection {
         .await
     }
 
-    /// Bytes waiting to be written.
+    /// The memory that the frames hold which wait to be written, in bytes.
     pub fn queued_bytes(&self) -> usize {
         self.state.borrow().out.bytes()
     }

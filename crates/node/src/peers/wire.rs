@@ -98,6 +98,13 @@ impl Frame {
         HEADER_BYTES + self.body.len() + self.payload.iter().map(Bytes::len).sum::<usize>()
     }
 
+    /// The memory that the frame holds while it waits, in bytes: a part keeps its whole buffer.
+    pub fn held_bytes(&self) -> usize {
+        let parts = self.payload.iter().filter(|part| !part.is_empty());
+        let buffers: usize = parts.map(|part| BufferPool::capacity_of(part.len())).sum();
+        HEADER_BYTES + self.body.len() + buffers
+    }
+
     /// Header and body as one buffer; the payload parts follow it on the wire.
     pub fn encode_head(&self) -> Bytes {
         let payload: usize = self.payload.iter().map(Bytes::len).sum();
@@ -248,19 +255,23 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
 /// Parts of frames on their way out, written many at a time.
 #[derive(Default)]
 pub struct OutQueue {
-    parts: VecDeque<Bytes>,
+    /// Each with the memory that it holds.
+    parts: VecDeque<(Bytes, usize)>,
     bytes: usize,
 }
 
 impl OutQueue {
     /// Adds a frame.
     pub fn push(&mut self, frame: Frame) {
-        self.bytes += frame.wire_bytes();
-        self.parts.push_back(frame.encode_head());
-        self.parts.extend(frame.payload.into_iter().filter(|part| !part.is_empty()));
+        self.bytes += frame.held_bytes();
+        self.parts.push_back((frame.encode_head(), HEADER_BYTES + frame.body.len()));
+        for part in frame.payload.into_iter().filter(|part| !part.is_empty()) {
+            let held = BufferPool::capacity_of(part.len());
+            self.parts.push_back((part, held));
+        }
     }
 
-    /// Bytes waiting.
+    /// The memory that the waiting parts hold, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -285,7 +296,7 @@ impl OutQueue {
         const SLICES_MAX: usize = 64;
         let mut slices = [IoSlice::new(&[]); SLICES_MAX];
         let mut used = 0;
-        for (slice, part) in slices.iter_mut().zip(&self.parts) {
+        for (slice, (part, _)) in slices.iter_mut().zip(&self.parts) {
             *slice = IoSlice::new(part);
             used += 1;
         }
@@ -300,13 +311,13 @@ impl OutQueue {
     }
 
     fn advance(&mut self, mut written: usize) {
-        self.bytes -= written;
         while written > 0 {
-            let part = self.parts.front_mut().expect("no more was written than waited");
+            let (part, held) = self.parts.front_mut().expect("no more was written than waited");
             let step = written.min(part.len());
             part.advance(step);
             written -= step;
             if part.is_empty() {
+                self.bytes -= *held;
                 self.parts.pop_front();
             }
         }
