@@ -26,7 +26,7 @@ pub(super) enum Due {
 
 /// One loop's queue. Its first round is a full pass.
 pub(super) struct Agenda {
-    full_pass_every: Duration,
+    full_pass_every: Cell<Duration>,
     full_pass_at: Cell<Instant>,
     /// The state that the last round saw.
     seen: RefCell<Option<ClusterState>>,
@@ -37,7 +37,7 @@ pub(super) struct Agenda {
 impl Agenda {
     pub(super) fn new(full_pass_every: Duration) -> Self {
         Self {
-            full_pass_every,
+            full_pass_every: Cell::new(full_pass_every),
             full_pass_at: Cell::default(),
             seen: RefCell::default(),
             queued: RefCell::default(),
@@ -65,6 +65,11 @@ impl Agenda {
         self.seen.take();
     }
 
+    /// Sets the time between full passes, from the next one on.
+    pub(super) fn set_full_pass_every(&self, interval: Duration) {
+        self.full_pass_every.set(interval);
+    }
+
     pub(super) fn full_pass_at(&self) -> Instant {
         self.full_pass_at.get()
     }
@@ -73,7 +78,7 @@ impl Agenda {
     pub(super) fn take(&self, state: &ClusterState, now: Instant) -> Due {
         let (seen, mut queued) = (self.seen.replace(Some(state.clone())), self.queued.take());
         let Some(seen) = seen.filter(|_| now < self.full_pass_at.get()) else {
-            self.full_pass_at.set(now.after(self.full_pass_every));
+            self.full_pass_at.set(now.after(self.full_pass_every.get()));
             return Due::All;
         };
         queued.extend(state.groups_changed_since(&seen));

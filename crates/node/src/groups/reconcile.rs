@@ -22,6 +22,9 @@ use crate::cluster_group::cluster_replica;
 const ROUND_MAX: Duration = Duration::from_secs(1);
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
+/// A full pass takes time for every group, so with more than this many it comes more seldom.
+const FULL_PASS_GROUPS_PER_ROUND: usize = 128;
+
 /// How long start-up waits for peers to resolve entries in doubt. Later rounds keep trying.
 const PEERS_THERE_MAX: Duration = Duration::from_secs(1);
 
@@ -122,7 +125,9 @@ async fn form_cluster(groups: &Rc<Groups>) {
 
 /// How long the next round may wait for a change.
 fn pause(agenda: &Agenda, now: Instant) -> Duration {
-    Some(agenda.full_pass_at().since(now)).filter(|left| !left.is_zero()).unwrap_or(ROUND_MAX)
+    Some(agenda.full_pass_at().since(now))
+        .filter(|left| !left.is_zero())
+        .map_or(ROUND_MAX, |left| left.min(ROUND_MAX))
 }
 
 /// The replicas on this pool that need work, by id. They stay on the agenda.
@@ -131,6 +136,8 @@ fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume
     if state.pool(pool).is_none_or(|it| it.shard != groups.shard) {
         agenda.add_all();
     }
+    let rounds = groups.volume_groups.borrow().len().div_ceil(FULL_PASS_GROUPS_PER_ROUND).max(1);
+    agenda.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
     let own = match agenda.take(&state, groups.env.now()) {
         Due::Only(ids) => {
             let mut some: Vec<_> = ids.iter().flat_map(|&id| state.replicas_of(id)).collect();
