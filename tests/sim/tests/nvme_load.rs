@@ -154,11 +154,14 @@ mod long {
         });
     }
 
+    /// With some seeds a leader moves away from its host's node, which then sends writes again.
     #[test]
     fn queues_shorter_than_the_hosts_timeout_are_not_repeated() {
-        play(0, sizes(), None, |scene| async move {
-            let (slowdown, losses) = overload(&scene, 4).await;
-            assert!(losses == 0 && slowdown < 1.2, "{slowdown} times as long, {losses} losses");
-        });
+        for seed in 0..3 {
+            play(seed, sizes(), None, |scene| async move {
+                let (slowdown, losses) = overload(&scene, 4).await;
+                assert!(losses == 0 && slowdown < 1.2, "{slowdown} times as long, {losses} losses");
+            });
+        }
     }
 }

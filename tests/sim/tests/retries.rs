@@ -1,10 +1,11 @@
-//! Retried requests: only the leader may report one as done.
+//! Retried requests: only the leader may report one as done, and none is proposed twice.
 
 use ballast_block::buffer::AlignedBuf;
 use ballast_block::{BlockRange, NodeId};
 use ballast_raft_store::entry::Origin;
 use ballast_sim::ballast::Sizes;
-use ballast_sim::scene::{Scene, play};
+use ballast_sim::env::disk::DiskFaults;
+use ballast_sim::scene::{Asked, Scene, play};
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply};
 
@@ -49,4 +50,22 @@ fn only_the_leader_acknowledges_a_retry() {
     for seed in seeds(3) {
         play(seed, Sizes::default(), None, only_the_leader_answers);
     }
+}
+
+/// The serving node sends a write again every 5 s, and here the leader's queue is longer than that.
+#[test]
+fn a_forwarded_write_is_answered_although_it_waits_longer_than_one_attempt() {
+    const BLOCKS: u32 = 256;
+    play(0, Sizes { volume_blocks: 1 << 12, ..Sizes::default() }, None, async |scene: Scene| {
+        let writer = crate::pools::writer(&scene, NodeId(1)).await;
+        for id in scene.nodes() {
+            let slow = DiskFaults { write_bytes_per_ms: 1_000, ..DiskFaults::default() };
+            scene.world.disk(id).set_faults(slow);
+        }
+        let write = |nth: u64| writer.write(BlockRange::new(nth * u64::from(BLOCKS), BLOCKS));
+        let (before, writes) = (scene.last_index(NodeId(2)), Vec::from_iter((0..12).map(write)));
+        let are_done = || writes.iter().all(Asked::is_answered);
+        scene.until_within(16_000, "12 MiB are written at 1 MB/s", are_done).await;
+        assert_eq!(scene.last_index(NodeId(2)) - before, 12, "a write was proposed twice");
+    });
 }

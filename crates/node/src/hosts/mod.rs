@@ -14,6 +14,7 @@ mod nbd_snapshots;
 mod nbd_target;
 mod nvme;
 mod operate;
+mod repeats;
 mod socket;
 
 use std::cell::{Cell, RefCell};
@@ -24,8 +25,10 @@ use ballast_block::buffer::BufferPool;
 use ballast_block::{GroupId, ShardId, SnapshotId};
 use ballast_env::network::Address;
 use ballast_env::{AnyListener, Env};
+use ballast_raft_store::entry::Origin;
 use ballast_session::RequestMemory;
-use ballast_volume::volume_group::{ExecuteError, OperationReply};
+use ballast_volume::split::Operation;
+use ballast_volume::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 use futures_util::{Stream, StreamExt};
 use prost::Message;
 use tokio::sync::{Notify, watch};
@@ -44,6 +47,7 @@ use self::meters::Meters;
 use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
 use self::operate::{OperateV1, SnapshotQuery};
+use self::repeats::Repeats;
 use self::socket::CLOSING_MAX;
 
 /// The hosts that one shard serves.
@@ -58,6 +62,7 @@ pub(crate) struct Hosts {
     cluster: Rc<ClusterGroup>,
     groups: Rc<Groups>,
     meters: Meters,
+    repeats: Repeats,
     /// NBD clients connected now.
     nbd_connections: Cell<usize>,
     nbd_sessions: Sessions,
@@ -88,6 +93,7 @@ impl Hosts {
             cluster: cluster.clone(),
             groups: groups.clone(),
             meters: Meters::default(),
+            repeats: Repeats::default(),
             nbd_connections: Cell::new(0),
             nbd_sessions: RefCell::default(),
             nbd_sizes: SizesTold::default(),
@@ -157,12 +163,30 @@ impl Hosts {
         } else {
             let (origin, operation) = operate::decode(&ask, &frame.payload)?;
             match self.groups.volume_group(frame.group_id) {
-                Some(member) => member.execute(origin, operation).await,
+                Some(member) => self.execute_forwarded(&member, origin, operation).await,
                 None => Err(ExecuteError::Stopped),
             }
         };
         let (reply, payload) = operate::encode_reply(result);
         Ok((reply.encode_to_vec().into(), payload))
+    }
+
+    async fn execute_forwarded(
+        &self,
+        member: &VolumeGroup,
+        origin: Origin,
+        operation: Operation,
+    ) -> Result<OperationReply, ExecuteError> {
+        let is_read = matches!(operation, Operation::Read(_) | Operation::Status(_));
+        let Some(term) = member.group().leading_term().filter(|_| !is_read) else {
+            return member.execute(origin, operation).await;
+        };
+        let key = (member.group().replica().group_id(), term, origin.attachment, origin.request);
+        let _attempt = self.repeats.begin(key).await.ok_or(ExecuteError::Stopped)?;
+        match member.has_applied(&origin) {
+            true => Ok(OperationReply::Done),
+            false => member.execute(origin, operation).await,
+        }
     }
 
     /// Asks this node's replica about a snapshot.
