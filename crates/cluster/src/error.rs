@@ -364,7 +364,7 @@ pub enum Leased {
     /// Acquiring an incompatible lease.
     #[error(
         "release it there first (unpublish it), or, if that host is gone or cut off, take it over \
-         by force, with a reason"
+         by force, with a reason (`ballastctl volume attach --force --reason TEXT`)"
     )]
     Acquire,
     /// The deletion of the volume.

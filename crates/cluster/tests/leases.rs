@@ -77,7 +77,8 @@ fn a_second_host_is_refused_and_told_what_to_do() {
     assert_eq!(
         refusal.to_string(),
         "volume \"db\" is leased to host \"n1\" (single-node-publisher): release it there first \
-         (unpublish it), or, if that host is gone or cut off, take it over by force, with a reason"
+         (unpublish it), or, if that host is gone or cut off, take it over by force, with a reason \
+         (`ballastctl volume attach --force --reason TEXT`)"
     );
     let other = AcquireLease { read_only: true, ..acquire(1, "n1", SingleNodePublisher) };
     for other in [other, forced(acquire(1, "n1", Readers), "for tests")] {

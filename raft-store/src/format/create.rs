@@ -4,6 +4,7 @@ use std::path::Path;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::{POOL_REPLICAS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::show::show_size;
 use ballast_block::{AlignedBuf, BLOCK_SIZE, ClusterId, Level, NodeId, PoolId};
 use ballast_env::Env;
 use ballast_env::disk::{File, OpenMode};
@@ -52,7 +53,7 @@ pub enum FormatPoolError {
         path: String,
     },
     /// Too small.
-    #[error("{size} bytes are too few for a pool; the minimum is {least}")]
+    #[error("{} are too few for a pool; the minimum is {}", show_size(*size), show_size(*least))]
     TooSmall {
         /// Its size in bytes.
         size: u64,

@@ -11,6 +11,7 @@ use std::os::unix::fs::{FileTypeExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use ballast_block::BLOCK_SIZE;
+use ballast_block::show::show_size;
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, Flock, FlockArg};
 use nix::unistd::Whence;
@@ -24,11 +25,16 @@ use crate::disk::OpenMode;
 #[derive(Debug, Error)]
 pub enum OpenError {
     /// Another opener holds the file's lock.
-    #[error("{0}: in use by another process or another pool of this one; stop that first")]
+    #[error("{0}: in use by a running ballastd, or by one of its tools; stop that first")]
     Locked(PathBuf),
     /// A device that is mounted or claimed.
     #[error("{0}: the device is mounted or claimed (file system, LVM, RAID); release it first")]
     Claimed(PathBuf),
+    /// A device or file system that takes no writes.
+    #[error(
+        "{0}: is read-only; make it writable (`blockdev --setrw`, or mount its file system so)"
+    )]
+    ReadOnly(PathBuf),
     /// Its file system has no O_DIRECT, or only in larger units than a block.
     #[error("{0}: no direct I/O in blocks of 4096 bytes here; use ext4, XFS or a block device")]
     NoDirectIo(PathBuf),
@@ -37,7 +43,8 @@ pub enum OpenError {
     WrongType(PathBuf),
     /// The space of a new file can't be allocated.
     #[error(
-        "{path}: {size} bytes can't be allocated ({source}); give a smaller size or free space"
+        "{path}: {} can't be allocated ({source}); give a smaller size or free space",
+        show_size(*size)
     )]
     Allocation {
         /// The new file.
@@ -63,6 +70,7 @@ impl From<OpenError> for io::Error {
     fn from(error: OpenError) -> Self {
         let kind = match &error {
             OpenError::Locked(_) | OpenError::Claimed(_) => io::ErrorKind::WouldBlock,
+            OpenError::ReadOnly(_) => io::ErrorKind::ReadOnlyFilesystem,
             OpenError::NoDirectIo(_) => io::ErrorKind::Unsupported,
             OpenError::WrongType(_) => io::ErrorKind::InvalidInput,
             OpenError::Allocation { source, .. } | OpenError::Call { source, .. } => source.kind(),
@@ -102,6 +110,13 @@ nix::ioctl_write_ptr_bad!(
     block_discard,
     nix::request_code_none!(0x12, 119),
     [u64; 2]
+);
+
+nix::ioctl_read_bad!(
+    /// Whether a device is read-only.
+    block_is_read_only,
+    nix::request_code_none!(0x12, 94),
+    libc::c_int
 );
 
 impl Handle {
@@ -164,7 +179,9 @@ pub(super) fn open(path: &Path, mode: OpenMode, sync_by: SyncBy) -> io::Result<H
     };
     let file =
         options.custom_flags(flags).open(path).map_err(|source| match source.raw_os_error() {
+            Some(libc::EBUSY) if is_locked(path) => OpenError::Locked(path.to_owned()),
             Some(libc::EBUSY) => OpenError::Claimed(path.to_owned()),
+            Some(libc::EROFS) => OpenError::ReadOnly(path.to_owned()),
             Some(libc::EINVAL) if is_wrong_type(path) => OpenError::WrongType(path.to_owned()),
             Some(libc::EINVAL) => OpenError::NoDirectIo(path.to_owned()),
             _ => failed(path, "open", source),
@@ -180,6 +197,19 @@ pub(super) fn open(path: &Path, mode: OpenMode, sync_by: SyncBy) -> io::Result<H
     })?;
     let flushes = flushes(&file, sync_by);
     Ok(Handle { descriptor: Descriptor::Locked(file), kind: Kind::Regular, size, flushes })
+}
+
+/// Whether a claimed device is also locked, as we lock it. File systems, LVM and RAID only claim.
+fn is_locked(path: &Path) -> bool {
+    let locked = File::open(path).map(|file| Flock::lock(file, FlockArg::LockSharedNonblock));
+    matches!(locked, Ok(Err((_, Errno::EWOULDBLOCK))))
+}
+
+/// Linux opens a read-only device for writing, and refuses only the writes.
+fn is_read_only(device: &File) -> bool {
+    let mut flag = 0;
+    // SAFETY: the fd is open, and BLKROGET writes one int.
+    unsafe { block_is_read_only(device.as_raw_fd(), &raw mut flag) }.is_ok() && flag != 0
 }
 
 fn is_wrong_type(path: &Path) -> bool {
@@ -198,6 +228,9 @@ fn existing(path: &Path, file: File, mode: OpenMode, sync_by: SyncBy) -> io::Res
     } else {
         return Err(OpenError::WrongType(path.to_owned()).into());
     };
+    if kind == Kind::Device && mode == OpenMode::Exclusive && is_read_only(&file) {
+        return Err(OpenError::ReadOnly(path.to_owned()).into());
+    }
     check_direct(path)?;
     let flushes = kind == Kind::Regular && flushes(&file, sync_by);
     let descriptor = match mode {

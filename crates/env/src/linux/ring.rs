@@ -136,7 +136,10 @@ fn named(error: io::Error) -> io::Error {
             "not permitted: allow it in the seccomp profile and set the sysctl \
              kernel.io_uring_disabled to 0"
         }
-        Some(libc::ENOSYS) => "this kernel has none: use Linux 5.15 or later",
+        Some(libc::ENOSYS) => {
+            "not there: allow it in the seccomp profile (the default one of Podman and CRI-O hides \
+             it), and use Linux 5.15 or later"
+        }
         Some(libc::ENOMEM) => "no memory that may be locked: raise RLIMIT_MEMLOCK",
         _ => "refused by the kernel",
     };
@@ -343,6 +346,19 @@ impl Drop for Ring {
                     std::mem::forget(std::mem::take(&mut state.in_flight));
                 }
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refused_ring_names_seccomp_for_both_of_its_answers() {
+        for errno in [libc::EPERM, libc::ENOSYS] {
+            let said = named(io::Error::from_raw_os_error(errno)).to_string();
+            assert!(said.contains("seccomp"), "{said}");
         }
     }
 }
