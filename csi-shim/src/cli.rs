@@ -14,7 +14,7 @@ use crate::names::{NODE_TOPOLOGY_KEY, is_topology_key, is_topology_value};
 
 /// The CSI driver of Ballast.
 #[derive(Clone, Debug, Parser)]
-#[command(name = "ballast-csi", version, about)]
+#[command(name = "ballast-csi", version = ballast_version::VERSION, about)]
 pub struct Cli {
     /// Which services to serve beside Identity.
     #[arg(long, value_enum)]

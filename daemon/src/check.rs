@@ -4,12 +4,13 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 use std::io;
-use std::net::{SocketAddr, TcpListener, ToSocketAddrs};
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::buffer::BufferPool;
+use ballast_block::show::show_size;
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId};
 use ballast_env::Env;
 use ballast_env::clock::timeout;
@@ -17,6 +18,7 @@ use ballast_env::linux::{LinuxShard, check_socket_path, lock_memory, mark_io_flu
 use ballast_env::network::Address;
 use ballast_node::cluster::Marks;
 use ballast_node::config::{Founder, NodeConfig};
+use ballast_node::offline::trial::{Trial, try_start};
 use ballast_node::peers::identity::Identity;
 use ballast_node::peers::wire::{Frame, FrameReader, Kind};
 use ballast_node::wipe::Holds;
@@ -24,9 +26,12 @@ use tokio::io::AsyncWriteExt;
 
 use crate::cli::CheckArguments;
 use crate::config::ConfigFile;
+use crate::descriptors::Shares;
+use crate::disk::Medium;
 use crate::error::DaemonError;
 use crate::logging::say;
 use crate::settings::Settings;
+use crate::shell::quoted;
 use crate::{process, wipe};
 
 /// How long another node may take to identify itself.
@@ -76,11 +81,16 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     let all = first.founders.len();
     let own = format!("valid; this is {name}, number {} of {all} nodes", first.node.0);
     report.add(arguments.config.display(), Found::Good(own));
-    for config in &settings.shards {
-        report.add(config.pool.display(), pool(config, &arguments.config));
+    let mut runs = false;
+    for (shard, config) in (0..).map(ShardId).zip(&settings.shards) {
+        report.add(config.pool.display(), pool(config, shard, &arguments.config, &mut runs));
+        if let Some(warning) = Medium::of(&config.pool).warning() {
+            report.add(config.pool.display(), Found::Note(warning.to_owned()));
+        }
     }
-    for (setting, address) in listeners(&settings) {
-        report.add(format!("{setting} {address}"), listener(address));
+    try_listeners(&settings, runs, &mut report)?;
+    if let (_, Some(warning)) = Shares::of(&settings, process::allow_many_files()) {
+        report.add("open files", Found::Note(warning));
     }
     for founder in first.founders.iter().filter(|it| it.node != first.node) {
         let address = &founder.peer_address;
@@ -97,9 +107,12 @@ pub fn run(arguments: &CheckArguments) -> Result<(), DaemonError> {
     }
 }
 
-fn pool(config: &NodeConfig, file: &Path) -> Found {
+/// Sets `runs` if a process has the pool open.
+fn pool(config: &NodeConfig, shard: ShardId, file: &Path, runs: &mut bool) -> Found {
+    let only = if shard == ShardId(0) { String::new() } else { format!(" --shard {}", shard.0) };
     if !config.pool.exists() {
-        return Found::Bad(DaemonError::PoolMissing(config.pool.clone()).to_string());
+        let missing = DaemonError::PoolMissing(config.pool.clone()).to_string();
+        return Found::Bad(missing.replacen("FILE", &format!("{}{only}", quoted(file)), 1));
     }
     let holds = match wipe::look(&config.pool) {
         Ok(holds) => holds,
@@ -107,20 +120,32 @@ fn pool(config: &NodeConfig, file: &Path) -> Found {
     };
     let what = wipe::describe(&holds);
     match holds {
-        Holds::Nothing => Found::Note(format!(
-            "blank: `ballastd format --config {}` makes it a pool; of a node that had one before, `ballastctl pool \
+        Holds::Nothing if wipe::foreign(&config.pool).is_none() => Found::Note(format!(
+            "blank: `ballastd format --config {}{only}` makes it a pool; of a node that had one before, `ballastctl pool \
              replace` on another node says how",
-            file.display()
+            quoted(file)
         )),
         Holds::Pool { cluster, node, .. } if (cluster, node) == (config.cluster, config.node) => {
-            Found::Good(what)
+            match LinuxShard::run(async |env| try_start(&env, config, shard).await) {
+                Ok(Ok(Trial::Opens { unused: 0 })) => Found::Good(what),
+                Ok(Ok(Trial::Opens { unused })) => Found::Note(format!(
+                    "{what}; its disk has grown by {}, but a pool keeps its size (docs/guide/pools.md)",
+                    show_size(unused)
+                )),
+                Ok(Ok(Trial::InUse)) => {
+                    *runs = true;
+                    Found::Good(format!("{what}; in use, so it was not opened"))
+                }
+                Ok(Err(error)) => Found::Bad(error.to_string()),
+                Err(error) => Found::Bad(error.to_string()),
+            }
         }
         Holds::Pool { .. } => Found::Bad(format!(
             "{what}, and not of this node: `node` or `cluster` is wrong in this file, or the disk is another's. \
              `ballastd wipe` frees one that nobody needs any more"
         )),
         Holds::Remains => Found::Bad(what),
-        Holds::Foreign => Found::Bad(format!(
+        Holds::Foreign | Holds::Nothing => Found::Bad(format!(
             "{what}: is it the right disk? `ballastd format --overwrite-foreign` destroys what is there",
             what = wipe::foreign(&config.pool).unwrap_or(what)
         )),
@@ -156,30 +181,60 @@ pub fn listens_unseen(config: &NodeConfig) -> Option<String> {
     })
 }
 
-const IN_USE: &str = "in use: by this node if it runs, else by another program";
-
-fn socket(path: &Path) -> Found {
-    match check_socket_path(path) {
-        Ok(()) if UnixStream::connect(path).is_ok() => Found::Note(IN_USE.to_owned()),
-        Ok(()) => Found::Good("free".to_owned()),
-        Err(error) if error.kind() == io::ErrorKind::NotFound => {
-            Found::Note(format!("{error}, unless the service manager does at the start"))
+/// Tries each address alone, and then all together as a start does. `runs`: the node does.
+fn try_listeners(settings: &Settings, runs: bool, report: &mut Report) -> Result<(), DaemonError> {
+    let all = listeners(settings);
+    let tried = LinuxShard::run(async |env| {
+        let mut alone = Vec::new();
+        for (_, address) in &all {
+            alone.push(listener(&env, address, runs).await);
         }
-        Err(error) => Found::Bad(error.to_string()),
-    }
+        let mut held = Vec::new();
+        for (nth, (mut found, &(setting, address))) in alone.into_iter().zip(&all).enumerate() {
+            let is_twice = match address {
+                Address::Tcp(_) | Address::Host(..) if matches!(found, Found::Good(_)) => {
+                    env.listen(address).await.map(|listener| held.push(listener)).is_err()
+                }
+                _ => all[..nth].iter().any(|(_, other)| *other == address),
+            };
+            if is_twice {
+                found = Found::Bad("overlaps with an address above: give each its own".to_owned());
+            }
+            report.add(format!("{setting} {address}"), found);
+        }
+    });
+    tried.map_err(DaemonError::system("start a shard"))
 }
 
-fn listener(address: &Address) -> Found {
-    if let Address::Unix(path) = address {
-        return socket(path);
+async fn listener(env: &Env, address: &Address, runs: bool) -> Found {
+    // Listening at a path would replace what is there.
+    if let Address::Unix(path) = address
+        && let Err(error) = check_socket_path(path)
+    {
+        return match error.kind() {
+            io::ErrorKind::NotFound => {
+                Found::Note(format!("{error}, unless the service manager does at the start"))
+            }
+            _ => Found::Bad(error.to_string()),
+        };
     }
-    match TcpListener::bind(address.to_string()) {
-        Ok(_) => Found::Good("free".to_owned()),
-        Err(error) if error.kind() == io::ErrorKind::AddrInUse => Found::Note(IN_USE.to_owned()),
-        Err(error) if error.kind() == io::ErrorKind::AddrNotAvailable => {
+    let listened = match address {
+        Address::Unix(path) if UnixStream::connect(path).is_ok() => {
+            Err(io::ErrorKind::AddrInUse.into())
+        }
+        Address::Unix(_) => Ok(()),
+        _ => env.listen(address).await.map(drop),
+    };
+    let Err(error) = listened else { return Found::Good("free".to_owned()) };
+    match error.kind() {
+        io::ErrorKind::AddrInUse if runs => Found::Note("in use, as the node runs".to_owned()),
+        io::ErrorKind::AddrInUse => {
+            Found::Bad("in use by another program (`ss -lp` names it)".to_owned())
+        }
+        io::ErrorKind::AddrNotAvailable => {
             Found::Bad("is no address of this machine (`ip address` lists them)".to_owned())
         }
-        Err(error) => Found::Bad(format!("can't listen there: {error}")),
+        _ => Found::Bad(format!("can't listen there: {error}")),
     }
 }
 

@@ -10,7 +10,7 @@ use crate::size::Size;
 
 /// Storage node of Ballast: replicated block volumes over NVMe/TCP and NBD.
 #[derive(Debug, Parser)]
-#[command(name = "ballastd", version, max_term_width = 100)]
+#[command(name = "ballastd", version = ballast_version::VERSION, max_term_width = 100)]
 pub struct Cli {
     /// What to do.
     #[command(subcommand)]
@@ -25,8 +25,8 @@ pub enum Command {
     /// Makes the pools of a new node, all or none, or one of them. Never done by `run`; what ever
     /// was a pool is refused.
     Format(FormatArguments),
-    /// Looks at all that a node needs before its first start: the file, its disks, addresses and
-    /// rights, and the other nodes. Changes nothing.
+    /// Looks at all that a node needs for a start: the file, its disks, addresses and rights, and
+    /// the other nodes. Changes nothing.
     #[command(after_help = CHECK_HELP)]
     Check(CheckArguments),
     /// Takes away what makes a disk or file a pool, so that it can be used again. What lies on it
@@ -126,7 +126,7 @@ pub struct Overrides {
     #[arg(long, value_name = "LEVEL")]
     pub log_level: Option<String>,
     /// Instead of `log.format`.
-    #[arg(long, value_name = "FORMAT")]
+    #[arg(long, value_name = "FORMAT", ignore_case = true)]
     pub log_format: Option<LogFormat>,
 }
 

@@ -1,6 +1,7 @@
 //! The configuration file's schema and parsing. `docs/reference/configuration.md` is the page for
 //! users; a test here parses its example.
 
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use ballast_block::ClusterId;
@@ -9,6 +10,7 @@ use thiserror::Error;
 
 use crate::address::{ListenAddress, TcpAddress};
 use crate::config_hints::{advised, hint};
+use crate::limits::CONFIG_BYTES_MAX;
 use crate::size::Size;
 
 /// The file as it is written.
@@ -121,8 +123,10 @@ impl Default for Log {
 #[serde(rename_all = "lowercase")]
 pub enum LogFormat {
     /// For people.
+    #[serde(alias = "TEXT")]
     Text,
     /// One JSON object per line.
+    #[serde(alias = "JSON")]
     Json,
 }
 
@@ -227,6 +231,9 @@ pub enum ConfigError {
         /// The system's error.
         problem: std::io::Error,
     },
+    /// The file is far too large to be a configuration.
+    #[error("configuration {} is larger than {}: is it the right file?", .0.display(), Size(CONFIG_BYTES_MAX))]
+    TooLarge(PathBuf),
     /// The file is not UTF-8.
     #[error("configuration {} is not UTF-8 in line {line}: save it as UTF-8", path.display())]
     Encoding {
@@ -261,8 +268,14 @@ impl ConfigFile {
     /// # Errors
     /// [`ConfigError`]: unreadable, or malformed.
     pub fn read(path: &Path) -> Result<Self, ConfigError> {
-        let bytes = std::fs::read(path)
+        let mut bytes = Vec::new();
+        // A device or a pipe does not tell its size.
+        std::fs::File::open(path)
+            .and_then(|file| file.take(CONFIG_BYTES_MAX + 1).read_to_end(&mut bytes))
             .map_err(|problem| ConfigError::Unreadable { path: path.to_owned(), problem })?;
+        if bytes.len() as u64 > CONFIG_BYTES_MAX {
+            return Err(ConfigError::TooLarge(path.to_owned()));
+        }
         let text = str::from_utf8(&bytes).map_err(|error| ConfigError::Encoding {
             path: path.to_owned(),
             line: bytes[..error.valid_up_to()].split(|&byte| byte == b'\n').count(),

@@ -29,6 +29,19 @@ pub enum DaemonError {
          first, and add --create SIZE to the command that it prints"
     )]
     PoolMissing(PathBuf),
+    /// The disk or file for one further or replacing pool does not exist.
+    #[error(
+        "{0} is not there: correct its path, or for a new file add --create SIZE to the same command"
+    )]
+    DiskMissing(PathBuf),
+    /// The disk to format is a pool of this very node.
+    #[error("{path} is this node's pool, and is never formatted again: {remedy}")]
+    OwnPool {
+        /// The disk or file.
+        path: PathBuf,
+        /// What was probably meant.
+        remedy: String,
+    },
     /// The disk to format holds recognisable foreign data.
     #[error(
         "{path} is not empty ({holds}); `ballastd format --overwrite-foreign` destroys what it holds"

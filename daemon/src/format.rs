@@ -1,5 +1,6 @@
 //! `ballastd format`: creates one or all of a new node's pools, only on explicit request.
 
+use ballast_block::show::show_size;
 use ballast_block::{PoolId, ReplicaId, ShardId};
 use ballast_env::linux::LinuxShard;
 use ballast_node::config::NodeConfig;
@@ -7,6 +8,7 @@ use ballast_node::offline::format;
 use ballast_node::wipe::Holds;
 
 use crate::cli::FormatArguments;
+use crate::disk::{self, Medium};
 use crate::error::DaemonError;
 use crate::settings::Settings;
 use crate::{logging, wipe};
@@ -36,14 +38,68 @@ pub fn run(arguments: &FormatArguments) -> Result<(), DaemonError> {
         replacement: arguments.replacement.map(ReplicaId),
     };
     for &shard in &wanted {
-        check(&settings.shards[shard as usize], making)?;
+        check_is_no_own_pool(arguments, &settings, shard)?;
+        check(arguments, &settings.shards[shard as usize], making)?;
     }
     for &shard in &wanted {
-        logging::say(
-            &format(&settings.shards[shard as usize], ShardId(shard), making)?.to_string(),
-        );
+        let config = &settings.shards[shard as usize];
+        logging::say(&format(config, ShardId(shard), making)?.to_string());
+        for warning in warnings(arguments, config) {
+            eprintln!("ballastd: warning: the pool {} {warning}", config.pool.display());
+        }
     }
     Ok(())
+}
+
+/// What to know about a pool that was just made. None of it is refused: tests and benchmarks use
+/// pools in memory, and a stopped node can't ask what its replicas need.
+fn warnings(arguments: &FormatArguments, config: &NodeConfig) -> Vec<String> {
+    let mut all = Vec::from_iter(Medium::of(&config.pool).warning().map(str::to_owned));
+    let bytes = disk::size(&config.pool);
+    if arguments.replacement.or(arguments.shard.map(u64::from)).is_some() {
+        all.push(format!(
+            "holds {} of volumes on its {}: if it takes the place of another, and is smaller than \
+             `ballastctl pool replace` asked for, its replicas can't be rebuilt",
+            show_size(format::capacity_of(bytes)),
+            show_size(bytes)
+        ));
+    }
+    if let Some(left) = arguments.overwrite_foreign.then(|| wipe::foreign(&config.pool)).flatten() {
+        all.push(format!(
+            "still has a signature ({left}) by which other programs may take it: remove that with \
+             `wipefs --all` before the node starts"
+        ));
+    }
+    all
+}
+
+fn is_own_pool(config: &NodeConfig) -> bool {
+    let own = (config.cluster, config.node);
+    matches!(wipe::look(&config.pool), Ok(Holds::Pool { cluster, node, .. }) if (cluster, node) == own)
+}
+
+/// Refuses the node's own pool, which is most likely in use, and says what was meant instead.
+fn check_is_no_own_pool(
+    arguments: &FormatArguments,
+    settings: &Settings,
+    shard: u32,
+) -> Result<(), DaemonError> {
+    let config = &settings.shards[shard as usize];
+    if !is_own_pool(config) {
+        return Ok(());
+    }
+    let remedy = match settings.shards.iter().position(|other| !is_own_pool(other)) {
+        _ if arguments.replacement.is_some() => {
+            "if it is the one that was abandoned, `ballastd wipe` frees its disk".to_owned()
+        }
+        Some(other) => format!("to make only the one that is missing, give --shard {other}"),
+        None if arguments.shard.is_some() => {
+            "only after `ballastctl pool replace` has abandoned it, `ballastd wipe` frees its disk"
+                .to_owned()
+        }
+        None => "nothing is left to be formatted; start the node".to_owned(),
+    };
+    Err(DaemonError::OwnPool { path: config.pool.clone(), remedy })
 }
 
 /// The shards whose pools are to be made.
@@ -63,20 +119,27 @@ fn wanted(arguments: &FormatArguments, shards: usize) -> Result<Vec<u32>, Daemon
 }
 
 /// Refuses what [`format()`] would refuse, and writes nothing: several pools are made all or none.
-fn check(config: &NodeConfig, making: Making) -> Result<(), DaemonError> {
+fn check(
+    arguments: &FormatArguments,
+    config: &NodeConfig,
+    making: Making,
+) -> Result<(), DaemonError> {
     let Making { create, overwrite_foreign, .. } = making;
     if create.is_some() && config.pool.exists() {
         let exists = std::io::Error::new(
             std::io::ErrorKind::AlreadyExists,
-            "it already exists: leave --create out; if it holds a pool, `ballastd wipe` goes first",
+            "it already exists: leave --create out",
         );
         return Err(DaemonError::file("create", &config.pool)(exists));
     }
     if create.is_none() && !config.pool.exists() {
-        return Err(DaemonError::PoolMissing(config.pool.clone()));
+        return Err(match arguments.shard.is_some() || arguments.replacement.is_some() {
+            true => DaemonError::DiskMissing(config.pool.clone()),
+            false => DaemonError::PoolMissing(config.pool.clone()),
+        });
     }
     if !overwrite_foreign
-        && matches!(wipe::look(&config.pool), Ok(Holds::Foreign))
+        && matches!(wipe::look(&config.pool), Ok(Holds::Foreign | Holds::Nothing))
         && let Some(holds) = wipe::foreign(&config.pool)
     {
         return Err(DaemonError::Foreign { path: config.pool.clone(), holds });

@@ -10,10 +10,10 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode, Uri};
 use hyper_util::rt::TokioIo;
 use tokio::io::AsyncWriteExt;
-use tokio::net::{TcpListener, TcpStream};
-use tokio::sync::Semaphore;
+use tokio::net::TcpListener;
 
 use crate::admin::Access;
+use crate::gate::{Admitted, Gate};
 use crate::limits::{HTTP_CONNECTIONS_MAX, HTTP_HEAD_BYTES_MAX};
 use crate::prometheus::Metrics;
 
@@ -21,39 +21,25 @@ use crate::prometheus::Metrics;
 const CLIENT_MAX: Duration = Duration::from_secs(10);
 /// Longest that the shard may take to answer before the process counts as hung.
 const HEALTHY_MAX: Duration = Duration::from_secs(5);
-/// Pause after a failed accept: most likely there are no file descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 
 const TEXT: &str = "text/plain; charset=utf-8";
 const PROMETHEUS: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Serves until the process ends.
 pub async fn serve(listener: TcpListener, access: Access, metrics: Metrics) {
-    let permits = std::sync::Arc::new(Semaphore::new(HTTP_CONNECTIONS_MAX));
+    let mut gate = Gate::new(listener, HTTP_CONNECTIONS_MAX);
     loop {
-        let permit = permits.clone().acquire_owned().await.expect("never closed");
-        match listener.accept().await {
-            Ok((stream, _)) => {
-                let (access, metrics) = (access.clone(), metrics.clone());
-                tokio::spawn(async move {
-                    // Ignore errors from slow or malformed requests.
-                    let _ = tokio::time::timeout(
-                        CLIENT_MAX + HEALTHY_MAX,
-                        answer(stream, &access, &metrics),
-                    )
-                    .await;
-                    drop(permit);
-                });
-            }
-            Err(error) => {
-                tracing::warn!(%error, "can't accept a connection for metrics");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let stream = gate.accept().await;
+        let (access, metrics) = (access.clone(), metrics.clone());
+        tokio::spawn(async move {
+            let answered = answer(stream, &access, &metrics);
+            // Ignore errors from slow or malformed requests.
+            let _ = tokio::time::timeout(CLIENT_MAX + HEALTHY_MAX, answered).await;
+        });
     }
 }
 
-async fn answer(mut stream: TcpStream, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
+async fn answer(mut stream: Admitted, access: &Access, metrics: &Metrics) -> hyper::Result<()> {
     let service = service_fn(|request: Request<Incoming>| async move {
         Ok::<_, Infallible>(match *request.method() {
             Method::GET | Method::HEAD => page(request.uri(), access, metrics).await,

@@ -37,4 +37,22 @@ pub const ADMIN_REQUEST_BYTES_MAX: usize = 64 << 10;
 pub const HTTP_HEAD_BYTES_MAX: usize = 16 << 10;
 
 /// Connections for metrics and health at a time: a scraper, a kubelet and some people.
-pub const HTTP_CONNECTIONS_MAX: usize = 32;
+pub const HTTP_CONNECTIONS_MAX: usize = 64;
+
+/// Connections for administration at a time: the CSI driver keeps one on every host. Idle ones
+/// make room, and their clients connect again when they have a request.
+pub const ADMIN_CONNECTIONS_MAX: usize = 512;
+
+/// Seconds after which a connection for administration, metrics or health that has sent nothing is
+/// dropped. Clients send at once.
+pub const FIRST_WORD_SECONDS_MAX: u64 = 10;
+
+/// The same for one that has fallen silent. A gRPC client that lives answers pings meanwhile.
+pub const SILENCE_SECONDS_MAX: u64 = 60;
+
+/// Length of an error's text in a gRPC answer, in characters. It travels in a header, of which
+/// clients take 16 KiB, and a character may be escaped to 12 bytes.
+pub const ERROR_CHARS_MAX: usize = 1200;
+
+/// A configuration file, in bytes: the largest has two thousand. A larger one is another file.
+pub const CONFIG_BYTES_MAX: u64 = 1 << 20;

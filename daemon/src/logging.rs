@@ -11,8 +11,11 @@ use crate::config::{Log, LogFormat};
 use crate::log_limit::Limit;
 
 /// openraft logs every step at `info`, and every heartbeat to an unreachable node at `warn`:
-/// hundreds of lines a second with many volumes. Our own code logs what administrators need.
-const QUIET: &str = "openraft=error";
+/// hundreds of lines a second with many volumes. Our own code logs what administrators need. Two of
+/// its modules log an error for every call to a group that has stopped, also after a clean stop. If
+/// a group fails, its core logs why.
+const QUIET: &str =
+    "openraft=error,openraft::raft::raft_inner=off,openraft::raft::stream_append=off";
 
 /// Starts logging. Only the first call of a process has an effect.
 pub fn start(log: &Log) {
@@ -49,7 +52,7 @@ fn filter(level: &str) -> Result<EnvFilter, String> {
     };
     let known = |word: &str| {
         let level = word.rsplit('=').next().unwrap_or(word).trim();
-        ["off", "error", "warn", "info", "debug", "trace"].contains(&level)
+        ["off", "error", "warn", "info", "debug", "trace"].contains(&level.to_lowercase().as_str())
     };
     if !level.split(',').all(known) {
         return Err(wrong());
@@ -68,7 +71,7 @@ mod tests {
 
     #[test]
     fn levels_are_checked() {
-        for level in ["info", "debug", "warn,ballast_node=debug", "off"] {
+        for level in ["info", "INFO", "debug", "warn,ballast_node=debug", "off"] {
             assert!(check_level(level).is_ok(), "{level}");
         }
         for level in ["", "loud", "info,ballast_node", "ballast_node=loud"] {

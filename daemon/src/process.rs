@@ -80,13 +80,14 @@ pub fn stay_out_of_reclaim(lock: bool) {
 }
 
 /// Raises the limit of open files as far as this process may. Each NVMe path takes two, and the
-/// usual soft limit is 1,024.
-pub fn allow_many_files() {
+/// usual soft limit is 1,024. Returns the limit.
+pub fn allow_many_files() -> usize {
     use nix::sys::resource::{Resource, getrlimit, setrlimit};
     let files = Resource::RLIMIT_NOFILE;
     if let Err(error) = getrlimit(files).and_then(|(_, hard)| setrlimit(files, hard, hard)) {
         tracing::warn!(%error, "the limit of open files can't be raised: set LimitNOFILE=65536");
     }
+    getrlimit(files).ok().and_then(|(soft, _)| usize::try_from(soft).ok()).unwrap_or(usize::MAX)
 }
 
 /// Whether a process runs; one that is dead and not yet reaped does not.

@@ -11,11 +11,13 @@ use tokio::sync::watch;
 
 use crate::admin::{self, Access};
 use crate::cli::RunArguments;
+use crate::descriptors::Shares;
 use crate::error::DaemonError;
+use crate::gate::Gate;
 use crate::prometheus::Metrics;
 use crate::settings::Settings;
 use crate::shard::{self, Condition, Shard, ShardEnded};
-use crate::{check, http, log_limit, logging, process};
+use crate::{check, disk, http, log_limit, logging, process};
 
 /// Time limit for a graceful stop. The node's log has all data, so a hard stop loses nothing; the
 /// next start just replays more.
@@ -44,11 +46,17 @@ pub fn run(arguments: &RunArguments) -> Result<(), DaemonError> {
 ///
 /// # Errors
 /// [`DaemonError`].
-pub fn serve(settings: Settings) -> Result<(), DaemonError> {
+pub fn serve(mut settings: Settings) -> Result<(), DaemonError> {
     settings.check_machine(process::machine_memory())?;
     settings.name_nodes();
     // Must run before any other thread starts.
-    process::allow_many_files();
+    let (shares, warning) = Shares::of(&settings, process::allow_many_files());
+    if let Some(warning) = warning {
+        tracing::warn!("{warning}");
+    }
+    for shard in &mut settings.shards {
+        (shard.nbd_connections, shard.nvme_connections) = (shares.nbd, shares.nvme);
+    }
     process::stay_out_of_reclaim(settings.lock_memory);
     let first = settings.first().clone();
     // Check in the background, so that slow DNS can't delay startup.
@@ -59,7 +67,7 @@ pub fn serve(settings: Settings) -> Result<(), DaemonError> {
         .enable_all()
         .build()
         .map_err(DaemonError::system("start the runtime"))?;
-    runtime.block_on(run_node(settings, metrics))
+    runtime.block_on(run_node(settings, shares, metrics))
 }
 
 /// SIGTERM and SIGINT.
@@ -101,7 +109,7 @@ fn outlive_hangups() -> Result<(), DaemonError> {
     Ok(())
 }
 
-async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonError> {
+async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Result<(), DaemonError> {
     let mut signals = EndSignals::catch()?;
     outlive_hangups()?;
     tokio::spawn(log_limit::renew());
@@ -111,6 +119,7 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
     let node = settings.first().node;
     let configured = settings.first().founders.clone().into();
     let overcommit_percent = settings.overcommit_percent;
+    let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
     let shards = start_shards(settings, &metrics)?;
     let first = shards.first().expect("a node has a shard").clone();
     let (stopping, is_stopping) = watch::channel(false);
@@ -126,9 +135,10 @@ async fn run_node(settings: Settings, metrics: Metrics) -> Result<(), DaemonErro
         tokio::spawn(http::serve(listener, access.clone(), metrics));
     }
     if let Some(listener) = grpc {
-        tokio::spawn(admin::serve(listener, access));
+        tokio::spawn(admin::serve(Gate::new(listener, shares.admin), access));
     }
-    for shard in &shards {
+    for (shard, pool) in shards.iter().zip(pools) {
+        tokio::spawn(disk::watch(shard.clone(), pool));
         tokio::spawn(tell(node, shard.clone(), first.clone()));
     }
     tokio::select! {

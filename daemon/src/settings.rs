@@ -83,6 +83,7 @@ impl Settings {
         });
         let (cluster, id) = (file.cluster, NodeId(file.node));
         let mut node = NodeConfig::new(cluster, id, PathBuf::new(), founders.collect());
+        node.version = ballast_version::VERSION;
         node.peer_listen = file.listen.peer.map(|it| it.0);
         node.nbd_listen = file.listen.nbd.into_iter().map(|it| it.0).collect();
         node.nvme_listen = file.listen.nvme.map(|it| it.0);

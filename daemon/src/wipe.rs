@@ -14,6 +14,9 @@ use crate::logging::say;
 /// The stand-in for a pool id that can't be read.
 const DAMAGED: &str = "damaged";
 
+/// The exit code of `blkid -p` when it finds more than one signature, and prints none.
+const BLKID_AMBIVALENT: i32 = 8;
+
 /// Wipes the pool if it is the one of that id.
 ///
 /// # Errors
@@ -87,8 +90,11 @@ pub fn foreign(path: &Path) -> Option<String> {
         let tags = ["-p", "-s", "TYPE", "-s", "LABEL", "-s", "PTTYPE", "-o", "export", "--"];
         Command::new(program).args(tags).arg(path).output().ok()
     };
-    let said = probe("blkid").or_else(|| probe("/sbin/blkid"))?.stdout;
-    let said = String::from_utf8_lossy(&said);
+    let said = probe("blkid").or_else(|| probe("/sbin/blkid"))?;
+    if said.status.code() == Some(BLKID_AMBIVALENT) {
+        return Some("several signatures, which `wipefs` lists".to_owned());
+    }
+    let said = String::from_utf8_lossy(&said.stdout);
     let tags: Vec<&str> = said.lines().filter(|line| !line.starts_with("DEVNAME=")).collect();
     (!tags.is_empty()).then(|| tags.join(", "))
 }

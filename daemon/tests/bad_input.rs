@@ -41,6 +41,9 @@ fn configurations_that_are_wrong_exit_with_2() {
         assert_refused(&ballastd(&["run", "--config", &file]), 2, says);
         assert_refused(&ballastd(&["format", "--config", &file]), 2, says);
     }
+    assert_refused(&ballastd(&["run", "--config", "/dev/zero"]), 2, "larger than 1MiB");
+    fs::write(&file, "x".repeat(MIB / 2)).unwrap();
+    assert!(ballastd(&["run", "--config", &file]).stderr.len() < 2000, "the line is cut");
     let missing = scratch.file("missing.toml");
     assert_refused(&ballastd(&["run", "--config", &missing]), 2, "missing.toml");
     assert_refused(&ballastd(&["run", "--config", &good, "--node", "7"]), 2, "node");
@@ -82,7 +85,7 @@ fn only_an_empty_disk_is_formatted() {
     let format = |more: &[&str]| ballastd(&[&["format", "--config", &config], more].concat());
     assert_refused(&format(&[]), 1, "pool");
     assert!(!pool.exists(), "a missing disk is not made by implication");
-    assert_refused(&format(&["--create", "1MiB"]), 1, "too few");
+    assert_refused(&format(&["--create", "1MiB"]), 1, "1 MiB are too few");
     assert!(!pool.exists(), "a pool that is too small leaves nothing");
 
     let mut foreign = vec![0; 128 * MIB];
@@ -137,9 +140,63 @@ fn several_pools_are_made_all_or_none() {
     assert_refused(&format(&[]), 1, "never formatted again");
     assert_eq!(checksum(&scratch.0.join("a")), before, "it was not touched");
     fs::remove_file(scratch.0.join("b")).unwrap();
+    assert_refused(&format(&["--shard", "1"]), 1, "add --create SIZE to the same command");
     let made = create_and(["--shard", "1"]);
     assert!(made.status.success(), "{}", String::from_utf8_lossy(&made.stderr));
     assert_eq!(made.stdout.len(), 37, "one id");
+    assert!(String::from_utf8_lossy(&made.stderr).contains("of volumes on its 128 MiB"));
+}
+
+#[test]
+fn a_second_pool_is_not_answered_with_advice_to_wipe_the_first() {
+    let scratch = Scratch::new("bad-second");
+    let config = scratch.config("a b;c.toml", 1, 1);
+    let format = ["format", "--config", &config, "--create", "128MiB"];
+    assert!(ballastd(&format).status.success());
+    let text = fs::read_to_string(&config).unwrap();
+    fs::write(&config, text.replace("pool = \"pool\"", "pools = [\"pool\", \"more\"]")).unwrap();
+    let refused = ballastd(&format);
+    assert_refused(&refused, 1, "give --shard 1");
+    assert!(!String::from_utf8_lossy(&refused.stderr).contains("wipe"));
+    let said = String::from_utf8(ballastd(&["check", "--config", &config]).stdout).unwrap();
+    assert!(said.contains(&format!("--config '{config}' --shard 1")), "{said}");
+
+    assert!(ballastd(&[&format[..], &["--shard", "1"]].concat()).status.success());
+    fs::write(&config, text.replace("pool = \"pool\"", "pools = [\"more\", \"pool\"]")).unwrap();
+    let said = String::from_utf8(ballastd(&["check", "--config", &config]).stdout).unwrap();
+    assert_eq!(said.matches("pools back in their order").count(), 2, "{said}");
+}
+
+#[test]
+fn a_signature_at_the_end_of_a_disk_is_found() {
+    let scratch = Scratch::new("bad-signature");
+    let (config, pool) = (scratch.config("config.toml", 1, 1), scratch.0.join("pool"));
+    fs::File::create(&pool).unwrap().set_len(128 * MIB as u64).unwrap();
+    // An md superblock of version 0.90: its magic number, its version and its member's KiB.
+    let words = [0xa92b_4efc_u32, 0, 90, 0, 0, 0, 0, 0, 1024].map(u32::to_le_bytes);
+    patch(&pool, 128 * MIB as u64 - (64 << 10), &words.concat());
+    assert_refused(&ballastd(&["format", "--config", &config]), 1, "linux_raid_member");
+    assert_eq!(ballastd(&["check", "--config", &config]).status.code(), Some(1));
+    let made = ballastd(&["format", "--config", &config, "--overwrite-foreign"]);
+    assert_refused(&made, 0, "wipefs");
+}
+
+#[test]
+fn a_pool_in_memory_is_made_and_run_with_a_warning() {
+    let scratch = Scratch::new("bad-memory");
+    let config = scratch.config("config.toml", 1, 1);
+    let memory = Scratch(format!("/dev/shm/ballast-test-{}", std::process::id()).into());
+    fs::create_dir(&memory.0).unwrap();
+    let own = ["--config", &config, "--pool", &memory.file("pool")];
+    let said = ballastd(&[&["check"], &own[..]].concat()).stdout;
+    assert!(String::from_utf8_lossy(&said).contains("lies in memory"));
+    let made = ballastd(&[&["format", "--create", "96MiB"], &own[..]].concat());
+    // Before Linux 6.6 tmpfs has no direct I/O.
+    if !String::from_utf8_lossy(&made.stderr).contains("no direct I/O") {
+        assert_refused(&made, 0, "lies in memory");
+        let run = [&["run"], &own[..]].concat();
+        Running::start(&scratch.0.join("log"), &run).wait_printed("lies in memory");
+    }
 }
 
 #[test]
@@ -191,6 +248,18 @@ fn check_reports_problems_that_would_keep_a_node_from_starting() {
     let (code, said) = check(&[]);
     assert_eq!(code, Some(0), "{said}");
 
+    let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = taken.local_addr().unwrap().to_string();
+    let (code, said) = check(&["--grpc-listen", &address]);
+    assert!(code == Some(1) && said.contains("in use by another program"), "{said}");
+    drop(taken);
+    let (code, said) = check(&["--grpc-listen", &address, "--metrics-listen", &address]);
+    assert!(code == Some(1) && said.contains("overlaps"), "{said}");
+    let pool = fs::File::options().write(true).open(scratch.0.join("pool")).unwrap();
+    pool.set_len(160 * MIB as u64).unwrap();
+    let (code, said) = check(&[]);
+    assert!(code == Some(0) && said.contains("has grown by 32 MiB"), "{said}");
+
     let other = scratch.config("other.toml", 2, 1);
     let (code, said) = check(&["--others", &other]);
     assert!(code == Some(1) && said.contains("is of cluster"), "{said}");
@@ -228,6 +297,9 @@ fn disks_that_are_not_this_nodes_pool_are_refused_and_not_touched() {
     let refused = |config: &str, says: &str| {
         let before = checksum(&pool);
         assert_refused(&ballastd(&["run", "--config", config]), 1, says);
+        let checked = ballastd(&["check", "--config", config]);
+        let is_blank = String::from_utf8_lossy(&checked.stdout).contains("blank");
+        assert!(is_blank || checked.status.code() == Some(1), "{says}: check passes it");
         assert_eq!(checksum(&pool), before, "{says}: the disk was written to");
         fs::copy(&good, &pool).unwrap();
     };

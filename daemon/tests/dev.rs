@@ -61,7 +61,7 @@ impl Cluster {
     }
 }
 
-fn ask<T>(
+pub fn ask<T>(
     grpc: String,
     question: impl AsyncFnOnce(AdminClient<tonic::transport::Channel>) -> T,
 ) -> T {
@@ -86,7 +86,7 @@ fn qemu_io(command: &str, uri: &str) {
 }
 
 /// Status and body of a page; an error while nobody listens.
-fn get(url: &str) -> std::io::Result<(u16, String)> {
+pub fn get(url: &str) -> std::io::Result<(u16, String)> {
     let (host, path) = url.strip_prefix("http://").unwrap().split_once('/').unwrap();
     let mut stream = std::net::TcpStream::connect(host)?;
     write!(stream, "GET /{path} HTTP/1.1\r\nhost: {host}\r\n\r\n")?;

@@ -2,5 +2,7 @@
 
 mod bad_input;
 mod dev;
+mod founding;
+mod listeners;
 mod reclaim;
 mod support;

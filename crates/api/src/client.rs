@@ -5,8 +5,8 @@
 
 use std::future::Future;
 use std::path::Path;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use thiserror::Error;
@@ -31,6 +31,9 @@ const ALIVE_INTERVAL: Duration = Duration::from_secs(1);
 /// The client abandons a node that leaves a ping unanswered this long. So a stopped or cut-off
 /// process can't hold a request up, while a slow one is still waited for.
 const ALIVE_TIMEOUT: Duration = Duration::from_secs(4);
+
+/// The port of an endpoint that names none: the one that the guide and the packages use.
+const DEFAULT_PORT: u16 = 7431;
 
 /// The metadata key that carries the reason for a change.
 pub const REASON_KEY: &str = "ballast-reason-bin";
@@ -83,7 +86,7 @@ struct Failure<'a> {
 }
 
 impl Client {
-    /// Connects when first used. Each endpoint is `http://HOST:PORT` or `HOST:PORT`.
+    /// Connects when first used. Each endpoint is `[http://]HOST[:PORT]`; empty ones are skipped.
     ///
     /// # Errors
     /// [`EndpointError`] when there is none, or one can't be used.
@@ -95,6 +98,7 @@ impl Client {
     ) -> Result<Self, EndpointError> {
         let nodes: Vec<Node> = endpoints
             .into_iter()
+            .filter(|endpoint| !endpoint.as_ref().trim().is_empty())
             .map(|endpoint| Node::new(endpoint.as_ref()))
             .collect::<Result<_, _>>()?;
         if nodes.is_empty() {
@@ -167,6 +171,31 @@ impl Client {
             }
             request.page_token = page.next_page_token;
         }
+    }
+
+    /// The cluster's health. A node that has not joined knows nothing of it, so its answer is
+    /// returned only if no other node has a better one.
+    ///
+    /// # Errors
+    /// As the other calls.
+    pub async fn get_status(
+        &self,
+        request: v1::GetStatusRequest,
+    ) -> Result<v1::GetStatusResponse, Status> {
+        let ignorant = OnceLock::new();
+        let method = |mut admin: AdminClient<Channel>, request| {
+            let ignorant = &ignorant;
+            async move {
+                let answer = admin.get_status(request).await?;
+                if answer.get_ref().counts.is_none_or(|counts| counts.nodes_up > 0) {
+                    return Ok(answer);
+                }
+                ignorant.get_or_init(|| answer.into_inner());
+                Err(Status::unavailable("the node has not joined yet"))
+            }
+        };
+        let answer = self.call(request, method).await;
+        answer.or_else(|error| ignorant.into_inner().ok_or(error))
     }
 
     /// Creates a volume, or returns an identical existing one. A request with a source goes out as
@@ -309,6 +338,8 @@ calls! {
     move_leader(MoveLeaderRequest) -> MoveLeaderResponse;
     /// Reads and compares a piece of a volume on all its replicas.
     verify_volume(VerifyVolumeRequest) -> VerifyVolumeResponse;
+    /// The same for a snapshot.
+    verify_snapshot(VerifySnapshotRequest) -> VerifyVolumeResponse;
     /// Replicas of a volume, on a node, or all.
     list_replicas(ListReplicasRequest) -> ListReplicasResponse;
     /// All nodes.
@@ -321,8 +352,6 @@ calls! {
     replace_pool(ReplacePoolRequest) -> ReplacePoolResponse;
     /// The cluster's feature level; raises it when asked to.
     cluster_level(ClusterLevelRequest) -> ClusterLevelResponse;
-    /// The cluster's health.
-    get_status(GetStatusRequest) -> GetStatusResponse;
     /// The health of the first node that answers.
     health(HealthRequest) -> HealthResponse;
 }
@@ -350,6 +379,14 @@ impl Node {
             Some(("http", _)) => endpoint.to_owned(),
             Some(_) => return Err(invalid()),
             None => format!("http://{endpoint}"),
+        };
+        let url = match url.strip_suffix('/').unwrap_or(&url) {
+            bare if bare.contains("//")
+                && (bare.ends_with(']') || bare.matches(':').count() == 1) =>
+            {
+                format!("{bare}:{DEFAULT_PORT}")
+            }
+            _ => url,
         };
         let endpoint = Endpoint::from_shared(url.clone()).map_err(|_| invalid())?;
         let is_node = endpoint.uri().port_u16().is_some_and(|port| port != 0)

@@ -4,14 +4,30 @@ use std::fmt;
 
 use ballast_block::show::{show_seconds, show_size};
 
-use crate::v1::Rebuild;
+use crate::v1::{Rebuild, Stall};
 
 impl fmt::Display for Rebuild {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(stall) = &self.stall {
+            return write!(f, "stalled: {stall}");
+        }
         let all = self.done_bytes.saturating_add(self.left_bytes);
         let percent = u128::from(self.done_bytes) * 100 / u128::from(all.max(1));
         write!(f, "{} of {} ({percent}%)", show_size(self.done_bytes), show_size(all))?;
         let Some(seconds) = self.seconds_left else { return Ok(()) };
         write!(f, ", {}/s, {} left", show_size(self.bytes_per_second), show_seconds(seconds))
+    }
+}
+
+impl fmt::Display for Stall {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "no progress for {}", show_seconds(self.seconds))?;
+        match self.failures {
+            0 => write!(f, ", the replica asks for no more blocks"),
+            1 => write!(f, ", 1 attempt has failed: {}", self.last_error),
+            failures => {
+                write!(f, ", {failures} attempts have failed, the last: {}", self.last_error)
+            }
+        }
     }
 }

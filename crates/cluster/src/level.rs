@@ -26,7 +26,7 @@ pub struct NodeLevel {
     pub running_ms: u64,
     /// The starts of its pools.
     pub starts: BTreeMap<PoolId, PoolStart>,
-    /// None of its pools had served before its process started.
+    /// No older program can have served its pools.
     pub is_new: bool,
 }
 
@@ -36,7 +36,7 @@ pub struct NodeLevel {
 pub enum Founding {
     /// It may be new, but a node or a pool is not there yet.
     Incomplete,
-    /// All nodes are there, and no pool has served before its present start.
+    /// All nodes are there, and no older program can have served a pool.
     Complete,
     /// Another process has served a pool, perhaps with an older program.
     Over,

@@ -8,7 +8,8 @@ use ballast_env::network::Address;
 use ballast_volume::group::RaftSettings;
 
 use crate::limits::{
-    GROUP_RETENTION_BYTES_MAX, NO_SPACE_SECONDS_MAX, READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
+    GROUP_RETENTION_BYTES_MAX, NBD_CONNECTIONS_MAX, NO_SPACE_SECONDS_MAX, NVME_CONNECTIONS_MAX,
+    READ_CACHE_BYTES, REQUEST_MEMORY_BYTES,
 };
 
 /// Idle time after which a volume's group sleeps. Much longer than an election, yet short enough
@@ -43,6 +44,10 @@ pub struct NodeConfig {
     pub nbd_listen: Vec<Address>,
     /// Where to listen for NVMe/TCP hosts.
     pub nvme_listen: Option<Address>,
+    /// Most NBD clients of this shard.
+    pub nbd_connections: usize,
+    /// Most NVMe connections to this shard.
+    pub nvme_connections: usize,
     /// Raft's timing.
     pub raft: RaftSettings,
     /// Whether a volume's leader moves to the node that serves its writer.
@@ -69,6 +74,8 @@ pub struct NodeConfig {
     pub level_at_founding: bool,
     /// The period in which a scrub reads the whole pool once; `None`: scrub only on request.
     pub scrub_period: Option<Duration>,
+    /// The program's version, for administrators.
+    pub version: &'static str,
 }
 
 impl NodeConfig {
@@ -82,6 +89,8 @@ impl NodeConfig {
             peer_listen: None,
             nbd_listen: Vec::new(),
             nvme_listen: None,
+            nbd_connections: NBD_CONNECTIONS_MAX,
+            nvme_connections: NVME_CONNECTIONS_MAX,
             raft: RaftSettings::default(),
             leader_follows_writer: true,
             leases: LeasePolicy::Required,
@@ -94,6 +103,7 @@ impl NodeConfig {
             level_after: RISE_AFTER,
             level_at_founding: true,
             scrub_period: None,
+            version: env!("CARGO_PKG_VERSION"),
         }
     }
 

@@ -12,6 +12,7 @@ use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::knobs::Knob;
 use ballast_raft_store::pool::{Lineage, Pool, PoolExpectation, RecoveryReport};
+use ballast_raft_store::replica::Replica;
 use ballast_volume::raft_snapshot::Checkpoint;
 use tokio::sync::watch;
 
@@ -90,4 +91,22 @@ pub(crate) fn checkpoint_of(pool: &Pool) -> Checkpoint {
         let pool = pool.clone();
         Box::pin(async move { pool.checkpoint().await.map_err(io::Error::other) })
     })
+}
+
+pub(crate) fn cluster_member(pool: &Pool) -> Option<Replica> {
+    pool.replicas().into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
+}
+
+/// The pool's replica of the cluster group: shard 0's has one, the others' have none.
+pub(crate) fn member_on(
+    config: &NodeConfig,
+    pool: &Pool,
+    shard: ShardId,
+) -> Result<Option<Replica>, StartNodeError> {
+    let path = || config.pool.display().to_string();
+    match (cluster_member(pool), shard == ShardId(0)) {
+        (None, true) => Err(StartNodeError::ClusterReplicaMissing(path())),
+        (Some(_), false) => Err(StartNodeError::ClusterReplicaUnexpected { path: path(), shard }),
+        (found, _) => Ok(found),
+    }
 }

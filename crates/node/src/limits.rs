@@ -95,9 +95,14 @@ pub const NBD_CONNECTIONS_MAX: usize = 1024;
 /// NVMe connections to one shard: 20 hosts with 100 volumes each, and two connections per path.
 pub const NVME_CONNECTIONS_MAX: usize = 4096;
 
-/// NVMe connections beyond [`NVME_CONNECTIONS_MAX`] that are still read: they may be on their way
-/// to another shard, and a host must be able to replace its own path, or learn why it is refused.
-pub const NVME_PASSING_MAX: usize = NVME_CONNECTIONS_MAX / 16;
+/// The fraction of its NVMe connections that a shard still reads beyond their limit: they may be on
+/// their way to another shard, and a host must be able to replace its own path, or learn why it is
+/// refused.
+pub const NVME_PASSING_ONE_IN: usize = 16;
+
+/// Connections to a shard's peer port that have not said yet who they are. Beyond that the oldest
+/// is closed. Four peers with 16 shards open 128, and each greets at once.
+pub const PEER_STRANGERS_MAX: usize = 128;
 
 /// NVMe controllers of one node in one subsystem: the 16-bit ids are divided among 1,000 nodes.
 pub const NVME_CONTROLLERS_MAX: u16 = 64;

@@ -3,15 +3,14 @@
 
 use std::rc::Rc;
 
-use ballast_block::{GroupId, Level, ShardId};
+use ballast_block::{Level, ShardId};
 use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
-use ballast_raft_store::replica::Replica;
 
 use crate::admin::Admin;
 use crate::cluster_group::{ClusterCopy, ClusterGroup, ClusterMember};
 use crate::config::NodeConfig;
-use crate::context::{ShardContext, marks_of};
+use crate::context::{ShardContext, cluster_member, marks_of, member_on};
 use crate::error::StartNodeError;
 use crate::groups::Groups;
 use crate::hosts::Hosts;
@@ -22,9 +21,6 @@ use crate::peers::transfers::Transfers;
 use crate::repair::Repair;
 use crate::shards::{PoolLevels, ShardChannels, ShardRole};
 use crate::space::Space;
-
-/// The shard that has the cluster group's member and listens.
-const FIRST_SHARD: ShardId = ShardId(0);
 
 /// The modules of one shard, from the top down.
 pub(crate) struct Modules {
@@ -93,22 +89,4 @@ fn identity_of(
         known: Level::NEWEST,
         level: Level::FIRST,
     })
-}
-
-fn cluster_member(pool: &Pool) -> Option<Replica> {
-    pool.replicas().into_iter().find(|one| one.group_id() == GroupId::CLUSTER)
-}
-
-/// The pool's replica of the cluster group: shard 0's has one, the others' have none.
-fn member_on(
-    config: &NodeConfig,
-    pool: &Pool,
-    shard: ShardId,
-) -> Result<Option<Replica>, StartNodeError> {
-    let path = || config.pool.display().to_string();
-    match (cluster_member(pool), shard == FIRST_SHARD) {
-        (None, true) => Err(StartNodeError::ClusterReplicaMissing(path())),
-        (Some(_), false) => Err(StartNodeError::ClusterReplicaUnexpected { path: path(), shard }),
-        (found, _) => Ok(found),
-    }
 }

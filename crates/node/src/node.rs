@@ -133,6 +133,7 @@ impl Node {
         self.spawn(groups.clone().run_quiesce());
         self.spawn(repair.clone().run_replica_repair());
         self.spawn(repair.clone().run_block_repair());
+        self.spawn(repair.clone().run_unserved());
         if let Some(period) = context.config.scrub_period {
             self.spawn(repair.clone().run_scrub(period));
         }

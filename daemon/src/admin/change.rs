@@ -4,6 +4,8 @@ use ballast_api::client::REASON_KEY;
 use ballast_node::cluster::Volume;
 use tonic::{Code, Request, Status};
 
+use super::errors::shortened;
+
 /// The target of these lines in the log.
 pub const CHANGES: &str = module_path!();
 
@@ -23,7 +25,7 @@ impl Change {
     pub fn asked<T>(request: &Request<T>, what: &'static str, of: &str) -> Self {
         let from = request.remote_addr().map_or_else(String::new, |address| address.to_string());
         let by = request.metadata().get("user-agent").and_then(|it| it.to_str().ok());
-        let (of, by) = (of.to_owned(), by.unwrap_or_default().to_owned());
+        let (of, by) = (shortened(of), by.unwrap_or_default().to_owned());
         let reason = request.metadata().get_bin(REASON_KEY).and_then(|it| it.to_bytes().ok());
         let reason = String::from_utf8_lossy(&reason.unwrap_or_default()).into_owned();
         Self { what, of, from, by, reason, is_told: false }
@@ -66,7 +68,7 @@ impl Change {
             // The change may still have committed. A separate log statement gets its own rate
             // limit.
             Err(status) if matches!(status.code(), Code::Unavailable | Code::DeadlineExceeded) => {
-                let refused = status.message();
+                let refused = shortened(status.message());
                 tracing::warn!(
                     of,
                     from,

@@ -1,9 +1,18 @@
-//! The gRPC status of each refusal.
+//! The gRPC status of each refusal, and its length.
+
+use std::task::{Context, Poll};
 
 use ballast_node::admin::AdminError;
 use ballast_node::cluster::RefusalCode;
 use ballast_node::groups::LeaseError;
+use futures_util::TryFutureExt;
+use futures_util::future::MapOk;
+use tonic::codegen::Service;
+use tonic::codegen::http::Response;
+use tonic::server::NamedService;
 use tonic::{Code, Status};
+
+use crate::limits::ERROR_CHARS_MAX;
 
 /// No node of that name or number.
 pub fn node_unknown(node: &str) -> Status {
@@ -52,4 +61,43 @@ pub fn status(error: AdminError) -> Status {
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,
     };
     Status::new(code, error.to_string())
+}
+
+/// Shortens every error of a service. Errors repeat what was asked for, and a client drops an
+/// answer whose header is too long.
+#[derive(Clone)]
+pub struct Brief<S>(pub S);
+
+impl<S: NamedService> NamedService for Brief<S> {
+    const NAME: &'static str = S::NAME;
+}
+
+impl<S: Service<R, Response = Response<B>>, R, B> Service<R> for Brief<S> {
+    type Response = Response<B>;
+    type Error = S::Error;
+    type Future = MapOk<S::Future, fn(Response<B>) -> Response<B>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), S::Error>> {
+        self.0.poll_ready(context)
+    }
+
+    fn call(&mut self, request: R) -> Self::Future {
+        self.0.call(request).map_ok(|mut response| {
+            if let Some(status) = Status::from_header_map(response.headers()) {
+                let brief = Status::new(status.code(), shortened(status.message()));
+                brief.add_header(response.headers_mut()).expect("its text is escaped");
+            }
+            response
+        })
+    }
+}
+
+/// Leaves out the middle of a long text: its start names the thing, and its end the remedy.
+pub fn shortened(text: &str) -> String {
+    let Some(surplus @ 1..) = text.chars().count().checked_sub(ERROR_CHARS_MAX) else {
+        return text.to_owned();
+    };
+    let start: String = text.chars().take(ERROR_CHARS_MAX / 2).collect();
+    let end: String = text.chars().skip(ERROR_CHARS_MAX / 2 + surplus).collect();
+    format!("{start}...{end}")
 }

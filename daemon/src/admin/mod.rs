@@ -14,22 +14,24 @@ mod service;
 mod snapshots;
 mod status;
 mod status_report;
+#[cfg(test)]
+mod troubles;
 mod verify;
 mod volumes;
 
+use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
 use ballast_api::v1::admin_server::AdminServer;
-use tokio::net::TcpListener;
-use tonic::transport::server::TcpIncoming;
 
 pub use access::Access;
 pub use change::CHANGES;
 pub use provisioning::Provisioning;
 use service::Service;
 
-use crate::limits::ADMIN_REQUEST_BYTES_MAX;
+use crate::gate::Gate;
+use crate::limits::{ADMIN_REQUEST_BYTES_MAX, SILENCE_SECONDS_MAX};
 
 /// Requests of one connection that are worked on at a time.
 const REQUESTS_MAX: usize = 32;
@@ -48,16 +50,18 @@ async fn watch_status(service: Arc<Service>) {
 }
 
 /// Serves until the process ends.
-pub async fn serve(listener: TcpListener, access: Access) {
-    let service = Arc::new(Service { access, onsets: status::Onsets::default() });
+pub async fn serve(gate: Gate, access: Access) {
+    let service = Arc::new(Service::new(access));
     tokio::spawn(watch_status(service.clone()));
     let service = AdminServer::from_arc(service).max_decoding_message_size(ADMIN_REQUEST_BYTES_MAX);
-    // A reply is several small writes, which Nagle's algorithm would delay by 40 ms per call.
-    let incoming = TcpIncoming::from(listener).with_nodelay(Some(true));
+    let incoming = futures_util::stream::unfold(gate, async |mut gate| {
+        Some((Ok::<_, Infallible>(gate.accept().await), gate))
+    });
     let served = tonic::transport::Server::builder()
         .concurrency_limit_per_connection(REQUESTS_MAX)
         .timeout(REQUEST_MAX)
-        .add_service(service)
+        .http2_keepalive_interval(Some(Duration::from_secs(SILENCE_SECONDS_MAX / 3)))
+        .add_service(errors::Brief(service))
         .serve_with_incoming(incoming)
         .await;
     if let Err(error) = served {

@@ -8,15 +8,16 @@
 use std::collections::BTreeSet;
 
 use ballast_api::v1 as api;
-use ballast_block::{NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
 use ballast_node::admin::Replacement;
 use ballast_node::cluster::{ClusterState, Pool, PoolState, VolumePhase};
 use ballast_node::node::Node;
+use ballast_node::offline::format::disk_for;
 use tonic::Status;
 
 use super::ancestry::handle;
 use super::errors;
-use super::status::answering_and_needed;
+use super::status::{NEARLY_FULL_PERCENT, answering_and_needed};
 use super::status_report::{StatusReport, find_node};
 
 /// The pools of all nodes, or of one.
@@ -42,6 +43,7 @@ pub struct Asked {
     pub pool: PoolId,
     shard: ShardId,
     force: bool,
+    least_bytes: u64,
 }
 
 /// Finds the pool that the request names and checks that the cluster can do without it.
@@ -69,14 +71,28 @@ pub fn to_replace(
         tracing::warn!(pool = %id, %node, reason, "abandoning the pool by force");
     } else if pool.state != PoolState::Lost {
         check_does_not_serve(status_report, &pool)?;
-        check_can_be_missed(status_report, &pool)?;
+        check_can_be_missed(status_report, &pool).map_err(|missed| missed.status(id))?;
     }
-    Ok(Asked { node, pool: id, shard: pool.shard, force: *force })
+    let needs = status_report.needed_bytes(&pool);
+    let least_bytes = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));
+    Ok(Asked { node, pool: id, shard: pool.shard, force: *force, least_bytes })
+}
+
+/// Whether the request would be refused now only because a group has yet to find its leader, as in
+/// the second after a node has died.
+pub fn waits_for_election(status_report: &StatusReport, request: &api::ReplacePoolRequest) -> bool {
+    let node = find_node(status_report, &request.node);
+    let id = node.and_then(|node| pool_to_replace(&status_report.state, node, &request.pool_id));
+    let Some(pool) = id.ok().and_then(|id| status_report.state.pool(id)) else { return false };
+    !request.force
+        && pool.state != PoolState::Lost
+        && check_does_not_serve(status_report, pool).is_ok()
+        && matches!(check_can_be_missed(status_report, pool), Err(Missed::NotKnown(_)))
 }
 
 /// Replaces the pool, unless the cluster's records forbid it.
 pub async fn replace(node: Node, asked: Asked) -> Result<api::ReplacePoolResponse, Status> {
-    let Asked { node: of, pool, shard, force } = asked;
+    let Asked { node: of, pool, shard, force, least_bytes } = asked;
     let (replacement, without_number) = match node.admin().replace_pool(of, pool, force).await {
         Ok(Replacement::Member(member)) => (member.0, false),
         Ok(Replacement::NoMember) => (0, true),
@@ -84,7 +100,7 @@ pub async fn replace(node: Node, asked: Asked) -> Result<api::ReplacePoolRespons
         Err(error) => return Err(errors::status(error)),
     };
     let (pool_id, node, shard) = (pool.to_string(), of.0, shard.0);
-    Ok(api::ReplacePoolResponse { pool_id, node, replacement, without_number, shard })
+    Ok(api::ReplacePoolResponse { pool_id, node, replacement, without_number, shard, least_bytes })
 }
 
 /// Only nodes with a pool on a shard can see which of that shard's pools are serving.
@@ -139,32 +155,61 @@ fn check_is_no_last_copy(status_report: &StatusReport, pool: &Pool) -> Result<()
     Ok(())
 }
 
-fn check_can_be_missed(status_report: &StatusReport, pool: &Pool) -> Result<(), Status> {
-    let (id, force) = (pool.id, "or take its loss with --force and --reason");
+/// Why the cluster can't do without a pool.
+#[derive(Debug)]
+enum Missed {
+    /// Enough replicas of this group look well, but only a leader can tell that they are.
+    NotKnown(String),
+    /// What is left without it, and the way out that loses nothing.
+    NoMajority(String),
+}
+
+impl Missed {
+    fn status(self, pool: PoolId) -> Status {
+        Status::failed_precondition(match self {
+            Self::NotKnown(group) => format!(
+                "pool {pool} can't be abandoned yet: which replicas of {group} are in sync is not known \
+                 until they follow a leader; try again in a moment, and see `ballastctl status`"
+            ),
+            Self::NoMajority(left) => format!(
+                "pool {pool} can't be abandoned: without it {left}, or take its loss with --force and --reason"
+            ),
+        })
+    }
+}
+
+fn check_can_be_missed(status_report: &StatusReport, pool: &Pool) -> Result<(), Missed> {
+    let mut not_known = None;
     for volume in status_report.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
         let mut replicas = status_report.state.replicas_of(volume.group_id);
-        if !replicas.any(|replica| replica.pool == id) {
+        if !replicas.any(|replica| replica.pool == pool.id) {
             continue;
         }
-        let (left, all) = (status_report.in_sync_without(volume, id), volume.replicas.len());
-        if left * 2 <= all {
-            let name = handle(volume);
-            return Err(Status::failed_precondition(format!(
-                "pool {id} can't be abandoned: without it {left} of the {all} replicas of volume \
-                 {name:?} are in sync, which is no majority; wait until the others are (`ballastctl \
-                 volume show {name}`), {force}"
+        let (left, all) = (status_report.in_sync_without(volume, pool.id), volume.replicas.len());
+        let name = handle(volume);
+        if left * 2 > all {
+            continue;
+        }
+        if status_report.undecided_without(volume.group_id, pool.node) * 2 <= all {
+            return Err(Missed::NoMajority(format!(
+                "{left} of the {all} replicas of volume {name:?} are in sync, which is no majority; wait \
+                 until the others are (`ballastctl volume show {name}`)"
             )));
         }
+        not_known = Some(format!("volume {name:?}"));
     }
     let (left, all) =
         (status_report.members_in_sync_without(pool.node), status_report.configured.len());
     if pool.shard == ShardId(0) && left * 2 <= all {
-        return Err(Status::failed_precondition(format!(
-            "pool {id} can't be abandoned: without it {left} of the {all} nodes are in sync in the \
-             cluster group, which is no majority; bring the others back first, {force}"
-        )));
+        if status_report.undecided_without(GroupId::CLUSTER, pool.node) * 2 <= all {
+            return Err(Missed::NoMajority(format!(
+                "{left} of the {all} nodes are in sync in the cluster group, which is no majority; bring \
+                 the others back first"
+            )));
+        }
+        not_known = Some("the cluster group".to_owned());
     }
-    Ok(())
+    not_known.map_or(Ok(()), |group| Err(Missed::NotKnown(group)))
 }
 
 /// The named pool of a node, or its only pool if none is named.

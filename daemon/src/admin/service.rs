@@ -1,6 +1,7 @@
 //! Implements the generated `Admin` service trait.
 
 use std::future::Future;
+use std::time::{Duration, Instant};
 
 use ballast_api::v1::admin_server::Admin;
 use ballast_api::v1::volume_source::Source;
@@ -14,20 +15,30 @@ use tonic::{Request, Response, Status};
 use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
-use super::status::{Onsets, status};
+use super::status::{Onsets, Standstills, status};
 use super::status_report::{StatusReport, find_node};
 use super::{leases, pools, snapshots, verify, volumes};
 use crate::shard::{Shard, ShardEnded};
+
+/// How often, and how long, a request to replace a pool waits for elections to end.
+const ELECTION_POLLS: u32 = 20;
+const ELECTION_POLL: Duration = Duration::from_millis(250);
 
 /// The administration service of one node.
 pub struct Service {
     /// How to reach the node.
     pub access: Access,
     /// When each status reason first appeared.
-    pub onsets: Onsets,
+    onsets: Onsets,
+    standstills: Standstills,
 }
 
 impl Service {
+    /// The service of the node behind `access`.
+    pub fn new(access: Access) -> Self {
+        Self { access, onsets: Onsets::default(), standstills: Standstills::default() }
+    }
+
     async fn ask<T, F, Fut>(&self, question: F) -> Result<T, Status>
     where
         T: Send + 'static,
@@ -78,7 +89,8 @@ impl Service {
 
     /// The cluster's status, with the time at which each reason first appeared.
     pub async fn status(&self) -> Result<api::GetStatusResponse, Status> {
-        let status_report = self.status_report().await?;
+        let mut status_report = self.status_report().await?;
+        status_report.standing_still = self.standstills.watch(&status_report, Instant::now());
         let mut status = status(&status_report);
         self.onsets.date(&mut status, status_report.wall_ms());
         Ok(status)
@@ -86,6 +98,15 @@ impl Service {
 
     async fn status_report(&self) -> Result<StatusReport, Status> {
         self.status_report_of(Cover::All).await
+    }
+
+    /// Refuses a list on a node that knows nothing yet: it would look like an empty cluster's.
+    async fn check_has_joined(&self) -> Result<(), Status> {
+        let knows = async |node: Node| node.admin().cluster_state().nodes().next().is_some();
+        match self.ask(knows).await? {
+            true => Ok(()),
+            false => Err(Status::unavailable("the node has not joined the cluster yet")),
+        }
     }
 
     /// A volume with its health, without a report on all the others.
@@ -201,6 +222,7 @@ impl Admin for Service {
         &self,
         request: Request<api::ListVolumesRequest>,
     ) -> Result<Response<api::ListVolumesResponse>, Status> {
+        self.check_has_joined().await?;
         volumes::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
@@ -266,6 +288,7 @@ impl Admin for Service {
         request: Request<api::ListSnapshotsRequest>,
     ) -> Result<Response<api::ListSnapshotsResponse>, Status> {
         let (with_space, request) = (request.get_ref().with_space, request.into_inner());
+        self.check_has_joined().await?;
         let (mut page, owners) = self.ask(|node| snapshots::list(node, request)).await??;
         if with_space {
             snapshots::add_space(&self.access, owners, &mut page.snapshots).await;
@@ -348,6 +371,7 @@ impl Admin for Service {
         request: Request<api::ListLeasesRequest>,
     ) -> Result<Response<api::ListLeasesResponse>, Status> {
         let request = request.into_inner();
+        self.check_has_joined().await?;
         self.ask(|node| leases::list(node, request)).await?.map(Response::new)
     }
 
@@ -392,7 +416,20 @@ impl Admin for Service {
     ) -> Result<Response<api::VerifyVolumeResponse>, Status> {
         let request = request.into_inner();
         let (volume, shard) = self.any_volume_at(&request.volume).await?;
-        let verified = shard.ask(move |node| verify::piece(node, volume, request)).await;
+        let verified = shard.ask(move |node| verify::of_volume(node, volume, request)).await;
+        verified.map_err(unavailable)?.map(Response::new)
+    }
+
+    async fn verify_snapshot(
+        &self,
+        request: Request<api::VerifySnapshotRequest>,
+    ) -> Result<Response<api::VerifyVolumeResponse>, Status> {
+        let name = request.get_ref().snapshot.clone();
+        let found = self.ask(async move |node| node.admin().snapshot_and_volume(&name).await);
+        let (volume, snapshot) = found.await?.map_err(errors::status)?;
+        let (_, shard) = self.any_volume_at(&volume.id.to_string()).await?;
+        let from_bytes = request.get_ref().from_bytes;
+        let verified = shard.ask(move |node| verify::of_snapshot(node, snapshot, from_bytes)).await;
         verified.map_err(unavailable)?.map(Response::new)
     }
 
@@ -400,6 +437,7 @@ impl Admin for Service {
         &self,
         request: Request<api::ListReplicasRequest>,
     ) -> Result<Response<api::ListReplicasResponse>, Status> {
+        self.check_has_joined().await?;
         list_replicas(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
@@ -438,7 +476,15 @@ impl Admin for Service {
     ) -> Result<Response<api::ReplacePoolResponse>, Status> {
         let api::ReplacePoolRequest { node, force, reason, .. } = request.get_ref();
         let what = if *force { "abandon pool by force" } else { "abandon pool" };
-        let asked = pools::to_replace(&self.status_report().await?, request.get_ref());
+        let mut status_report = self.status_report().await?;
+        for _ in 0..ELECTION_POLLS {
+            if !pools::waits_for_election(&status_report, request.get_ref()) {
+                break;
+            }
+            tokio::time::sleep(ELECTION_POLL).await;
+            status_report = self.status_report().await?;
+        }
+        let asked = pools::to_replace(&status_report, request.get_ref());
         let pool = asked.as_ref().map_or_else(|_| String::new(), |asked| asked.pool.to_string());
         let change = Change::asked(&request, what, format!("{pool} of {node}").trim());
         let change = change.because(reason);

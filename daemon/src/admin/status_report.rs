@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use ballast_api::v1 as api;
-use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use ballast_node::cluster::{
     ClusterState, Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState,
     Volume, VolumePhase,
 };
 use ballast_node::config::Founder;
-use ballast_node::groups::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1};
+use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_node::node;
 use tonic::Status;
 
@@ -43,6 +43,8 @@ pub struct StatusReport {
     /// The reports of the nodes that answered, by shard. A shard talks only to peers with the same
     /// shard number, so shards that this node does not serve are missing.
     pub reports: BTreeMap<ShardId, Reports>,
+    /// The replicas that are behind and get no further, and for how long. Only for a status.
+    pub standing_still: BTreeMap<ReplicaId, Duration>,
 }
 
 impl StatusReport {
@@ -75,6 +77,7 @@ impl StatusReport {
             refused: BTreeMap::new(),
             ended: BTreeMap::new(),
             reports: BTreeMap::new(),
+            standing_still: BTreeMap::new(),
         };
         let heard = [(first.id(), (refused, reports))].into_iter();
         for (shard, (refused, reports)) in heard.chain(others.into_iter().flatten()) {
@@ -155,6 +158,20 @@ impl StatusReport {
         others.filter(|(_, report)| is_in_sync(report)).count()
     }
 
+    /// Counts a group's replicas outside a node that are in sync, or may turn out to be once an
+    /// election is over.
+    pub fn undecided_without(&self, group_id: GroupId, without: NodeId) -> usize {
+        let leader = self.leader(group_id).map(|(_, leader)| leader);
+        let others = self.reports.values().flatten().filter(|(node, _)| **node != without);
+        let may_be = |it: &&ReplicaReportV1| {
+            // A leader that has only just begun has heard from nobody.
+            let is_near = |leader: &ReplicaReportV1| it.last_index + 1 >= leader.last_index;
+            let is_well = !it.suspect && it.role != "learner" && leader.is_none_or(is_near);
+            is_well || self.says_in_sync(it)
+        };
+        others.filter_map(|(_, report)| of_group(report, group_id)).filter(may_be).count()
+    }
+
     fn says_in_sync(&self, live: &ReplicaReportV1) -> bool {
         let leader = self.leader(GroupId(live.group_id));
         leader.is_some_and(|(_, leader)| leader.says_in_sync(live))
@@ -220,10 +237,22 @@ impl StatusReport {
     /// A replica's progress, while it copies blocks from its leader.
     pub fn rebuild(&self, replica: &Replica) -> Option<api::Rebuild> {
         let (_, leader) = self.leader(replica.group_id)?;
-        let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0)?;
-        let &RebuildV1 { done_bytes, left_bytes, bytes_per_second, .. } = found;
+        let found = leader.rebuilds.iter().rfind(|it| it.replica == replica.id.0);
+        let lags = self.report(replica).is_some() && !self.in_sync(replica);
+        let stall = leader.stalls.iter().find(|it| lags && it.replica == replica.id.0);
+        let stall = stall.map(|it| api::Stall {
+            seconds: it.seconds,
+            failures: it.failures,
+            last_error: it.last_error.trim_start_matches("peer refused: ").to_owned(),
+        });
+        let (done_bytes, left_bytes, bytes_per_second) = match (found, &stall) {
+            (Some(it), None) => (it.done_bytes, it.left_bytes, it.bytes_per_second),
+            (Some(it), Some(_)) => (it.done_bytes, it.left_bytes, 0),
+            (None, Some(_)) => (0, leader.used_bytes.unwrap_or(0), 0),
+            (None, None) => return None,
+        };
         let seconds_left = left_bytes.checked_div(bytes_per_second);
-        Some(api::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left })
+        Some(api::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left, stall })
     }
 
     /// A volume's writers, as reported by its leader.
@@ -365,6 +394,15 @@ impl StatusReport {
         self.live_pool(pool).map_or(pool.space.used_bytes, |report| report.pool_used)
     }
 
+    /// Bytes that the volumes with a replica on a pool hold, with their snapshots.
+    pub fn needed_bytes(&self, pool: &Pool) -> u64 {
+        let on_pool = self.state.replicas_on(pool.node).filter(|replica| replica.pool == pool.id);
+        let kept = on_pool.filter(|replica| replica.state != ReplicaState::Removed);
+        let volumes = kept.filter_map(|replica| self.state.volume_of_group(replica.group_id));
+        let counted = volumes.filter_map(|volume| self.counted_by(volume));
+        counted.map(|it| it.used_bytes.unwrap_or(0) + it.history_bytes).sum()
+    }
+
     /// Bytes that volumes can still take.
     pub fn free_bytes(&self, pool: &Pool) -> u64 {
         self.live_pool(pool).map_or(pool.space.free_bytes(), |report| report.pool_free)
@@ -387,7 +425,7 @@ impl StatusReport {
     }
 
     /// The live report for a pool. A shard's report describes its one serving pool.
-    fn live_pool(&self, pool: &Pool) -> Option<&NodeReportV1> {
+    pub fn live_pool(&self, pool: &Pool) -> Option<&NodeReportV1> {
         let serves = |other: &&Pool| other.state != PoolState::Lost;
         let of_shard = self.state.pools_of(pool.node, pool.shard);
         let only = of_shard.filter(serves).count() == 1;

@@ -1,10 +1,10 @@
-//! Verifies a piece of a volume and converts the result for gRPC.
+//! Verifies a piece of a volume or snapshot and converts the result for gRPC.
 
 use ballast_api::v1 as api;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_node::cluster::Volume;
+use ballast_node::cluster::{Snapshot, Volume};
 use ballast_node::node::Node;
-use ballast_node::repair::{Difference, Side};
+use ballast_node::repair::{Difference, Side, Verified};
 use tonic::Status;
 
 use super::errors;
@@ -13,13 +13,37 @@ use super::errors;
 ///
 /// # Errors
 /// As `admin.proto` says.
-pub async fn piece(
+pub async fn of_volume(
     node: Node,
     volume: Volume,
     request: api::VerifyVolumeRequest,
 ) -> Result<api::VerifyVolumeResponse, Status> {
     let from = request.from_bytes / BLOCK_SIZE_U64;
     let found = node.admin().verify_volume(&request.volume, from).await.map_err(errors::status)?;
+    Ok(piece(found, volume.size_bytes))
+}
+
+/// The same for a snapshot.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn of_snapshot(
+    node: Node,
+    snapshot: Snapshot,
+    from_bytes: u64,
+) -> Result<api::VerifyVolumeResponse, Status> {
+    if !snapshot.is_readable() {
+        let name = &snapshot.name;
+        return Err(Status::failed_precondition(format!(
+            "snapshot {name:?} is not ready: see `ballastctl snapshot show {name}`"
+        )));
+    }
+    let (id, from) = (snapshot.id.to_string(), from_bytes / BLOCK_SIZE_U64);
+    let found = node.admin().verify_snapshot(&id, from).await.map_err(errors::status)?;
+    Ok(piece(found, snapshot.size_bytes))
+}
+
+fn piece(found: Verified, size_bytes: u64) -> api::VerifyVolumeResponse {
     let damaged = found.damaged.into_iter();
     let damaged = damaged.map(|(node, count)| api::DamagedReplica { node: node.0, count });
     let unrepaired = found.unrepaired.into_iter().map(|(node, block)| api::UnmendedBlock {
@@ -28,15 +52,16 @@ pub async fn piece(
     });
     let left_out = found.left_out.into_iter();
     let left_out = left_out.map(|(node, reason)| api::ReplicaLeftOut { node: node.0, reason });
-    Ok(api::VerifyVolumeResponse {
+    api::VerifyVolumeResponse {
         next_bytes: found.next.map_or(0, |block| block * BLOCK_SIZE_U64),
-        size_bytes: volume.size_bytes,
+        percent: Some(found.percent),
+        size_bytes,
         read_bytes: found.bytes,
         damaged: damaged.collect(),
         unmended: unrepaired.collect(),
         differing: found.differing.into_iter().map(differing).collect(),
         left_out: left_out.collect(),
-    })
+    }
 }
 
 fn differing(it: Difference) -> api::DifferingBlock {

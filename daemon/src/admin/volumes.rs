@@ -332,6 +332,7 @@ pub(super) mod tests {
             refused: BTreeMap::new(),
             ended: BTreeMap::new(),
             reports: BTreeMap::new(),
+            standing_still: BTreeMap::new(),
         }
     }
 

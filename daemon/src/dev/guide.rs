@@ -3,16 +3,17 @@
 use std::path::Path;
 
 use super::folder::{Description, Folder};
+use crate::shell::quoted;
 
 /// How to use the cluster.
 pub fn text(folder: &Folder, description: &Description) -> String {
     let program = std::env::current_exe().unwrap_or_else(|_| "ballastd".into());
     let near = |name: &str| {
         let beside = program.parent().unwrap_or(Path::new("")).join(name);
-        if beside.exists() { beside.display().to_string() } else { name.to_owned() }
+        if beside.exists() { quoted(&beside) } else { name.to_owned() }
     };
-    let (ballastd, ballastctl) = (program.display().to_string(), near("ballastctl"));
-    let data = folder.path().display();
+    let (ballastd, ballastctl) = (quoted(&program), near("ballastctl"));
+    let data = quoted(folder.path());
     let count = description.nodes.len();
     let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
     let pools = match description.pools_per_node {

@@ -70,6 +70,12 @@ impl Drop for Scratch {
     }
 }
 
+/// Different addresses at which nothing listens now.
+pub fn free_addresses<const N: usize>() -> [String; N] {
+    let held = [(); N].map(|()| std::net::TcpListener::bind("127.0.0.1:0").unwrap());
+    held.map(|listener| listener.local_addr().unwrap().to_string())
+}
+
 /// Runs the program to its end.
 pub fn ballastd(arguments: &[&str]) -> Output {
     let mut command = Command::new("timeout");

@@ -40,3 +40,4 @@ mod shards;
 mod snapshot_control;
 mod snapshots;
 mod tier;
+mod verify;

@@ -88,6 +88,41 @@ fn a_rebuild_reports_its_progress_and_rate() {
     });
 }
 
+/// Node 3's link carries small frames, and no page of a resync in time.
+#[test]
+fn a_rebuild_that_gets_nowhere_is_reported_as_stalled() {
+    play(0, sizes(), None, async |scene| {
+        let host = scene.host();
+        host.attach(N1).await;
+        scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+        scene.machine(N3).crash(Crash::Kill);
+        for range in 0..3 {
+            host.must_write(BlockRange::new(range * 256, 256)).await;
+        }
+        scene.ballast.act(&scene.world, N1, Act::PurgeLogs).await;
+        scene.world.sleep_ms(5_000).await;
+        let set_link = |link| scene.world.net().set_link(&scene.world, N1, N3, link);
+        set_link(Link { bytes_per_ms: 10, ..Link::default() });
+        scene.start_node(N3);
+        let stalls = async || {
+            let mut reports = scene.ask(N1, async |node| node.admin().reports().await).await;
+            let replicas = reports.remove(&N1).expect("its own").replicas;
+            replicas.into_iter().flat_map(|replica| replica.stalls).collect::<Vec<_>>()
+        };
+        scene.world.sleep_ms(28_000).await;
+        let stalled = stalls().await;
+        assert!(stalled.len() == 1 && stalled[0].seconds >= 15, "{stalled:?}");
+        set_link(Link::default());
+        scene
+            .until_within(200_000, "it is rebuilt", || {
+                scene.node(N3).admin().resyncs().installed > 0
+            })
+            .await;
+        scene.world.sleep_ms(1_000).await;
+        assert_eq!(stalls().await, []);
+    });
+}
+
 #[test]
 fn a_report_on_one_group_leaves_out_the_other_volumes() {
     play(0, sizes(), None, async |scene| {

@@ -165,7 +165,10 @@ fn endpoints() {
         for good in ["http://a:1", "a:1", "http://[::1]:7400/", " 10.0.0.1:7400 "] {
             assert!(Client::new([good]).is_ok(), "{good}");
         }
-        for bad in ["", "a", "http://a", "http://a:0", "http://a:1/x", "ftp://a:1", "a b:1"] {
+        for without_port in ["a", "http://a/", "[::1]"] {
+            assert!(Client::new([without_port, "", " "]).is_ok(), "{without_port}");
+        }
+        for bad in ["http://", "a:", "::1", "http://a:0", "http://a:1/x", "ftp://a:1", "a b:1"] {
             let error = Client::new([bad]).err();
             assert_eq!(error, Some(EndpointError::Invalid(bad.to_owned())), "{bad}");
         }

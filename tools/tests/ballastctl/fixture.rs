@@ -560,8 +560,7 @@ impl Admin for Fixture {
         let pool = world.cluster.pools_on(node.id).next();
         let pool_id = pool.map(|pool| pool.id.to_string()).unwrap_or_default();
         let (node, replacement) = (node.id.0, 1007);
-        let (without_number, shard) = (false, 0);
-        let answer = v1::ReplacePoolResponse { pool_id, node, replacement, without_number, shard };
+        let answer = v1::ReplacePoolResponse { pool_id, node, replacement, ..Default::default() };
         Ok(Response::new(answer))
     }
 

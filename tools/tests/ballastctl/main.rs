@@ -109,7 +109,7 @@ fn leases_are_acquired_taken_and_released() {
         failed(&node, "lease acquire db --host host-2", 1),
         "error: volume \"db\" is leased to host \"host-1\" (single-node-writer): release it there \
          first (unpublish it), or, if that host is gone or cut off, take it over by force, with a \
-         reason\n"
+         reason (`ballastctl volume attach --force --reason TEXT`)\n"
     );
     let force = "lease acquire db --host host-2 --read-only --force --reason cut-off";
     assert_eq!(
@@ -275,6 +275,14 @@ fn wrong_usage_is_code_2() {
     assert!(bad.contains("use http://HOST:PORT"), "{bad}");
     let tls = failed(&node, "status --endpoint https://127.0.0.1:1", 2);
     assert!(tls.contains("TLS"), "{tls}");
+}
+
+#[test]
+fn an_endpoint_list_may_end_in_a_comma_and_a_time_may_have_a_unit() {
+    let node = Node::start();
+    let run = ballastctl(&format!("{},", node.url()), "--timeout 30s node list");
+    assert!(run.code == 0 && run.out.contains("VERSION"), "{}", run.err);
+    assert_eq!(done(&node, "--version"), format!("ballastctl {}\n", ballast_version::VERSION));
 }
 
 #[test]

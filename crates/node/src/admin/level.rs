@@ -7,7 +7,8 @@
 //! anything else.
 //!
 //! An updated cluster waits for `level_after`, so that it can go back to its old program. A newly
-//! founded one has no such program, and rises as soon as all its nodes are there.
+//! founded one has no such program, and rises as soon as all its nodes are there. It is known
+//! by its pools: they were formatted by this program, or have never served.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -20,6 +21,7 @@ use prost::Message;
 
 use super::Admin;
 use super::error::AdminError;
+use crate::cluster_group::ClusterFoundingV1;
 use crate::peers::calls::{Tag, decode};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -58,8 +60,7 @@ pub(crate) struct LevelReportV1 {
     /// The pools that it serves and that have reached the requested level.
     #[prost(message, repeated, tag = "4")]
     pools: Vec<PoolStartV1>,
-    /// None of its pools had served before this process started, and it need not wait for
-    /// `level_after` on that account.
+    /// No older program has served its pools, so it need not wait for `level_after`.
     #[prost(bool, tag = "5")]
     is_new: bool,
 }
@@ -199,7 +200,7 @@ impl Admin {
             level_max: self.config.level_max.0,
             running_ms: self.env.now().since(self.begun).as_millis() as u64,
             pools: pools.collect(),
-            is_new: self.config.level_at_founding && !shared.has_old_pool,
+            is_new: self.config.level_at_founding && (!shared.has_old_pool || self.is_founder()),
         }
     }
 
@@ -220,6 +221,15 @@ impl Admin {
         futures_util::future::join(self.rise_at_founding(), after_updates).await;
     }
 
+    /// Whether this program has formatted the node, for a cluster that has not risen yet. Unlike
+    /// `is_new`, that outlasts restarts.
+    fn is_founder(&self) -> bool {
+        let founding = self.cluster.group().map(|group| group.replica().descriptor().bytes);
+        let founding = founding.and_then(|bytes| ClusterFoundingV1::decode(bytes).ok());
+        founding.is_some_and(|it| it.known == Level::NEWEST.0)
+            && self.cluster_state().level() == Level::FIRST
+    }
+
     fn leads_cluster(&self) -> bool {
         self.cluster.group().is_some_and(|group| group.leading_term().is_some())
     }
@@ -229,7 +239,8 @@ impl Admin {
     async fn rise_at_founding(&self) {
         let mut changes = self.cluster.changes();
         let may_rise = self.config.level_at_founding && self.config.level_max > Level::FIRST;
-        while may_rise && self.is_new && self.cluster_state().level() == Level::FIRST {
+        let is_new = self.is_new || self.is_founder();
+        while may_rise && is_new && self.cluster_state().level() == Level::FIRST {
             changes.seen();
             let is_complete = self
                 .config

@@ -6,8 +6,10 @@ mod leasing;
 mod level;
 mod metrics;
 mod snapshots;
+mod verify;
 mod volumes;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
@@ -50,7 +52,16 @@ pub enum Replacement {
     Serves,
 }
 
-/// The administrative operations of one shard. Keeps no state: it delegates to the modules below.
+/// What the operating system says about a pool's disk or file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct DiskNow {
+    /// Its size in bytes, which may have grown since the pool was opened.
+    pub bytes: u64,
+    /// It is a file in memory.
+    pub is_in_memory: bool,
+}
+
+/// The administrative operations of one shard. It delegates to the modules below.
 pub struct Admin {
     env: Env,
     config: Rc<NodeConfig>,
@@ -58,6 +69,7 @@ pub struct Admin {
     begun: Instant,
     opened_in: Duration,
     is_new: bool,
+    disk: Cell<DiskNow>,
     recovery: RecoveryReport,
     stopping: watch::Sender<bool>,
     levels: PoolLevels,
@@ -88,6 +100,7 @@ impl Admin {
             begun: context.begun,
             opened_in: context.opened_in,
             is_new: context.is_new,
+            disk: Cell::default(),
             recovery: context.recovery.clone(),
             stopping: context.stopping.clone(),
             levels: levels.clone(),
@@ -196,12 +209,22 @@ impl Admin {
         let mut report = self.groups.report(cover);
         for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
             replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));
-            (replica.differing, replica.unrepaired) =
-                self.repair.scrubs().found(ReplicaId(replica.replica));
+            replica.stalls = self.repair.stalls_of(GroupId(replica.group_id));
+            let (differing, unrepaired) = self.repair.scrubs().found(ReplicaId(replica.replica));
+            let unserved = self.groups.unserved().count(GroupId(replica.group_id));
+            (replica.differing, replica.unrepaired) = (differing, unrepaired.max(unserved));
         }
+        let disk = self.disk.get();
+        report.pool_in_memory = disk.is_in_memory;
+        report.pool_unused = self.pool.segments().geometry().unused_of(disk.bytes);
         report.nbd_addresses = self.hosts.nbd_addresses().iter().map(ToString::to_string).collect();
         report.nvme_address = self.hosts.nvme_portal().address;
         report
+    }
+
+    /// Takes what the program has learnt about the pool's disk, for the reports.
+    pub fn note_disk(&self, disk: DiskNow) {
+        self.disk.set(disk);
     }
 
     /// What scrubbing has found on the pool.

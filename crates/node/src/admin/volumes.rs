@@ -1,4 +1,4 @@
-//! Creates, finds, grows, verifies and deletes volumes, and moves their leaders.
+//! Creates, finds, grows and deletes volumes, and moves their leaders.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -12,7 +12,6 @@ use super::Admin;
 use super::error::AdminError;
 use crate::groups::{Cover, MoveLeaderV1, Moved};
 use crate::peers::redirect::Redirect;
-use crate::repair::Verified;
 
 /// Longest wait for a new volume to become usable.
 pub const READY_MAX: Duration = Duration::from_secs(20);
@@ -207,6 +206,10 @@ impl Admin {
         if self.cluster_state().node(node).is_none() {
             return Err(AdminError::NodeUnknown(node));
         }
+        if !self.cluster_state().replicas_of(volume.group_id).any(|it| it.node == node) {
+            let reason = "it has no replica there; `ballastctl volume show` lists them".to_owned();
+            return Err(AdminError::CantMove { volume: volume.name, node, reason });
+        }
         let env = &self.env;
         let end = env.now().after(MOVED_MAX);
         let mut reason = "no leader answers; check the volume's nodes".to_owned();
@@ -242,16 +245,5 @@ impl Admin {
         self.groups
             .ask_to_move(volume.group_id, leader, MoveLeaderV1::new(node, None), CALL_MAX)
             .await
-    }
-
-    /// Reads and compares a piece of a volume on all its nodes, from block `from` on. Call it on
-    /// the volume's shard.
-    ///
-    /// # Errors
-    /// [`AdminError`]; [`AdminError::NotRead`] when no replica can be read at all.
-    pub async fn verify_volume(&self, name_or_id: &str, from: u64) -> Result<Verified, AdminError> {
-        let volume = self.find_any_volume(name_or_id).await?;
-        let verified = self.repair.verify(&volume, from).await;
-        verified.map_err(|reasons| AdminError::NotRead(volume.name, reasons))
     }
 }

@@ -37,6 +37,10 @@ pub struct ClusterFoundingV1 {
     /// The founding nodes.
     #[prost(uint32, repeated, tag = "1")]
     pub nodes: Vec<u32>,
+    /// The newest level of the program that formatted the pool. 0 if that program predates this
+    /// field, or was to keep the cluster at the first level.
+    #[prost(uint32, tag = "40")]
+    pub known: u32,
 }
 
 /// A command for the cluster group, or its answer.

@@ -13,6 +13,7 @@ use openraft::storage::RaftLogReader;
 use prost::Message;
 
 use super::Groups;
+use super::unserved::Unserved;
 use crate::peers::calls::{CallReply, Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
@@ -80,7 +81,13 @@ impl Groups {
         group_id: GroupId,
         wanted: DamagedBlock,
     ) -> Option<Payload> {
-        self.find_block(group_id, wanted, None).await.ok()
+        let found = self.find_block(group_id, wanted, None).await;
+        found.inspect_err(|_| self.unserved.add(group_id, wanted.block)).ok()
+    }
+
+    /// The blocks for which [`Self::fetch_block`] found no copy.
+    pub(crate) fn unserved(&self) -> &Unserved {
+        &self.unserved
     }
 
     /// Like [`Self::fetch_block`], and tells why there is no copy. `receiver` is the replica that

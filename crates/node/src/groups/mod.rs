@@ -26,6 +26,7 @@ mod snapshot_bytes;
 mod snapshots;
 mod standing;
 mod successor;
+mod unserved;
 mod volume_groups;
 mod waking;
 
@@ -64,7 +65,9 @@ pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
 pub(crate) use self::quiesce::SleepV1;
 pub(crate) use self::raft_server::serve_append_stream;
 pub(crate) use self::report_messages::ReportAskV1;
-pub use self::report_messages::{Cover, NodeReportV1, RebuildV1, ReplicaReportV1, WriterV1};
+pub use self::report_messages::{
+    Cover, NodeReportV1, RebuildV1, ReplicaReportV1, StallV1, WriterV1,
+};
 
 /// The groups of one shard.
 pub(crate) struct Groups {
@@ -94,6 +97,8 @@ pub(crate) struct Groups {
     member_agenda: Agenda,
     /// When the volumes that are led here were last counted, and how many they were.
     led: Cell<Option<(Instant, u64)>>,
+    /// Blocks that a read found damaged, and no other replica supplied.
+    unserved: unserved::Unserved,
     /// Attachments that a client of this node holds now.
     attachments: RefCell<BTreeMap<AttachmentId, GroupId>>,
     /// Whether the cluster has accepted this start of the pool.
@@ -132,6 +137,7 @@ impl Groups {
             snapshot_agenda: Agenda::new(SAFETY_PASS),
             member_agenda: Agenda::new(SAFETY_PASS),
             led: Cell::new(None),
+            unserved: unserved::Unserved::default(),
             attachments: RefCell::default(),
             standing: RefCell::new(Standing::Unannounced),
             told: Cell::new(None),

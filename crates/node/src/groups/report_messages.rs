@@ -114,6 +114,15 @@ pub struct ReplicaReportV1 {
     /// On the leader: the members that are resyncing from it.
     #[prost(message, repeated, tag = "23")]
     pub rebuilds: Vec<RebuildV1>,
+    /// On the leader: the members whose resync gets nowhere.
+    #[prost(message, repeated, tag = "40")]
+    pub stalls: Vec<StallV1>,
+    /// Its last resync ran out of space in its pool.
+    #[prost(bool, tag = "41")]
+    pub cramped: bool,
+    /// Its extent map has lost blocks. `suspect` is set as well.
+    #[prost(bool, tag = "42")]
+    pub map_lost: bool,
     /// Bytes that only the volume's snapshots need.
     #[prost(uint64, tag = "24")]
     pub history_bytes: u64,
@@ -137,6 +146,23 @@ pub struct RebuildV1 {
     /// The mean rate so far.
     #[prost(uint64, tag = "4")]
     pub bytes_per_second: u64,
+}
+
+/// A resync that gets nowhere.
+#[derive(Clone, PartialEq, Message)]
+pub struct StallV1 {
+    /// The replica.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// Seconds since an attempt got further than all before it.
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    /// The attempts that have failed in that time.
+    #[prost(uint32, tag = "3")]
+    pub failures: u32,
+    /// Why the last one failed; empty if none has.
+    #[prost(string, tag = "4")]
+    pub last_error: String,
 }
 
 /// What a node knows of itself.
@@ -163,6 +189,12 @@ pub struct NodeReportV1 {
     /// The pool's disk or file. Older versions leave this and the following fields empty.
     #[prost(string, tag = "7")]
     pub pool_path: String,
+    /// The pool is a file in memory, and is gone after the machine's next start.
+    #[prost(bool, tag = "40")]
+    pub pool_in_memory: bool,
+    /// Bytes by which the disk has outgrown the pool.
+    #[prost(uint64, tag = "41")]
+    pub pool_unused: u64,
     /// Its software version.
     #[prost(string, tag = "8")]
     pub version: String,

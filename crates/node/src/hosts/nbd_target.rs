@@ -29,7 +29,7 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use super::Hosts;
 use super::nbd_exports::{Attached, Exports, Opened};
 use super::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, flush, poll_receive, poll_send};
-use crate::limits::{NBD_CONNECTIONS_MAX, NBD_HANDSHAKE_SECONDS_MAX};
+use crate::limits::NBD_HANDSHAKE_SECONDS_MAX;
 use crate::shards::HandOver;
 
 impl Hosts {
@@ -41,8 +41,9 @@ impl Hosts {
         open: OpenExport,
         from: String,
     ) {
-        if self.nbd_connections.get() >= NBD_CONNECTIONS_MAX {
-            tracing::warn!(from, limit = NBD_CONNECTIONS_MAX, "too many NBD clients");
+        let limit = self.config.nbd_connections;
+        if self.nbd_connections.get() >= limit {
+            tracing::warn!(from, limit, "too many NBD clients");
             return;
         }
         let connection = Connection::new(self.clone(), stream, from, Session::resume(handshake));
@@ -51,11 +52,12 @@ impl Hosts {
 }
 
 pub(crate) async fn accept(hosts: Rc<Hosts>, listener: AnyListener) {
+    let limit = hosts.config.nbd_connections;
     loop {
         let accepted = listener.accept().await;
         match accepted {
-            Ok((_, from)) if hosts.nbd_connections.get() >= NBD_CONNECTIONS_MAX => {
-                tracing::warn!(from, limit = NBD_CONNECTIONS_MAX, "too many NBD clients");
+            Ok((_, from)) if hosts.nbd_connections.get() >= limit => {
+                tracing::warn!(from, limit, "too many NBD clients");
             }
             Ok((stream, from)) => {
                 let connection = Connection::new(hosts.clone(), stream, from, Session::new());

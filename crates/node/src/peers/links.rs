@@ -27,6 +27,7 @@ use super::identity::{Identity, Refusal};
 use super::inbound;
 use super::wire::Frame;
 use crate::config::Founder;
+use crate::limits::PEER_STRANGERS_MAX;
 use crate::shards::ShardChannels;
 
 /// How long a connection may be silent before it counts as dead.
@@ -274,6 +275,10 @@ impl Links {
     pub(super) fn keep_accepted(&self, connection: &Connection) {
         let mut accepted = self.accepted.borrow_mut();
         accepted.retain(|connection| !connection.is_closed());
+        let strangers = || accepted.iter().filter(|connection| connection.peer().is_none());
+        if strangers().count() >= PEER_STRANGERS_MAX {
+            strangers().take(1).for_each(Connection::close);
+        }
         accepted.push(connection.clone());
     }
 

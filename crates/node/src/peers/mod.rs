@@ -17,5 +17,6 @@ pub mod links;
 pub mod raft_codec;
 pub(crate) mod raft_net;
 pub(crate) mod redirect;
+mod stalls;
 pub(crate) mod transfers;
 pub mod wire;

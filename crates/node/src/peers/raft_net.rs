@@ -295,7 +295,7 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         };
         let snapshots = SnapshotV1::list(pin.snapshots());
         let (hidden, held_bytes) = (pin.hidden().encode(), pin.held_bytes());
-        let transfer = self.transfers.begin(pin);
+        let transfer = self.transfers.begin(pin, self.to, self.env.now());
         let meta = codec::encode_offer(&vote, &snapshot.meta).into();
         let offer = OfferV1 {
             transfer: transfer.id,
@@ -309,11 +309,15 @@ impl RaftNetworkV2<TypeConfig> for RaftClient {
         self.acks.note_offered(self.to, vote.leader_id.term, snapshot.meta.last_log_id);
         tracing::info!(family = %self.replica.group_id(), to = %self.to, index = ?snapshot.meta.last_log_id,
             "follower is behind the log: offering a resync");
+        let frame = self.frame(Kind::Call, 0, Tag::Offer.message(&offer));
         let reply = tokio::select! {
             biased;
             closed = cancel => return Err(closed.into()),
-            reply = self.call(Lane::Data, Tag::Offer.message(&offer), RESYNC_MAX) => reply?,
+            reply = self.links.call(self.node, Lane::Data, frame, RESYNC_MAX) => reply,
         };
+        let to = (self.replica.group_id(), self.to);
+        self.transfers.stalls().ended(to, reply.as_ref().err(), self.env.now());
+        let reply = reply.map_err(|error| unreachable(&error))?.body;
         let reply = codec::decode_vote_reply(&reply).map_err(undecodable)?;
         if reply.vote == vote {
             // openraft counts this as an acknowledgement, so losing it must be noticed as well.

@@ -1,12 +1,16 @@
 //! Pins of a replica that its leader has offered to followers, kept while they pull from them.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, RefCell, RefMut};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 
+use ballast_block::{GroupId, ReplicaId};
+use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{HiddenV1, Pin, SnapshotV1};
 use bytes::Bytes;
 use prost::Message;
+
+use super::stalls::{Stall, Stalls};
 
 /// Offers the sender's state.
 #[derive(Clone, PartialEq, Message)]
@@ -38,11 +42,12 @@ pub struct OfferV1 {
 pub struct Transfers {
     pins: RefCell<BTreeMap<u64, Rc<Pin>>>,
     next: Cell<u64>,
+    stalls: RefCell<Stalls>,
 }
 
 impl Default for Transfers {
     fn default() -> Self {
-        Self { pins: RefCell::default(), next: Cell::new(1) }
+        Self { pins: RefCell::default(), next: Cell::new(1), stalls: RefCell::default() }
     }
 }
 
@@ -58,9 +63,26 @@ impl Transfers {
         self.pins.borrow_mut().retain(|_, pin| !pin.fills_pool());
     }
 
-    pub(super) fn begin(self: &Rc<Self>, pin: Rc<Pin>) -> RunningTransfer {
+    /// What became of the offers so far.
+    pub(crate) fn stalls(&self) -> RefMut<'_, Stalls> {
+        self.stalls.borrow_mut()
+    }
+
+    /// The resyncs of a group that get nowhere.
+    pub(crate) fn stalled(&self, group_id: GroupId, now: Instant) -> Vec<Stall> {
+        self.stalls.borrow().of(group_id, |id| self.get(id).is_some(), now)
+    }
+
+    pub(super) fn begin(
+        self: &Rc<Self>,
+        pin: Rc<Pin>,
+        to: ReplicaId,
+        now: Instant,
+    ) -> RunningTransfer {
         let id = self.next.get();
         self.next.set(id + 1);
+        self.stalls().forget(|id| self.get(id).is_some(), now);
+        self.stalls().offered((pin.replica().group_id(), to), id, now);
         self.pins.borrow_mut().insert(id, pin);
         RunningTransfer { transfers: self.clone(), id }
     }

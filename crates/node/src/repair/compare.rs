@@ -75,7 +75,10 @@ pub(crate) struct StretchV1 {
     pub(crate) damaged: u64,
     /// The damaged blocks that no other replica could supply.
     #[prost(uint64, repeated, tag = "6")]
-    pub(crate) unrepaired: Vec<u64>,
+    unrepaired: Vec<u64>,
+    /// The sequence of the write that made each of those. Older versions leave it empty.
+    #[prost(uint64, repeated, tag = "40")]
+    unrepaired_writes: Vec<u64>,
 }
 
 /// A replica, and where it is.
@@ -131,13 +134,19 @@ impl Repair {
             damaged: false,
         });
         let (next, applied, written) = (stretch.next, applied.0, written.collect());
-        let (bytes, damaged, unrepaired) =
-            read.map_or_else(Default::default, |read| (read.bytes, read.damaged, read.unrepaired));
-        Ok(StretchV1 { next, applied, written, bytes, damaged, unrepaired })
+        let scrub::Read { bytes, damaged, unrepaired, unrepaired_writes } =
+            read.unwrap_or_default();
+        Ok(StretchV1 { next, applied, written, bytes, damaged, unrepaired, unrepaired_writes })
     }
 }
 
 impl StretchV1 {
+    /// Each block that was not repaired, and the write that made it: 0 if that is not known.
+    pub(crate) fn unrepaired(&self) -> Vec<(u64, Sequence)> {
+        let writes = self.unrepaired_writes.iter().copied().chain(std::iter::repeat(0));
+        self.unrepaired.iter().copied().zip(writes.map(Sequence)).collect()
+    }
+
     pub(crate) fn stretch(&self) -> Stretch {
         let written = self.written.iter().map(|it| Written {
             start: it.start,
@@ -228,8 +237,8 @@ pub(crate) struct Compared {
     pub(crate) bytes: u64,
     /// Damage that it found.
     pub(crate) damaged: u64,
-    /// Blocks that it could not repair.
-    pub(crate) unrepaired: Vec<u64>,
+    /// Blocks that it could not repair, and the writes that made them.
+    pub(crate) unrepaired: Vec<(u64, Sequence)>,
 }
 
 /// Compares `before`, a sample of `mine` starting at block `from`, with another replica. With
@@ -255,7 +264,7 @@ pub(crate) async fn with(
         }
         compared.bytes += said.bytes;
         compared.damaged += said.damaged;
-        compared.unrepaired.extend(said.unrepaired);
+        compared.unrepaired.extend(said.unrepaired());
         at = end;
     }
     Ok(compared)

@@ -40,6 +40,7 @@ use self::refill::LentPins;
 use self::resync::Incoming;
 pub use self::scrub::ScrubNow;
 use self::scrub::Scrubs;
+pub(crate) use self::verify::Layer;
 pub use self::verify::Verified;
 
 /// A node's resync totals since it started.

@@ -13,7 +13,7 @@ use ballast_raft_store::replica::Pin;
 
 use super::Repair;
 use super::messages::ResyncPageAskV1;
-use crate::groups::RebuildV1;
+use crate::groups::{RebuildV1, StallV1};
 
 /// One running resync. Sizes are in bytes.
 struct Progress {
@@ -71,6 +71,7 @@ pub(crate) fn note(repair: &Repair, pin: &Pin, page: &Given) {
         return;
     }
     let (group_id, begun) = (pin.replica().group_id(), repair.env.now());
+    repair.transfers.stalls().gave((group_id, to), ask.from_block, next.is_none(), begun);
     let new = Progress { group_id, to, begun, sent: 0, pass: Pass::default() };
     let Progress { sent, pass, .. } = all.entry(ask.transfer).or_insert(new);
     let since = Sequence(ask.since);
@@ -92,5 +93,17 @@ impl Repair {
         let of_group = all.iter().filter(|(_, progress)| progress.group_id == group_id);
         let running = of_group.filter(|(transfer, _)| self.transfers.get(**transfer).is_some());
         running.map(|(_, progress)| progress.report(self.env.now())).collect()
+    }
+
+    /// The replicas of a volume whose resync from here gets nowhere.
+    pub(crate) fn stalls_of(&self, group_id: GroupId) -> Vec<StallV1> {
+        let stalled = self.transfers.stalled(group_id, self.env.now()).into_iter();
+        let told = stalled.map(|it| StallV1 {
+            replica: it.replica.0,
+            seconds: it.lasts.as_secs(),
+            failures: it.failures,
+            last_error: it.last_error.map(|error| error.to_string()).unwrap_or_default(),
+        });
+        told.collect()
     }
 }

@@ -101,6 +101,8 @@ pub(crate) struct Read {
     pub(crate) bytes: u64,
     pub(crate) damaged: u64,
     pub(crate) unrepaired: Vec<u64>,
+    /// The sequence of the write that made each of those.
+    pub(crate) unrepaired_writes: Vec<u64>,
 }
 
 /// Reads a local replica's blocks in `from..end`, or a prefix of them, from disk, and repairs any
@@ -112,13 +114,14 @@ pub(crate) async fn read(
     patience: Duration,
 ) -> Result<(Stretch, Read), ReadError> {
     let seen = replica.scrub(from, end, patience).await?;
-    let mut unrepaired = Vec::new();
+    let (mut unrepaired, mut unrepaired_writes) = (Vec::new(), Vec::new());
     for &damaged in &seen.damaged {
         // Peers lack a version that was overwritten meanwhile, and nobody needs it.
         if !repair.repair_blocks(replica, vec![damaged]).await
             && replica.is_still_damaged(damaged).await
         {
             unrepaired.push(damaged.block);
+            unrepaired_writes.push(damaged.sequence.0);
         }
     }
     // Checkpoint, so that a reported repair survives a crash.
@@ -133,7 +136,7 @@ pub(crate) async fn read(
     add(&repair.scrubs.bytes, seen.bytes);
     add(&repair.scrubs.damaged, damaged);
     renew(&repair.scrubs.unrepaired, replica.id(), (from, seen.stretch.next), &unrepaired);
-    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired }))
+    Ok((seen.stretch, Read { bytes: seen.bytes, damaged, unrepaired, unrepaired_writes }))
 }
 
 /// Reads a stretch and compares it with a peer. Returns the first block after it, and the bytes

@@ -2,17 +2,23 @@
 //!
 //! The caller requests one piece at a time, so no state remains here if it goes away, and any node
 //! can continue on the volume's shard. Every replica reads its own disk and repairs any damage.
+//!
+//! A clone is verified in layers: its own blocks, then each base's. A layer is read with all its
+//! versions, and findings in versions that were written after its cut are left out.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_block::{GroupId, NodeId};
-use ballast_cluster::Volume;
+use ballast_block::limits::VOLUME_BYTES_MAX;
+use ballast_block::{GroupId, NodeId, Sequence};
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::Written;
 use futures_util::future::join_all;
 
-use super::Repair;
-use super::compare::{self, Difference, Member, StretchAskV1};
+use super::compare::{self, Difference, Member, Side, StretchAskV1};
+use super::{Repair, scrub};
 use crate::groups::Cover;
 
 /// Target duration of a piece, so that the caller sees steady progress.
@@ -25,11 +31,35 @@ const PAUSE: Duration = Duration::from_millis(200);
 /// Most differing blocks examined in one piece. More would add no information.
 const DIFFERENCES_MAX: usize = 100;
 
+/// Pause before the blocks of failed reads are looked at again.
+const UNSERVED_PAUSE: Duration = Duration::from_secs(30);
+
+/// Positions of one layer: a position is a layer's number times this, plus a block.
+const LAYER_BLOCKS: u64 = VOLUME_BYTES_MAX / BLOCK_SIZE_U64;
+
+/// A volume, as far as what is verified reads it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Layer {
+    pub(crate) group_id: GroupId,
+    /// The blocks from here on are not read.
+    pub(crate) blocks: u64,
+    /// The sequence of the snapshot that is read; `None` for the head.
+    pub(crate) upto: Option<Sequence>,
+}
+
+impl Layer {
+    fn may_show(&self, write: Sequence) -> bool {
+        self.upto.is_none_or(|upto| write <= upto)
+    }
+}
+
 /// The result of verifying one piece.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verified {
-    /// The block at which the next piece starts; `None` at the end of the volume.
+    /// The position at which the next piece starts; `None` at the end of the last layer.
     pub next: Option<u64>,
+    /// How far that is, in percent of all layers.
+    pub percent: u32,
     /// Bytes that were read, on all nodes together.
     pub bytes: u64,
     /// Blocks and map pages that were damaged, and on which node.
@@ -43,49 +73,128 @@ pub struct Verified {
 }
 
 impl Verified {
-    fn note(&mut self, node: NodeId, bytes: u64, damaged: u64, unrepaired: &[u64]) {
+    fn note(
+        &mut self,
+        layer: &Layer,
+        node: NodeId,
+        read: (u64, u64),
+        unrepaired: &[(u64, Sequence)],
+    ) {
+        let (bytes, damaged) = read;
+        let shown = unrepaired.iter().filter(|(_, write)| layer.may_show(*write));
+        let shown: Vec<_> = shown.map(|&(block, _)| (node, block)).collect();
+        let damaged = damaged.saturating_sub((unrepaired.len() - shown.len()) as u64);
         self.bytes += bytes;
         if damaged > 0 {
             *self.damaged.entry(node).or_default() += damaged;
         }
-        self.unrepaired.extend(unrepaired.iter().map(|&block| (node, block)));
+        self.unrepaired.extend(shown);
     }
 }
 
 impl Repair {
-    /// Reads and compares a piece of a volume on all its nodes, starting at block `from`. Call it
-    /// on the volume's shard.
+    /// Reads and compares a piece of `layers` on all nodes of the first, starting at position
+    /// `from`. Call it on their shard.
     ///
     /// # Errors
     /// Each replica's reason, when no replica can be read at all.
-    pub(crate) async fn verify(&self, volume: &Volume, from: u64) -> Result<Verified, String> {
-        let mut asks = 1;
-        let (members, left_out) = loop {
-            let found = caught_up(self, volume.group_id).await;
-            // Just after an election, no member is known to be caught up.
-            if found.1.is_empty() || asks == ASKS {
-                break found;
+    pub(crate) async fn verify(&self, layers: &[Layer], from: u64) -> Result<Verified, String> {
+        let top = layers.first().expect("a volume is its own first layer");
+        let (mut verified, mut at) = (Verified::default(), from);
+        let mut end = None;
+        while let Some(layer) = layers.get((at / LAYER_BLOCKS) as usize) {
+            let (first, mut block) = (at - at % LAYER_BLOCKS, at % LAYER_BLOCKS);
+            let members = members_for(self, top, layer, &mut verified).await;
+            let end = *end.get_or_insert_with(|| self.env.now().after(PIECE));
+            let known = verified.unrepaired.clone();
+            while block < layer.blocks && !is_over(self, end, first + block > from, &verified) {
+                let Some(next) = stretch(self, layer, &members, block, &mut verified).await else {
+                    return Err(verified.left_out.into_values().collect::<Vec<_>>().join("; "));
+                };
+                block = next;
             }
-            asks += 1;
-            self.env.sleep(PAUSE).await;
-        };
-        let end = self.env.now().after(PIECE);
-        let end_of_volume = volume.size_bytes.div_ceil(BLOCK_SIZE_U64);
-        let next = Some(from).filter(|&from| from < end_of_volume);
-        let mut verified = Verified { next, left_out, ..Verified::default() };
-        while let Some(from) = verified.next
-            && self.env.now() < end
-            && verified.differing.len() < DIFFERENCES_MAX
-        {
-            let next = stretch(self, volume.group_id, &members, from, &mut verified).await;
-            let Some(next) = next else {
-                let reasons: Vec<String> = verified.left_out.into_values().collect();
-                return Err(reasons.join("; "));
-            };
-            verified.next = Some(next).filter(|&next| next < end_of_volume);
+            if first > 0 && top.upto.is_none() {
+                let found: Vec<_> = verified.unrepaired.difference(&known).copied().collect();
+                forget_replaced(self, top, found, &mut verified).await;
+            }
+            if block < layer.blocks {
+                let done = first / LAYER_BLOCKS * 100 + block * 100 / layer.blocks;
+                verified.percent = (done / layers.len() as u64) as u32;
+                return Ok(Verified { next: Some(first + block), ..verified });
+            }
+            at = first + LAYER_BLOCKS;
         }
-        Ok(verified)
+        Ok(Verified { percent: 100, ..verified })
     }
+
+    /// Looks again at the blocks of failed reads, until they are repaired, replaced or removed.
+    pub(crate) async fn run_unserved(self: Rc<Self>) {
+        loop {
+            let blocks = self.groups.unserved().some().await;
+            self.env.sleep(UNSERVED_PAUSE).await;
+            for (group_id, block) in blocks {
+                let is_damaged = match self.groups.group(group_id) {
+                    Some(group) => {
+                        let read = scrub::read(&self, group.replica(), (block, block + 1), PAUSE);
+                        !read.await.is_ok_and(|(_, read)| read.unrepaired.is_empty())
+                    }
+                    None => false,
+                };
+                if !is_damaged {
+                    self.groups.unserved().remove(group_id, block);
+                }
+            }
+        }
+    }
+}
+
+/// Whether a piece is long enough. One that has not advanced is not: its caller would stop.
+fn is_over(repair: &Repair, end: Instant, has_advanced: bool, verified: &Verified) -> bool {
+    has_advanced && (repair.env.now() >= end || verified.differing.len() >= DIFFERENCES_MAX)
+}
+
+/// The replicas of `layer` that those of `top` read from, without those that lag.
+async fn members_for(
+    repair: &Repair,
+    top: &Layer,
+    layer: &Layer,
+    verified: &mut Verified,
+) -> Vec<Member> {
+    let nodes: Vec<_> = compare::members(repair, top.group_id).iter().map(|it| it.0).collect();
+    let mut asks = 1;
+    loop {
+        let (mut members, mut left_out) = caught_up(repair, layer.group_id).await;
+        members.retain(|(node, _)| nodes.contains(node));
+        left_out.retain(|node, _| nodes.contains(node));
+        // Just after an election, no member is known to be caught up.
+        if left_out.is_empty() || asks == ASKS {
+            verified.left_out.extend(left_out);
+            return members;
+        }
+        asks += 1;
+        repair.env.sleep(PAUSE).await;
+    }
+}
+
+/// Leaves out the damaged blocks of a base that the volume has written anew, and so never reads.
+async fn forget_replaced(
+    repair: &Repair,
+    top: &Layer,
+    found: Vec<(NodeId, u64)>,
+    verified: &mut Verified,
+) {
+    for (node, block) in found {
+        let members = compare::members(repair, top.group_id);
+        let Some(&member) = members.iter().find(|it| it.0 == node) else { continue };
+        let wanted = StretchAskV1 { from: block, end: block + 1, applied: 0, reads: false };
+        let said = compare::ask(repair, top.group_id, member, wanted).await;
+        let has = |it: &Written| (it.start..it.start + it.crcs.len() as u64).contains(&block);
+        if said.is_ok_and(|said| said.stretch().written.iter().any(has)) {
+            verified.unrepaired.remove(&(node, block));
+            verified.damaged.entry(node).and_modify(|count| *count = count.saturating_sub(1));
+        }
+    }
+    verified.damaged.retain(|_, count| *count > 0);
 }
 
 /// The replicas to compare, and those left out because they lag and would show only old data. The
@@ -98,10 +207,14 @@ async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap
     let all = reports.values().flat_map(|node| &node.replicas);
     let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
     let leaders = all.iter().filter(|it| it.role == "leader");
-    let Some(leader) = leaders.max_by_key(|it| it.term) else { return (members, BTreeMap::new()) };
+    let leader = leaders.max_by_key(|it| it.term);
     let mut left_out = BTreeMap::new();
     members.retain(|&(node, id)| {
         let Some(it) = all.iter().find(|it| it.replica == id.0) else { return true };
+        if it.base_missing {
+            left_out.insert(node, "the snapshot that it rests on is not whole there".to_owned());
+        }
+        let Some(leader) = leader else { return true };
         let behind = leader.applied_index.saturating_sub(it.applied_index);
         if behind == 0 || leader.says_in_sync(it) {
             return true;
@@ -116,12 +229,13 @@ async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap
 /// no replica could be read.
 async fn stretch(
     repair: &Repair,
-    group_id: GroupId,
+    layer: &Layer,
     members: &[Member],
     from: u64,
     verified: &mut Verified,
 ) -> Option<u64> {
-    let wanted = StretchAskV1 { from, end: u64::MAX, applied: 0, reads: true };
+    let group_id = layer.group_id;
+    let wanted = StretchAskV1 { from, end: layer.blocks, applied: 0, reads: true };
     let mut others = members.iter().copied();
     let (mine, first) = loop {
         let member = others.next()?;
@@ -130,7 +244,7 @@ async fn stretch(
             Err(error) => _ = verified.left_out.insert(member.0, error.to_string()),
         }
     };
-    verified.note(mine.0, first.bytes, first.damaged, &first.unrepaired);
+    verified.note(layer, mine.0, (first.bytes, first.damaged), &first.unrepaired());
     let before = &first.stretch();
     let compared = others.map(|other| async move {
         let mut asks = 1;
@@ -148,14 +262,24 @@ async fn stretch(
     for (node, outcome) in join_all(compared).await {
         match outcome {
             Ok(compared) => {
-                verified.note(node, compared.bytes, compared.damaged, &compared.unrepaired);
+                verified.note(
+                    layer,
+                    node,
+                    (compared.bytes, compared.damaged),
+                    &compared.unrepaired,
+                );
                 differing.extend(compared.blocks);
             }
             Err(error) => _ = verified.left_out.insert(node, error.to_string()),
         }
     }
     for block in differing.into_iter().take(DIFFERENCES_MAX) {
-        verified.differing.push(compare::evidence(repair, group_id, block).await);
+        let difference = compare::evidence(repair, group_id, block).await;
+        let is_later =
+            |it: &Side| matches!(it.holds, Ok(Some((write, _))) if !layer.may_show(write));
+        if !difference.sides.iter().all(is_later) {
+            verified.differing.push(difference);
+        }
     }
     Some(before.next)
 }

@@ -5,6 +5,7 @@ mod notes;
 mod onsets;
 mod pools;
 mod snapshots;
+mod standstills;
 mod volumes;
 
 use ballast_api::v1 as api;
@@ -16,6 +17,8 @@ use super::ancestry::listed;
 use super::provisioning::Provisioning;
 use super::status_report::{StatusReport, count};
 pub use onsets::Onsets;
+pub use pools::NEARLY_FULL_PERCENT;
+pub use standstills::Standstills;
 
 /// The answer to `GetStatus`.
 pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {
@@ -58,7 +61,7 @@ fn reason(
     message: String,
 ) -> api::HealthReason {
     let (code, object) = (code.to_owned(), object.to_owned());
-    api::HealthReason { severity: severity.into(), code, object, message, since_ms: 0 }
+    api::HealthReason { severity: severity.into(), code, object, message, since_ms: 0, node: 0 }
 }
 
 /// How many nodes answer, and how many the cluster group needs.
@@ -76,13 +79,38 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
-    let message = format!(
-        "the cluster group has no leader among the {answering} of {} nodes that answer; {wanted} \
-         must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
-         format nothing and see docs/guide/recover.md",
-        status_report.configured.len()
-    );
+    let all = status_report.configured.len();
+    let message = if status_report.state.nodes().next().is_none() {
+        not_joined(status_report, wanted)
+    } else if answering >= wanted {
+        format!(
+            "the cluster group has no leader although {answering} of {all} nodes answer: volumes can't be \
+             created, changed or deleted. An election takes some seconds; if this lasts, check the network between \
+             the nodes, and start the others"
+        )
+    } else {
+        format!(
+            "the cluster group has no leader among the {answering} of {all} nodes that answer; {wanted} \
+             must run and see each other: volumes can't be created, changed or deleted. If most disks are gone for good, \
+             format nothing and see docs/guide/recover.md"
+        )
+    };
     reasons.push(reason(api::ClusterHealth::Unavailable, "no-quorum", "", message));
+}
+
+/// What a node waits for that has never heard from its cluster.
+fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
+    // Only the node with the lowest id founds a cluster.
+    let founder = status_report.configured.iter().min_by_key(|it| it.node);
+    match founder.filter(|it| status_report.node_report(it.node).is_none()) {
+        Some(Founder { name, .. }) => format!(
+            "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
+             lowest id: start it"
+        ),
+        None => format!(
+            "this node has not joined a cluster yet: {wanted} nodes must run and see each other"
+        ),
+    }
 }
 
 fn counts(status_report: &StatusReport) -> api::Counts {

@@ -124,8 +124,8 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
             (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
             (None, None) if !is_configured => (
                 "node-down",
-                "is not in the configuration of the node that answers: add it there; nodes can't be \
-                 taken out of a cluster"
+                "was not in the configuration when the node that answers was started: restart this node, \
+                 with all nodes in its file"
                     .to_owned(),
             ),
             (None, None) if answering < needed => {

@@ -2,6 +2,7 @@
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
+use ballast_block::{Feature, Level};
 
 use super::reason;
 use crate::admin::provisioning::Provisioning;
@@ -26,6 +27,8 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
             notes.push(reason(api::ClusterHealth::Ok, "clock-differs", name, message));
         }
     }
+    notes.extend(level(status_report));
+    disks(status_report, &mut notes);
     let now = Provisioning::of(&status_report.state);
     let is_fault = status_report.overcommit_percent.is_some_and(|percent| now.is_beyond(percent));
     if now.is_beyond(100) && !is_fault {
@@ -37,4 +40,50 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         notes.push(reason(api::ClusterHealth::Ok, "thin-provisioned", "", message));
     }
     notes
+}
+
+/// Notes that the cluster does not use all that this program can do.
+fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
+    let (level, newest) = (status_report.state.level(), Level::NEWEST);
+    status_report.state.nodes().next().filter(|_| level < newest)?;
+    let features = [
+        (Feature::Snapshots, "snapshots"),
+        (Feature::Clones, "clones"),
+        (Feature::OwnWrites, "rollback and flatten"),
+    ];
+    let lacking = features.iter().filter(|(feature, _)| !level.has(*feature));
+    let lacking: Vec<&str> = lacking.map(|(_, name)| *name).collect();
+    let message = format!(
+        "the cluster is at feature {level}, and this program knows {newest}; until it rises there are no {}: \
+         `ballastctl cluster level` says what it waits for",
+        lacking.join(", ")
+    );
+    Some(reason(api::ClusterHealth::Ok, "level-behind", "", message))
+}
+
+/// Notes pools that lie in memory, or on a disk that has grown.
+fn disks(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
+    for pool in status_report.state.pools() {
+        let Some(live) = status_report.live_pool(pool) else { continue };
+        let (path, on) = (&live.pool_path, status_report.name_of(pool.node));
+        let mut add = |code, message| {
+            let note = reason(api::ClusterHealth::Ok, code, &pool.id.to_string(), message);
+            notes.push(api::HealthReason { node: pool.node.0, ..note });
+        };
+        if live.pool_in_memory {
+            let message = format!(
+                "pool {path} of {on} lies in memory: all that it acknowledges is gone when its machine \
+                 restarts; except for tests, replace it by a disk"
+            );
+            add("pool-in-memory", message);
+        }
+        if live.pool_unused > 0 {
+            let message = format!(
+                "the disk {path} of {on} has grown by {}, but a pool keeps its size: to use all of it, \
+                 replace the pool (docs/guide/pools.md)",
+                show_size(live.pool_unused)
+            );
+            add("disk-grown", message);
+        }
+    }
 }

@@ -5,12 +5,14 @@ use ballast_block::ShardId;
 use ballast_block::show::show_size;
 use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
 
+use ballast_node::offline::format::disk_for;
+
 use super::reason;
 use crate::admin::provisioning::Provisioning;
 use crate::admin::status_report::StatusReport;
 
 /// A pool with less free space than this percentage is nearly full. Matches the alert rule.
-const NEARLY_FULL_PERCENT: u64 = 15;
+pub const NEARLY_FULL_PERCENT: u64 = 15;
 
 /// The remedy for volumes whose lost replica on a replaced pool has not been rebuilt.
 fn lost_volumes(status_report: &StatusReport, pool: &Pool) -> String {
@@ -68,7 +70,8 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     let id = pool.id.to_string();
     let (on, shard) = (status_report.name_of(pool.node), pool.shard);
     let mut add = |code: &str, message: String| {
-        reasons.push(reason(api::ClusterHealth::Degraded, code, &id, message));
+        let reason = reason(api::ClusterHealth::Degraded, code, &id, message);
+        reasons.push(api::HealthReason { node: pool.node.0, ..reason });
     };
     match status_report.pool_state(pool) {
         api::PoolState::Lost => {
@@ -101,6 +104,13 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
         }
         _ => {}
     }
+    let name = match status_report.state.pools_on(pool.node).all(|other| other.shard == shard) {
+        true => format!("the pool of {on}"),
+        false => format!("the pool of {on} on {shard}"),
+    };
+    if let Some(text) = too_small(status_report, pool) {
+        return add("pool-too-small", format!("{name} {text}"));
+    }
     let free = status_report.free_bytes(pool);
     let held = match status_report.snapshot_bytes(pool) {
         0 => String::new(),
@@ -113,15 +123,32 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
     if free == 0 {
         add(
             "pool-full",
-            format!(
-                "pool {id} of {on} is full: writes that add blocks to its volumes wait (pods wait on, \
-                 other clients may be refused in the end); delete or trim{held}"
-            ),
+            format!("{name} is full: writes that add blocks wait; delete or trim{held}"),
         );
     } else if free < pool.space.capacity_bytes / 100 * NEARLY_FULL_PERCENT {
         let (free, remedy) = (show_size(free), "delete or trim (USED in `ballastctl volume list`)");
-        add("pool-nearly-full", format!("pool {id} of {on} has {free} left: {remedy}{held}"));
+        add("pool-nearly-full", format!("{name} has {free} left: {remedy}{held}"));
     }
+}
+
+/// Describes a pool that can't hold the replicas that are to be rebuilt on it.
+fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
+    let mut replicas = status_report.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
+    let is_unfilled = |it: &Replica| {
+        let Some(live) = status_report.report(it) else { return false };
+        live.cramped || live.role == "learner" || status_report.rebuild(it).is_some()
+    };
+    let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
+    (needs > holds && replicas.any(is_unfilled)).then(|| {
+        let disk = disk_for(needs.saturating_mul(100) / (100 - NEARLY_FULL_PERCENT));
+        format!(
+            "holds {} and its replicas need {}, so they can't be rebuilt: stop the node, and replace the pool \
+             by a disk of at least {} (`ballastctl pool replace`)",
+            show_size(holds),
+            show_size(needs),
+            show_size(disk)
+        )
+    })
 }
 
 /// Reports overcommitment beyond the limit, which follows from losing pools or lowering the limit.

@@ -7,6 +7,7 @@ use ballast_block::show::show_seconds;
 use ballast_node::cluster::SnapshotPhase;
 
 use super::reason;
+use super::volumes::rests_on_damaged_map;
 use crate::admin::ancestry::handle;
 use crate::admin::status_report::StatusReport;
 
@@ -52,15 +53,18 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             continue;
         };
         for replica in status_report.state.replicas_of(clone.group_id) {
-            if status_report.report(replica).is_some_and(|report| report.base_missing) {
+            // A damaged map of the source has a reason of its own, and may never be rebuilt.
+            if status_report.report(replica).is_some_and(|report| report.base_missing)
+                && !rests_on_damaged_map(status_report, clone, replica.node)
+            {
                 *waiting.entry((handle(source), replica.node)).or_insert(0_u32) += 1;
             }
         }
     }
     for ((source, node), clones) in waiting {
         let message = format!(
-            "clones of volume {source} ({clones}) can't be read on {} until its replica there is rebuilt, which \
-             happens by itself: keep its other nodes running. If a recovery has lost their snapshot \
+            "clones of volume {source} ({clones}) can't be read on {} until its replica there is rebuilt: \
+             keep its other nodes running. If a recovery has lost their snapshot \
              (`ballastctl snapshot list --all`), delete them instead",
             status_report.name_of(node)
         );

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use ballast_api::v1 as api;
+use ballast_block::NodeId;
+use ballast_block::show::show_seconds;
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
+use ballast_node::groups::ReplicaReportV1;
 
 use super::reason;
 use crate::admin::ancestry::handle;
@@ -31,6 +34,8 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             )),
             api::VolumeHealth::Ok | api::VolumeHealth::Unspecified => {}
         }
+        stalled(status_report, volume, reasons);
+        map_damaged(status_report, volume, reasons);
         waiting(status_report, volume, reasons);
         scrubbed(status_report, volume, reasons);
         if volume.headless {
@@ -47,13 +52,21 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
     let is_well = |it: &Replica| it.state == ReplicaState::Ready && status_report.in_sync(it);
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
+            _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
             (Some(rebuild), _) => format!("is being rebuilt: {rebuild}"),
             _ if replica.state == ReplicaState::Lost => "is lost with its pool".to_owned(),
             (None, None) => "is away, and catches up by itself when its node is back".to_owned(),
             (None, Some(_)) if status_report.report(replica).is_none() => "does not run".to_owned(),
+            _ if status_report.report(replica).is_some_and(|it| it.map_lost) => {
+                "has a damaged extent map".to_owned()
+            }
+            _ if rests_on_damaged_map(status_report, volume, replica.node) => {
+                "rests on a replica with a damaged extent map, and reads of the lost blocks fail there".to_owned()
+            }
             _ if status_report.report(replica).is_some_and(|it| it.base_missing) => {
                 "waits for the replica of its source there".to_owned()
             }
+            _ if volume.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
         format!("its replica on {} {how}", status_report.name_of(replica.node))
@@ -94,6 +107,12 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let away = all.iter().filter(|it| status_report.report(it).is_none());
     let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
     let (answer, all) = (all.len() - away.len(), all.len());
+    if let Some(why) = lacks_voters(status_report, volume).filter(|_| away.is_empty()) {
+        return format!(
+            "volume {name} can't elect a leader, and hosts wait: {why}. Recover it from what is left with \
+             `ballastd recover` (docs/guide/recover.md), and delete nothing"
+        );
+    }
     match answer * 2 > all {
         true if (answer - filling) * 2 <= all && !away.is_empty() => format!(
             "{answer} of {all} replicas of volume {name} answer, {filling} of them not filled yet, and hosts wait: start {}, \
@@ -113,6 +132,105 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     }
 }
 
+/// Why a volume's replicas can't form a majority although all of them answer.
+fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'static str> {
+    let kept = status_report.state.replicas_of(volume.group_id);
+    let kept = kept.filter(|it| it.state != ReplicaState::Lost);
+    let live: Vec<&ReplicaReportV1> = kept.filter_map(|it| status_report.report(it)).collect();
+    let newest = live.iter().max_by_key(|it| it.last_index)?;
+    let is_left = |id: &&u64| live.iter().any(|it| it.replica == **id);
+    let (voters, left) = (newest.voters.len(), newest.voters.iter().filter(is_left).count());
+    let filled = live.iter().filter(|it| it.role != "learner").count();
+    // In a change of members the voters are those of both sets, which tell nothing of a majority.
+    let are_gone = voters == volume.replica_count as usize && left * 2 <= voters;
+    if are_gone || newest.last_index > 0 && filled * 2 <= live.len() && left < voters {
+        return Some(
+            "most of its voters were lost with their pools before the new replicas were filled",
+        );
+    }
+    let has_lost_log =
+        live.len() == 1 && newest.suspect && !newest.map_lost && !newest.base_missing;
+    has_lost_log.then_some("its only copy has lost a part of its log")
+}
+
+/// Why a replica that is behind gets no further, and what to do.
+fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
+    let live = status_report.report(replica).filter(|_| !status_report.in_sync(replica))?;
+    let stall = status_report.rebuild(replica).and_then(|rebuild| rebuild.stall);
+    let still = status_report.standing_still.get(&replica.id);
+    let still = still.map(|lasts| format!("no progress for {}", show_seconds(lasts.as_secs())));
+    let what = stall.map(|stall| stall.to_string()).or(still);
+    let space = "its pool has no space for it: delete or trim volumes there, or replace the pool by a larger one";
+    match (what, live.cramped) {
+        (Some(what), true) => Some(format!("{what}; {space}")),
+        (None, true) => Some(space.to_owned()),
+        (Some(what), false) => Some(format!(
+            "{what}; see the logs of that node and of the leader, its disk, and whether large packets pass \
+             between them (MTU)"
+        )),
+        (None, false) => None,
+    }
+}
+
+/// Reports the replicas that are behind and get no further.
+fn stalled(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
+    let describe = |replica: &Replica| {
+        Some(format!(
+            "on {}: {}",
+            status_report.name_of(replica.node),
+            stall(status_report, replica)?
+        ))
+    };
+    let parts: Vec<_> =
+        status_report.state.replicas_of(volume.group_id).filter_map(describe).collect();
+    if !parts.is_empty() {
+        let name = &handle(volume);
+        let message = format!("the rebuild of volume {name} is stalled {}", parts.join("; and "));
+        reasons.push(reason(api::ClusterHealth::Degraded, "rebuild-stalled", name, message));
+    }
+}
+
+/// Whether a clone reads through a replica on `node` whose extent map has lost blocks.
+pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: NodeId) -> bool {
+    let below = |volume: &&Volume| status_report.state.volume(volume.base()?.volume);
+    let sources = std::iter::successors(below(&clone), below);
+    let replicas = sources.flat_map(|source| status_report.state.replicas_of(source.group_id));
+    let mut here = replicas.filter(|replica| replica.node == node);
+    here.any(|replica| status_report.report(replica).is_some_and(|live| live.map_lost))
+}
+
+/// Reports the replicas whose extent maps have lost blocks.
+fn map_damaged(
+    status_report: &StatusReport,
+    volume: &Volume,
+    reasons: &mut Vec<api::HealthReason>,
+) {
+    let kept = status_report.state.replicas_of(volume.group_id);
+    let kept = kept.filter(|it| it.state != ReplicaState::Lost);
+    let (damaged, others): (Vec<&Replica>, Vec<&Replica>) =
+        kept.partition(|it| status_report.report(it).is_some_and(|live| live.map_lost));
+    if damaged.is_empty() {
+        return;
+    }
+    let nodes = |replicas: &[&Replica]| {
+        replicas.iter().map(|it| status_report.name_of(it.node)).collect::<Vec<_>>().join(" and ")
+    };
+    let lost = "write them anew, or restore the volume; `ballast-inspect export` names them and \
+                saves the rest (docs/guide/last-copy.md)";
+    let remedy = if others.iter().any(|it| status_report.in_sync(it)) {
+        "they are fetched from another replica; check the disk".to_owned()
+    } else if !others.is_empty() {
+        format!("they may be on {}: keep all nodes running, and replace no pool", nodes(&others))
+    } else if damaged.len() > 1 {
+        format!("the replicas fetch them from each other. If this lasts, none has them: {lost}")
+    } else {
+        format!("there is no other copy, so reads of them fail, also in its clones: {lost}")
+    };
+    let (name, on) = (&handle(volume), nodes(&damaged));
+    let message = format!("the extent map of volume {name} on {on} has lost blocks: {remedy}");
+    reasons.push(reason(api::ClusterHealth::Degraded, "map-damaged", name, message));
+}
+
 /// Reports a volume whose writes are stalled for lack of space.
 fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let replicas = status_report.state.replicas_of(volume.group_id);
@@ -130,13 +248,14 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
     reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
 }
 
-/// Reports differing or unrepaired blocks found by scrubbing a volume.
+/// Reports differing or unrepaired blocks found by scrubbing or reading a volume.
 fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api::HealthReason>) {
     let name = &handle(volume);
     let replicas = status_report.state.replicas_of(volume.group_id);
     let found = replicas.filter_map(|replica| status_report.report(replica));
     let found = found.map(|report| (report.differing, report.unrepaired));
-    let (differing, unrepaired) = found.fold((0, 0), |all, one| (all.0.max(one.0), all.1 + one.1));
+    let (differing, unrepaired) =
+        found.fold((0, 0), |all, one| (all.0.max(one.0), all.1.max(one.1)));
     let mut add = |code: &str, message: String| {
         reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
     };
@@ -149,11 +268,16 @@ fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api
         );
     }
     if unrepaired > 0 {
-        add(
-            "blocks-damaged",
-            format!(
-                "{unrepaired} blocks of volume {name} are damaged on a disk, and no other replica that answers has them: start the nodes that are down"
-            ),
-        );
+        let mut replicas = status_report.state.replicas_of(volume.group_id);
+        let remedy = match replicas.all(|it| status_report.report(it).is_some()) {
+            true => {
+                "no replica has them, so reads of them fail, also in snapshots and clones: \
+                     `ballastctl volume verify` names them; write them anew, or restore the volume"
+            }
+            false => "no other replica that answers has them: start the nodes that are down",
+        };
+        let message =
+            format!("{unrepaired} blocks of volume {name} are damaged on a disk, and {remedy}");
+        add("blocks-damaged", message);
     }
 }

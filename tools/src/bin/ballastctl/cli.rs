@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
-use ballast_block::size::parse_size;
 use ballast_cluster::limits::LEASE_REASON_BYTES_MAX;
 use clap::{Args, Parser, Subcommand, ValueEnum};
+
+use crate::amounts::{parse_seconds, parse_size};
 
 const EXAMPLES: &str = "\
 Examples:
@@ -26,7 +27,7 @@ Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` 
 
 /// Administer a Ballast cluster.
 #[derive(Debug, Parser)]
-#[command(name = "ballastctl", version, after_help = EXAMPLES, arg_required_else_help = true)]
+#[command(name = "ballastctl", version = ballast_version::VERSION, after_help = EXAMPLES, arg_required_else_help = true)]
 pub struct Cli {
     /// Nodes to ask, in turn, until one answers: http://HOST:PORT[,http://HOST:PORT...]. On a
     /// storage node it is that node, as /etc/ballast/ballastd.toml (or the file in BALLAST_CONFIG)
@@ -44,7 +45,7 @@ pub struct Cli {
     #[arg(short, long, global = true, value_name = "FORMAT", default_value = "table")]
     pub output: Format,
 
-    /// How long the command may take, all nodes that it asks and --wait together, in seconds
+    /// How long the command may take, all nodes that it asks and --wait together: seconds, or 5m
     #[arg(
         long,
         global = true,
@@ -177,7 +178,8 @@ pub enum VolumeCommand {
         #[arg(long)]
         node: String,
     },
-    /// Read a volume from the disks of all its replicas, repair what is damaged, and compare them
+    /// Read all that a volume reads from the disks of all its replicas, repair what is damaged, and
+    /// compare them
     #[command(after_help = VERIFY_HELP)]
     Verify {
         /// Name or id
@@ -225,13 +227,14 @@ Examples:
   ballastctl volume create db-again --from-snapshot db-monday --wait
   ballastctl volume create db-test --from-volume db --size 200GiB --replicas 1";
 
-const VERIFY_HELP: &str = "\
+pub const VERIFY_HELP: &str = "\
 Hosts go on meanwhile. On a terminal it shows how far it is; --timeout is for each piece of about a
 second. Exit code 1 when something is wrong that was not repaired, or a replica could not be read
 and compared whole.
 
-Example:
-  ballastctl volume verify db";
+Examples:
+  ballastctl volume verify db
+  ballastctl snapshot verify db-monday";
 
 const ATTACH_EXAMPLES: &str = "\
 Examples:
@@ -387,13 +390,6 @@ fn parse_why(text: &str) -> Result<String, String> {
     match text.len() <= LEASE_REASON_BYTES_MAX {
         true => Ok(text.to_owned()),
         false => Err(format!("say it in {LEASE_REASON_BYTES_MAX} bytes")),
-    }
-}
-
-fn parse_seconds(text: &str) -> Result<Duration, String> {
-    match text.parse::<u32>() {
-        Ok(seconds @ 1..=86_400) => Ok(Duration::from_secs(seconds.into())),
-        _ => Err("give whole seconds, 1 to 86400".to_owned()),
     }
 }
 

@@ -3,6 +3,7 @@
 //! Each storage node has its own listen address. It is read from `BALLAST_CONFIG`, or from the file
 //! that packages and manifests install; in a pod, that file is named after the node.
 
+use std::io::Read;
 use std::path::PathBuf;
 
 use ballast_env::network::Address;
@@ -12,6 +13,9 @@ use serde::Deserialize;
 const DEFAULTS: [&str; 2] = ["http://127.0.0.1:7431", "http://127.0.0.1:7400"];
 
 const FOLDER: &str = "/etc/ballast";
+
+/// What is read of a file, in bytes: `ballastd` takes no larger one.
+const CONFIG_BYTES_MAX: u64 = 1 << 20;
 
 #[derive(Deserialize)]
 struct Config {
@@ -28,10 +32,14 @@ pub fn endpoints() -> Vec<String> {
     let given = std::env::var_os("BALLAST_CONFIG").map(PathBuf::from);
     let node = std::env::var("NODE_NAME").ok().map(|name| format!("{FOLDER}/{name}.toml").into());
     let packaged = PathBuf::from(format!("{FOLDER}/ballastd.toml"));
-    let texts = [given, node, Some(packaged)].into_iter().flatten().map(std::fs::read_to_string);
+    let texts = [given, node, Some(packaged)].into_iter().flatten().map(read_start);
     let found = texts.flatten().find_map(|text| of_config(&text));
     let defaults = DEFAULTS.map(str::to_owned).to_vec();
     found.map_or(defaults, |endpoint| vec![endpoint])
+}
+
+fn read_start(path: PathBuf) -> std::io::Result<String> {
+    std::io::read_to_string(std::fs::File::open(path)?.take(CONFIG_BYTES_MAX))
 }
 
 fn of_config(text: &str) -> Option<String> {

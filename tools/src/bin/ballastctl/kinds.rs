@@ -34,9 +34,9 @@ impl<'a> Named<'a> {
             | Command::Snapshot(S::Create { volume, .. } | S::List { volume: Some(volume), .. }) => {
                 Some(Self::Volume(volume))
             }
-            Command::Snapshot(S::Show { snapshot } | S::Attach { snapshot, .. }) => {
-                Some(Self::Snapshot(snapshot))
-            }
+            Command::Snapshot(
+                S::Show { snapshot } | S::Verify { snapshot } | S::Attach { snapshot, .. },
+            ) => Some(Self::Snapshot(snapshot)),
             _ => None,
         }
     }

@@ -4,6 +4,7 @@
 //! decisions. Exit code 0 = done, 1 = refused or no response, 2 = wrong usage. The result goes to
 //! standard output, everything else to standard error.
 
+mod amounts;
 mod cli;
 mod confirm;
 mod connect;
@@ -34,7 +35,8 @@ fn main() -> ExitCode {
     if let Some(ended) = ballast_attach::map::run_as_helper() {
         return ended;
     }
-    let cli = Cli::parse();
+    let mut cli = Cli::parse();
+    cli.endpoint.retain(|endpoint| !endpoint.trim().is_empty());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return fail(&Failure::Runtime(error)),

@@ -67,9 +67,19 @@ pub struct Rebuild {
     pub left_bytes: u64,
     pub bytes_per_second: u64,
     pub seconds_left: Option<u64>,
+    /// `null` while it advances.
+    pub stall: Option<Stall>,
     /// The human-readable form.
     #[serde(skip)]
     pub text: String,
+}
+
+/// A rebuild that has not advanced for `seconds`.
+#[derive(Debug, Serialize)]
+pub struct Stall {
+    pub seconds: u64,
+    pub failures: u32,
+    pub last_error: Option<String>,
 }
 
 /// A node.
@@ -136,6 +146,9 @@ pub struct Reason {
     pub object: String,
     pub message: String,
     pub since_ms: Option<u64>,
+    /// The node of the pool that it is about.
+    #[serde(skip)]
+    pub node: Option<u32>,
 }
 
 /// Cluster-wide totals.
@@ -222,6 +235,8 @@ pub struct PoolReplaced {
     pub replacement: u64,
     /// The new pool is formatted without a replacement number.
     pub without_number: bool,
+    /// The least size of the new disk or file.
+    pub least_bytes: Option<u64>,
 }
 
 /// `ballastctl node list`.
@@ -341,8 +356,14 @@ impl From<v1::Replica> for Replica {
 
 impl From<v1::Rebuild> for Rebuild {
     fn from(it: v1::Rebuild) -> Self {
-        let v1::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left } = it;
-        Self { done_bytes, left_bytes, bytes_per_second, seconds_left, text: it.to_string() }
+        let text = it.to_string();
+        let v1::Rebuild { done_bytes, left_bytes, bytes_per_second, seconds_left, stall } = it;
+        let stall = stall.map(|v1::Stall { seconds, failures, last_error }| Stall {
+            seconds,
+            failures,
+            last_error: known(last_error),
+        });
+        Self { done_bytes, left_bytes, bytes_per_second, seconds_left, stall, text }
     }
 }
 
@@ -406,6 +427,7 @@ impl From<v1::GetStatusResponse> for Status {
             object: reason.object,
             message: reason.message,
             since_ms: known(reason.since_ms),
+            node: known(reason.node),
         };
         let counts = it.counts.unwrap_or_default();
         Self {

@@ -1,5 +1,7 @@
 //! Human-readable tables. They may change at any time; programs should read the JSON.
 
+use std::collections::BTreeSet;
+
 use ballast_block::show::show_size;
 use serde::Serialize;
 
@@ -142,17 +144,23 @@ impl Answer for LeaderMoved {
 
 impl Answer for PoolReplaced {
     fn text(&self) -> String {
-        let PoolReplaced { pool, node, shard, replacement, without_number } = self;
+        let PoolReplaced { pool, node, shard, replacement, without_number, least_bytes } = self;
         let node = node_name(*node);
         let number = match replacement {
             0 if *without_number => format!(" --shard {shard}"),
             0 => return format!("pool {pool} was replaced already\n"),
             _ => format!(" --replacement {replacement}"),
         };
+        let least = least_bytes.map_or(String::new(), |bytes| {
+            format!(
+                "For what its volumes hold now, the disk needs at least {}.\n",
+                show_size(bytes)
+            )
+        });
         format!(
             "pool {pool} is given up. On {node}, with the disk that is to take its place:\n  \
              ballastd format --config FILE{number}\n\
-             (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n"
+             (with --create SIZE, too, where the pool is a file); then restart the node; its replicas are brought back from the other nodes.\n{least}"
         )
     }
 }
@@ -171,11 +179,12 @@ impl Answer for Nodes {
                 it.leaders.to_string(),
                 show_size(it.used_bytes),
                 show_size(it.capacity_bytes),
+                or_dash(it.version.as_ref()),
             ]
         };
         let header = [
             "NODE", "NAME", "LIVENESS", "STATE", "ADDRESS", "POOLS", "REPLICAS", "LEADERS", "USED",
-            "CAPACITY",
+            "CAPACITY", "VERSION",
         ];
         table(header, &self.nodes.iter().map(row).collect::<Vec<_>>())
     }
@@ -237,6 +246,14 @@ impl Answer for Status {
             ("Used", use_of(counts.used_bytes, counts.capacity_bytes)),
             ("Promised", use_of(counts.promised_bytes, counts.capacity_bytes)),
         ]);
+        if counts.nodes_up == 0 {
+            text = fields(&[
+                ("Health", self.health.to_owned()),
+                ("Cluster", self.cluster_id.clone()),
+                ("Answered by", node_name(self.answering_node)),
+                ("Volumes", "not known: this node has not joined yet".to_owned()),
+            ]);
+        }
         let rows = [&self.reasons, &self.notes].map(|it| reason_rows(it, self.detail)).concat();
         if !rows.is_empty() {
             text.push('\n');
@@ -255,16 +272,19 @@ fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
     let mut rows = Vec::new();
     let mut told: Vec<(&str, String)> = Vec::new();
     for reason in &reasons {
-        let alike = reasons.iter().filter(|other| kind(other) == kind(reason)).count();
-        let is_one = detail || alike <= REASONS_ALIKE;
+        let alike: Vec<_> = reasons.iter().filter(|other| kind(other) == kind(reason)).collect();
+        let of_pools = pools_in_one(&alike).filter(|_| !detail);
+        let (alike, is_one) =
+            (alike.len(), detail || alike.len() <= REASONS_ALIKE && of_pools.is_none());
         if !is_one && told.contains(&kind(reason)) {
             continue;
         }
         told.push(kind(reason));
         let object = if reason.object.is_empty() { "-" } else { &reason.object };
-        let (object, message) = match is_one {
-            true => (object.to_owned(), reason.message.clone()),
-            false => {
+        let (object, message) = match of_pools {
+            Some(message) => (format!("{alike} pools"), message),
+            None if is_one => (object.to_owned(), reason.message.clone()),
+            None => {
                 let more = alike - 1;
                 let message = format!("{}; likewise {more} more: --detail", reason.message);
                 (format!("{object} +{more}"), message)
@@ -274,6 +294,20 @@ fn reason_rows(reasons: &[Reason], detail: bool) -> Vec<[String; 5]> {
         rows.push([reason.severity.to_owned(), reason.code.clone(), object, since, message]);
     }
     rows
+}
+
+/// One message for several pools that are short of space, as those of a volume are together.
+fn pools_in_one(alike: &[&&Reason]) -> Option<String> {
+    let [first, _, ..] = alike else { return None };
+    let what = match first.code.as_str() {
+        "pool-full" => "full",
+        "pool-nearly-full" => "nearly full",
+        _ => return None,
+    };
+    let nodes: BTreeSet<u32> = alike.iter().map(|it| it.node).collect::<Option<_>>()?;
+    let nodes: Vec<String> = nodes.into_iter().map(node_name).collect();
+    let (_, remedy) = first.message.split_once(": ")?;
+    Some(format!("{what} on {}: {remedy}", nodes.join(", ")))
 }
 
 /// Whether a volume has snapshots, or deleted ones still hold space.
@@ -404,6 +438,7 @@ mod tests {
             object: format!("pvc-{object}"),
             message: format!("volume pvc-{object} lacks a replica"),
             since_ms: None,
+            node: None,
         };
         let mut reasons = vec![reason("node-down", 0)];
         reasons.extend((1..=101).map(|number| reason("volume-degraded", number)));
@@ -413,14 +448,24 @@ mod tests {
         assert!(rows[1][4].ends_with("likewise 100 more: --detail"));
         assert_eq!(reason_rows(&reasons, true).len(), 102);
         assert_eq!(reason_rows(&reasons[..4], false).len(), 4);
+        let full = |node| Reason {
+            message: "the pool of a node is full: delete or trim".to_owned(),
+            node: Some(node),
+            ..reason("pool-full", 0)
+        };
+        let [[.., message]] = &reason_rows(&[1, 2, 3].map(full), false)[..] else { panic!() };
+        let nodes = [1, 2, 3].map(node_name).join(", ");
+        assert_eq!(*message, format!("full on {nodes}: delete or trim"));
     }
 
     #[test]
     fn pool_replace_prints_how_to_format_the_new_pool() {
         let text = |shard, replacement, without_number| {
             let pool = "p".to_owned();
-            PoolReplaced { pool, node: 2, shard, replacement, without_number }.text()
+            let least_bytes = Some(3 << 30);
+            PoolReplaced { pool, node: 2, shard, replacement, without_number, least_bytes }.text()
         };
+        assert!(text(0, 1007, false).ends_with("needs at least 3 GiB.\n"));
         assert!(text(0, 1007, false).contains("--config FILE --replacement 1007\n"));
         assert!(text(3, 0, true).contains("--config FILE --shard 3\n"));
         assert_eq!(text(0, 0, false), "pool p was replaced already\n");

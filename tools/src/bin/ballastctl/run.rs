@@ -82,10 +82,10 @@ pub enum Failure {
         missing: String,
     },
     /// A volume was verified, and something is wrong with it.
-    #[error("verification of volume {volume:?} found a problem or is incomplete: see the output")]
+    #[error("verification of {what} found a problem or is incomplete: see the output")]
     NotWell {
-        /// The volume.
-        volume: String,
+        /// The volume or snapshot, in words.
+        what: String,
         /// The findings, printed like a normal result.
         answer: String,
     },
@@ -179,7 +179,15 @@ async fn ask(cli: &Cli, client: &Client, deadline: Instant) -> Result<String, Fa
             let it = client.replace_pool(request).await?;
             let (pool, node, replacement) = (it.pool_id, it.node, it.replacement);
             let (shard, without_number) = (it.shard, it.without_number);
-            let replaced = record::PoolReplaced { pool, node, shard, replacement, without_number };
+            let least_bytes = Some(it.least_bytes).filter(|&bytes| bytes > 0);
+            let replaced = record::PoolReplaced {
+                pool,
+                node,
+                shard,
+                replacement,
+                without_number,
+                least_bytes,
+            };
             Ok(show_named(cli, client, &replaced).await)
         }
         Command::Cluster(ClusterCommand::Level { raise }) => {
@@ -244,7 +252,7 @@ async fn volume(
             let leader_node = client.move_leader(request).await?.leader_node;
             Ok(show_named(cli, client, &record::LeaderMoved { leader_node }).await)
         }
-        VolumeCommand::Verify { volume } => verify::volume(cli, client, volume).await,
+        VolumeCommand::Verify { volume } => verify::run(cli, client, Named::Volume(volume)).await,
         VolumeCommand::Attach(acquire) => leases::acquire(cli, client, acquire).await,
         VolumeCommand::Detach(release) => leases::release(cli, client, release).await,
         VolumeCommand::Map(command) => Ok(crate::map::run(cli, command).await?),

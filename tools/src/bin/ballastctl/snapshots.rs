@@ -54,6 +54,12 @@ pub enum SnapshotCommand {
         #[arg(long)]
         force: bool,
     },
+    /// Read all that a snapshot reads from the disks of all its replicas, and repair what is damaged
+    #[command(after_help = crate::cli::VERIFY_HELP)]
+    Verify {
+        /// Name or id
+        snapshot: String,
+    },
     /// Let a host read a snapshot, and print the NBD export that it is to open
     #[command(after_help = ATTACH_HELP)]
     Attach {
@@ -133,6 +139,9 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
                 Named::Snapshot(snapshot).warn_of_deletion(client).await;
             }
             Ok(show(cli, &Deleted { deleted: answer.deleted, clones: answer.clones }))
+        }
+        SnapshotCommand::Verify { snapshot } => {
+            crate::verify::run(cli, client, Named::Snapshot(snapshot)).await
         }
         SnapshotCommand::Attach { snapshot, host } => {
             Ok(show(cli, &attach(client, snapshot.clone(), host.clone()).await?))

@@ -47,7 +47,20 @@ fn width(text: &str) -> usize {
 
 /// Masks control characters, so that text from the network cannot control the terminal.
 fn printable(text: &str) -> String {
-    text.chars().map(|c| if c.is_control() { '?' } else { c }).collect()
+    // Line separators, and marks that are invisible or turn the direction of writing.
+    let is_hidden = |c| {
+        matches!(c, '\u{61c}' | '\u{200b}' | '\u{200e}' | '\u{200f}' | '\u{feff}')
+            || matches!(c, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')
+    };
+    let mut shown = String::new();
+    for c in text.chars() {
+        match c {
+            _ if c.is_control() => shown.push('?'),
+            _ if is_hidden(c) => shown.extend(c.escape_unicode()),
+            _ => shown.push(c),
+        }
+    }
+    shown
 }
 
 #[cfg(test)]
@@ -64,5 +77,6 @@ mod tests {
     #[test]
     fn control_characters_are_not_printed() {
         assert_eq!(fields(&[("name", "a\x1b[2Jb\n".to_owned())]), "name: a?[2Jb?\n");
+        assert_eq!(printable("ä\u{202e}b\u{2066}"), r"ä\u{202e}b\u{2066}");
     }
 }

@@ -1,4 +1,4 @@
-//! `ballastctl volume verify`: verifies a volume piece by piece, and shows progress.
+//! `ballastctl volume verify` and `snapshot verify`: verifies piece by piece, and shows progress.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -9,6 +9,7 @@ use ballast_block::show::show_size;
 use serde::Serialize;
 
 use crate::cli::Cli;
+use crate::kinds::Named;
 use crate::names::node_name;
 use crate::render::Answer;
 use crate::run::{Failure, show_named};
@@ -89,28 +90,43 @@ impl Verified {
     }
 }
 
-/// Verifies a volume from its start to its end.
-pub async fn volume(cli: &Cli, client: &Client, volume: &str) -> Result<String, Failure> {
+/// Verifies a volume or a snapshot from its start to its end.
+pub async fn run(cli: &Cli, client: &Client, named: Named<'_>) -> Result<String, Failure> {
     let mut verified = Verified::default();
     let mut from_bytes = 0;
     let mut progress = Progress::new();
     loop {
         let client = client.clone().with_deadline(Instant::now() + cli.timeout);
-        let request = v1::VerifyVolumeRequest { volume: volume.to_owned(), from_bytes };
-        let piece = client.verify_volume(request).await?;
+        let piece = match named {
+            Named::Volume(name) => {
+                let volume = name.to_owned();
+                client.verify_volume(v1::VerifyVolumeRequest { volume, from_bytes }).await?
+            }
+            Named::Snapshot(name) => {
+                let snapshot = name.to_owned();
+                client.verify_snapshot(v1::VerifySnapshotRequest { snapshot, from_bytes }).await?
+            }
+        };
         let next = piece.next_bytes;
+        // An older node reads the volume's own blocks only, and sends no percentage.
+        let by_bytes = u128::from(next) * 100 / u128::from(piece.size_bytes.max(1));
+        let percent = piece.percent.map_or(by_bytes, u128::from);
         verified.take(piece);
         if next <= from_bytes {
             break;
         }
         from_bytes = next;
-        progress.show(next, verified.size_bytes);
+        progress.show(percent);
     }
     drop(progress);
     let answer = show_named(cli, client, &verified).await;
+    let what = match named {
+        Named::Volume(name) => format!("volume {name:?}"),
+        Named::Snapshot(name) => format!("snapshot {name:?}"),
+    };
     match verified.ok {
         true => Ok(answer),
-        false => Err(Failure::NotWell { volume: volume.to_owned(), answer }),
+        false => Err(Failure::NotWell { what, answer }),
     }
 }
 
@@ -122,9 +138,8 @@ impl Progress {
         Self(io::stderr().is_terminal())
     }
 
-    fn show(&mut self, done: u64, size: u64) {
+    fn show(&mut self, percent: u128) {
         if self.0 {
-            let percent = u128::from(done) * 100 / u128::from(size.max(1));
             // Progress is optional: ignore a closed standard error.
             let _ = write!(io::stderr(), "\rverified {}%", percent.min(100));
         }

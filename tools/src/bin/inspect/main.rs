@@ -19,7 +19,7 @@ use serde_json::{Value, json};
 #[derive(Debug, Parser)]
 #[command(
     name = "ballast-inspect",
-    version,
+    version = ballast_version::VERSION,
     after_help = "Examples:\n  ballast-inspect /var/lib/ballast/pool\n  \
                   ballast-inspect --payload -o json /dev/nvme1n1\n  \
                   ballast-inspect export /dev/nvme1n1 db db.raw",

@@ -29,7 +29,7 @@ use report::Reporter;
 
 /// Loads a volume over NBD through failures, and checks that nothing acknowledged was lost.
 #[derive(Parser, Debug)]
-#[command(name = "ballast-verify", version)]
+#[command(name = "ballast-verify", version = ballast_version::VERSION)]
 #[command(after_help = "Examples:\n  \
     ballast-verify nbd://127.0.0.1:10809/demo --seconds 30\n  \
     ballast-verify nbd://127.0.0.1:10809/demo nbd://127.0.0.1:10810/demo --until-stdin-closes")]

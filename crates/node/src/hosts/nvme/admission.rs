@@ -14,7 +14,7 @@ use super::association::{Association, Ending, Target};
 use crate::config::LeasePolicy;
 use crate::groups::COPY_LAG_MAX;
 use crate::hosts::Hosts;
-use crate::limits::{NVME_CONNECTIONS_MAX, NVME_CONTROLLERS_MAX};
+use crate::limits::NVME_CONTROLLERS_MAX;
 
 /// The volume of a subsystem and its lease, by this node's copy of the cluster's state.
 pub(super) fn find(
@@ -100,7 +100,7 @@ pub(super) fn associate(
         older.end(hosts, Ending::Superseded);
     }
     // An association counts for two, so that no open path is left without its I/O queue.
-    if 2 * hosts.nvme.living.borrow().len() >= NVME_CONNECTIONS_MAX {
+    if 2 * hosts.nvme.living.borrow().len() >= hosts.config.nvme_connections {
         return Err(ConnectError::NotNow("this pool has as many NVMe paths as it can have"));
     }
     let id = free_id(hosts, target.group_id)?;

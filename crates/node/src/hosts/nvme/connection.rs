@@ -20,7 +20,7 @@ use bytes::Buf;
 use super::{admin_queue, admission, discovery, io_queue};
 use crate::hosts::Hosts;
 use crate::hosts::socket::{ACCEPT_PAUSE, CLOSING_MAX, close, poll_receive, poll_send};
-use crate::limits::{NVME_CONNECTIONS_MAX, NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_MAX};
+use crate::limits::{NVME_HANDSHAKE_SECONDS_MAX, NVME_PASSING_ONE_IN};
 use crate::shards::HandOver;
 
 impl Hosts {
@@ -62,8 +62,9 @@ impl Hosts {
         asked: Option<Connect>,
         from: String,
     ) {
-        if self.nvme.connections() >= NVME_CONNECTIONS_MAX + NVME_PASSING_MAX {
-            return tracing::warn!(from, limit = NVME_CONNECTIONS_MAX, "too many NVMe connections");
+        let limit = self.config.nvme_connections;
+        if self.nvme.connections() >= limit + limit / NVME_PASSING_ONE_IN {
+            return tracing::warn!(from, limit, "too many NVMe connections");
         }
         self.nvme.connections.set(self.nvme.connections() + 1);
         let counted = Counted(self.clone());

@@ -1,0 +1,51 @@
+//! Opens a pool as a starting node does, and writes nothing to it.
+
+use ballast_block::ShardId;
+use ballast_env::Env;
+use ballast_env::disk::{File, OpenMode};
+use ballast_env::overlay::Overlay;
+use ballast_raft_store::pool::OpenPoolError;
+use ballast_raft_store::stream::OpenStoreError;
+
+use crate::config::NodeConfig;
+use crate::context::{check, member_on, open};
+use crate::error::StartNodeError;
+
+/// How a trial ended that found nothing wrong.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Trial {
+    /// The pool opens.
+    Opens {
+        /// Bytes by which its disk has outgrown it.
+        unused: u64,
+    },
+    /// Another process has it open, so it was not tried.
+    InUse,
+}
+
+/// Tries the start of `shard` up to its open pool. The pool is locked meanwhile.
+///
+/// # Errors
+/// What that start would end with.
+pub async fn try_start(
+    env: &Env,
+    config: &NodeConfig,
+    shard: ShardId,
+) -> Result<Trial, StartNodeError> {
+    check(config)?;
+    // The overlay only reads, so it would not notice a disk that takes no writes.
+    let bytes = match env.open(&config.pool, OpenMode::Exclusive).await {
+        Ok(file) => file.size(),
+        Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => return Ok(Trial::InUse),
+        Err(error) => {
+            let problem = OpenPoolError::Store(OpenStoreError::Io(error));
+            return Err(StartNodeError::OpenPool {
+                path: config.pool.display().to_string(),
+                problem,
+            });
+        }
+    };
+    let (pool, _) = open(&env.with_disk(Overlay::new(env.clone())), config, None).await?;
+    member_on(config, &pool, shard)?;
+    Ok(Trial::Opens { unused: pool.segments().geometry().unused_of(bytes) })
+}

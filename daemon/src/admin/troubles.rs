@@ -1,0 +1,230 @@
+//! Tests of what the status says about a volume on three nodes, and of what it must not say.
+
+use std::time::{Duration, Instant};
+
+use ballast_api::v1 as api;
+use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId, VolumeId};
+use ballast_env::network::Address;
+use ballast_node::cluster::{
+    ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply,
+};
+use ballast_node::config::Founder;
+use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
+
+use crate::admin::pools::{to_replace, waits_for_election};
+use crate::admin::status::{Standstills, status};
+use crate::admin::status_report::StatusReport;
+use crate::admin::volumes::tests::{status_report, with_snapshots};
+
+const MIB: u64 = 1 << 20;
+
+fn founders() -> Vec<Founder> {
+    let founder = |id: u16| Founder {
+        node: NodeId(id.into()),
+        name: format!("n{id}"),
+        peer_address: Address::Tcp(([127, 0, 0, 1], id).into()),
+    };
+    (1..=3).map(founder).collect()
+}
+
+fn three_nodes() -> ClusterState {
+    let mut state = ClusterState::new(ClusterId::from_bytes([1; 16]));
+    for Founder { node, name, peer_address } in founders() {
+        let (peer_address, labels) = (peer_address.to_string(), [].into());
+        state.apply(Command::RegisterNode(RegisterNode { node, name, peer_address, labels }));
+        state.apply(Command::NodeBooted(NodeBooted {
+            node,
+            pool: PoolId::from_bytes([node.0 as u8; 16]),
+            shard: ShardId(0),
+            boot_counter: 1,
+            incarnation: 1,
+            space: PoolSpace { capacity_bytes: 44 * MIB, used_bytes: 0 },
+            settled: 0,
+            settled_boot: 0,
+            offered: 0,
+            member: None,
+            told: None,
+            level: Level::FIRST,
+        }));
+    }
+    state
+}
+
+/// A volume `db` that node 1 leads, with all replicas in sync.
+fn well(replicas: u32) -> StatusReport {
+    let mut state = three_nodes();
+    let Reply::Volume(volume) = state.apply(Command::CreateVolume(CreateVolume {
+        volume: VolumeId::from_bytes([7; 16]),
+        name: "db".to_owned(),
+        size_bytes: MIB,
+        replicas,
+        created_at_ms: 0,
+        preferred: vec![NodeId(1)],
+        absent: Vec::new(),
+    })) else {
+        panic!("not a volume")
+    };
+    for &replica in &volume.replicas {
+        state.apply(Command::ReplicaReady { replica });
+    }
+    state.apply(Command::GroupFormed { group_id: volume.group_id });
+    let member = |node: NodeId, group_id, replica, voters: Vec<u64>| ReplicaReportV1 {
+        group_id,
+        replica,
+        role: if node.0 == 1 { "leader" } else { "follower" }.to_owned(),
+        last_index: 100,
+        caught_up: voters.clone(),
+        reports_caught_up: true,
+        voters,
+        used_bytes: Some(MIB),
+        ..Default::default()
+    };
+    let report = |node: NodeId| {
+        let voters = || volume.replicas.iter().map(|id| id.0).collect();
+        let own = state.replicas_on(node).map(|it| member(node, it.group_id.0, it.id.0, voters()));
+        let replicas = [member(node, 0, node.0.into(), vec![1, 2, 3])].into_iter().chain(own);
+        let (replicas, links) = (replicas.collect(), vec![1, 2, 3]);
+        (node, NodeReportV1 { replicas, links, pool_free: 40 * MIB, ..Default::default() })
+    };
+    let reports = [(ShardId(0), (1..=3).map(NodeId).map(report).collect())].into();
+    let well = StatusReport { configured: founders(), reports, ..status_report(state) };
+    assert_eq!(status(&well).reasons, []);
+    well
+}
+
+fn node(report: &mut StatusReport, id: u32) -> &mut NodeReportV1 {
+    report.reports.get_mut(&ShardId(0)).unwrap().get_mut(&NodeId(id)).unwrap()
+}
+
+fn replica(report: &mut StatusReport, id: u32) -> &mut ReplicaReportV1 {
+    &mut node(report, id).replicas[1]
+}
+
+/// Node 3's replica lacks entries. Returns its id.
+fn fall_behind(report: &mut StatusReport) -> u64 {
+    replica(report, 3).last_index = 5;
+    let id = replica(report, 3).replica;
+    replica(report, 1).caught_up.retain(|&it| it != id);
+    id
+}
+
+/// All reasons and notes, a line each.
+fn said(report: &StatusReport) -> String {
+    let status = status(report);
+    let all = status.reasons.iter().chain(&status.notes);
+    all.map(|it| [&it.code, ": ", &it.message, "\n"].concat()).collect()
+}
+
+#[track_caller]
+fn assert_says(report: &StatusReport, wanted: &[&str], unwanted: &[&str]) {
+    let said = said(report);
+    assert!(wanted.iter().all(|it| said.contains(it)), "not all of {wanted:?} in\n{said}");
+    assert!(!unwanted.iter().any(|it| said.contains(it)), "one of {unwanted:?} in\n{said}");
+}
+
+#[test]
+fn a_stalled_rebuild_says_since_when_and_why_and_no_time_left() {
+    let mut report = well(3);
+    let id = fall_behind(&mut report);
+    let (done_bytes, left_bytes, bytes_per_second) = (MIB, 15 * MIB, MIB);
+    replica(&mut report, 1).rebuilds =
+        vec![RebuildV1 { replica: id, done_bytes, left_bytes, bytes_per_second }];
+    assert_says(&report, &["15 s left"], &["stalled"]);
+    let last_error = "connection ended".to_owned();
+    replica(&mut report, 1).stalls =
+        vec![StallV1 { replica: id, seconds: 45, failures: 14, last_error }];
+    let words = ["rebuild-stalled", "on n3: no progress for 45 s, 14 attempts", "connection ended"];
+    assert_says(&report, &words, &["s left", "by itself"]);
+    replica(&mut report, 1).rebuilds.clear();
+    assert_says(&report, &words, &["by itself"]);
+}
+
+#[test]
+fn a_replica_whose_log_stands_still_is_not_said_to_catch_up() {
+    let (mut report, standstills, begun) = (well(3), Standstills::default(), Instant::now());
+    fall_behind(&mut report);
+    for (seconds, last_index, is_stalled) in [(0, 5, false), (20, 6, false), (40, 6, true)] {
+        replica(&mut report, 3).last_index = last_index;
+        report.standing_still = standstills.watch(&report, begun + Duration::from_secs(seconds));
+        assert_eq!(said(&report).contains("no progress for 20 s"), is_stalled);
+        assert_ne!(said(&report).contains("by itself"), is_stalled);
+    }
+}
+
+#[test]
+fn a_pool_that_is_too_small_says_what_it_holds_and_needs() {
+    let mut report = well(3);
+    fall_behind(&mut report);
+    (replica(&mut report, 3).cramped, node(&mut report, 3).pool_free) = (true, 0);
+    assert_says(
+        &report,
+        &["rebuild-stalled", "no space", "pool-full"],
+        &["by itself", "too-small"],
+    );
+    replica(&mut report, 1).used_bytes = Some(100 * MIB);
+    assert_says(
+        &report,
+        &["the pool of n3 holds 44 MiB and its replicas need 100 MiB"],
+        &["pool-full"],
+    );
+}
+
+#[test]
+fn a_damaged_map_has_its_own_reason_and_an_only_copy_is_not_said_to_catch_up() {
+    for (replicas, on, words) in [(1, 1, "no other copy"), (3, 3, "fetched from another replica")] {
+        let mut report = well(replicas);
+        let damaged = replica(&mut report, on);
+        (damaged.map_lost, damaged.suspect) = (true, true);
+        assert_says(&report, &["map-damaged", words], &["by itself"]);
+    }
+}
+
+#[test]
+fn a_volume_whose_voters_were_replaced_needs_recovery_and_an_election_does_not() {
+    let mut report = well(3);
+    replica(&mut report, 1).role = "candidate".to_owned();
+    assert_says(&report, &["one is being chosen"], &["ballastd recover"]);
+    let survivor = replica(&mut report, 1);
+    survivor.voters = vec![survivor.replica, 9001, 9002];
+    for id in [2, 3] {
+        let new = replica(&mut report, id);
+        (new.role, new.last_index, new.voters) = ("learner".to_owned(), 0, Vec::new());
+    }
+    assert_says(&report, &["ballastd recover"], &["being chosen"]);
+}
+
+#[test]
+fn a_new_cluster_waits_for_its_first_node_and_needs_no_recovery() {
+    let mut report = status_report(ClusterState::new(ClusterId::from_bytes([1; 16])));
+    (report.own, report.configured) = (NodeId(2), founders());
+    report
+        .reports
+        .insert(ShardId(0), [2, 3].map(|id| (NodeId(id), NodeReportV1::default())).into());
+    assert_says(&report, &["a new cluster waits for n1"], &["recover", "level-behind"]);
+}
+
+#[test]
+fn replacing_a_pool_waits_for_an_election_and_offers_force_only_for_a_real_lack() {
+    let request = api::ReplacePoolRequest { node: "n1".to_owned(), ..Default::default() };
+    let mut report = well(3);
+    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(1));
+    let refusal = |report: &_| to_replace(report, &request).err().unwrap().message().to_owned();
+    assert!(waits_for_election(&report, &request));
+    assert!(refusal(&report).contains("not known") && !refusal(&report).contains("force"));
+    replica(&mut report, 3).suspect = true;
+    assert!(!waits_for_election(&report, &request) && refusal(&report).contains("--force"));
+}
+
+#[test]
+fn a_low_level_a_pool_in_memory_and_a_grown_disk_are_notes() {
+    let mut report = well(3);
+    node(&mut report, 2).pool_in_memory = true;
+    node(&mut report, 3).pool_unused = 1 << 30;
+    assert_says(
+        &report,
+        &["no snapshots, clones", "of n2 lies in memory", "of n3 has grown by 1 GiB"],
+        &[],
+    );
+    assert_eq!(status(&report).health(), api::ClusterHealth::Ok);
+    assert_says(&status_report(with_snapshots(1, 0)), &[], &["level-behind"]);
+}

@@ -1,0 +1,115 @@
+//! What the operating system says about a pool's disk or file: its size, and what it lies on.
+//! Only looks.
+
+use std::fs::{self, File};
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::{FileTypeExt, MetadataExt};
+use std::path::Path;
+use std::time::Duration;
+
+use ballast_node::admin::DiskNow;
+use nix::sys::stat::{major, minor};
+use nix::sys::statfs::statfs;
+use tokio::sync::watch;
+
+use crate::shard::{Condition, Shard};
+
+/// How soon `status` shows that a disk has grown.
+const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a pool lies on.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Medium {
+    /// A device, or a file on ext4 or XFS.
+    Disk,
+    /// tmpfs, ramfs, a RAM disk, or a loop device over one of them.
+    Memory,
+    /// A file on another file system.
+    Untested,
+}
+
+impl Medium {
+    /// What `path` lies on, or will once it is created.
+    pub fn of(path: &Path) -> Self {
+        let found = fs::metadata(path);
+        if let Some(device) = found.as_ref().ok().filter(|it| it.file_type().is_block_device()) {
+            return Self::of_device(device.rdev());
+        }
+        let folder = path.parent().filter(|it| !it.as_os_str().is_empty());
+        let existing = if found.is_ok() { path } else { folder.unwrap_or(Path::new(".")) };
+        // What can't be looked at is refused elsewhere, with its reason.
+        statfs(existing)
+            .map_or(Self::Disk, |it| Self::of_file_system(it.filesystem_type().0 as u32))
+    }
+
+    /// By the numbers of statfs(2).
+    fn of_file_system(magic: u32) -> Self {
+        const EXT4: u32 = 0xef53;
+        const XFS: u32 = 0x5846_5342;
+        const TMPFS: u32 = 0x0102_1994;
+        const RAMFS: u32 = 0x8584_58f6;
+        match magic {
+            EXT4 | XFS => Self::Disk,
+            TMPFS | RAMFS => Self::Memory,
+            _ => Self::Untested,
+        }
+    }
+
+    fn of_device(device: u64) -> Self {
+        let own = format!("/sys/dev/block/{}:{}", major(device), minor(device));
+        if let Ok(file) = fs::read_to_string(format!("{own}/loop/backing_file")) {
+            return Self::of(Path::new(file.trim_end_matches('\n')));
+        }
+        let place = fs::read_link(own).unwrap_or_default();
+        let name = place.file_name().unwrap_or_default().to_string_lossy();
+        if name.starts_with("ram") || name.starts_with("zram") { Self::Memory } else { Self::Disk }
+    }
+
+    /// What an administrator must know about a pool on it.
+    pub fn warning(self) -> Option<&'static str> {
+        match self {
+            Self::Disk => None,
+            Self::Memory => Some(
+                "lies in memory: all that it acknowledges is gone when this machine restarts. Except \
+                 for tests, use a disk, or a file on ext4 or XFS",
+            ),
+            Self::Untested => Some(
+                "lies on a file system other than ext4 and XFS: one that copies on write (btrfs, ZFS) \
+                 reserves no space for it, and stops the pool when it is full",
+            ),
+        }
+    }
+}
+
+/// The size of a file or device, in bytes; 0 if it can't be opened.
+pub fn size(path: &Path) -> u64 {
+    File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))).unwrap_or(0)
+}
+
+/// Keeps a shard informed about its disk, until it ends.
+pub async fn watch(shard: Shard, path: std::path::PathBuf) {
+    if !matches!(
+        shard.wait_for(|it| !matches!(it, Condition::Starting)).await,
+        Some(Condition::Serving)
+    ) {
+        return;
+    }
+    let (tell, mut told) = watch::channel(DiskNow::default());
+    // Not a task of the runtime, whose end would wait for a disk that hangs.
+    std::thread::spawn(move || {
+        let medium = Medium::of(&path);
+        if let Some(warning) = medium.warning() {
+            tracing::warn!(?path, "the pool {warning}");
+        }
+        let is_in_memory = medium == Medium::Memory;
+        while tell.send(DiskNow { bytes: size(&path), is_in_memory }).is_ok() {
+            std::thread::sleep(LOOK_INTERVAL);
+        }
+    });
+    while told.changed().await.is_ok() {
+        let disk = *told.borrow_and_update();
+        if shard.ask(async move |node| node.admin().note_disk(disk)).await.is_err() {
+            return;
+        }
+    }
+}

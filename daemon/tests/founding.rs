@@ -1,0 +1,63 @@
+//! A new cluster has all features at once, however its nodes are started.
+
+use std::fmt::Write;
+use std::fs;
+
+use ballast_api::{Client, v1 as api};
+use ballast_block::Level;
+
+use crate::support::{Running, Scratch, ballastd, free_addresses, until};
+
+#[test]
+fn a_new_cluster_rises_although_a_node_was_restarted_before_the_last_joined() {
+    let scratch = Scratch::new("founding");
+    let addresses: [String; 6] = free_addresses();
+    let (peers, grpc) = addresses.split_at(3);
+    let mut text = "cluster = \"0f2b5c3e-7a4d-4c1b-9e56-000000000001\"\nnode = 1\n".to_owned();
+    for (id, peer) in (1..).zip(peers) {
+        writeln!(text, "[[nodes]]\nid = {id}\nname = \"n{id}\"\npeer = \"{peer}\"").unwrap();
+    }
+    let config = scratch.file("config.toml");
+    fs::write(&config, text + "[memory]\nlock = false\n").unwrap();
+    let start = |id: usize| {
+        let (node, pool) = (id.to_string(), scratch.file(&format!("pool-{id}")));
+        let own =
+            ["--config", &config, "--node", &node, "--pool", &pool, "--grpc-listen", &grpc[id - 1]];
+        if !fs::exists(&pool).unwrap() {
+            assert!(
+                ballastd(&[&["format", "--create", "128MiB"], &own[..]].concat()).status.success()
+            );
+        }
+        Running::start(&scratch.0.join(format!("log-{id}")), &[&["run"], &own[..]].concat())
+    };
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
+    let client = runtime.block_on(async { Client::new(grpc).unwrap() });
+
+    let mut second = start(2);
+    second.wait_printed("node serves");
+    let status = runtime.block_on(client.get_status(api::GetStatusRequest {})).unwrap();
+    assert!(status.reasons[0].message.contains("waits for n1"), "{status:?}");
+    let listed = runtime.block_on(client.all_volumes()).unwrap_err();
+    assert!(listed.message().contains("has not joined"), "{listed}");
+
+    let _first = start(1);
+    second.wait_printed("node is part of the cluster");
+    drop(second);
+    let _others = [2, 3].map(start);
+    until("the newest level", || {
+        let now = runtime.block_on(client.cluster_level(api::ClusterLevelRequest { raise: false }));
+        now.ok().filter(|now| now.level == Level::NEWEST.0)
+    });
+    let verified = runtime.block_on(async {
+        let (volume, snapshot) = ("db".to_owned(), "first".to_owned());
+        let (name, size_bytes) = (volume.clone(), 1 << 20);
+        client
+            .create_volume(api::CreateVolumeRequest { name, size_bytes, ..Default::default() })
+            .await?;
+        client
+            .create_snapshot(api::CreateSnapshotRequest { volume, name: snapshot.clone() })
+            .await?;
+        client.verify_snapshot(api::VerifySnapshotRequest { snapshot, from_bytes: 0 }).await
+    });
+    assert_eq!(verified.unwrap().size_bytes, 1 << 20);
+}
