@@ -288,6 +288,20 @@ tests:
               summary: "Pool 0 of n1 is nearly full"
               description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
               runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
+  - name: a rebuild runs out of space again and again
+    interval: 1m
+    input_series:
+      - {series: 'ballast_raft_cramped{job="a", instance="n3", shard="0", volume="db"}', values: '1 1 0 1 1 0 1 1'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: BallastReplicaCramped}
+      - eval_time: 7m
+        alertname: BallastReplicaCramped
+        exp_alerts:
+          - exp_labels: {severity: warning, job: a, instance: n3, shard: "0", volume: db}
+            exp_annotations:
+              summary: "The replica of db on n3 has no space for its rebuild"
+              description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
+              runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
   - name: writes are slow through one node, only reads through another
     interval: 1m
     input_series:

@@ -111,6 +111,15 @@ groups:
           summary: "{{ $labels.instance }} has replicas that may have lost acknowledged writes"
           description: "They normally catch up by themselves under a leader of a newer term. If not, the node's log says what is missing. A volume's replica is replaced once the others are in sync. A member of the cluster group needs `ballastctl pool replace`, and an only copy needs `ballastd recover`."
           runbook: "docs/guide/trouble.md#ballastreplicasuspect"
+      - alert: BallastReplicaCramped
+        # Each new attempt may clear the gauge for a moment.
+        expr: max_over_time(ballast_raft_cramped[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.volume }} on {{ $labels.instance }} has no space for its rebuild"
+          description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
+          runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
       - alert: BallastReplicaLags
         expr: ballast_raft_follower_lag_entries > 10000
         for: 5m
