@@ -24,8 +24,13 @@ pub(crate) mod register {
 
 /// Identifiers of the features.
 pub(crate) mod feature {
+    pub const ARBITRATION: u8 = 0x01;
+    pub const POWER: u8 = 0x02;
+    pub const TEMPERATURE: u8 = 0x04;
+    pub const ERROR_RECOVERY: u8 = 0x05;
     pub const WRITE_CACHE: u8 = 0x06;
     pub const QUEUES: u8 = 0x07;
+    pub const ATOMICITY: u8 = 0x0a;
     pub const EVENTS: u8 = 0x0b;
     pub const KEEP_ALIVE: u8 = 0x0f;
 }
@@ -267,6 +272,24 @@ impl Controller {
             feature::WRITE_CACHE | feature::QUEUES => Ok(0),
             feature::EVENTS => Ok(self.allowed_events.into()),
             feature::KEEP_ALIVE => Ok(self.keep_alive.as_millis() as u64),
+            _ => self.fixed_feature(command).map(u64::from),
+        }
+    }
+
+    /// The features that every I/O controller must have, and that have one value here.
+    fn fixed_feature(&self, command: &Command) -> Result<u32, Status> {
+        // Which sensor, and which of its thresholds: there is only the composite temperature.
+        const OVER: u32 = 0;
+        const UNDER: u32 = 1 << 20;
+        match (command.dword(10) as u8, command.dword(11) & 0x3f_0000) {
+            _ if self.identity.subsystem.is_none() => Err(Status::INVALID_FIELD),
+            // Bursts without a limit.
+            (feature::ARBITRATION, _) => Ok(7),
+            // Thresholds, in kelvin, that are never crossed.
+            (feature::TEMPERATURE, OVER) => Ok(OVER | 0xffff),
+            (feature::TEMPERATURE, UNDER) => Ok(UNDER),
+            // The only power state; no time limit for recovery; writes are as atomic as announced.
+            (feature::POWER | feature::ERROR_RECOVERY | feature::ATOMICITY, _) => Ok(0),
             _ => Err(Status::INVALID_FIELD),
         }
     }
@@ -278,7 +301,8 @@ impl Controller {
             feature::QUEUES => {}
             feature::EVENTS => self.allowed_events = value & (NAMESPACE_EVENTS | ANA_EVENTS),
             feature::KEEP_ALIVE => self.keep_alive = Duration::from_millis(value.into()),
-            _ => return Err(Status::INVALID_FIELD),
+            _ if self.fixed_feature(command)? == value => {}
+            _ => return Err(Status::NOT_CHANGEABLE),
         }
         Ok(0)
     }

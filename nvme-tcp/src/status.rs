@@ -38,6 +38,8 @@ impl Status {
     pub const TOO_MANY_EVENTS: Self = Self(0x4105);
     /// Invalid Log Page.
     pub const INVALID_LOG: Self = Self(0x4109);
+    /// Feature Not Changeable.
+    pub const NOT_CHANGEABLE: Self = Self(0x410e);
     /// Connect: Controller Busy. The host tries again.
     pub const BUSY: Self = Self(0x0181);
     /// Connect: Invalid Parameters. With DNR, Linux would remove the path for good.

@@ -213,6 +213,26 @@ fn an_event_waits_for_a_request_and_is_repeated_until_the_log_is_read() {
 }
 
 #[test]
+fn the_mandatory_features_are_read_and_keep_their_values() {
+    let mut pair = Pair::admin();
+    let get = |feature: u32, select: u32| Request::new(0x0a, 0, &[feature, select], 0);
+    let set = |feature: u32, value: u32| Request::new(0x09, 0, &[feature, value], 0);
+    let under = 1 << 20;
+    for (feature, select, value) in
+        [(1, 0, 7), (2, 0, 0), (4, 0, 0xffff), (4, under, under), (5, 0, 0), (0x0a, 0, 0)]
+    {
+        assert_eq!(pair.run(set(feature, value)).status, Status::SUCCESS, "{feature}");
+        assert_eq!(pair.run(set(feature, value ^ 1)).status, Status::NOT_CHANGEABLE, "{feature}");
+        let read = pair.run(get(feature, select));
+        assert_eq!((read.status, read.result), (Status::SUCCESS, value.into()), "{feature}");
+    }
+    // A second sensor, and the interrupts that fabrics do not have.
+    for request in [get(4, 1 << 16), get(8, 0), set(8, 0)] {
+        assert_eq!(pair.run(request).status, Status::INVALID_FIELD);
+    }
+}
+
+#[test]
 fn an_unknown_admin_command_with_data_is_refused_and_the_queue_goes_on() {
     let mut pair = Pair::admin();
     let download = Request::new(0x11, 0, &[], 0).with_data(pattern(0, 2));
