@@ -207,6 +207,8 @@ mod long {
             "error-log",
             "fw-log",
             "supported-log-pages",
+            "get-feature -f 1",
+            "get-feature -f 4",
             "get-feature -f 7",
             "cmdset-ind-id-ns -n 1",
         ] {
@@ -279,6 +281,36 @@ mod long {
         let state = || host.guest.run(&format!("grep State /proc/{}/status", unmount.trim()));
         until_true("an unmount that waits", 60, || state().contains("disk sleep"));
         host.guest.power_off(60);
+    }
+
+    /// The kernel removes a path only when its own node refuses it, and holds I/O for any other.
+    #[test]
+    fn the_pages_commands_free_a_device_whose_lease_ended_while_a_node_was_down() {
+        let mut host = Host::start("vm-nvme-lease-down", 16);
+        let page =
+            std::fs::read_to_string(ballast_e2e::repository().join("docs/reference/nvme.md"));
+        let page = page.expect("the page is there");
+        let command = |start: &str| {
+            let mut displayed = page.lines().filter_map(|line| line.strip_prefix("    "));
+            displayed.find(|line| line.starts_with(start)).expect("the page has it")
+        };
+        // The guest has no udev to make the link.
+        host.guest.run(&format!("ln -sf {} /tmp/by-id", host.disk));
+        let shown = host.guest.run(&command("nvme list-subsys").replace("DEVICE", "/tmp/by-id"));
+        let subsystem = shown.split_once("NQN=").and_then(|it| it.1.split_whitespace().next());
+
+        host.cluster.kill(3);
+        host.cluster.ballastctl(1, &["volume", "detach", "demo", "--host", "host-1"]);
+        let states = || host.guest.run("cat /sys/class/nvme/*/state || true");
+        until_true("no live path", 60, || !states().contains("live"));
+        assert!(states().contains("connecting"), "the path to the dead node stays");
+        host.guest.run(&format!(
+            "rm -f /tmp/failed
+            (dd if={} of=/dev/null bs=4k count=1 iflag=direct || touch /tmp/failed) >/dev/null 2>&1 &",
+            host.disk
+        ));
+        host.guest.run(&command("nvme disconnect").replace("SUBSYSTEM", subsystem.expect(&shown)));
+        until_true("a failed read", 60, || host.guest.output("test -e /tmp/failed").0 == 0);
     }
 
     #[test]

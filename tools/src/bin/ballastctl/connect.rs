@@ -10,6 +10,9 @@ use serde::Serialize;
 
 use crate::leases::Lease;
 
+/// Says `Y` if the kernel joins the paths of a subsystem into one disk.
+const MULTIPATH: &str = "/sys/module/nvme_core/parameters/multipath";
+
 /// How a lease's host connects by NVMe/TCP.
 #[derive(Debug, Serialize)]
 pub struct Nvme {
@@ -45,15 +48,23 @@ pub async fn nvme(client: &Client, nodes: &[v1::Node], lease: &Lease) -> Option<
     }
     let subsystem = Subsystem::of_lease(&lease.volume_id, lease.epoch)?.to_string();
     let (host_nqn, host_id) = (host_nqn(&lease.host), host_id(&lease.host).to_string());
-    let option = |(name, value): &(&str, i32)| format!(" --{}={value}", name.replace('_', "-"));
-    let command = format!(
-        "for at in {}; do nvme connect -t tcp -a ${{at%:*}} -s ${{at##*:}} -n {subsystem} \
-         -q {host_nqn} -I {host_id}{} --disable-sqflow; done",
-        paths.iter().map(without_brackets).collect::<Vec<_>>().join(" "),
-        OPTIONS.iter().map(option).collect::<String>(),
-    );
+    let command = nvme_line(&paths, &subsystem, &host_nqn, &host_id);
     let addresses = paths.iter().map(Address::to_string).collect();
     Some(Nvme { subsystem, host_nqn, host_id, addresses, command })
+}
+
+/// Connects nothing without native multipath: each path would become a disk of its own, and none of
+/// them would fail over.
+fn nvme_line(paths: &[Address], subsystem: &str, host_nqn: &str, host_id: &str) -> String {
+    let option = |(name, value): &(&str, i32)| format!(" --{}={value}", name.replace('_', "-"));
+    format!(
+        "modprobe nvme-tcp; if grep -qsx Y {MULTIPATH}; then \
+         for at in {}; do nvme connect -t tcp -a ${{at%:*}} -s ${{at##*:}} -n {subsystem} \
+         -q {host_nqn} -I {host_id}{} --disable-sqflow; done; \
+         else echo 'not connected: needs nvme-tcp with nvme_core.multipath=Y' >&2; false; fi",
+        paths.iter().map(without_brackets).collect::<Vec<_>>().join(" "),
+        OPTIONS.iter().map(option).collect::<String>(),
+    )
 }
 
 /// The line for `nbd-client`, which has one path and does not fail over.
@@ -65,4 +76,26 @@ pub fn nbd(server: &Address, export: &str) -> String {
 
 fn without_brackets(address: &Address) -> String {
     address.as_str().replace(['[', ']'], "")
+}
+
+#[cfg(test)]
+mod tests {
+    use ballast_attach::address::parse_addresses;
+
+    use super::*;
+
+    #[test]
+    fn the_line_for_nvme_connects_only_with_native_multipath() {
+        let paths = parse_addresses("127.0.0.1:4420,[::1]:4421").unwrap();
+        let line = nvme_line(&paths, "subsystem", "host", "id").replace(MULTIPATH, "-");
+        let run = |multipath: &str| {
+            let tools = "modprobe() { echo $1; }; nvme() { echo $5 $7; }";
+            let script = format!("{tools}; echo {multipath} | {{ {line}; }} 2>&1");
+            let ended = std::process::Command::new("sh").args(["-c", &script]).output().unwrap();
+            (ended.status.success(), String::from_utf8(ended.stdout).unwrap())
+        };
+        assert_eq!(run("Y"), (true, "nvme-tcp\n127.0.0.1 4420\n::1 4421\n".to_owned()));
+        let refusal = "nvme-tcp\nnot connected: needs nvme-tcp with nvme_core.multipath=Y\n";
+        assert_eq!(run("N"), (false, refusal.to_owned()));
+    }
 }
