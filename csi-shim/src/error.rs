@@ -99,6 +99,17 @@ pub enum Refusal {
         /// The devices that are held.
         devices: String,
     },
+    /// The host has built a device of its own on the volume's.
+    #[error(
+        "volume {volume:?} is held on this node by {holders}: stop that with its own tool (mdadm, \
+         vgchange, dmsetup), and install Ballast's udev rule so that the node leaves volumes alone"
+    )]
+    DeviceStacked {
+        /// The volume.
+        volume: String,
+        /// Each holder, with the device or partition that it holds.
+        holders: String,
+    },
     /// Unpublish comes before unstage.
     #[error("volume {volume:?} is still published at {target:?}: unpublish it first")]
     PublishedStill {
@@ -134,12 +145,6 @@ pub enum Refusal {
         /// The pod's target path.
         target: PathBuf,
     },
-    /// A device that can be written can't be published for reading only.
-    #[error(
-        "volume {0:?} is a raw device that this node may write: for reading only it must be \
-         published so by the controller"
-    )]
-    DeviceWritable(String),
     /// The volume is not at the path that the caller gave.
     #[error("volume {volume:?} is not at {path:?}")]
     NotAt {
@@ -155,6 +160,41 @@ pub enum Refusal {
         volume: String,
         /// Why.
         problem: String,
+    },
+    /// A reader can mount only a replay copy. Callers see this if the cluster allows none.
+    #[error(
+        "volume {volume:?} can't be mounted for reading only: {why}. Raise the cluster to feature \
+         {} with `ballastctl cluster level --raise`, or mount it once for writing",
+        crate::replay::LEVEL
+    )]
+    WritesNeeded {
+        /// The volume.
+        volume: String,
+        /// What has to be written.
+        why: &'static str,
+    },
+    /// A reader's replay copy can't be made.
+    #[error("volume {volume:?} is read from a clone, because {why}; making that failed: {seen}")]
+    CopyFailed {
+        /// The volume.
+        volume: String,
+        /// What has to be written.
+        why: &'static str,
+        /// The cluster's error, whose code is kept.
+        seen: Box<Refusal>,
+    },
+    /// The file system does not understand some mount options.
+    #[error(
+        "volume {volume:?} can't be mounted: {fs_type} does not accept the mount option {options}: \
+         correct mountOptions in the PersistentVolume and in its StorageClass"
+    )]
+    OptionsUnknown {
+        /// The volume.
+        volume: String,
+        /// Its file system.
+        fs_type: String,
+        /// The options, quoted.
+        options: String,
     },
     /// `e2fsck` can't repair the file system by itself.
     #[error(
@@ -297,22 +337,24 @@ impl Refusal {
             | Refusal::NotStaged(_)
             | Refusal::PublishedStill { .. }
             | Refusal::PublishedOnce { .. }
-            | Refusal::DeviceWritable(_)
+            | Refusal::WritesNeeded { .. }
             | Refusal::FileSystemDead { .. }
             | Refusal::CheckFailed { .. }
             | Refusal::ContentUnusable { .. } => Code::FailedPrecondition,
-            Refusal::DeviceHeld { .. } | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
+            Refusal::DeviceHeld { .. }
+            | Refusal::DeviceStacked { .. }
+            | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
             Refusal::TokenInvalid(_)
             | Refusal::CallRunning(_)
             | Refusal::SnapshotCallRunning(_) => Code::Aborted,
-            Refusal::CallBroken(_) => Code::Internal,
+            Refusal::CallBroken(_) | Refusal::OptionsUnknown { .. } => Code::Internal,
             Refusal::Host(error) => match **error {
                 HostError::Slow { .. } => Code::Unavailable,
                 HostError::LeaseOver(_) => Code::FailedPrecondition,
                 HostError::VolumeDeleted(_) => Code::NotFound,
                 _ => Code::Internal,
             },
-            Refusal::SpaceLacks { seen, .. } => seen.code(),
+            Refusal::SpaceLacks { seen, .. } | Refusal::CopyFailed { seen, .. } => seen.code(),
             Refusal::Cluster(error) => code_of(error),
         }
     }

@@ -19,6 +19,7 @@ pub mod modes;
 pub mod names;
 pub mod node;
 pub mod parameters;
+mod replay;
 pub mod serve;
 pub mod size;
 pub mod v1;

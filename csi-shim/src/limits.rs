@@ -72,3 +72,14 @@ pub const STATS_TIME: Duration = Duration::from_secs(5);
 /// Timeout for asking which pool is full: a tool that waited for space has used up the call's
 /// deadline.
 pub const SPACE_QUERY_TIME: Duration = Duration::from_secs(3);
+
+/// How often the leases behind replay copies are checked, and the time for each check: a reader
+/// whose lease was ended by hand reads its copy for that long.
+pub const COPY_CHECK_TIME: Duration = Duration::from_secs(5);
+
+/// Leading bits of a capacity that are reported, so it is less than 1/64 too low.
+pub const CAPACITY_BITS: u32 = 7;
+
+/// The longest time for which one answer about the pools serves further calls: what two requests
+/// take that each wait for a silent node.
+pub const CAPACITY_REUSE_TIME: Duration = Duration::from_secs(2);

@@ -5,6 +5,8 @@
 //! kept; any other becomes a readable prefix plus a hash of the whole. Names that look already
 //! mapped are mapped too, so that a kept name never collides with a mapped one.
 
+use std::path::Path;
+
 use ballast_attach::names::is_label;
 use ballast_block::limits::NAME_BYTES_MAX;
 use uuid::Uuid;
@@ -36,6 +38,22 @@ pub fn volume_name(csi: &str) -> String {
     let readable = readable.trim_matches('-');
     let readable = if readable.is_empty() { "volume" } else { readable };
     format!("{readable}{MARK}{:032x}", fnv(csi.as_bytes()))
+}
+
+/// The name of the clone on which a host replays the journal of a volume that it may only read.
+pub fn replay_copy(volume_id: &str, host: &str) -> String {
+    volume_name(&format!("replay {volume_id} {host}"))
+}
+
+/// How the names of a lease's read-only devices begin. `deploy/udev` knows the first words.
+pub fn read_only_devices(volume_id: &str, epoch: u64) -> String {
+    format!("ballast-ro-{volume_id}-{epoch}-")
+}
+
+/// The name of the read-only device at one target.
+pub fn read_only_device(volume_id: &str, epoch: u64, target: &Path) -> String {
+    let hash = fnv(target.as_os_str().as_encoded_bytes());
+    format!("{}{hash:032x}", read_only_devices(volume_id, epoch))
 }
 
 /// The value of a topology segment for a host's name: the name itself, or what fits of it and a

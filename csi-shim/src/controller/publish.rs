@@ -13,11 +13,11 @@ use ballast_block::limits::HOST_NAME_BYTES_MAX;
 use super::{ControllerService, Hosts};
 use crate::context::PublishContext;
 use crate::error::{Refusal, required, required_host};
-use crate::modes;
 use crate::v1::{
     ControllerPublishVolumeRequest, ControllerPublishVolumeResponse,
     ControllerUnpublishVolumeRequest, ControllerUnpublishVolumeResponse,
 };
+use crate::{modes, replay};
 
 impl ControllerService {
     /// Takes a lease for the host.
@@ -70,7 +70,8 @@ impl ControllerService {
         if known { Ok(()) } else { Err(Refusal::HostUnknown(host.to_owned())) }
     }
 
-    /// Gives the host's lease back, or all of the volume's when no host is named.
+    /// Gives the host's lease back, or all of the volume's when no host is named. Then deletes
+    /// the replay copies that were made under those leases.
     pub(super) async fn unpublish(
         &self,
         asking: &Asking,
@@ -78,8 +79,15 @@ impl ControllerService {
     ) -> Result<ControllerUnpublishVolumeResponse, Refusal> {
         let id = required("volume_id", &request.volume_id)?;
         let _held = self.locks.hold(id)?;
-        end_leases(asking, id, &request.node_id).await?;
+        let mut hosts = end_leases(asking, id, &request.node_id).await?;
         steps::reached(Step::LeaseReleased);
+        if hosts.is_empty() && !request.node_id.is_empty() {
+            // The volume is deleted, which its copies outlive.
+            hosts.push(request.node_id.clone());
+        }
+        for host in hosts {
+            replay::remove_of(asking, id, &host).await?;
+        }
         Ok(ControllerUnpublishVolumeResponse {})
     }
 }

@@ -17,13 +17,16 @@ use super::journal;
 use super::record::Record;
 use crate::error::Refusal;
 use crate::limits::{CHECK_TIME, MAKE_TIME};
+use crate::modes::FILE_SYSTEMS;
 
-/// Ensures that the device holds the record's type of file system.
+/// Ensures that the device holds a file system that can be mounted, and returns its type: the
+/// record's, or any supported one that a clone has from its source.
 ///
 /// # Errors
 /// When it holds another type, or was written to but holds nothing recognisable.
-pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<(), Refusal> {
-    if !record.read_only {
+/// [`Refusal::WritesNeeded`] when it could be mounted if the device accepted writes.
+pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<String, Refusal> {
+    if record.is_writable() {
         let answer = ask(asking, record, api::VolumeContent::Formatting)?;
         if !answer.refused {
             steps::reached(Step::FormattingNoted);
@@ -37,51 +40,50 @@ pub fn ensure(asking: &Asking, record: &Record, device: &Path) -> Result<(), Ref
             }
         }
     }
-    match disks::probe(device)? {
-        Some(found) if found == record.fs_type => {}
-        Some(found) => {
-            return Err(unusable(
-                record,
-                &format!("it holds {found}, and {} is wanted", record.fs_type),
-            ));
+    let Some(found) = disks::probe(device)? else { return Err(why_nothing(asking, record)?) };
+    let is_inherited =
+        || Ok::<_, Refusal>(FILE_SYSTEMS.contains(&&*found) && is_clone(asking, record)?);
+    if found != record.fs_type && !is_inherited()? {
+        let problem = format!("it holds {found}, and {} is wanted", record.fs_type);
+        return Err(unusable(record, &problem));
+    }
+    if record.is_writable() {
+        if found == "ext4" {
+            check_ext4(record, device)?;
         }
-        None => return Err(unusable(record, why_nothing(asking, record)?)),
+    } else if journal::must_be_replayed(&found, device)? {
+        let why = "it was copied while it was mounted, or its last host ended without an unmount, \
+                   so confirmed writes may be in its journal only";
+        return Err(Refusal::WritesNeeded { volume: record.volume_id.clone(), why });
     }
-    match record.read_only {
-        true => refuse_unread(record, device),
-        false if record.fs_type == "ext4" => check_ext4(record, device),
-        false => Ok(()),
-    }
+    Ok(found)
+}
+
+fn is_clone(asking: &Asking, record: &Record) -> Result<bool, Refusal> {
+    Ok(Handle::current().block_on(asking.volume(&record.volume_id))?.0.origin.is_some())
 }
 
 /// Why no file system is found.
-fn why_nothing(asking: &Asking, record: &Record) -> Result<&'static str, Refusal> {
+fn why_nothing(asking: &Asking, record: &Record) -> Result<Refusal, Refusal> {
     // Query without an epoch, as any caller may: a read-only lease can't set content.
     let asked = set(asking, record, api::VolumeContent::Unspecified, 0)?;
     Ok(match asked.ever_written {
-        false => {
-            "nothing was ever written to it, so it holds no file system, and none is made for \
-             reading only: stage it once for writing"
+        false if is_clone(asking, record)? => {
+            let why = "its source was blank, so a file system has to be made";
+            Refusal::WritesNeeded { volume: record.volume_id.clone(), why }
         }
-        true => {
+        false => unusable(
+            record,
+            "nothing was ever written to it, so it holds no file system, and none is made for \
+             reading only: stage it once for writing",
+        ),
+        true => unusable(
+            record,
             "it was written to, and no file system is found on it: it is not formatted, \
              since that would destroy what may be there; inspect it with blkid and the file \
-             system's own tools, or delete the volume"
-        }
+             system's own tools, or delete the volume",
+        ),
     })
-}
-
-/// Refuses a read-only mount that would hide acknowledged writes by skipping journal replay.
-fn refuse_unread(record: &Record, device: &Path) -> Result<(), Refusal> {
-    match journal::must_be_replayed(&record.fs_type, device)? {
-        false => Ok(()),
-        true => Err(unusable(
-            record,
-            "its last host ended without an unmount, or it was copied while it was mounted, so \
-             confirmed writes may be in the journal only, which can't be replayed for reading \
-             only: mount it once for writing",
-        )),
-    }
 }
 
 /// Notes that a volume is used as a raw device, so that nobody ever formats it.
@@ -101,7 +103,7 @@ fn ask(
     record: &Record,
     content: api::VolumeContent,
 ) -> Result<api::SetVolumeContentResponse, Refusal> {
-    set(asking, record, content, record.epoch)
+    set(asking, record, content, record.attached().1)
 }
 
 fn set(
@@ -111,7 +113,7 @@ fn set(
     epoch: u64,
 ) -> Result<api::SetVolumeContentResponse, Refusal> {
     let request = api::SetVolumeContentRequest {
-        volume: record.volume_id.clone(),
+        volume: record.attached().0.to_owned(),
         content: content as i32,
         fs_type: record.fs_type.clone(),
         epoch,

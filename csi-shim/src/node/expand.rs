@@ -1,7 +1,7 @@
 //! NodeExpandVolume: the device first, then the file system on it, both while mounted.
 
 use ballast_attach::cluster::Asking;
-use ballast_attach::host::mounts;
+use ballast_attach::host::{disks, read_only};
 use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
@@ -41,13 +41,17 @@ impl Worker {
             )));
         }
         let device = self.device(&record)?;
+        if record.copy.is_some() {
+            // A reader's file system does not grow, so its copy need not.
+            return Ok(NodeExpandVolumeResponse { capacity_bytes: to_wire(volume.size_bytes) });
+        }
         let size = self.attacher(&record).grow(&record.attachment(), volume.size_bytes)?;
         steps::reached(Step::DeviceGrown);
+        for above in read_only::find(&record.read_only_devices())? {
+            disks::refresh_loop(&above)?;
+        }
         if !record.block && !record.read_only {
-            if mounts::at(&record.staging)?.is_none() {
-                return Err(Refusal::NotStaged(id.to_owned()));
-            }
-            fill::grow_mounted(&record, &device)?;
+            fill::grow_mounted(&record, &device, &fill::mounted_type(&record)?)?;
             steps::reached(Step::FileSystemGrown);
         }
         Ok(NodeExpandVolumeResponse { capacity_bytes: to_wire(size) })

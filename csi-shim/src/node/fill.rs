@@ -11,34 +11,41 @@ use std::path::Path;
 use ballast_attach::host::{HostError, disks, mounts, superblock, tools};
 
 use super::content::unusable;
+use super::options;
 use super::record::Record;
 use crate::error::Refusal;
 use crate::limits::{GROW_TIME, UNFILLED_BYTES, WHOLE_CHECK_TIME};
 
-/// Grows the staged file system if necessary. `mount` remounts it after an offline resize.
+/// Grows the staged file system if necessary.
 ///
 /// # Errors
 /// When the file system is damaged, or is left unmounted.
-pub fn fill(
-    record: &Record,
-    device: &Path,
-    mount: impl Fn() -> Result<(), HostError>,
-) -> Result<(), Refusal> {
+pub fn fill(record: &Record, device: &Path) -> Result<(), Refusal> {
     let volume = &record.volume_id;
     if record.read_only || !is_smaller(device).unwrap_or(false) {
         return Ok(());
     }
-    let Err(error) = grow_mounted(record, device) else {
+    let fs_type = mounted_type(record)?;
+    let Err(error) = grow_mounted(record, device, &fs_type) else {
         tracing::info!(volume, "grew the file system to the volume's size");
         return Ok(());
     };
     tracing::warn!(volume, %error, "cannot grow the file system while it is mounted");
-    if record.fs_type != "ext4" {
+    if fs_type != "ext4" {
         return Ok(());
     }
     mounts::unmount_to_the_end(&record.staging)?;
     grow_unmounted(record, device)?;
-    Ok(mount()?)
+    options::mount(record, device, &fs_type)
+}
+
+/// The type of the staged file system.
+///
+/// # Errors
+/// When none is mounted.
+pub fn mounted_type(record: &Record) -> Result<String, Refusal> {
+    let mounted = mounts::at(&record.staging)?;
+    mounted.map(|it| it.fs_type).ok_or_else(|| Refusal::NotStaged(record.volume_id.clone()))
 }
 
 fn is_smaller(device: &Path) -> Result<bool, HostError> {
@@ -50,9 +57,9 @@ fn is_smaller(device: &Path) -> Result<bool, HostError> {
 ///
 /// # Errors
 /// When its tool fails.
-pub fn grow_mounted(record: &Record, device: &Path) -> Result<(), HostError> {
+pub fn grow_mounted(record: &Record, device: &Path, fs_type: &str) -> Result<(), HostError> {
     let (device, staging) = (device.display().to_string(), record.staging.display().to_string());
-    match record.fs_type.as_str() {
+    match fs_type {
         "xfs" => tools::must("xfs_growfs", &["-d", &staging], GROW_TIME).map(drop),
         _ => tools::must("resize2fs", &[&device], GROW_TIME).map(drop),
     }

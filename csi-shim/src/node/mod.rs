@@ -5,10 +5,12 @@
 //! memory; see `record` for persistent state.
 
 mod content;
+mod copies;
 mod dead;
 mod expand;
 mod fill;
 mod journal;
+mod options;
 mod publish;
 mod record;
 mod space;
@@ -88,6 +90,7 @@ impl NodeService {
         let plans = move || recorded.all().iter().map(Record::plan).collect();
         attachers.start_upkeep(cluster.clone(), plans);
         let worker = Arc::new(Worker { host, attachers, records, locks: Locks::default() });
+        copies::start_upkeep(cluster.clone(), Arc::downgrade(&worker));
         Ok(NodeService { cluster, worker })
     }
 

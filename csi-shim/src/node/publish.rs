@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use ballast_attach::cluster::Asking;
 use ballast_attach::host::mounts::Mount;
-use ballast_attach::host::{HostError, files, mounts};
+use ballast_attach::host::{HostError, files, mounts, read_only};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 
@@ -39,14 +39,15 @@ impl Worker {
             return Err(Refusal::StagedDiffers(id.to_owned()));
         }
         let read_only = request.readonly || wanted.read_only || record.read_only;
-        if record.block && read_only && !record.read_only {
-            return Err(Refusal::DeviceWritable(id.to_owned()));
-        }
         self.revive(asking, &record, Some(&target))?;
-        let source = self.source(&record)?;
+        let mut source = self.source(&record)?;
         let mut record = record;
         self.admit(&mut record, &wanted, &target, read_only)?;
         steps::reached(Step::TargetNoted);
+        if record.block && read_only && record.is_writable() {
+            let _pin = self.attacher(&record).pin(&record.attachment(), &source)?;
+            source = read_only::make(&source, &record.read_only_device(&target))?;
+        }
         match mounts::at(&target)? {
             Some(there) if shows(&there, &source, record.block)? => {
                 // A crash between the bind and the remount leaves the target writable.
@@ -146,6 +147,9 @@ impl Worker {
         if is_volume_id(id)
             && let Some(mut record) = self.records.read(id)?
         {
+            if record.block {
+                read_only::remove(&record.read_only_device(&target))?;
+            }
             let before = record.published.len();
             record.published.retain(|published| published.target != target);
             if record.published.len() != before {

@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use ballast_attach::address::{Address, parse_addresses};
 use ballast_attach::attacher::{Attachment, DRIVER, Plan, Protocol};
 use ballast_attach::host::{HostError, files, mounts};
+use ballast_attach::names::export_name;
 use serde::{Deserialize, Serialize};
 
-use crate::context;
 use crate::modes::Access;
+use crate::replay::ReplayCopy;
+use crate::{context, names};
 
 /// The protocol is stored as the record's version, with the same layout for both. Drivers without
 /// NVMe refuse version 2, or they would attach the volume a second time.
@@ -50,7 +52,7 @@ pub struct Record {
     pub protocol: Protocol,
     /// The volume's id.
     pub volume_id: String,
-    /// Its NBD export or NVMe subsystem, which names the lease.
+    /// The NBD export or NVMe subsystem of what is attached, which names the lease.
     pub export: String,
     /// The lease's epoch, which is its fencing token.
     pub epoch: u64,
@@ -62,7 +64,7 @@ pub struct Record {
     pub single_publisher: bool,
     /// Whether it is used as a raw device rather than a file system.
     pub block: bool,
-    /// The file system; empty for a device.
+    /// The file system that was asked for; empty for a device. A clone may hold another.
     pub fs_type: String,
     /// Options of its mount.
     pub flags: Vec<String>,
@@ -70,6 +72,9 @@ pub struct Record {
     pub staging: PathBuf,
     /// Where it is published, or may be: written before the mount is made.
     pub published: Vec<Published>,
+    /// What is attached in the volume's place, if a reader has to write before it can mount.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub copy: Option<ReplayCopy>,
 }
 
 /// A target.
@@ -120,6 +125,7 @@ impl Record {
             flags,
             staging: staging.staging.to_owned(),
             published: Vec::new(),
+            copy: None,
         }
     }
 
@@ -129,20 +135,49 @@ impl Record {
         Record { protocol: plan.protocol, export, addresses: joined(&addresses), ..self.clone() }
     }
 
+    /// The same staging, by the NBD export of a copy.
+    pub fn with_copy(&self, copy: ReplayCopy) -> Record {
+        let export = export_name(&copy.name, false, copy.epoch);
+        Record { protocol: Protocol::Nbd, export, copy: Some(copy), ..self.clone() }
+    }
+
+    /// The id of the volume that is attached, and the epoch of its lease.
+    pub fn attached(&self) -> (&str, u64) {
+        match &self.copy {
+            Some(copy) => (&copy.volume_id, copy.epoch),
+            None => (&self.volume_id, self.epoch),
+        }
+    }
+
+    /// Whether the attached device accepts writes.
+    pub fn is_writable(&self) -> bool {
+        !self.read_only || self.copy.is_some()
+    }
+
     /// How the volume is attached.
     pub fn plan(&self) -> Plan {
-        Plan { protocol: self.protocol, epoch: self.epoch, attachment: self.attachment() }
+        Plan { protocol: self.protocol, epoch: self.attached().1, attachment: self.attachment() }
     }
 
     /// What the attacher needs.
     pub fn attachment(&self) -> Attachment {
         Attachment {
             owner: DRIVER.to_owned(),
-            volume_id: self.volume_id.clone(),
+            volume_id: self.attached().0.to_owned(),
             export: self.export.clone(),
             addresses: parse_addresses(&self.addresses).unwrap_or_default(),
-            read_only: self.read_only,
+            read_only: !self.is_writable(),
         }
+    }
+
+    /// How the names of the read-only devices at its targets begin.
+    pub fn read_only_devices(&self) -> String {
+        names::read_only_devices(&self.volume_id, self.epoch)
+    }
+
+    /// The name of the read-only device at a target.
+    pub fn read_only_device(&self, target: &Path) -> String {
+        names::read_only_device(&self.volume_id, self.epoch, target)
     }
 
     /// Whether both records stage the volume in the same way, under any lease.

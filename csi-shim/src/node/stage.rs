@@ -12,12 +12,12 @@ use ballast_attach::steps::{self, Step};
 use tokio::runtime::Handle;
 
 use super::record::{Record, Staging};
-use super::{Worker, content, fill, known_id, path, space};
+use super::{Worker, content, fill, known_id, options, path, space};
 use crate::context::PublishContext;
 use crate::error::{Refusal, required};
 use crate::modes::{self, Access, FILE_SYSTEMS};
-use crate::parameters;
 use crate::v1::{NodeStageVolumeRequest, NodeStageVolumeResponse};
+use crate::{parameters, replay};
 
 impl Worker {
     /// Makes the volume a device of this host, and mounts it at the staging path.
@@ -49,10 +49,29 @@ impl Worker {
             staging,
         });
         let _held = self.hold(id)?;
+        let before = self.records.read(id)?;
+        let before = before.filter(|it| it.epoch == offered.epoch && it.same_use(&offered));
+        let offered = match before.and_then(|it| it.copy) {
+            Some(copy) => offered.with_copy(copy),
+            None => offered,
+        };
+        match self.stage_as(asking, &offered) {
+            Err(Refusal::WritesNeeded { volume, why }) if offered.copy.is_none() => {
+                let copy = make_copy(asking, volume, offered.epoch, why)?;
+                self.stage_as(asking, &offered.with_copy(copy))?;
+            }
+            staged => staged?,
+        }
+        Ok(NodeStageVolumeResponse {})
+    }
+
+    /// Chooses the protocol, records the staging and carries it out. Undoes it after a final error.
+    fn stage_as(&self, asking: &Asking, offered: &Record) -> Result<(), Refusal> {
+        let id = &offered.volume_id;
         let recorded = || Ok(self.records.read(id)?.as_ref().map(Record::plan));
         let chosen = self.attachers.choose(asking, &offered.plan(), recorded);
         let chosen = chosen.map_err(Refusal::from).or_else(|refusal| {
-            self.undo_earlier(&offered, &refusal)?;
+            self.undo_earlier(offered, &refusal)?;
             Err(refusal)
         });
         let mut record = self.begin(offered.with_plan(chosen?))?;
@@ -71,15 +90,16 @@ impl Worker {
             self.undo(&record, &refusal)?;
             return Err(refusal);
         }
-        Ok(NodeStageVolumeResponse {})
+        Ok(())
     }
 
     /// Attaches and mounts.
     pub(super) fn bring(&self, asking: &Asking, record: &Record) -> Result<(), Refusal> {
         // Fail fast on a missing volume. Attaching would keep retrying, in case the servers only
         // lag.
-        Handle::current().block_on(asking.volume(&record.volume_id))?;
-        let with_space = |refusal| space::explain(asking, &record.volume_id, refusal);
+        let (id, _) = record.attached();
+        Handle::current().block_on(asking.volume(id))?;
+        let with_space = |refusal| space::explain(asking, id, refusal);
         if let Err(refusal) = self.refuse_held(record) {
             // The mount of a killed driver goes on in the kernel while it replays a journal.
             let is_staged = !record.block && self.is_used(record)?;
@@ -159,7 +179,7 @@ impl Worker {
                     "replacing an earlier staging that has other settings and is not mounted"
                 );
                 self.take_down(&before)?;
-            } else if before.epoch < record.epoch || before.protocol != record.protocol {
+            } else if before.attached() != record.attached() || before.protocol != record.protocol {
                 // The old attachment is fenced, or is gone, as after a restart of the host.
                 self.refuse_in_use(&before)?;
                 self.take_down(&before)?;
@@ -186,12 +206,12 @@ impl Worker {
         if release::is_held(device)? {
             return Err(self.held(record));
         }
-        content::ensure(asking, record, device)?;
+        let fs_type = content::ensure(asking, record, device)?;
         steps::reached(Step::Checked);
         files::make_folder(&record.staging)?;
-        mount_staged(record, device)?;
+        options::mount(record, device, &fs_type)?;
         steps::reached(Step::Mounted);
-        fill::fill(record, device, || mount_staged(record, device))
+        fill::fill(record, device)
     }
 
     /// Grows a file system that an interrupted call left mounted. Nobody asks to expand a volume
@@ -202,7 +222,7 @@ impl Worker {
         }
         let device = self.device(record)?;
         let _pin = self.attacher(record).pin(&record.attachment(), &device)?;
-        fill::fill(record, &device, || mount_staged(record, &device))
+        fill::fill(record, &device)
     }
 
     /// The device of a staged volume.
@@ -214,19 +234,20 @@ impl Worker {
     }
 }
 
-fn mount_staged(record: &Record, device: &Path) -> Result<(), HostError> {
-    let mut options = record.flags.clone();
-    if record.fs_type == "xfs" && !options.iter().any(|option| option == "nouuid") {
-        // A copy of a volume has the same file system UUID, and both may be on this host.
-        options.push("nouuid".to_owned());
+/// Makes the copy that a reader needs for the reason `why`, if the cluster allows copies.
+fn make_copy(
+    asking: &Asking,
+    volume: String,
+    epoch: u64,
+    why: &'static str,
+) -> Result<replay::ReplayCopy, Refusal> {
+    let runtime = Handle::current();
+    if !runtime.block_on(replay::is_allowed(asking))? {
+        return Err(Refusal::WritesNeeded { volume, why });
     }
-    if record.read_only {
-        options.push("ro".to_owned());
-        // A read-only device can't replay its journal. No other host is writing either.
-        let unread = if record.fs_type == "xfs" { "norecovery" } else { "noload" };
-        options.push(unread.to_owned());
-    }
-    mounts::mount_device(device, &record.staging, &record.fs_type, &options)
+    tracing::info!(volume, why, "mounting a private clone for reading");
+    let made = runtime.block_on(replay::make(asking, &volume, epoch));
+    made.map_err(|seen| Refusal::CopyFailed { volume, why, seen: Box::new(seen) })
 }
 
 /// Reports a lost lease or deleted volume as the cause of a failure on the host, where only I/O
@@ -239,10 +260,11 @@ fn explain(asking: &Asking, record: &Record, refusal: Refusal) -> Refusal {
     if !is_unexplained {
         return refusal;
     }
-    match Handle::current().block_on(asking.volume_now(&record.volume_id)) {
+    let (id, epoch) = record.attached();
+    match Handle::current().block_on(asking.volume_now(id)) {
         Err(gone @ ClusterError::VolumeUnknown(_)) => gone.into(),
-        Ok((volume, _)) if volume.leases.iter().all(|lease| lease.epoch != record.epoch) => {
-            let over = format!("lease {} has ended meanwhile ({refusal})", record.epoch);
+        Ok((volume, _)) if volume.leases.iter().all(|lease| lease.epoch != epoch) => {
+            let over = format!("lease {epoch} has ended meanwhile ({refusal})");
             HostError::LeaseOver(over).into()
         }
         _ => refusal,

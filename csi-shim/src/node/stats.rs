@@ -3,7 +3,7 @@
 use std::os::unix::fs::FileTypeExt;
 use std::path::Path;
 
-use ballast_attach::host::{HostError, disks, mounts, within};
+use ballast_attach::host::{HostError, disks, mounts, read_only, within};
 use nix::sys::statvfs::{Statvfs, statvfs};
 
 use super::record::Record;
@@ -47,11 +47,12 @@ impl Worker {
 }
 
 impl Worker {
-    /// Whether a path is the volume's device. The kubelet passes a path that it created itself.
+    /// Whether a path is one of the volume's devices. The kubelet passes one that it made itself.
     fn is_device_of(&self, record: &Record, path: &Path) -> bool {
         let numbers = |path: &Path| mounts::device_numbers(path).ok().filter(|it| *it != (0, 0));
-        let device = self.device(record).ok();
-        device.is_some_and(|device| numbers(&device).is_some() && numbers(&device) == numbers(path))
+        let above = read_only::find(&record.read_only_devices()).unwrap_or_default();
+        let mut devices = self.device(record).into_iter().chain(above);
+        devices.any(|device| numbers(&device).is_some() && numbers(&device) == numbers(path))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use ballast_attach::host::release::{self, Patience, Release};
-use ballast_attach::host::{HostError, mounts};
+use ballast_attach::host::{HostError, mounts, read_only};
 use ballast_attach::names::is_volume_id;
 use ballast_attach::steps::{self, Step};
 
@@ -82,9 +82,16 @@ impl Worker {
         let attachment = record.attachment();
         let devices = || self.attacher(record).devices(&attachment);
         let unmount = || {
-            let staging = (!record.block).then(|| record.staging.clone());
-            let unmount = |staging: PathBuf| mounts::unmount_when_unused(&staging, UNUSED_TIME);
-            move || staging.map_or(Ok(()), unmount)
+            let (block, staging) = (record.block, record.staging.clone());
+            let above = record.read_only_devices();
+            move || match block {
+                false => mounts::unmount_when_unused(&staging, UNUSED_TIME),
+                // Those of interrupted calls. One that waits for a read ends when the read does.
+                true => match read_only::remove(&above) {
+                    Err(HostError::Slow { .. }) => Ok(()),
+                    removed => removed,
+                },
+            }
         };
         let patience = Patience { silence: SILENCE, time: WRITE_BACK_TIME };
         match release::wait(devices, unmount(), patience)? {
@@ -138,6 +145,11 @@ impl Worker {
 
     pub(super) fn held(&self, record: &Record) -> Refusal {
         let devices = self.attacher(record).devices(&record.attachment()).unwrap_or_default();
+        let holders: Vec<String> = devices.iter().flat_map(|it| release::holders(it)).collect();
+        if !holders.is_empty() {
+            let (volume, holders) = (record.volume_id.clone(), holders.join(", "));
+            return Refusal::DeviceStacked { volume, holders };
+        }
         let names: Vec<String> = devices.iter().map(|it| it.display().to_string()).collect();
         Refusal::DeviceHeld { volume: record.volume_id.clone(), devices: names.join(", ") }
     }

@@ -153,12 +153,17 @@ pub fn unmount_below(folder: &Path) {
     let folder = folder.display().to_string();
     let loops = Command::new("losetup").args(["-nO", "NAME,BACK-FILE"]).output();
     let loops = loops.map(|o| String::from_utf8_lossy(&o.stdout).into_owned()).unwrap_or_default();
-    let ours: Vec<&str> = loops
-        .lines()
-        .filter_map(|line| line.split_once(' '))
-        .filter(|(_, file)| file.trim().starts_with(&folder))
-        .map(|(device, _)| device)
-        .collect();
+    let loops = loops.lines().filter_map(|line| line.split_once(' '));
+    let loops: Vec<(&str, &str)> = loops.map(|(device, file)| (device, file.trim())).collect();
+    // The driver names a read-only device after the volume, which is also in its link's path.
+    let is_above_ours = |file: &str| {
+        let volume = file.strip_prefix("/dev/ballast-ro-").and_then(|rest| rest.get(..36));
+        let is_link =
+            |link: &str| link.starts_with(&folder) && volume.is_some_and(|id| link.contains(id));
+        loops.iter().any(|(_, link)| is_link(link))
+    };
+    let ours = loops.iter().filter(|(_, file)| file.starts_with(&folder) || is_above_ours(file));
+    let ours: Vec<&str> = ours.map(|(device, _)| *device).collect();
     let mounts = fs::read_to_string("/proc/self/mounts").unwrap_or_default();
     // Detach first, which takes effect at the last close. Unmounting may free a device by itself,
     // and its number may then be another test's.

@@ -7,6 +7,7 @@ use crate::csi_driver::{Csi, Driver, Used, block, code, is_mounted, mounted};
 use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_e2e::process::{self, run};
+use ballast_e2e::wait::until_true;
 use tonic::Code;
 
 /// Both file systems, and a size that they take, in MiB.
@@ -14,7 +15,7 @@ const FILE_SYSTEMS: [(&str, i64); 2] = [("ext4", 32), ("xfs", 320)];
 
 /// A driver of another host: it is on the same machine, and shares nothing with the first.
 #[track_caller]
-fn second_host(csi: &Csi) -> Driver {
+pub fn second_host(csi: &Csi) -> Driver {
     let mut second = Driver::new(&csi.cluster.scratch, "second", "all", "node-2");
     second.start(&csi.cluster.nodes(), None);
     second
@@ -39,8 +40,9 @@ fn used_by(driver: &Driver, used: &Used, mode: Mode) -> Used {
     used
 }
 
+/// The folder's file has this text, and nothing can be written beside it.
 #[track_caller]
-fn assert_reads(folder: &str, text: &str) {
+pub fn assert_reads(folder: &str, text: &str) {
     let kept = fs::read_to_string(format!("{folder}/file")).expect("the file is there");
     assert_eq!(kept, text);
     let refused = fs::write(format!("{folder}/more"), "").expect_err("it is for reading only");
@@ -93,6 +95,28 @@ fn readers_of_several_hosts_see_what_was_written_and_write_nothing() {
     csi.assert_nothing_left();
 }
 
+/// The loop devices through which pods read a raw volume that their host may write.
+fn read_only_devices(used: &Used) -> usize {
+    let loops = run("losetup", &["-nO", "BACK-FILE"]);
+    loops.matches(&format!("/ballast-ro-{}", used.volume.volume_id)).count()
+}
+
+/// Publishes a writable raw volume, which begins with the file `start`, for reading only.
+#[track_caller]
+fn a_pod_only_reads(driver: &Driver, used: &Used, start: &str) {
+    let device = driver.publish_read_only(used, "reader").expect("it is published");
+    driver.publish_read_only(used, "reader").expect("it is published already");
+    assert_eq!(read_only_devices(used), 1);
+    assert_eq!(run("blockdev", &["--getro", "--getss", &device]), "1\n4096\n");
+    let to = format!("of={device}");
+    let write = process::output("dd", &["if=/dev/zero", &to, "bs=4k", "count=1", "conv=fsync"]);
+    assert!(!write.status.success(), "it is for reading only");
+    assert!(!process::output("blkdiscard", &["--force", &device]).status.success());
+    run("cmp", &["--bytes=131072", start, &device]);
+    driver.unpublish(used, "reader").expect("it is unpublished");
+    until_true("the end of the device", 20, || read_only_devices(used) == 0);
+}
+
 #[test]
 fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
     let csi = Csi::start("csi-writers");
@@ -127,6 +151,7 @@ fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
         run("dd", &read);
         run("cmp", &[&from, &there]);
     }
+    a_pod_only_reads(&csi, &first, &from);
     for (host, used) in [(&*csi, &first), (&second, &other)] {
         host.unpublish(used, "device").expect("it is unpublished");
         host.unstage(used).expect("it is unstaged");
@@ -146,46 +171,88 @@ fn a_raw_device_is_written_by_several_hosts_and_read_by_readers() {
 }
 
 mod long {
+    use ballast_e2e::cluster::{Cluster, Options};
+
     use super::*;
+    use crate::csi_driver::{HOST, MIB, bytes_of};
+    use crate::stored::unpack;
+
+    /// A volume without a lease, whose host has died with a synced file still in the journal.
+    fn abandoned(driver: &Driver, fs_type: &str, mib: i64) -> Used {
+        let writer = driver.create(fs_type, mib, mounted(Mode::SingleNodeWriter, fs_type));
+        driver.stage(&writer).expect("it is staged");
+        let file = format!("{}/file", writer.staging);
+        fs::write(&file, "confirmed").expect("it can be written");
+        run("sync", &[&file, &writer.staging]);
+        driver.links().into_iter().for_each(process::kill_and_wait);
+        driver.unstage(&writer).expect("it is unstaged");
+        driver.release(&writer).expect("the lease is given back");
+        writer
+    }
 
     #[test]
-    fn readers_are_refused_while_the_journal_needs_replay() {
-        let csi = Csi::start("csi-journal");
+    fn readers_see_what_a_dead_host_had_synced() {
+        let csi = Csi::with_snapshots("csi-journal");
         for (fs_type, mib) in FILE_SYSTEMS {
-            let writer = csi.create(fs_type, mib, mounted(Mode::SingleNodeWriter, fs_type));
-            csi.stage(&writer).expect("it is staged");
-            let file = format!("{}/file", writer.staging);
-            run(
-                "bash",
-                &[
-                    "-c",
-                    &format!("printf confirmed >'{file}' && sync '{file}' '{}'", writer.staging),
-                ],
-            );
-            // The host dies with the synced file still in the journal.
-            csi.links().into_iter().for_each(process::kill_and_wait);
-            csi.unstage(&writer).expect("it is unstaged");
-            csi.release(&writer).expect("the lease is given back");
-
+            let writer = abandoned(&csi, fs_type, mib);
             for mode in [Mode::MultiNodeReaderOnly, Mode::SingleNodeReaderOnly] {
                 let reader = used_by(&csi, &writer, mode);
-                let refused = csi.stage(&reader).expect_err("it would lack the file");
-                assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-                assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
-                assert!(!is_mounted(&reader.staging));
+                csi.stage(&reader).expect("it is staged");
+                assert_reads(&reader.staging, "confirmed");
                 csi.unstage(&reader).expect("it is unstaged");
                 csi.release(&reader).expect("the lease is given back");
             }
-
-            let writer = used_by(&csi, &writer, Mode::SingleNodeWriter);
-            csi.stage(&writer).expect("it is staged");
-            csi.unstage(&writer).expect("it is unstaged");
-            csi.release(&writer).expect("the lease is given back");
-            let reader = used_by(&csi, &writer, Mode::MultiNodeReaderOnly);
-            csi.stage(&reader).expect("now it is whole");
-            assert_reads(&reader.staging, "confirmed");
-            csi.finish(&reader);
+            csi.delete(&writer).expect("it is deleted");
         }
+        csi.assert_nothing_left();
+    }
+
+    #[test]
+    fn below_level_6_readers_are_refused_while_the_journal_needs_replay() {
+        let cluster = Cluster::on(unpack("level5-killed", "csi-journal-old"), &Options::volume(4));
+        let mut driver = Driver::new(&cluster.scratch, "csi", "all", HOST);
+        driver.start(&cluster.nodes(), None);
+        let writer = abandoned(&driver, "ext4", 16);
+        let reader = used_by(&driver, &writer, Mode::MultiNodeReaderOnly);
+        let refused = driver.stage(&reader).expect_err("it would lack the file");
+        assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
+        assert!(refused.message().contains("feature level 6"), "{refused:?}");
+        assert!(!is_mounted(&reader.staging));
+        driver.assert_nothing_left();
+
+        cluster.ballastctl(1, &["cluster", "level", "--raise"]);
+        driver.stage(&reader).expect("it is staged");
+        assert_reads(&reader.staging, "confirmed");
+        driver.finish(&reader);
+        driver.assert_nothing_left();
+    }
+
+    #[test]
+    fn a_read_only_pod_of_a_raw_volume_follows_its_writer_through_growth_and_restarts() {
+        let mut csi = Csi::start("csi-raw-reader");
+        let used = csi.create("raw", 16, block(Mode::SingleNodeMultiWriter));
+        csi.stage(&used).expect("it is staged");
+        let writer = csi.publish(&used, "writer").expect("it is published");
+        let [reader, _] = ["reader", "lost"]
+            .map(|pod| csi.publish_read_only(&used, pod).expect("it is published"));
+        csi.start_driver_stopping_at(None);
+        assert_eq!(code(csi.publish(&used, "reader")), Code::AlreadyExists);
+        assert_eq!(csi.expand(&used, 32, &writer), 32 * MIB);
+        assert_eq!(bytes_of(&csi.stats(&used, &reader)), 32 * MIB);
+        for text in ["one", "two"] {
+            let script = format!(
+                "echo {text} | dd of={writer} bs=4k seek=5000 conv=sync,notrunc status=none
+                dd if={reader} bs=4k skip=5000 count=1 iflag=direct status=none | tr -d '\\0'"
+            );
+            assert_eq!(run("bash", &["-c", &script]).trim(), text);
+        }
+        // As if the driver had been killed before it could bind the device, and no call followed.
+        run("umount", &[&csi.file("lost")]);
+        for pod in ["writer", "reader"] {
+            csi.unpublish(&used, pod).expect("it is unpublished");
+        }
+        csi.finish(&used);
+        assert_eq!(read_only_devices(&used), 0);
         csi.assert_nothing_left();
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ballast_api::v1::{ListVolumesRequest, VolumePhase};
 use ballast_csi_shim::steps::Step;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_e2e::process::{self, run};
@@ -10,7 +11,8 @@ use nix::sys::signal::Signal;
 use tonic::{Code, Status};
 
 use crate::csi_driver::snapshots::{from_snapshot, from_volume};
-use crate::csi_driver::{Csi, MIB, Used, block, bytes_of, code, mounted};
+use crate::csi_driver::{Csi, HOST, MIB, Used, block, bytes_of, code, mounted, mounted_with};
+use crate::csi_modes::{assert_reads, second_host};
 
 const FILE_SYSTEMS: [(&str, i64); 2] = [("ext4", 64), ("xfs", 320)];
 
@@ -85,6 +87,47 @@ fn copies_are_mounted_beside_their_source_and_outlive_it() {
     csi.assert_nothing_left();
 }
 
+/// The names of the clones that readers have made, unless they are being deleted.
+fn replay_copies(csi: &Csi) -> Vec<String> {
+    let list = csi.cluster.ask(1, async |it| it.list_volumes(ListVolumesRequest::default()).await);
+    let volumes = list.expect("it answers").expect("a list").into_inner().volumes.into_iter();
+    let there = volumes.filter(|volume| volume.phase() != VolumePhase::Deleting);
+    there.map(|volume| volume.name).filter(|name| name.starts_with("replay-")).collect()
+}
+
+#[test]
+fn two_hosts_read_a_snapshot_of_a_mounted_volume_and_leave_it_unchanged() {
+    let csi = Csi::with_snapshots("csi-restore-readers");
+    let second = second_host(&csi);
+    let source = source(&csi, "ext4", 16);
+    let snapshot = csi.snapshot(&source, "first").expect("it is taken");
+    let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
+    let here = csi.copy("readers", 16, &readers, &from_snapshot(&snapshot));
+    let context = second.attach(&here).expect("it is published");
+    let there = Used { context, staging: second.file("staging"), ..here.clone() };
+    let hosts = [(&*csi, &here), (&second, &there)];
+    std::thread::scope(|scope| {
+        for (host, used) in hosts {
+            scope.spawn(|| host.stage(used).and_then(|()| host.stage(used)).expect("it is staged"));
+        }
+    });
+    assert_eq!(replay_copies(&csi).len(), 2, "the file is in the journal only");
+    for (host, used) in hosts {
+        assert_reads(&host.publish(used, "pod").expect("it is published"), "first");
+        assert_reads(&used.staging, "first");
+        host.unpublish(used, "pod").expect("it is unpublished");
+        host.unstage(used).expect("it is unstaged");
+        host.release(used).expect("the lease is given back");
+    }
+    let (volume, image) = (csi.cluster.uri_of(1, "readers@ro"), csi.file("image"));
+    run("nbdcopy", &[&volume, &image]);
+    assert!(run("dumpe2fs", &["-h", &image]).contains("needs_recovery"));
+    csi.delete_snapshot(&snapshot).expect("it is deleted");
+    [here, source].iter().for_each(|used| csi.finish(used));
+    second.assert_nothing_left();
+    csi.assert_nothing_left();
+}
+
 /// What dies while the driver stands between two steps.
 #[derive(Clone, Copy)]
 enum Victim {
@@ -128,25 +171,113 @@ mod long {
     use super::*;
 
     #[test]
-    fn a_copy_of_a_mounted_volume_is_read_only_after_it_was_mounted_for_writing() {
+    fn readers_of_a_mounted_or_frozen_source_see_what_was_synced_under_any_class() {
         let csi = Csi::with_snapshots("csi-copy-readers");
-        for (fs_type, mib) in FILE_SYSTEMS {
+        for ((fs_type, mib), other) in FILE_SYSTEMS.into_iter().zip(["xfs", "ext4"]) {
             let source = source(&csi, fs_type, mib);
-            let readers = mounted(Mode::MultiNodeReaderOnly, fs_type);
-            let early = csi.copy("early", mib, &readers, &from_volume(&source));
-            let refused = csi.stage(&early).expect_err("the file is in the journal only");
-            assert_eq!(refused.code(), Code::FailedPrecondition, "{refused:?}");
-            assert!(refused.message().contains("mount it once for writing"), "{refused:?}");
-            let replayed = csi.copy("replayed", mib, &source.capability, &from_volume(&early));
-            csi.stage(&replayed).expect("its journal is replayed");
-            csi.unstage(&replayed).expect("it is unstaged");
-            let reader = csi.copy("reader", mib, &readers, &from_volume(&replayed));
-            csi.stage(&reader).expect("its journal is clean");
-            assert_eq!(read(&reader), "first");
-            for used in [&source, &replayed, &early, &reader] {
-                csi.finish(used);
+            let skip = mounted_with(Mode::MultiNodeReaderOnly, other, &["norecovery"]);
+            let clone = csi.copy("clone", 320, &skip, &from_volume(&source));
+            write(&source, "second");
+            run("fsfreeze", &["--freeze", &source.staging]);
+            let frozen = csi.snapshot(&source, "frozen");
+            run("fsfreeze", &["--unfreeze", &source.staging]);
+            let frozen = frozen.expect("it is taken");
+            write(&source, "third");
+            let one = mounted(Mode::SingleNodeReaderOnly, fs_type);
+            let restored = csi.copy("restored", mib, &one, &from_snapshot(&frozen));
+            for (copy, text) in [(&clone, "first"), (&restored, "second")] {
+                csi.stage(copy).expect("it is staged");
+                assert_eq!(read(copy), text, "{fs_type}");
+                assert_eq!(csi.expand(copy, 400, &copy.staging), 400 * MIB);
+                csi.finish(copy);
             }
+            csi.delete_snapshot(&frozen).expect("it is deleted");
+            csi.finish(&source);
         }
+        csi.assert_nothing_left();
+    }
+
+    #[test]
+    fn a_copy_is_mounted_and_grown_as_what_it_holds() {
+        let csi = Csi::with_snapshots("csi-copy-class");
+        for (holds, class, only_there) in
+            [("ext4", "xfs", "logbufs=4"), ("xfs", "ext4", "commit=9")]
+        {
+            let source = source(&csi, holds, 320);
+            let with = |flag| mounted_with(Mode::SingleNodeWriter, class, &[only_there, flag]);
+            let mut copy = csi.copy("copy", 320 + MORE, &with("noatme"), &from_volume(&source));
+            let refused = csi.stage(&copy).expect_err("neither file system knows it");
+            assert!(refused.message().contains("option \"noatme\":"), "{refused:?}");
+            copy.capability = with("noatime");
+            for _ in 0..2 {
+                csi.stage(&copy).expect("it is staged");
+            }
+            let shown = run("findmnt", &["-no", "FSTYPE,OPTIONS", &copy.staging]);
+            assert!(shown.starts_with(holds) && shown.contains("noatime"), "{shown}");
+            assert_eq!(read(&copy), "first");
+            assert_larger(&csi, &copy, &source);
+            if holds == "xfs" {
+                assert_eq!(csi.expand(&copy, 448, &copy.staging), 448 * MIB);
+            }
+            [copy, source].iter().for_each(|used| csi.finish(used));
+        }
+        csi.assert_nothing_left();
+    }
+
+    #[test]
+    fn a_reader_that_is_killed_while_it_replays_mounts_at_the_next_call() {
+        let mut csi = Csi::with_snapshots("csi-reader-killed");
+        let source = source(&csi, "ext4", 32);
+        let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
+        let mut reader = csi.copy("reader", 32, &readers, &from_volume(&source));
+        // Only the staging of the replay copy gets to these.
+        for step in [Step::CheckStarted, Step::Checked, Step::Mounted] {
+            reader.context = csi.attach(&reader).expect("it is published");
+            interrupted(&mut csi, (step, Victim::Driver), |csi| csi.stage(&reader));
+            assert_eq!(read(&reader), "first");
+            // As after the host's death: the controller does not wait for the unstaging.
+            csi.release(&reader).expect("the lease is given back");
+            assert_eq!(replay_copies(&csi), [""; 0]);
+            csi.unstage(&reader).expect("it is unstaged");
+        }
+        [reader, source].iter().for_each(|used| csi.finish(used));
+        csi.assert_nothing_left();
+    }
+
+    #[test]
+    fn a_replay_copy_ends_with_its_readers_lease_and_never_serves_the_next() {
+        let csi = Csi::with_snapshots("csi-reader-fenced");
+        let source = source(&csi, "ext4", 32);
+        let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
+        let mut reader = csi.copy("reader", 32, &readers, &from_volume(&source));
+        let detach = || csi.cluster.ballastctl(1, &["volume", "detach", "reader", "--host", HOST]);
+        csi.stage(&reader).expect("it is staged");
+        csi.unstage(&reader).expect("it is unstaged");
+        // An administrator ends the lease, so the copy stays. Then the volume changes, and is left
+        // with a journal to replay again.
+        detach();
+        let mut writer = Used { capability: source.capability.clone(), ..reader.clone() };
+        writer.context = csi.attach(&writer).expect("it is published");
+        csi.unstage(&source).expect("it is unstaged");
+        csi.stage(&writer).expect("it is staged");
+        write(&writer, "second");
+        csi.links().into_iter().for_each(process::kill_and_wait);
+        csi.unstage(&writer).expect("it is unstaged");
+        detach();
+        assert_eq!(replay_copies(&csi).len(), 1);
+
+        reader.context = csi.attach(&reader).expect("it is published");
+        csi.stage(&reader).expect("it is staged");
+        assert_eq!((read(&reader).as_str(), replay_copies(&csi).len()), ("second", 1));
+        let device = run("findmnt", &["-no", "SOURCE", &reader.staging]);
+        let words =
+            [&format!("if={}", device.trim()), "of=/dev/null", "bs=4k", "count=1", "iflag=direct"];
+        run("dd", &words);
+        detach();
+        until_true("the end of the copy", 60, || replay_copies(&csi).is_empty());
+        until_true("the end of its link", 60, || csi.links().is_empty());
+        assert!(!process::output("dd", &words).status.success());
+        [reader, source].iter().for_each(|used| csi.finish(used));
         csi.assert_nothing_left();
     }
 
@@ -171,10 +302,13 @@ mod long {
         assert!(refused.message().contains("not formatted"), "{refused:?}");
         let empty = csi.copy("empty", 32, &files, &from_snapshot(&blank));
         csi.stage(&empty).expect("it is formatted");
-        let xfs = mounted(Mode::SingleNodeWriter, "xfs");
-        let other = csi.copy("other", 320, &xfs, &from_volume(&empty));
-        let refused = csi.stage(&other).expect_err("it holds another file system");
-        assert!(refused.message().contains("it holds ext4"), "{refused:?}");
+        let readers = mounted(Mode::MultiNodeReaderOnly, "ext4");
+        let unread = csi.copy("unread", 32, &readers, &from_volume(&source));
+        let refused = csi.stage(&unread).expect_err("it holds data");
+        assert!(refused.message().contains("not formatted"), "{refused:?}");
+        let nothing = csi.copy("nothing", 32, &readers, &from_snapshot(&blank));
+        csi.stage(&nothing).expect("its replay copy is formatted");
+        assert_eq!(run("ls", &[&nothing.staging]).trim(), "lost+found");
 
         let sums = [&source, &written].map(|used| {
             csi.unstage(used).expect("it is unstaged");
@@ -186,7 +320,7 @@ mod long {
             sum
         });
         assert_eq!(sums[0], sums[1]);
-        for used in [&source, &written, &empty, &other] {
+        for used in [&source, &written, &empty, &unread, &nothing] {
             csi.finish(used);
         }
         csi.delete_snapshot(&blank).expect("it is deleted");

@@ -27,20 +27,27 @@ pub async fn take_lease(
     Ok((asking.ask(take).await?, replicas))
 }
 
-/// Ends a host's lease of a volume, or all of the volume's when no host is named.
+/// Ends a host's lease of a volume, or all of the volume's when no host is named. Returns the hosts
+/// whose leases were to end.
 ///
 /// # Errors
 /// When the cluster refuses, or the host was granted a lease meanwhile.
-pub async fn end_leases(asking: &Asking, id: &str, host: &str) -> Result<(), ClusterError> {
+pub async fn end_leases(
+    asking: &Asking,
+    id: &str,
+    host: &str,
+) -> Result<Vec<String>, ClusterError> {
     let volume = match asking.volume_now(id).await {
         // A deleted volume has no leases.
         Err(ClusterError::VolumeUnknown(_)) => None,
         found => Some(found?.0),
     };
+    let mut hosts = Vec::new();
     for (host, epoch) in volume.iter().flat_map(|volume| to_end(volume, host)) {
         give_back(asking, id, host, epoch).await?;
+        hosts.push(host.to_owned());
     }
-    Ok(())
+    Ok(hosts)
 }
 
 /// The leases to release, as of the call's arrival: the host's, or all if no host is named. A host

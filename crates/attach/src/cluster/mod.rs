@@ -177,6 +177,14 @@ impl Asking {
         self.get(volume, false).await
     }
 
+    /// Like [`Asking::find`], but sees every earlier commit.
+    ///
+    /// # Errors
+    /// When the cluster can't tell.
+    pub async fn find_now(&self, volume: &str) -> Result<Option<api::Volume>, ClusterError> {
+        Ok(self.get(volume, true).await?.map(|(volume, _)| volume))
+    }
+
     async fn get(
         &self,
         volume: &str,

@@ -13,12 +13,19 @@ use crate::limits::{RELEASE_TIME, TOOL_TIME};
 /// # Errors
 /// When /sys is not there.
 pub fn loops_on(file: &Path) -> Result<Vec<PathBuf>, HostError> {
+    loops_whose_file(|backing| backing == file)
+}
+
+/// The loop devices for whose file, as the kernel names it, `is_wanted` holds.
+pub(super) fn loops_whose_file(
+    is_wanted: impl Fn(&Path) -> bool,
+) -> Result<Vec<PathBuf>, HostError> {
     let folder = Path::new("/sys/block");
     let entries = fs::read_dir(folder).map_err(HostError::file(folder, "read"))?;
     let mut found = Vec::new();
     for entry in entries.flatten() {
         let backing = fs::read_to_string(entry.path().join("loop/backing_file"));
-        if backing.is_ok_and(|backing| Path::new(backing.trim_end_matches('\n')) == file) {
+        if backing.is_ok_and(|backing| is_wanted(Path::new(backing.trim_end_matches('\n')))) {
             found.push(Path::new("/dev").join(entry.file_name()));
         }
     }

@@ -8,6 +8,7 @@ pub mod files;
 pub mod mounts;
 pub mod netlink;
 pub mod processes;
+pub mod read_only;
 pub mod release;
 pub mod superblock;
 pub mod tools;

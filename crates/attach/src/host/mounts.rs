@@ -123,21 +123,59 @@ pub fn device_numbers(device: &Path) -> Result<(u64, u64), HostError> {
 /// Mounts a device with mount(8), which knows the options of every file system.
 ///
 /// # Errors
-/// When it fails.
+/// When it fails. The error names the options, since mount(8) does not.
 pub fn mount_device(
     device: &Path,
     target: &Path,
     fs_type: &str,
     options: &[String],
 ) -> Result<(), HostError> {
-    let (device, target) = (device.display().to_string(), target.display().to_string());
     let options = options.join(",");
+    match run_mount(device, target, fs_type, &options)? {
+        ended if ended.code == 0 => Ok(()),
+        ended if options.is_empty() => Err(tools::failed("mount", &ended)),
+        ended => Err(tools::failed(&format!("mount -o {options}"), &ended)),
+    }
+}
+
+/// Those of `options` that a file system does not understand. `target` is a folder without a mount,
+/// and stays one.
+///
+/// Tries each on a device that does not exist: the kernel parses options before it looks for the
+/// device, so a bad one changes the error. Finds none for ext4 before Linux 5.17, which parses later.
+///
+/// # Errors
+/// When mount(8) can't be run.
+pub fn unknown_options(
+    target: &Path,
+    fs_type: &str,
+    options: &[String],
+) -> Result<Vec<String>, HostError> {
+    let attempt = |option| run_mount(Path::new("/dev/no-such-device"), target, fs_type, option);
+    let usual = attempt("")?.errors;
+    let mut unknown = Vec::new();
+    for option in options {
+        let ended = attempt(option)?;
+        if ended.code != 0 && ended.errors != usual {
+            unknown.push(option.clone());
+        }
+    }
+    Ok(unknown)
+}
+
+fn run_mount(
+    device: &Path,
+    target: &Path,
+    fs_type: &str,
+    options: &str,
+) -> Result<tools::Ended, HostError> {
+    let (device, target) = (device.display().to_string(), target.display().to_string());
     let mut arguments = vec!["-t", fs_type];
     if !options.is_empty() {
-        arguments.extend(["-o", &options]);
+        arguments.extend(["-o", options]);
     }
     arguments.extend([device.as_str(), target.as_str()]);
-    tools::must("mount", &arguments, MOUNT_TIME).map(drop)
+    tools::run("mount", &arguments, MOUNT_TIME)
 }
 
 /// Bind-mounts `source` at `target`.

@@ -119,6 +119,32 @@ pub fn is_held(device: &Path) -> Result<bool, HostError> {
     }
 }
 
+/// The devices that the host has built on a device or its partitions, such as "md127 on nvme0n1p1".
+pub fn holders(device: &Path) -> Vec<String> {
+    let name = device.file_name().unwrap_or_default().to_string_lossy();
+    holders_in(Path::new("/sys/block"), &name)
+}
+
+fn holders_in(disks: &Path, disk: &str) -> Vec<String> {
+    let names = |folder: PathBuf| {
+        let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+        entries.flat_map(|it| it.file_name().into_string())
+    };
+    let folder = disks.join(disk);
+    let partitions = names(folder.clone()).filter(|name| name.starts_with(disk));
+    let parts = partitions.map(|name| (folder.join(&name), name));
+    let mut found = Vec::new();
+    for (folder, part) in parts.chain([(folder.clone(), disk.to_owned())]) {
+        for holder in names(folder.join("holders")) {
+            // The device mapper's tools do not take the kernel's name.
+            let name = fs::read_to_string(disks.join(&holder).join("dm/name")).unwrap_or(holder);
+            found.push(format!("{} on {part}", name.trim()));
+        }
+    }
+    found.sort();
+    found
+}
+
 /// Requests completed by each device since it was made, with or without an error.
 pub fn completed(devices: &[PathBuf]) -> Vec<u64> {
     let count =
@@ -165,6 +191,25 @@ mod tests {
         let counts = ["nbd1", "nvme1n1", "nvme12n1"].map(|name| completed_in(&disks, name));
         fs::remove_dir_all(&disks).unwrap();
         assert_eq!(counts, [Some(2), Some(15), None]);
+    }
+
+    #[test]
+    fn the_holders_of_a_disk_and_of_its_partitions_are_named() {
+        let disks = std::env::temp_dir().join(format!("ballast-holders-{}", std::process::id()));
+        for folder in [
+            "nvme0n1/holders/bcache0",
+            "nvme0n1/nvme0n1p1/holders/md127",
+            "nvme0n1/nvme0n1p2/holders/dm-3",
+            "nvme1n1/holders",
+            "dm-3/dm",
+        ] {
+            fs::create_dir_all(disks.join(folder)).unwrap();
+        }
+        fs::write(disks.join("dm-3/dm/name"), "guest-root\n").unwrap();
+        let [held, free] = ["nvme0n1", "nvme1n1"].map(|name| holders_in(&disks, name));
+        fs::remove_dir_all(&disks).unwrap();
+        assert_eq!(held, ["bcache0 on nvme0n1", "guest-root on nvme0n1p2", "md127 on nvme0n1p1"]);
+        assert_eq!(free, [""; 0]);
     }
 
     #[test]

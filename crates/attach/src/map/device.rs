@@ -208,6 +208,10 @@ fn user_or_claim(folder: &Path, device: &Path) -> Result<Option<String>, HostErr
     if let Some(user) = user(folder, device)? {
         return Ok(Some(user));
     }
+    let holders = release::holders(device);
+    if !holders.is_empty() {
+        return Ok(Some(format!("by {}", holders.join(", "))));
+    }
     let claimed = "by a partition's or a container's mount, LVM, swap or the like: see `lsblk`";
     Ok(release::is_held(device)?.then(|| claimed.to_owned()))
 }

@@ -114,7 +114,7 @@ pub(super) async fn give_back(
         match answer.map_err(|error| HostError::Unexpected(error.to_string()))? {
             (Ok(true), asking, _) => {
                 match end_leases(&asking, &record.volume_id, &record.holder).await {
-                    Ok(()) => return Ok(()),
+                    Ok(_) => return Ok(()),
                     Err(error) => why = error,
                 }
             }

@@ -77,6 +77,13 @@ pub fn mounted(mode: Mode, fs_type: &str) -> VolumeCapability {
     VolumeCapability { access_type: Some(AccessType::Mount(mount)), access_mode }
 }
 
+/// A file system with mount options.
+pub fn mounted_with(mode: Mode, fs_type: &str, flags: &[&str]) -> VolumeCapability {
+    let mount_flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
+    let mount = MountVolume { fs_type: fs_type.to_owned(), mount_flags, ..Default::default() };
+    VolumeCapability { access_type: Some(AccessType::Mount(mount)), ..mounted(mode, "") }
+}
+
 /// A raw device, used in this mode.
 pub fn block(mode: Mode) -> VolumeCapability {
     VolumeCapability { access_type: Some(AccessType::Block(BlockVolume {})), ..mounted(mode, "") }
@@ -298,7 +305,18 @@ impl Driver {
 
     /// Publishes at this path.
     pub fn publish_at(&self, used: &Used, target: &str) -> Result<(), Status> {
+        self.publish_as(used, target, false)
+    }
+
+    /// Publishes at a path of this name, for a pod that asks for reading only.
+    pub fn publish_read_only(&self, used: &Used, target: &str) -> Result<String, Status> {
+        let target = self.file(target);
+        self.publish_as(used, &target, true).map(|()| target)
+    }
+
+    fn publish_as(&self, used: &Used, target: &str, readonly: bool) -> Result<(), Status> {
         let request = NodePublishVolumeRequest {
+            readonly,
             volume_id: used.volume.volume_id.clone(),
             publish_context: used.context.clone(),
             staging_target_path: used.staging.clone(),

@@ -1,9 +1,8 @@
 //! Recovery from faults on the host: a failed mount, a dead file system, a full disk, a failed
 //! online expansion. Calls come in the kubelet's order.
 
-use crate::csi_driver::{Csi, Driver, MIB, Used, block, bytes_of, code, is_mounted, mounted};
+use crate::csi_driver::{Csi, Driver, MIB, Used, block, bytes_of, code, is_mounted, mounted_with};
 use ballast_csi_shim::context::PublishContext;
-use ballast_csi_shim::v1::volume_capability::AccessType;
 use ballast_csi_shim::v1::volume_capability::access_mode::Mode;
 use ballast_csi_shim::v1::{NodeGetVolumeStatsRequest, VolumeCapability};
 use ballast_e2e::cluster::Options;
@@ -11,11 +10,7 @@ use ballast_e2e::process::{self, Running};
 use tonic::Code;
 
 fn with_flags(fs_type: &str, flags: &[&str]) -> VolumeCapability {
-    let mut capability = mounted(Mode::SingleNodeMultiWriter, fs_type);
-    if let Some(AccessType::Mount(mount)) = &mut capability.access_type {
-        mount.mount_flags = flags.iter().map(|flag| (*flag).to_owned()).collect();
-    }
-    capability
+    mounted_with(Mode::SingleNodeMultiWriter, fs_type, flags)
 }
 
 /// The kubelet never unstages after a stage that failed permanently, so staging the corrected claim
@@ -23,8 +18,10 @@ fn with_flags(fs_type: &str, flags: &[&str]) -> VolumeCapability {
 #[test]
 fn a_failed_stage_leaves_nothing_and_the_corrected_one_works() {
     let csi = Csi::start("csi-failed-stage");
-    let mut used = csi.create("typo", 32, with_flags("ext4", &["noatme"]));
-    assert_eq!(code(csi.stage(&used)), Code::Internal);
+    let mut used = csi.create("typo", 32, with_flags("ext4", &["nodiratime,noatme", "discard"]));
+    let refused = csi.stage(&used).expect_err("an option is mistyped");
+    assert_eq!(refused.code(), Code::Internal);
+    assert!(refused.message().contains("the mount option \"noatme\":"), "{refused:?}");
     Driver::assert_nothing_left(&csi);
     used.capability = with_flags("ext4", &["noatime,nodiratime"]);
     csi.stage(&used).expect("it is staged");
