@@ -43,8 +43,9 @@ spec:
         - name: load-nbd
           image: ballast
           imagePullPolicy: IfNotPresent
-          # No partitions: a raw volume's contents belong to its pod, and a host that used them
-          # would keep the volume from being detached. A built-in client needs no loading.
+          # No partitions by NBD: a raw volume's contents belong to its pod, and a host that used
+          # them would keep the volume from being detached. NVMe has no such option, so see
+          # deploy/udev. A built-in client needs no loading.
           command: [sh, -c, "modprobe nvme-tcp; modprobe nbd max_part=0 || test -e /sys/module/nbd"]
           resources: {requests: {cpu: 5m, memory: 8Mi}, limits: {memory: 64Mi}}
           securityContext:

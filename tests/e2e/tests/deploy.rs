@@ -208,6 +208,18 @@ fn the_image_is_built_by_the_pinned_toolchain_from_programs_that_exist() {
     }
 }
 
+#[test]
+fn the_udev_rule_knows_the_names_of_the_drivers_devices() {
+    let rule = read("deploy/udev/62-ballast.rules");
+    let pattern = |attribute: &str| {
+        let (_, rest) = rule.split_once(&format!("{{{attribute}}}==\"")).expect("it is matched");
+        rest.split('"').next().expect("it is quoted").trim_matches('*').to_owned()
+    };
+    assert_eq!(pattern("model"), ballast_nvme_tcp::names::MODEL);
+    let name = ballast_csi_shim::names::read_only_devices("id", 1);
+    assert!(format!("/{name}").starts_with(&pattern("loop/backing_file")), "{name}");
+}
+
 /// The programs that the node plugin starts, and their Debian packages.
 const TOOLS: [(&str, &str); 12] = [
     ("blkid", "util-linux"),
