@@ -121,7 +121,7 @@ pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse
     Ok(GetSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
 }
 
-/// One page; all snapshots when no length is given. An unknown id matches nothing.
+/// One page of the snapshots that are cut; all when no length is given. An unknown id matches nothing.
 pub(super) async fn list(
     asking: &Asking,
     request: &ListSnapshotsRequest,
@@ -134,7 +134,7 @@ pub(super) async fn list(
     }
     let found = match request.snapshot_id.as_str() {
         "" => pages(asking, volume, wanted, request.starting_token.clone()).await,
-        id => find(asking, id).await.map(|snapshot| (vec![snapshot], String::new())),
+        id => find(asking, id).await.map(|it| (cut([it]).collect(), String::new())),
     };
     let (snapshots, next_token) = match found {
         Err(refusal) if refusal.code() == Code::NotFound => Default::default(),
@@ -171,13 +171,18 @@ async fn pages(
             }
             page => page.map_err(Refusal::or_nodes_old)?,
         };
-        snapshots.extend(page.snapshots);
+        snapshots.extend(cut(page.snapshots));
         let full = wanted != 0 && snapshots.len() >= wanted;
         if full || page.next_page_token.is_empty() || page.next_page_token == token {
             return Ok((snapshots, page.next_page_token));
         }
         token = page.next_page_token;
     }
+}
+
+/// The specification forbids listing a snapshot whose contents are not fixed yet.
+fn cut(all: impl IntoIterator<Item = api::Snapshot>) -> impl Iterator<Item = api::Snapshot> {
+    all.into_iter().filter(|it| it.phase() != api::SnapshotPhase::Cutting)
 }
 
 fn to_csi(snapshot: &api::Snapshot) -> Snapshot {

@@ -35,6 +35,11 @@ impl Fake {
         self.state().snapshots.find(id).expect("it is there").leases.push(lease);
     }
 
+    /// The id of a snapshot, cut or not.
+    pub fn snapshot_id(&self, name: &str) -> String {
+        self.state().snapshots.find(name).expect("it is there").id.clone()
+    }
+
     /// Names of all snapshots.
     pub fn snapshot_names(&self) -> Vec<String> {
         self.state().snapshots.all.iter().map(|it| it.name.clone()).collect()

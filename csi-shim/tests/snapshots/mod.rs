@@ -148,13 +148,31 @@ async fn a_snapshot_that_may_still_be_taken_never_gets_a_final_code() {
         let failed = take(&it, asked(&volume.volume_id, "s")).await;
         assert_eq!(code(failed), Code::Unavailable, "{failure:?}");
     }
-    let cutting = listed(&it, "", "").await.remove(0);
+    let cutting = get(&it, &fake.snapshot_id("s")).await.expect("it is known");
     assert!(!cutting.ready_to_use);
-    assert_eq!(get(&it, &cutting.snapshot_id).await.expect("it is known"), cutting);
     fake.hold_cuts(None);
     let taken = snapshot(&it, &volume, "s").await;
     assert_eq!(taken, Snapshot { ready_to_use: true, ..cutting });
     assert_eq!(listed(&it, "", &taken.snapshot_id).await, [taken]);
+}
+
+#[tokio::test]
+async fn snapshots_that_are_not_cut_are_not_listed_and_do_not_shorten_a_page() {
+    let (fake, it) = controller().await;
+    let volume = create(&it, "data").await;
+    let mut cut = Vec::new();
+    for (name, is_cut) in [("a", true), ("b", false), ("c", false), ("d", true), ("e", false)] {
+        fake.hold_cuts((!is_cut).then_some(Code::Internal));
+        cut.extend(take(&it, asked(&volume.volume_id, name)).await);
+    }
+    assert_eq!((cut.len(), fake.snapshot_names().len()), (2, 5));
+    assert_eq!(listed(&it, "", "").await, cut);
+    assert_eq!(listed(&it, &volume.volume_id, "").await, cut);
+    assert_eq!(listed(&it, "", &fake.snapshot_id("b")).await, []);
+    assert_eq!(
+        page(&it, ListSnapshotsRequest { max_entries: 2, ..Default::default() }).await.0,
+        cut
+    );
 }
 
 #[tokio::test]
@@ -281,4 +299,25 @@ async fn a_copy_needs_a_source_and_is_no_smaller_than_it() {
             delete(&it, &made).await;
         }
     }
+}
+
+#[tokio::test]
+async fn unpublishing_deletes_that_hosts_replay_copy_and_no_namesake() {
+    let (fake, it) = controller().await;
+    let id = create(&it, "data").await.volume_id;
+    let source = of_volume(&id);
+    for (host, source) in [("node-1", &source), ("node-2", &source), ("node-3", &None)] {
+        // The driver maps this name as it does that of a copy.
+        copy(&it, &format!("replay {id} {host}"), source, (64, 0)).await.expect("it is made");
+    }
+    let name = |host| ballast_csi_shim::names::replay_copy(&id, host);
+    let all = fake.names();
+    assert!(all.contains(&name("node-1")) && all.contains(&name("node-3")), "{all:?}");
+    for host in ["node-1", "node-3"] {
+        let (volume_id, node_id) = (id.clone(), host.to_owned());
+        let end = ControllerUnpublishVolumeRequest { volume_id, node_id, ..Default::default() };
+        it.controller_unpublish_volume(request(end)).await.expect("it is unpublished");
+    }
+    let kept: Vec<String> = all.into_iter().filter(|it| *it != name("node-1")).collect();
+    assert_eq!(fake.names(), kept);
 }
