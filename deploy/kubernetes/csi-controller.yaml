@@ -78,6 +78,11 @@ spec:
             # Makes CSIStorageCapacity objects, owned by the Deployment: two levels above this pod.
             - --enable-capacity
             - --capacity-ownerref-level=2
+            # There is one object for each node and class, and no pod starts without its object. At
+            # the default of one request a second, 100 nodes would wait for minutes.
+            - --kube-api-capacity-qps=50
+            - --kube-api-capacity-burst=100
+            - --capacity-threads=4
             - --timeout=60s
           env:
             - name: NAMESPACE

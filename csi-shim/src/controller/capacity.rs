@@ -3,8 +3,13 @@
 //! Volumes are thin, so a larger one can be created. The reply counts what could be written, so
 //! that a scheduler never overcommits. Users see a small capacity only as "out of space", so it is
 //! reported only when space is the problem; CreateVolume explains other problems in its error.
+//!
+//! Kubernetes asks once for every node and class, and rewrites an object whenever the reply differs.
+//! So the figures are rounded, and a slow answer of the cluster serves several calls.
 
 use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
 
 use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::Asking;
@@ -13,10 +18,38 @@ use ballast_block::limits::{VOLUME_BYTES_MAX, VOLUME_BYTES_MIN};
 
 use super::ControllerService;
 use crate::error::Refusal;
+use crate::limits::{CAPACITY_BITS, CAPACITY_REUSE_TIME};
 use crate::modes::{self, Use};
 use crate::parameters::Parameters;
 use crate::size::to_wire;
 use crate::v1::{GetCapacityRequest, GetCapacityResponse};
+
+/// The cluster's pools and nodes at one time.
+struct Survey {
+    pools: Vec<api::Pool>,
+    nodes: Vec<api::Node>,
+    usable_until: Instant,
+}
+
+/// The last survey.
+#[derive(Clone, Default)]
+pub(super) struct Surveys(Arc<Mutex<Option<Arc<Survey>>>>);
+
+impl Surveys {
+    /// Reuses a survey for as long as it took. That is milliseconds, unless the daemon had to wait
+    /// for a silent node.
+    async fn recent(&self, asking: &Asking) -> Result<Arc<Survey>, Refusal> {
+        let last = || self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let start = Instant::now();
+        if let Some(survey) = last().clone().filter(|it| start < it.usable_until) {
+            return Ok(survey);
+        }
+        let list = |client: Client| async move { client.list_pools(Default::default()).await };
+        let (pools, nodes) = (asking.ask(list).await?.pools, asking.nodes().await?);
+        let usable_until = Instant::now() + start.elapsed().min(CAPACITY_REUSE_TIME);
+        Ok(Arc::clone(last().insert(Arc::new(Survey { pools, nodes, usable_until }))))
+    }
+}
 
 impl ControllerService {
     /// The capacity for volumes with these parameters. Ignores topology: every host reaches every
@@ -31,19 +64,17 @@ impl ControllerService {
         let (Ok(parameters), Ok(uses)) = (Parameters::parse(&request.parameters), uses) else {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, VOLUME_BYTES_MIN));
         };
-        let list = |client: Client| async move { client.list_pools(Default::default()).await };
-        let pools = asking.ask(list).await?.pools;
-        let list = |client: Client| async move { client.list_nodes(Default::default()).await };
-        let nodes = asking.ask(list).await?.nodes;
+        let survey = self.surveys.recent(asking).await?;
+        let Survey { pools, nodes, .. } = &*survey;
         let least = parameters.bytes_min(&uses);
         let replicas = parameters.replicas as usize;
         if nodes.len() < replicas {
             return Ok(answer(VOLUME_BYTES_MAX, VOLUME_BYTES_MAX, least));
         }
-        let mut free = free_by_shard(&pools, &nodes, false);
+        let mut free = free_by_shard(pools, nodes, false);
         if free.values().all(|pools| pools.len() < replicas) {
             // A volume can still be created: it waits for the nodes that are down.
-            free = free_by_shard(&pools, &nodes, true);
+            free = free_by_shard(pools, nodes, true);
         }
         let available = free.values().map(|pools| available(pools, replicas)).sum();
         let largest = free.values().map(|pools| largest(pools, replicas)).max().unwrap_or(0);
@@ -52,12 +83,19 @@ impl ControllerService {
 }
 
 fn answer(available: u64, largest: u64, least: u64) -> GetCapacityResponse {
-    let whole = |bytes: u64| to_wire(bytes / BLOCK_SIZE as u64 * BLOCK_SIZE as u64);
+    let whole = |bytes: u64| to_wire(rounded(bytes));
     GetCapacityResponse {
         available_capacity: whole(available),
         maximum_volume_size: Some(whole(largest.min(VOLUME_BYTES_MAX))),
         minimum_volume_size: Some(to_wire(least)),
     }
+}
+
+/// Rounds down to [`CAPACITY_BITS`] leading bits, and to whole blocks.
+fn rounded(bytes: u64) -> u64 {
+    let step = ((bytes >> CAPACITY_BITS) + 1).next_power_of_two();
+    let step = step.max(BLOCK_SIZE as u64);
+    bytes / step * step
 }
 
 /// Free bytes of the pools that accept new replicas, by shard: a volume's replicas are all in one
@@ -125,6 +163,19 @@ mod tests {
         assert_eq!(largest(&[10, 30, 20], 3), 10);
         assert_eq!(largest(&[10, 30, 20], 1), 30);
         assert_eq!(largest(&[10, 30], 3), 0);
+    }
+
+    #[test]
+    fn small_writes_do_not_change_the_reply_and_it_never_promises_too_much() {
+        let reply = |bytes: u64| answer(bytes, bytes, VOLUME_BYTES_MIN);
+        let free = 770 << 30;
+        assert_eq!(reply(free - (100 << 20)), reply(free));
+        assert_ne!(reply(free - (10 << 30)), reply(free));
+        for bytes in [1 << 20, (1 << 30) - 1, (1 << 30) + (1 << 24) - 1, free, u64::MAX] {
+            assert!((bytes - bytes / 64..=bytes).contains(&rounded(bytes)), "{bytes}");
+        }
+        assert_eq!([0, 4095, 4097].map(rounded), [0, 0, 4096]);
+        assert_eq!(rounded(VOLUME_BYTES_MAX), VOLUME_BYTES_MAX);
     }
 
     #[test]

@@ -58,12 +58,14 @@ pub struct ControllerService {
     hosts: Hosts,
     nbd_port: u16,
     locks: Locks,
+    surveys: capacity::Surveys,
 }
 
 impl ControllerService {
     /// For this cluster, whose nodes serve NBD on this port.
     pub fn new(cluster: Cluster, hosts: Hosts, nbd_port: u16) -> ControllerService {
-        ControllerService { cluster, hosts, nbd_port, locks: Locks::default() }
+        let (locks, surveys) = Default::default();
+        ControllerService { cluster, hosts, nbd_port, locks, surveys }
     }
 
     /// Runs a call to completion even if its caller has gone. Otherwise a lease request still in

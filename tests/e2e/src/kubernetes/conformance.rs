@@ -5,7 +5,7 @@
 
 use std::fs::{self, File};
 
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::install::{path, read};
 use super::{Cluster, SYSTEM};
@@ -63,12 +63,6 @@ pub fn start(scratch: &Scratch) -> Cluster {
     cluster.kubectl(&["-n", SYSTEM, "rollout", "status", controller, "--timeout=300s"]);
     cluster.kubectl(&["apply", "-f", &path(&format!("{FOLDER}/xfs.yaml"))]);
     cluster
-}
-
-/// Says whether the scheduler waits for the capacity that the driver publishes.
-pub fn use_capacity(cluster: &Cluster, is_used: bool) {
-    let patch = json!({"spec": {"storageCapacity": is_used}}).to_string();
-    cluster.kubectl(&["patch", "csidriver", "csi.ballast.storage", "-p", &patch]);
 }
 
 /// Runs the tests, and returns those that did not skip themselves.
@@ -149,6 +143,8 @@ pub fn surprises(outcomes: &[Outcome], known: &[String], expected: usize) -> Vec
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     fn judge(states: [&str; 2]) -> Vec<String> {

@@ -57,8 +57,6 @@ fn main() -> ExitCode {
     let (mut passed, mut failed) = (0, 0);
     for (selection, expected) in wanted {
         let start = Instant::now();
-        // Each test makes a class, whose capacity comes minutes late when many run at once.
-        conformance::use_capacity(&cluster, selection.has_topology);
         if selection.focus == CAPACITY {
             add_classes(&cluster);
         }
@@ -78,8 +76,8 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(failed > 0))
 }
 
-/// Gives the driver as many capacities to publish as 100 nodes with three classes would. Whether a
-/// new class waits then no longer depends on which other tests run.
+/// Gives the driver as many capacities to publish as 100 nodes with three classes would. The test's
+/// own class comes after them, and has a minute.
 fn add_classes(cluster: &Cluster) {
     let class = |number: usize| {
         json!({
