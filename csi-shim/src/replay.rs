@@ -13,7 +13,7 @@ use ballast_api::{Client, v1 as api};
 use ballast_attach::cluster::leases::{end_leases, take_lease};
 use ballast_attach::cluster::{Asking, ClusterError};
 use ballast_attach::host::HostError;
-use ballast_block::Level;
+use ballast_block::{Feature, Level};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Refusal;
@@ -21,7 +21,7 @@ use crate::names;
 
 /// The feature level from which copies are made. Below it the driver may go back to a version that
 /// would neither unstage nor delete them.
-pub const LEVEL: Level = Level(6);
+pub const LEVEL: Level = Feature::ReplayCopies.since();
 
 /// A copy, with the reader's lease of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

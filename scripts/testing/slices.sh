@@ -64,19 +64,20 @@ run_simulator() {
     nextest store-histories 'binary_id(ballast-raft-store::all) & test(/^snapshots::/)' BALLAST_STORE_SEEDS=3000
 }
 
+build_simulator() { stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate; }
+
 # A failed seed prints the command that replays it.
 run_seeds() {
     local simulate=target/sim/simulate
-    stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate
+    build_simulator
     test_stage seeds "$simulate" --first "$first_seed" --hours 0.2 --jobs "$(nproc)"
     test_stage nvme-seeds "$simulate" --nvme --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
 }
 
 # Always the same seed: it sets the rate of faults, and with many a million steps take hours.
 run_long_run() {
-    stage seeds-build cargo build --profile sim --locked -p ballast-sim --bin simulate
-    stage long-run target/sim/simulate --seed 1000 --steps 1000000 --limit "$stage_seconds"
-    passed=$((passed + 1))
+    build_simulator
+    check long-run target/sim/simulate --seed 1000 --steps 1000000 --limit "$stage_seconds"
 }
 
 run_processes() {
@@ -118,9 +119,8 @@ run_fuzz() {
     stage fuzz-build "${fuzz[@]}" build --fuzz-dir tests/fuzz
     for target in tests/fuzz/fuzz_targets/*.rs; do
         target=$(basename "$target" .rs)
-        stage "fuzz-$target" "${fuzz[@]}" run --fuzz-dir tests/fuzz "$target" -- \
+        check "fuzz-$target" "${fuzz[@]}" run --fuzz-dir tests/fuzz "$target" -- \
             -seed=$((first_seed % 2 ** 31 + 1)) -max_total_time=240
-        passed=$((passed + 1))
     done
 }
 
@@ -140,8 +140,7 @@ run_release() {
 run_volumes() {
     build_release
     # A pool holds 4,096 replicas.
-    stage volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
-    passed=$((passed + 1))
+    check volumes python3 benches/volumes.py --many 10000 --pools-per-node 3 --size-mib 512
 }
 
 run_sources() {

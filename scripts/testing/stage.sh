@@ -58,6 +58,12 @@ stage() {
     await_stage "$1"
 }
 
+# check NAME COMMAND...: a stage that counts as one test.
+check() {
+    stage "$@"
+    passed=$((passed + 1))
+}
+
 # test_stage NAME COMMAND...: a stage of nextest, cargo test or simulate. One that runs no test has failed.
 test_stage() {
     local code=0 good bad

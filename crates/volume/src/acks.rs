@@ -41,6 +41,9 @@ pub struct Answer {
     pub whole: bool,
 }
 
+/// The term in which a resync was offered, and the entry that it reaches.
+type Offer = (u64, Option<LogId>);
+
 /// Each member's newest answer, and its highest match in that term. Clones share the state: the
 /// network writes it and the read gate reads it.
 #[derive(Clone, Default)]
@@ -50,8 +53,8 @@ pub struct Acks {
     commits: Rc<RefCell<VecDeque<(Instant, u64)>>>,
     /// When each member was last notified that it has lost entries.
     told: Rc<RefCell<BTreeMap<u64, Instant>>>,
-    /// The term and the entry of the last resync that was offered to each member.
-    offered: Rc<RefCell<BTreeMap<u64, (u64, Option<LogId>)>>>,
+    /// The last resync that was offered to each member.
+    offered: Rc<RefCell<BTreeMap<u64, Offer>>>,
     wanted_gone: Rc<Cell<u64>>,
     unsendable: Rc<Cell<Option<u64>>>,
     heard: Rc<Notify>,
