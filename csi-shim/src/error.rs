@@ -8,6 +8,7 @@ use std::path::PathBuf;
 use ballast_attach::cluster::ClusterError;
 use ballast_attach::error::AttachError;
 use ballast_attach::host::HostError;
+use ballast_block::Feature;
 use thiserror::Error;
 use tonic::{Code, Status};
 
@@ -165,7 +166,7 @@ pub enum Refusal {
     #[error(
         "volume {volume:?} can't be mounted for reading only: {why}. Raise the cluster to feature \
          {} with `ballastctl cluster level --raise`, or mount it once for writing",
-        crate::replay::LEVEL
+        Feature::ReplayCopies.since()
     )]
     WritesNeeded {
         /// The volume.

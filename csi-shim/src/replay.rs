@@ -21,7 +21,7 @@ use crate::names;
 
 /// The feature level from which copies are made. Below it the driver may go back to a version that
 /// would neither unstage nor delete them.
-pub const LEVEL: Level = Feature::ReplayCopies.since();
+const LEVEL: Level = Feature::ReplayCopies.since();
 
 /// A copy, with the reader's lease of it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -164,7 +164,7 @@ pub const CLEANER_VICTIMS_MIN: u32 = 4;
 pub const CLEANER_STUCK_SECONDS: u64 = 60;
 
 /// Damaged blocks that the cleaner remembers for repair, per replica. The scrub finds the rest.
-pub const UNMOVED_BLOCKS_MAX: usize = 64;
+pub const FOUND_BLOCKS_MAX: usize = 64;
 
 /// The collector of leaked blocks rests this many times as long as its last pass took, because a
 /// pass reads every page of every map.

@@ -12,7 +12,6 @@ use ballast_env::clock::Clock;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::format::PoolGeometry;
 use ballast_raft_store::format::batch::Batch;
-use ballast_raft_store::limits::CLEANER_STUCK_SECONDS;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::{InstallState, ResyncBase};
 use ballast_raft_store::stream::StreamId;
@@ -87,10 +86,9 @@ fn a_pin_that_filled_a_pool_gives_its_space_back() {
     });
 }
 
-/// Damaged blocks keep their segments from being cleaned. Cleaning resumes after the repair, even
-/// though no further write makes the keeper merge.
+/// Every segment has damaged blocks. The cleaner moves them, and they can still be repaired.
 #[test]
-fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
+fn a_crowded_pool_with_damage_in_every_segment_goes_on_taking_writes() {
     run(async {
         let (env, pool, machine) = fresh().await;
         let slots = pool.space().capacity * 85 / 100 / u64::from(BLOCKS) / BLOCK_SIZE as u64;
@@ -112,30 +110,29 @@ fn a_crowded_pool_has_space_again_when_its_damage_is_repaired() {
         let env = MemoryEnv::with_image(&path(), image);
         let (pool, _) = store::open(&env, &path()).await.unwrap();
         let machine = Machine::new(pool.clone(), pool.replica(ReplicaId(1)).unwrap());
-        let mut index = slots * 3;
-        while admits(&pool) {
+        for index in slots * 3..slots * 5 {
+            if !admits(&pool) {
+                env.sleep(Duration::from_secs(5)).await;
+                assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.space());
+            }
             put(&machine, index, index % 8).await;
             newest[index as usize % 8] = index;
-            index += 1;
-            assert!(index < slots * 9, "damage is never in the way");
         }
-        // A repair may fail, so the cleaner reports the damage again.
-        for _ in 0..2 {
-            env.sleep(Duration::from_secs(CLEANER_STUCK_SECONDS + 2)).await;
-            assert!(!machine.replica.take_unmoved().is_empty());
-        }
-        let (mut at, end) = (0, slots * u64::from(BLOCKS));
-        while at < end {
-            let seen = machine.replica.scrub(at, end, Duration::ZERO).await.unwrap();
-            for damaged in seen.damaged {
-                let index = newest[(damaged.block / u64::from(BLOCKS)) as usize];
-                let whole = blocks(BLOCKS, index).slice(..BLOCK_SIZE);
-                machine.replica.repair(damaged, whole).await.unwrap();
+        assert!(!machine.replica.take_damaged().is_empty());
+        for expected in [slots - 8, 0] {
+            let (mut at, end, mut found) = (0, slots * u64::from(BLOCKS), 0);
+            while at < end {
+                let seen = machine.replica.scrub(at, end, Duration::ZERO).await.unwrap();
+                for damaged in seen.damaged {
+                    let index = newest[(damaged.block / u64::from(BLOCKS)) as usize];
+                    let whole = blocks(BLOCKS, index).slice(..BLOCK_SIZE);
+                    machine.replica.repair(damaged, whole).await.unwrap();
+                    found += 1;
+                }
+                at = seen.stretch.next;
             }
-            at = seen.stretch.next;
+            assert_eq!(found, expected);
         }
-        env.sleep(Duration::from_secs(5)).await;
-        assert!(admits(&pool), "{:?} {:?}", pool.space_report(), pool.space());
     });
 }
 

@@ -105,7 +105,7 @@ fn the_cleaner_moves_a_damaged_block_as_it_is() {
         node.pool.clean().await.unwrap();
         node.env.sleep(Duration::from_secs(1)).await;
         assert!(!node.pool.segments().is_live(place), "it keeps its segment");
-        assert_eq!(node.replica().take_unmoved().len(), 1, "it is not reported for repair");
+        assert_eq!(node.replica().take_damaged().len(), 1, "it is not reported for repair");
         assert!(matches!(read(node.replica(), 0, 1).await, Err(ReadError::Damaged { .. })));
         assert!(read(node.replica(), 1, 34).await.unwrap() == blocks(35, 1)[BLOCK_SIZE..]);
         let image = node.env.image(&path());

@@ -24,7 +24,7 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
             let Some(range) = state.directory.next_present(range_of(from), u32::MAX) else {
                 return Ok(None);
             };
-            let places = state.places_of(range, loaded)?.into_iter().map(Place).collect();
+            let places = places_of(state, range, loaded)?.into_iter().map(Place).collect();
             Ok(Some(((u64::from(range) + 1) * RANGE_BLOCKS, places)))
         })
         .await
@@ -50,33 +50,31 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
     }
 }
 
-impl State {
-    fn places_of(&self, range: u32, loaded: &Loaded) -> Result<BTreeSet<u64>, Vec<Missing>> {
-        let (mut places, mut missing) = (BTreeSet::new(), Vec::new());
-        for slot in self.directory.range(range).map_or(&[][..], |entry| entry.slots()) {
-            match page_of(slot, loaded) {
-                Some(page) => page.for_each(0, u8::MAX, |version| _ = places.insert(version.place)),
-                None => missing.push(Missing::of(range, slot)),
-            }
+fn places_of(state: &State, range: u32, loaded: &Loaded) -> Result<BTreeSet<u64>, Vec<Missing>> {
+    let (mut places, mut missing) = (BTreeSet::new(), Vec::new());
+    for slot in state.directory.range(range).map_or(&[][..], |entry| entry.slots()) {
+        match page_of(slot, loaded) {
+            Some(page) => page.for_each(0, u8::MAX, |version| _ = places.insert(version.place)),
+            None => missing.push(Missing::of(range, slot)),
         }
-        for change in self.directory.delta(range).into_iter().flat_map(|delta| delta.changes()) {
-            match change.kind {
-                ChangeKind::Write => {
-                    let blocks = change.start..=change.last;
-                    places.extend(blocks.map(|block| change.version(block).place));
-                }
-                ChangeKind::Move => {
-                    let (from, to) = change.places();
-                    // In a stale map, `from` may be the place of a second version.
-                    if !self.is_stale {
-                        places.remove(&from);
-                    }
-                    places.insert(to);
-                }
-                ChangeKind::Trim | ChangeKind::Mark => {}
-            }
-        }
-        places.remove(&TOMBSTONE);
-        if missing.is_empty() { Ok(places) } else { Err(missing) }
     }
+    for change in state.directory.delta(range).into_iter().flat_map(|delta| delta.changes()) {
+        match change.kind {
+            ChangeKind::Write => {
+                let blocks = change.start..=change.last;
+                places.extend(blocks.map(|block| change.version(block).place));
+            }
+            ChangeKind::Move => {
+                let (from, to) = change.places();
+                // In a stale map, `from` may be the place of a second version.
+                if !state.is_stale {
+                    places.remove(&from);
+                }
+                places.insert(to);
+            }
+            ChangeKind::Trim | ChangeKind::Mark => {}
+        }
+    }
+    places.remove(&TOMBSTONE);
+    if missing.is_empty() { Ok(places) } else { Err(missing) }
 }

@@ -4,8 +4,8 @@
 //! that a scheduler never overcommits. Users see a small capacity only as "out of space", so it is
 //! reported only when space is the problem; CreateVolume explains other problems in its error.
 //!
-//! Kubernetes asks once for every node and class, and rewrites an object whenever the reply differs.
-//! So the figures are rounded, and a slow answer of the cluster serves several calls.
+//! Kubernetes asks once for every node and class, and rewrites an object whenever the reply
+//! differs. So the figures are rounded, and a slow answer of the cluster serves several calls.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, PoisonError};

@@ -121,7 +121,8 @@ pub(super) async fn get(asking: &Asking, id: &str) -> Result<GetSnapshotResponse
     Ok(GetSnapshotResponse { snapshot: Some(to_csi(&snapshot)) })
 }
 
-/// One page of the snapshots that are cut; all when no length is given. An unknown id matches nothing.
+/// One page of the snapshots that are cut; all when no length is given. An unknown id matches
+/// nothing.
 pub(super) async fn list(
     asking: &Asking,
     request: &ListSnapshotsRequest,

@@ -14,8 +14,6 @@ mod service;
 mod snapshots;
 mod status;
 mod status_report;
-#[cfg(test)]
-mod troubles;
 mod verify;
 mod volumes;
 

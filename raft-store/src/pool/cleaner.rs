@@ -139,7 +139,7 @@ impl Shared {
         for &nth in &bad {
             let block = start + nth as u64;
             if let Ok(Some(owner)) = replica.owner(block, place.plus(nth as u64)).await {
-                replica.note_unmoved(&owner, block, &crcs[nth..], &[0]);
+                replica.note_damaged(&owner, block, &crcs[nth..], &[0]);
             }
         }
         for nth in bad {
@@ -310,7 +310,7 @@ struct ReadRun {
 
 impl ReplicaInner {
     /// Remembers the `bad` blocks for repair. `bad` and `crcs` are indexed from block `first`.
-    fn note_unmoved(&self, owner: &Owner, first: u64, crcs: &[u32], bad: &[usize]) {
+    fn note_damaged(&self, owner: &Owner, first: u64, crcs: &[u32], bad: &[usize]) {
         // A resync's blocks are not in the replica's map yet.
         if owner.resync.is_some() {
             return;
@@ -339,7 +339,7 @@ impl ReplicaInner {
         };
         if !bad.is_empty() {
             count(&self.shared.counters.damaged_blocks, bad.len() as u64);
-            self.note_unmoved(&owner, block, crcs, &bad);
+            self.note_damaged(&owner, block, crcs, &bad);
             tracing::error!(replica = %self.descriptor.replica, %from, block, count = bad.len(),
                 "the cleaner found damaged blocks");
             let mut run = self.shared.streams.buffers().get(crcs.len() * BLOCK_SIZE);

@@ -131,8 +131,8 @@ impl ReplicaInner {
     }
 
     /// Waits until the maps have memory for more unmerged changes. Waiters are served in turn, or a
-    /// replica with a backlog would take all that each merge frees. Fails if the replica was dropped
-    /// meanwhile, because its log and space may already be reused.
+    /// replica with a backlog would take all that each merge frees. Fails if the replica was
+    /// dropped meanwhile, because its log and space may already be reused.
     pub async fn wait_for_map_memory(&self) -> Result<(), PoolFailure> {
         if self.shared.delta_is_full() || self.shared.waiting_for_merge.get() > 0 {
             Box::pin(self.wait_in_turn()).await;

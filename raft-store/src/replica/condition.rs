@@ -1,7 +1,7 @@
 //! What can be wrong with a replica, and the check that its parts agree.
 //!
-//! The log ([`Health`]) and the map ([`super::lost`]) are damaged and repaired independently, so every
-//! pair of their states exists. [`Condition`] names the worst of them:
+//! The log ([`Health`]) and the map ([`super::lost`]) are damaged and repaired independently, so
+//! every pair of their states exists. [`Condition`] names the worst of them:
 //!
 //! | condition | votes and acknowledges | is handed the lead | map answers reads | ends by |
 //! |---|---|---|---|---|

@@ -302,7 +302,7 @@ impl Replica {
 
     /// Takes the damaged blocks that the cleaner found since the last call. They are to be
     /// repaired.
-    pub fn take_unmoved(&self) -> Vec<DamagedBlock> {
+    pub fn take_damaged(&self) -> Vec<DamagedBlock> {
         self.inner.damage.take_found()
     }
 

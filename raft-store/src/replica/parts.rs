@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use ballast_block::{Sequence, SnapshotId};
 
-use crate::limits::{TORN_BLOCKS_MAX, UNMOVED_BLOCKS_MAX};
+use crate::limits::{FOUND_BLOCKS_MAX, TORN_BLOCKS_MAX};
 use crate::replica::resync::ResyncState;
 use crate::replica::{DamagedBlock, Snapshots};
 use crate::types::{LogId, StoredMembership};
@@ -188,7 +188,7 @@ impl IncomingResync {
 pub(crate) struct Damage {
     doubtful_since: Cell<Option<LogId>>,
     confirmed: Cell<Option<LogId>>,
-    unmoved: RefCell<Vec<DamagedBlock>>,
+    found: RefCell<Vec<DamagedBlock>>,
     torn: RefCell<Vec<DamagedBlock>>,
 }
 
@@ -213,11 +213,11 @@ impl Damage {
 
     /// Notes blocks that the cleaner found damaged.
     pub fn note_found(&self, blocks: impl Iterator<Item = DamagedBlock>) {
-        add_some(&self.unmoved, blocks, UNMOVED_BLOCKS_MAX);
+        add_some(&self.found, blocks, FOUND_BLOCKS_MAX);
     }
 
     pub fn take_found(&self) -> Vec<DamagedBlock> {
-        self.unmoved.take()
+        self.found.take()
     }
 
     /// Notes blocks that were applied with damaged payload.

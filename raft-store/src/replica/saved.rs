@@ -79,8 +79,8 @@ pub(crate) struct ReplicaV1 {
     /// that of `applied`. 0 = none.
     #[prost(uint64, tag = "16")]
     pub resynced_upto: u64,
-    /// With `map_lost`: a range that covers the lost blocks. The end is 0 if written by a version that
-    /// did not track it; its map may still show blocks that were trimmed since.
+    /// With `map_lost`: a range that covers the lost blocks. The end is 0 if written by a version
+    /// that did not track it; its map may still show blocks that were trimmed since.
     #[prost(uint64, tag = "17")]
     pub lost_from: u64,
     #[prost(uint64, tag = "18")]

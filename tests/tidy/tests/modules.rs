@@ -67,7 +67,7 @@ const DRIVER: Floors = &[
     &["main"],
     &["serve"],
     &["cli", "controller", "identity", "node"],
-    &["parameters"],
+    &["parameters", "replay"],
     &["answer", "context", "locks", "modes", "size"],
     &["error", "names"],
     &["limits", "v1"],

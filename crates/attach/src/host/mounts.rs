@@ -142,7 +142,8 @@ pub fn mount_device(
 /// and stays one.
 ///
 /// Tries each on a device that does not exist: the kernel parses options before it looks for the
-/// device, so a bad one changes the error. Finds none for ext4 before Linux 5.17, which parses later.
+/// device, so a bad one changes the error. Finds none for ext4 before Linux 5.17, which parses
+/// later.
 ///
 /// # Errors
 /// When mount(8) can't be run.

@@ -56,7 +56,7 @@ impl Repair {
         loop {
             let env = &self.env;
             for replica in self.pool.replicas() {
-                for block in replica.take_unmoved() {
+                for block in replica.take_damaged() {
                     self.repair_blocks(&replica, vec![block]).await;
                 }
                 // Without a leader, the peers are unreachable or have not applied those writes yet.

@@ -149,6 +149,8 @@ fn counts(status_report: &StatusReport) -> api::Counts {
 
 #[cfg(test)]
 mod tests {
+    mod troubles;
+
     use ballast_block::{NodeId, PoolId};
     use ballast_env::network::Address;
     use ballast_node::cluster::{Command, PoolSpace, RegisterNode};

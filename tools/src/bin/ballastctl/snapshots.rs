@@ -54,7 +54,7 @@ pub enum SnapshotCommand {
         #[arg(long)]
         force: bool,
     },
-    /// Read all that a snapshot reads from the disks of all its replicas, and repair what is damaged
+    /// Read all that a snapshot reads from the disks of its replicas, and repair what is damaged
     #[command(after_help = crate::cli::VERIFY_HELP)]
     Verify {
         /// Name or id
