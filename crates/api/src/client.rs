@@ -314,6 +314,10 @@ calls! {
     delete_volume(DeleteVolumeRequest) -> DeleteVolumeResponse;
     /// Grows a volume.
     resize_volume(ResizeVolumeRequest) -> ResizeVolumeResponse;
+    /// Begins to roll a volume back to one of its snapshots.
+    rollback_volume(RollbackVolumeRequest) -> RollbackVolumeResponse;
+    /// Begins to flatten a clone.
+    flatten_volume(FlattenVolumeRequest) -> FlattenVolumeResponse;
     /// Takes a snapshot, or returns the one of that name and volume. It is ready.
     create_snapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
     /// One snapshot.

@@ -14,7 +14,7 @@ use thiserror::Error;
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
-use crate::snapshots::codec::snapshots;
+use crate::snapshots::codec::{rewrites, rewrites_record, snapshots};
 use crate::state::{ClusterState, FIRST_REPLICA};
 use crate::wire::{
     LeaseRecord, NodeRecord, PoolRecord, ReplicaRecord, StateRecord, UnknownNumber, VolumeRecord,
@@ -366,6 +366,7 @@ impl From<&Volume> for VolumeRecord {
             snapshots_reported: volume.snapshots_reported,
             headless: volume.headless,
             ancestry: volume.ancestry.as_ref().map(|ancestry| Box::new(ancestry.into())),
+            rewrites: rewrites_record(&volume.rewrites),
         };
         record.set_phase(volume.phase.into());
         record
@@ -400,6 +401,7 @@ impl TryFrom<VolumeRecord> for Volume {
             snapshots_reported: record.snapshots_reported,
             headless: record.headless,
             ancestry: record.ancestry.map(|ancestry| (*ancestry).try_into()).transpose()?,
+            rewrites: rewrites(*record.rewrites.unwrap_or_default())?,
         })
     }
 }

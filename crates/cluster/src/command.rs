@@ -9,7 +9,9 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::records::{LeaseMode, PoolSpace, PoolState};
-use crate::snapshots::{CloneVolume, CreateSnapshot, SnapshotsApplied};
+use crate::snapshots::{
+    CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
+};
 use crate::wire::{CommandKind, CommandRecord};
 
 /// The highest reader version of commands and states that this build understands.
@@ -149,6 +151,9 @@ pub enum Command {
         host: String,
         /// The proposer's wall clock, milliseconds since 1970. For display only.
         at_ms: u64,
+        /// The state's revision when the request arrived. Nothing is granted if a release has come
+        /// since, so a delayed request brings no lease back. `None` = grant unconditionally.
+        seen_revision: Option<u64>,
     },
     /// End a host's lease of a snapshot. Ends nothing if it has none, or one with another epoch.
     ReleaseSnapshotLease {
@@ -158,10 +163,18 @@ pub enum Command {
         host: String,
         /// The lease to end; `None` = whichever the host has.
         epoch: Option<Epoch>,
+        /// The state's revision that the caller saw. A later lease stays, and no earlier request is
+        /// granted afterwards. `None` = release unconditionally.
+        seen_revision: Option<u64>,
     },
     /// Create a volume that begins as a copy of a snapshot or of another volume. Returns the
     /// existing volume if name, source, size and replica count match.
     CloneVolume(CloneVolume),
+    /// Ask a volume's group to write the contents of one of its snapshots again. Takes the place of
+    /// a rollback that is running.
+    RollbackVolume(RollbackVolume),
+    /// Ask a clone's group to copy what it reads from its base. A no-op for any other volume.
+    FlattenVolume(FlattenVolume),
 }
 
 /// See [`Command::RegisterNode`].
@@ -319,6 +332,8 @@ impl Command {
             Command::AcquireSnapshotLease { .. } => "acquire-snapshot-lease",
             Command::ReleaseSnapshotLease { .. } => "release-snapshot-lease",
             Command::CloneVolume(_) => "clone-volume",
+            Command::RollbackVolume(_) => "rollback-volume",
+            Command::FlattenVolume(_) => "flatten-volume",
         }
     }
 
@@ -327,8 +342,18 @@ impl Command {
     /// once the feature level shows that all nodes understand it
     /// ([`crate::ClusterState::check_level`]).
     pub fn min_reader(&self) -> u32 {
+        let own_writes = Feature::OwnWrites.since().reader_version();
         match self {
             Command::RaiseLevel { to, .. } => to.reader_version(),
+            Command::RollbackVolume(_)
+            | Command::FlattenVolume(_)
+            | Command::AcquireSnapshotLease { seen_revision: Some(_), .. }
+            | Command::ReleaseSnapshotLease { seen_revision: Some(_), .. } => own_writes,
+            Command::CreateSnapshot(it) if !it.absent.is_empty() => own_writes,
+            Command::SnapshotsApplied(it) if it.rewrites.is_some() => own_writes,
+            Command::SnapshotsApplied(it) if it.cuts.iter().any(|cut| cut.at_ms.is_some()) => {
+                Feature::CutTimes.since().reader_version()
+            }
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
             Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
                 Feature::Snapshots.since().reader_version()

@@ -70,13 +70,15 @@ impl From<&Command> for CommandKind {
                     volume: volume.as_bytes().into(),
                 })
             }
-            Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
-                acquire_reader_kind(snapshot, host, at_ms)
+            Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision } => {
+                acquire_reader_kind(snapshot, host, at_ms, seen_revision)
             }
-            Command::ReleaseSnapshotLease { snapshot, host, epoch } => {
-                release_reader_kind(snapshot, host, epoch)
+            Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision } => {
+                release_reader_kind(snapshot, host, epoch, seen_revision)
             }
             Command::CloneVolume(it) => CommandKind::CloneVolume(it.into()),
+            Command::RollbackVolume(it) => CommandKind::RollbackVolume(it.into()),
+            Command::FlattenVolume(it) => CommandKind::FlattenVolume(it.into()),
         }
     }
 }
@@ -94,14 +96,26 @@ fn delete_snapshot_kind(snapshot: SnapshotId, force: bool) -> CommandKind {
     CommandKind::DeleteSnapshot(snapshots::DeleteSnapshot { snapshot, force })
 }
 
-fn acquire_reader_kind(snapshot: SnapshotId, host: String, at_ms: u64) -> CommandKind {
+fn acquire_reader_kind(
+    snapshot: SnapshotId,
+    host: String,
+    at_ms: u64,
+    seen_revision: Option<u64>,
+) -> CommandKind {
     let snapshot = snapshot.as_bytes().to_vec();
-    CommandKind::AcquireSnapshotLease(snapshots::AcquireSnapshotLease { snapshot, host, at_ms })
+    let acquire = snapshots::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision };
+    CommandKind::AcquireSnapshotLease(acquire)
 }
 
-fn release_reader_kind(snapshot: SnapshotId, host: String, epoch: Option<Epoch>) -> CommandKind {
+fn release_reader_kind(
+    snapshot: SnapshotId,
+    host: String,
+    epoch: Option<Epoch>,
+    seen_revision: Option<u64>,
+) -> CommandKind {
     let (snapshot, epoch) = (snapshot.as_bytes().to_vec(), Epoch::encode(epoch));
-    CommandKind::ReleaseSnapshotLease(snapshots::ReleaseSnapshotLease { snapshot, host, epoch })
+    let release = snapshots::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision };
+    CommandKind::ReleaseSnapshotLease(release)
 }
 
 impl TryFrom<CommandKind> for Command {
@@ -165,6 +179,12 @@ impl TryFrom<CommandKind> for Command {
             CommandKind::AcquireSnapshotLease(it) => acquire_reader(it)?,
             CommandKind::ReleaseSnapshotLease(it) => release_reader(it)?,
             CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into().map_err(bad_id)?),
+            CommandKind::RollbackVolume(it) => {
+                Command::RollbackVolume(it.try_into().map_err(bad_id)?)
+            }
+            CommandKind::FlattenVolume(it) => {
+                Command::FlattenVolume(it.try_into().map_err(bad_id)?)
+            }
         })
     }
 }
@@ -184,13 +204,18 @@ fn recover(it: &wire::Recover) -> Result<Command, CommandError> {
 }
 
 fn acquire_reader(it: snapshots::AcquireSnapshotLease) -> Result<Command, CommandError> {
-    let snapshot = snapshot_id(&it.snapshot)?;
-    Ok(Command::AcquireSnapshotLease { snapshot, host: it.host, at_ms: it.at_ms })
+    let (snapshot, seen_revision) = (snapshot_id(&it.snapshot)?, it.seen_revision);
+    Ok(Command::AcquireSnapshotLease { snapshot, host: it.host, at_ms: it.at_ms, seen_revision })
 }
 
 fn release_reader(it: snapshots::ReleaseSnapshotLease) -> Result<Command, CommandError> {
     let (snapshot, epoch) = (snapshot_id(&it.snapshot)?, Epoch::new(it.epoch));
-    Ok(Command::ReleaseSnapshotLease { snapshot, host: it.host, epoch })
+    Ok(Command::ReleaseSnapshotLease {
+        snapshot,
+        host: it.host,
+        epoch,
+        seen_revision: it.seen_revision,
+    })
 }
 
 fn start_record((pool, start): (PoolId, PoolStart)) -> wire::StartRecord {

@@ -373,6 +373,12 @@ pub enum Leased {
          `ballastctl volume detach`)"
     )]
     Delete,
+    /// A rollback of the volume.
+    #[error(
+        "a volume in use is not rolled back; stop its users and release its leases first \
+         (`ballastctl volume detach`), or end them with `--force`"
+    )]
+    Rollback,
 }
 
 /// What is wrong with a node's registration.

@@ -54,6 +54,7 @@ impl ClusterState {
             VolumePhase::Deleting => return Err(Refusal::VolumeBeingDeleted { name: name() }),
             VolumePhase::Ready => {}
         }
+        volume.check_not_rolling_back()?;
         if let Some(own) = volume.lease(&host) {
             if (own.mode, own.read_only) == (mode, read_only) {
                 return Ok(as_it_is(volume));

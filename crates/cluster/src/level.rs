@@ -12,7 +12,7 @@ use thiserror::Error;
 
 use crate::command::{Command, NodeBooted, PoolStart};
 use crate::error::Refusal;
-use crate::records::{Pool, PoolState};
+use crate::records::{Pool, PoolState, VolumePhase};
 use crate::state::{ClusterState, Outcome};
 
 /// What a node reports before the level is raised.
@@ -152,6 +152,12 @@ impl ClusterState {
             self.doubt_snapshots();
         }
         self.level = to;
+        if to.has(Feature::OwnWrites) {
+            let deleted = self.volumes().filter(|it| it.phase == VolumePhase::Deleting);
+            for id in deleted.map(|it| it.id).collect::<Vec<_>>() {
+                self.release_base_of_deleted(id);
+            }
+        }
         Ok(Outcome::done(true))
     }
 

@@ -48,7 +48,8 @@ pub use records::{
 };
 pub use reply_codec::ReplyError;
 pub use snapshots::{
-    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Listing, Snapshot, SnapshotContent,
+    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Flatten, FlattenVolume, Listing,
+    Rewrites, RewritesApplied, Rollback, RollbackPhase, RollbackVolume, Snapshot, SnapshotContent,
     SnapshotLease, SnapshotPhase, SnapshotRefusal, Snapshots, SnapshotsApplied, Source, Start,
 };
 pub use state::{ClusterState, Reply};

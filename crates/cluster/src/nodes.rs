@@ -1,6 +1,6 @@
 //! Commands about nodes and pools.
 
-use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 
 use crate::command::RegisterNode;
 use crate::error::Refusal;
@@ -100,7 +100,12 @@ impl ClusterState {
             .copied()
             .collect();
         // Bases come before the clones that rest on them. The sort is stable.
-        lost.sort_by_key(|replica| self.volume_of_group(replica.group_id).map(Volume::depth));
+        if self.level.has(Feature::OwnWrites) {
+            // Flattening upsets the order of depths, but a base is always the older group.
+            lost.sort_by_key(|replica| replica.group_id);
+        } else {
+            lost.sort_by_key(|replica| self.volume_of_group(replica.group_id).map(Volume::depth));
+        }
         for old in lost {
             self.give_new_id(&old, pool);
         }

@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::num::NonZeroU64;
 
-use ballast_block::{Epoch, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
+use ballast_block::{
+    Epoch, GroupId, NodeId, PoolId, ReplicaId, Sequence, ShardId, SnapshotId, VolumeId,
+};
 
-use crate::snapshots::{Ancestry, Base, SnapshotPhase, Snapshots, Start};
+use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 
 /// A storage node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -133,8 +135,8 @@ pub struct Volume {
     pub lease_revision: u64,
     /// Its snapshots.
     pub snapshots: Snapshots,
-    /// Raised by every snapshot that is asked for, deleted or no longer needed, and when it becomes
-    /// headless.
+    /// Raised by every snapshot that is asked for, deleted or no longer needed, by every rollback
+    /// and flatten, and when it becomes headless.
     pub snapshot_revision: u64,
     /// The newest snapshot revision that its group has reported as applied.
     pub snapshots_reported: u64,
@@ -143,6 +145,8 @@ pub struct Volume {
     pub headless: bool,
     /// What it was made from, if it is a clone.
     pub ancestry: Option<Ancestry>,
+    /// Its rollbacks, and whether it is flattened.
+    pub rewrites: Rewrites,
 }
 
 impl Volume {
@@ -151,17 +155,40 @@ impl Volume {
         !self.headless && self.phase != VolumePhase::Deleting
     }
 
-    /// The snapshot that it reads wherever it has not written.
+    /// The snapshot that it, or an older snapshot of it, reads wherever it has not written.
     pub fn base(&self) -> Option<&Base> {
         match &self.ancestry.as_ref()?.start {
             Start::Based(base) => Some(base),
+            Start::Awaited(_) | Start::Blank | Start::Flattened(_) => None,
+        }
+    }
+
+    /// The base that its log begins with. Unlike [`Self::base`], it never changes.
+    pub fn founding_base(&self) -> Option<&Base> {
+        match &self.ancestry.as_ref()?.start {
+            Start::Based(base) | Start::Flattened(base) => Some(base),
             Start::Awaited(_) | Start::Blank => None,
         }
     }
 
-    /// How many bases lie below it.
+    /// How many bases a read of its head may pass through.
     pub fn depth(&self) -> u32 {
-        self.base().map_or(0, |base| base.depth)
+        self.depth_at(Sequence(u64::MAX))
+    }
+
+    /// The same for a snapshot that was cut at `sequence`.
+    pub fn depth_at(&self, sequence: Sequence) -> u32 {
+        let is_flat = self.rewrites.flattened.is_some_and(|from| sequence >= from);
+        self.base().filter(|_| !is_flat).map_or(0, |base| base.depth)
+    }
+
+    /// The snapshots from before it was flattened. They still read its base.
+    pub fn snapshots_on_base(&self) -> impl Iterator<Item = &Snapshot> {
+        let from = self.rewrites.flattened.filter(|_| self.base().is_some());
+        from.into_iter().flat_map(|from| {
+            let is_cut = |phase| matches!(phase, SnapshotPhase::Ready | SnapshotPhase::Deleting);
+            self.snapshots.iter().filter(move |it| is_cut(it.phase) && it.sequence < from)
+        })
     }
 
     /// Whether it is a clone that waits for the cut of its source.

@@ -1,6 +1,7 @@
 //! Whether the encoded state has reached a length, without encoding it.
 
 use crate::records::{Node, Volume};
+use crate::snapshots::Rewrites;
 use crate::state::ClusterState;
 
 /// Upper bounds of the encoded length of each kind of record, in bytes, without its strings and
@@ -12,6 +13,7 @@ const POOL_BYTES: usize = 128;
 const VOLUME_BYTES: usize = 144;
 const LEASE_BYTES: usize = 48;
 const ANCESTRY_BYTES: usize = 256;
+const REWRITES_BYTES: usize = 256;
 /// With its id in the volume's list.
 const REPLICA_BYTES: usize = 64;
 
@@ -41,5 +43,6 @@ fn volume_bytes(volume: &Volume) -> usize {
     let leases = volume.leases.iter().map(|it| LEASE_BYTES + it.host.len() + it.reason.len());
     let ancestry = volume.ancestry.as_ref().map_or(0, |_| ANCESTRY_BYTES);
     let snapshots = volume.snapshots.encoded_bytes();
-    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + ancestry + snapshots
+    let rewrites = if volume.rewrites == Rewrites::default() { 0 } else { REWRITES_BYTES };
+    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + ancestry + snapshots + rewrites
 }

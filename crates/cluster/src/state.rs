@@ -11,7 +11,7 @@ use crate::error::Refusal;
 use crate::leases::are_sound;
 use crate::records::{Node, Pool, Replica, Volume};
 use crate::shared_map::SharedMap;
-use crate::snapshots::Snapshot;
+use crate::snapshots::{Snapshot, rewrites};
 
 /// Volume groups are numbered from 1: 0 is the cluster group.
 pub(crate) const FIRST_GROUP: u64 = 1;
@@ -146,13 +146,15 @@ impl ClusterState {
             Command::DeleteSnapshot { snapshot, force } => self.delete_snapshot(snapshot, force),
             Command::SnapshotsApplied(it) => Ok(self.snapshots_applied(it)),
             Command::DoubtSnapshots { volume } => Ok(self.doubt_snapshots_of(volume)),
-            Command::AcquireSnapshotLease { snapshot, host, at_ms } => {
-                self.acquire_snapshot_lease(snapshot, host, at_ms)
+            Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision } => {
+                self.acquire_snapshot_lease(snapshot, host, at_ms, seen_revision)
             }
-            Command::ReleaseSnapshotLease { snapshot, host, epoch } => {
-                Ok(self.release_snapshot_lease(snapshot, &host, epoch))
+            Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision } => {
+                Ok(self.release_snapshot_lease(snapshot, &host, epoch, seen_revision))
             }
             Command::CloneVolume(it) => self.clone_volume(it),
+            Command::RollbackVolume(it) => rewrites::roll_back(self, &it),
+            Command::FlattenVolume(it) => rewrites::flatten(self, &it),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {

@@ -6,7 +6,7 @@ use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
-use crate::snapshots::{Ancestry, SnapshotRefusal, Snapshots, check_source};
+use crate::snapshots::{Ancestry, Rewrites, SnapshotRefusal, Snapshots, Start, check_source};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::{check_create_volume, check_volume_size};
 
@@ -68,6 +68,7 @@ impl ClusterState {
             snapshots_reported: 0,
             headless: false,
             ancestry,
+            rewrites: Rewrites::default(),
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
@@ -145,6 +146,7 @@ impl ClusterState {
         let volume = self.volumes.get_mut(&id).expect("the caller found it");
         self.names.remove(&volume.name);
         volume.headless = true;
+        volume.rewrites.abandon();
         volume.snapshot_revision += 1;
         // Only a volume that a recovery has brought back can have leases here.
         volume.lease_revision += u64::from(!volume.leases.is_empty());
@@ -174,6 +176,7 @@ impl ClusterState {
             self.names.remove(&volume.name);
         }
         volume.phase = VolumePhase::Deleting;
+        volume.rewrites.abandon();
         for replica in &volume.replicas {
             let replica = self.replicas.get_mut(replica).expect("volumes and replicas agree");
             replica.state = match replica.state {
@@ -183,7 +186,20 @@ impl ClusterState {
             };
         }
         let group_id = volume.group_id;
+        if self.level.has(Feature::OwnWrites) {
+            self.release_base_of_deleted(id);
+        }
         self.drop_if_removed(group_id);
+    }
+
+    /// Lets the base of a clone that is being removed go, without waiting for a node that is down.
+    /// Each pool drops its replica of the clone before that of the base's volume.
+    pub(crate) fn release_base_of_deleted(&mut self, id: VolumeId) {
+        let ancestry = self.volumes.get_mut(&id).and_then(|volume| volume.ancestry.as_mut());
+        let Some(ancestry) = ancestry else { return };
+        if let Some(snapshot) = std::mem::replace(&mut ancestry.start, Start::Blank).held() {
+            self.release_hold(snapshot);
+        }
     }
 
     pub(crate) fn replica_removed(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
@@ -202,9 +218,8 @@ impl ClusterState {
         }
     }
 
-    /// Drops the record of a deleted volume once all its pools have confirmed. Only then is a
-    /// clone's base free to go, so a pool is never asked to drop a replica on which another one
-    /// rests.
+    /// Drops the record of a deleted volume once all its pools have confirmed. Below
+    /// [`Feature::OwnWrites`], a clone holds its base until then.
     pub(crate) fn drop_if_removed(&mut self, group_id: GroupId) {
         let removed = |replica: &Replica| replica.state == ReplicaState::Removed;
         let Some(volume) = self.volume_of_group(group_id) else { return };

@@ -15,7 +15,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -68,6 +68,10 @@ pub enum CommandKind {
     CloneVolume(snapshots::CloneVolume),
     #[prost(message, tag = "38")]
     DoubtSnapshots(snapshots::DoubtSnapshots),
+    #[prost(message, tag = "39")]
+    RollbackVolume(snapshots::RollbackVolume),
+    #[prost(message, tag = "40")]
+    FlattenVolume(snapshots::FlattenVolume),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -369,6 +373,8 @@ pub struct VolumeRecord {
     pub headless: bool,
     #[prost(message, optional, boxed, tag = "18")]
     pub ancestry: Option<Box<snapshots::AncestryRecord>>,
+    #[prost(message, optional, boxed, tag = "19")]
+    pub rewrites: Option<Box<snapshots::RewritesRecord>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -517,6 +523,9 @@ numbers!(RefusalCodeNumber for crate::error::RefusalCode {
 });
 numbers!(SnapshotPhaseNumber for crate::snapshots::SnapshotPhase {
     Cutting = 1, Ready = 2, Deleting = 3, Lost = 4,
+});
+numbers!(RollbackPhaseNumber for crate::snapshots::RollbackPhase {
+    Running = 1, Done = 2, Abandoned = 3,
 });
 numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 

@@ -4,19 +4,19 @@
 use std::collections::BTreeMap;
 
 use crate::common::snapshots::{
-    all_taken, asked, clone_of, cut, delete, delete_volume, read, ready_clone, ready_snapshot,
-    snapshot_of, volume, with_volume,
+    all_taken, asked, clone_of, cut, delete, delete_volume, end_rewrite, flatten, read,
+    ready_clone, ready_snapshot, rollback, snapshot_of, volume, with_rewrites, with_volume,
 };
 use crate::common::{
     acquire, booted, booted_with, cluster_of, cluster_of_shards, create, forced, of_volume,
     on_shard, pool_id, preferring, ready_volume, register, release, report, seen, volume_id,
 };
 use ballast_block::checksum::crc32;
-use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, SnapshotId};
+use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
 use ballast_cluster::{
-    AcquireLease, CloneVolume, ClusterState, Command, CommandError, CutReport, LeaseMode,
-    NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply, SnapshotContent,
-    SnapshotsApplied, Source, StateError,
+    AcquireLease, CloneVolume, ClusterState, Command, CommandError, CreateSnapshot, CutReport,
+    LeaseMode, NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply,
+    RewritesApplied, RollbackVolume, SnapshotContent, SnapshotsApplied, Source, StateError,
 };
 
 const COMMANDS: &str = include_str!("golden/commands-v1.txt");
@@ -29,6 +29,7 @@ const COMMANDS_7: &str = include_str!("golden/commands-v7.txt");
 const COMMANDS_8: &str = include_str!("golden/commands-v8.txt");
 const COMMANDS_9: &str = include_str!("golden/commands-v9.txt");
 const COMMANDS_10: &str = include_str!("golden/commands-v10.txt");
+const COMMANDS_11: &str = include_str!("golden/commands-v11.txt");
 const REPLIES: &str = include_str!("golden/replies-v1.txt");
 const REPLIES_2: &str = include_str!("golden/replies-v2.txt");
 const REPLIES_4: &str = include_str!("golden/replies-v4.txt");
@@ -39,6 +40,7 @@ const STATE_4: &str = include_str!("golden/state-v4.txt");
 const STATE_6: &str = include_str!("golden/state-v6.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
+const STATE_11: &str = include_str!("golden/state-v11.txt");
 
 fn one_of_each() -> Vec<Command> {
     vec![
@@ -224,6 +226,7 @@ fn commands_v8() {
             absent,
             ended: true,
             at_ms: 5,
+            rewrites: None,
         }),
         Command::DoubtSnapshots { volume },
     ];
@@ -235,7 +238,8 @@ fn commands_v8() {
 #[test]
 fn commands_v9() {
     let (host, epoch) = ("n1".to_owned(), Epoch::new(9));
-    let release = Command::ReleaseSnapshotLease { snapshot: SNAPSHOT, host, epoch };
+    let release =
+        Command::ReleaseSnapshotLease { snapshot: SNAPSHOT, host, epoch, seen_revision: None };
     let commands = vec![read(SNAPSHOT, "n1"), release];
     assert!(commands.iter().all(|command| command.min_reader() == 9));
     compare_commands(COMMANDS_9, commands);
@@ -277,6 +281,44 @@ fn state_v10() {
     let state = one_of_each_snapshot();
     let golden: String = STATE_10.lines().collect();
     assert_eq!(state_as_written_now(&golden), hex(&state.encode()));
+    assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
+}
+
+/// Reader version 11: rewrites, the times of cuts, absent nodes, guarded leases of snapshots.
+#[test]
+fn commands_v11() {
+    let Command::CreateSnapshot(plain) = snapshot_of(volume_id(3), "s") else { unreachable!() };
+    let applied = all_taken(&volume(&with_volume(3), 1), 0);
+    let rewrites = Some(RewritesApplied { ended: 4, flattened: Some(Sequence(9)) });
+    let cuts = vec![CutReport { at_ms: Some(77), ..cut(SNAPSHOT, 7, 1 << 30) }];
+    let (snapshot, host, seen_revision) = (SNAPSHOT, || "backup".to_owned(), Some(5));
+    let forced = RollbackVolume { force: true, skip_damaged: true, ..rollback(3, SNAPSHOT, 2) };
+    let commands = vec![
+        Command::RollbackVolume(forced),
+        flatten(3),
+        Command::CreateSnapshot(CreateSnapshot { absent: vec![NodeId(3)], ..plain }),
+        Command::SnapshotsApplied(SnapshotsApplied { rewrites, ..applied.clone() }),
+        Command::SnapshotsApplied(SnapshotsApplied { cuts, ..applied }),
+        Command::AcquireSnapshotLease { snapshot, host: host(), at_ms: 1, seen_revision },
+        Command::ReleaseSnapshotLease { snapshot, host: host(), epoch: None, seen_revision },
+    ];
+    assert!(commands.iter().all(|command| command.min_reader() == 11));
+    compare_commands(COMMANDS_11, commands);
+}
+
+/// A rollback that runs, and clones that are flattened and being flattened.
+#[test]
+fn state_v11() {
+    let mut state = with_rewrites(3);
+    let base = ready_snapshot(&mut state, 1, "base", 7);
+    for id in [2, 3] {
+        ready_clone(&mut state, base, id);
+        state.apply(flatten(id));
+    }
+    end_rewrite(&mut state, 2, 9);
+    state.apply(Command::RollbackVolume(rollback(1, base, 0)));
+    let golden: String = STATE_11.lines().collect();
+    assert_eq!(golden, hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
 }
 

@@ -12,6 +12,8 @@ mod placement;
 mod properties;
 mod recovery;
 mod replies;
+mod restores;
+mod rewrites;
 mod shards;
 mod snapshot_properties;
 mod snapshots;

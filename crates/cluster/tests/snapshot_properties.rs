@@ -3,15 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{Level, SnapshotId, VolumeId};
+use ballast_block::{Level, Sequence, SnapshotId, VolumeId};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
-    SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
+    RewritesApplied, RollbackVolume, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
 };
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-use crate::common::snapshots::{clone_of, cut, delete, read, snapshot_of, with_volume};
+use crate::common::snapshots::{
+    clone_of, cut, delete, flatten, read, rise, rollback, snapshot_of, with_volume,
+};
 use crate::common::{CREATED_AT_MS, MIB, booted_with, create, pool_id};
 
 #[derive(Clone, Copy, Debug)]
@@ -34,6 +36,11 @@ enum Step {
     LosePool,
     StartPool,
     ReplicasLeft,
+    /// These three do nothing until the level has risen.
+    Rollback,
+    Flatten,
+    EndRewrite,
+    Rise,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -55,6 +62,10 @@ fn step() -> impl Strategy<Value = Step> {
         (LosePool, 1),
         (StartPool, 1),
         (ReplicasLeft, 1),
+        (Rollback, 3),
+        (Flatten, 4),
+        (EndRewrite, 5),
+        (Rise, 2),
     ];
     let steps = weights.into_iter().flat_map(|(step, weight)| std::iter::repeat_n(step, weight));
     prop::sample::select(steps.collect::<Vec<_>>())
@@ -66,6 +77,10 @@ struct Group {
     writes: u64,
     revision: u64,
     cuts: BTreeMap<SnapshotId, CutReport>,
+    /// The number of its last rewrite, and whether that is a flatten; whether it has ended.
+    rewrite: (u64, bool),
+    has_ended: bool,
+    flattened: Option<Sequence>,
 }
 
 struct World {
@@ -106,12 +121,17 @@ impl World {
         for volume in self.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
             let mut cuts = self.groups.get(&volume.id).into_iter().flat_map(|it| it.cuts.keys());
             assert!(cuts.all(|id| volume.snapshots.get(*id).is_some()), "nobody would delete it");
+            let Some(group) = self.groups.get(&volume.id) else { continue };
+            if volume.founding_base().is_some() && volume.held().is_none() {
+                let from = group.flattened.expect("its head reads the base");
+                assert!(group.cuts.values().all(|it| it.sequence >= from), "a snapshot reads it");
+            }
         }
     }
 
     fn commit(&mut self, volume: &Volume) -> Option<SnapshotsApplied> {
         let group = self.groups.entry(volume.id).or_default();
-        let sequence = group.writes + u64::from(volume.base().is_some());
+        let sequence = group.writes + u64::from(volume.founding_base().is_some());
         if volume.phase != VolumePhase::Ready {
             return None;
         }
@@ -130,6 +150,12 @@ impl World {
             }
             cuts.push(group.cuts[&open.id].clone());
         }
+        if let Some(number) = volume.rewrites.open().filter(|it| *it > group.rewrite.0) {
+            group.rewrite = (number, volume.rewrites.rolling_back().is_none());
+            group.has_ended = false;
+        }
+        let ended = if group.has_ended { group.rewrite.0 } else { 0 };
+        let rewrites = RewritesApplied { ended, flattened: group.flattened };
         let (revision, ended) = (group.revision, volume.headless);
         Some(SnapshotsApplied {
             volume: volume.id,
@@ -137,6 +163,7 @@ impl World {
             cuts,
             absent,
             ended,
+            rewrites: (self.state.level() >= Level(6)).then_some(rewrites),
             at_ms: CREATED_AT_MS,
         })
     }
@@ -164,7 +191,12 @@ impl World {
         if let (Reply::Replacing { member }, true) = (self.apply(replace), restart) {
             let Command::NodeBooted(it) = booted_with(old.node.0, 0, 1, 1, 1 << 30) else { return };
             let (pool, member) = (pool_id(self.number), Some(member));
-            self.apply(Command::NodeBooted(NodeBooted { pool, member, level: Level(5), ..it }));
+            self.apply(Command::NodeBooted(NodeBooted {
+                pool,
+                member,
+                level: self.state.level(),
+                ..it
+            }));
         }
     }
 
@@ -181,6 +213,13 @@ impl World {
             Step::Resize => {
                 Command::ResizeVolume { volume: volume.id, size_bytes: volume.size_bytes + MIB }
             }
+            Step::Rollback | Step::Flatten if self.state.level() < Level(6) => return None,
+            Step::Rollback => {
+                let (owner, to) = self.state.snapshot(snapshot?)?;
+                let plain = rollback(0, to.id, owner.rewrites.rollbacks());
+                Command::RollbackVolume(RollbackVolume { volume: owner.id, ..plain })
+            }
+            Step::Flatten => flatten(volume.id.as_bytes()[0]),
             Step::Read => read(snapshot?, "h"),
             Step::DeleteSnapshot => delete(snapshot?),
             Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
@@ -214,6 +253,14 @@ impl World {
                     self.apply(Command::SnapshotsApplied(report));
                 }
             }
+            Step::EndRewrite => {
+                let group = self.groups.entry(volume.id).or_default();
+                if !std::mem::replace(&mut group.has_ended, true) && group.rewrite.1 {
+                    group.writes += 1;
+                    group.flattened.get_or_insert(Sequence(group.writes + 1));
+                }
+            }
+            Step::Rise if self.state.level() < Level(6) => rise(&mut self.state, Level(6)),
             Step::Reconcile => self.reconcile(volume),
             Step::LosePool => self.replace_pool(pick, false),
             Step::StartPool => self.replace_pool(pick, true),
@@ -230,7 +277,9 @@ impl World {
         };
         let volumes = self.state.volumes().map(|it| Command::DeleteVolume { volume: it.id });
         let mut commands: Vec<Command> = volumes.chain(self.state.snapshots().map(force)).collect();
-        if snapshots_first {
+        // A snapshot that a rollback reads is deleted only after its volume.
+        let rolls_back = self.state.volumes().any(|it| it.rewrites.rolling_back().is_some());
+        if snapshots_first && !rolls_back {
             commands.reverse();
         }
         for command in commands {

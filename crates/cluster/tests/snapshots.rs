@@ -113,8 +113,12 @@ fn readers_keep_a_snapshot_and_nothing_else() {
     assert_eq!(asked(checked(&mut state, read(id, "backup"))).leases[0], lease);
     assert!(refusal_of(&mut state, read(id, "a b")).starts_with("InvalidArgument"));
 
-    let release =
-        |epoch| Command::ReleaseSnapshotLease { snapshot: id, host: "backup".to_owned(), epoch };
+    let release = |epoch| Command::ReleaseSnapshotLease {
+        snapshot: id,
+        host: "backup".to_owned(),
+        epoch,
+        seen_revision: None,
+    };
     checked(&mut state, release(before.last_epoch));
     assert!(refusal_of(&mut state, delete(id)).contains("leased to host \"backup\""));
     checked(&mut state, release(Some(lease.epoch)));

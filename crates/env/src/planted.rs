@@ -55,6 +55,18 @@ pub enum PlantedBug {
     TrimShowsBase,
     /// A clone's replica takes a base that is not on its pool for an empty one.
     MissingBaseIsEmpty,
+    /// Hosts attach and read while their volume is being rolled back.
+    ServedHalfWay,
+    /// A rollback leaves the blocks that were written over a hole of its snapshot.
+    NewBlocksStay,
+    /// A write of a rollback is applied although another one has taken its place.
+    ReplacedRewriteGoesOn,
+    /// A rollback begins anew whenever the cluster group names it.
+    RolledBackTwice,
+    /// A flatten's copy is applied although a host has written those blocks since the look-up.
+    CopyOverHost,
+    /// Snapshots from before a flatten no longer read the base.
+    OlderSnapshotsFlattened,
     /// A fenced NVMe path attaches again, and runs its writes under the new generation.
     PathReopened,
     /// A slow NVMe command is answered with a path error, and goes on.

@@ -53,6 +53,13 @@ impl<I: PageIo + FreedSink + 'static> ExtentMap<I> {
         }
     }
 
+    /// The first block from `from` on whose MiB may have a write or trim after `since`. Reads no
+    /// page. What the map has lost looks unchanged.
+    pub fn next_changed(&self, from: u64, since: Sequence) -> Option<u64> {
+        let range = self.state.borrow().next_changed(range_of(from), since.0)?;
+        Some(from.max(u64::from(range) * RANGE_BLOCKS))
+    }
+
     /// Returns the versions of a pin that are newer than `since`, starting at `from`, up to about
     /// `max_blocks`. Applying all runs, in any order, to a map at `since` that knows the pin's
     /// snapshots yields what the pin shows, and those snapshots.

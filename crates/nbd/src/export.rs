@@ -266,6 +266,9 @@ pub enum OpenExportError {
         /// Human-readable list of the replicas' nodes that this node has no link to; may be empty.
         unreachable: String,
     },
+    /// The volume is being rolled back to a snapshot.
+    #[error("it is being rolled back to a snapshot; try again when that is done")]
+    RollingBack,
     /// This node can't serve the volume; others may.
     #[error("{why}; use another node")]
     NotServedHere {

@@ -128,6 +128,7 @@ impl Node {
         let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*self.modules;
         self.spawn(groups.clone().run_reconcile());
         self.spawn(groups.clone().run_snapshots());
+        self.spawn(crate::groups::run_flattening(groups.clone()));
         self.spawn(space.clone().run_reports());
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());

@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
     AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
-    SleepV1, answer_about_log, serve_append_stream,
+    SleepV1, answer_about_log, rewrite_cost, serve_append_stream,
 };
 use crate::modules::Modules;
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
@@ -155,6 +155,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
         Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
         Tag::SnapshotBytes => message(&groups.snapshot_bytes_here(id)?),
+        Tag::RewriteCost => message(&rewrite_cost::answer(groups, id, decode(body)?).await),
         Tag::Forgotten | Tag::LogEnd => {
             message(&answer_about_log(&group()?, tag, decode(body)?).await?)
         }

@@ -11,7 +11,7 @@ use crate::content::Content;
 #[derive(Clone, PartialEq, Message)]
 pub struct VolumeCommandV1 {
     /// The command. A replica halts at an unknown one and never skips it.
-    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7, 8")]
+    #[prost(oneof = "VolumeCommand", tags = "1, 2, 3, 4, 7, 8, 9")]
     pub command: Option<VolumeCommand>,
 }
 
@@ -36,10 +36,35 @@ pub enum VolumeCommand {
     /// Adopts a revision of the volume's snapshots. Needs `Feature::History`.
     #[prost(message, tag = "8")]
     SetSnapshots(SetSnapshotsV1),
+    /// Ends a rollback or flatten, all of whose writes are applied. Needs `Feature::OwnWrites`.
+    #[prost(message, tag = "9")]
+    EndRewrite(EndRewriteV1),
+}
+
+/// Asks for a rollback or a flatten.
+#[derive(Clone, PartialEq, Message)]
+pub struct RewriteV1 {
+    /// The snapshot revision that asked for it. A volume begins each number once.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The id of the snapshot to roll back to; none for a flatten.
+    #[prost(bytes = "vec", optional, tag = "2")]
+    pub back_to: Option<Vec<u8>>,
+    /// Leave zeroes in place of blocks that no replica can read.
+    #[prost(bool, tag = "3")]
+    pub skip_damaged: bool,
+}
+
+/// Ends a rollback or a flatten.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct EndRewriteV1 {
+    /// Its number. The command changes nothing if another one has taken its place.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
 }
 
 /// Everything that the cluster group has decided about the volume's snapshots, and that the volume
-/// is not known to have done. Apply cuts, then deletes, then ends.
+/// is not known to have done. Apply cuts, then deletes, then ends or begins the rewrite.
 #[derive(Clone, PartialEq, Message)]
 pub struct SetSnapshotsV1 {
     /// The snapshot revision. The volume adopts it only if it is newer than its own.
@@ -51,16 +76,23 @@ pub struct SetSnapshotsV1 {
     /// The ids of snapshots to delete.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub(crate) delete: Vec<Vec<u8>>,
-    /// The volume is deleted, and only its snapshots stay. Tag 4 is reserved for rollbacks.
+    /// The rollback or flatten that is open. Needs `Feature::OwnWrites`.
+    #[prost(message, optional, tag = "4")]
+    pub rewrite: Option<RewriteV1>,
+    /// The volume is deleted, and only its snapshots stay.
     #[prost(bool, tag = "5")]
     pub end: bool,
+    /// The leader's wall clock, milliseconds since 1970: the time of the cuts. Needs
+    /// `Feature::CutTimes`.
+    #[prost(uint64, optional, tag = "6")]
+    pub at_ms: Option<u64>,
 }
 
 impl SetSnapshotsV1 {
     /// The command that does all of this under `revision`.
     pub fn new(revision: u64, cut: &[SnapshotId], delete: &[SnapshotId], end: bool) -> Self {
         let bytes = |ids: &[SnapshotId]| ids.iter().map(|id| id.as_bytes().into()).collect();
-        Self { revision, cut: bytes(cut), delete: bytes(delete), end }
+        Self { revision, cut: bytes(cut), delete: bytes(delete), end, ..Self::default() }
     }
 }
 
@@ -163,6 +195,8 @@ pub enum Refusal {
     Shrinks = 4,
     /// The volume holds something that the new content would destroy or contradict.
     ContentConflict = 5,
+    /// The volume is being rolled back.
+    RollingBack = 6,
 }
 
 /// The result of applying a control command. It passes through openraft as bytes, and never leaves

@@ -22,6 +22,8 @@ pub mod raft_snapshot;
 pub mod read;
 pub mod read_gate;
 pub mod retention;
+pub mod rewrite;
+pub mod rewrites;
 pub mod snapshots;
 pub mod split;
 mod stages;

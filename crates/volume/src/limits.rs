@@ -39,6 +39,21 @@ pub const BATCHING_FREE_WRITES_MIN: u32 = 32;
 /// of their time.
 pub const BATCHING_FREE_WRITES_MAX: u32 = 4096;
 
+/// Writes and trims of hosts that a volume's state remembers during a flatten, at most 16 bytes
+/// each. A copy that more of them have overtaken is refused and made again. More than a host has in
+/// flight.
+pub const FLATTEN_RECENT_WRITES_MAX: usize = 1024;
+
+/// MiB of a volume that a rollback works on at a time. Somebody waits for it, so it writes as a
+/// busy host does; [`GROUP_INFLIGHT_BYTES_MAX`] bounds its payload.
+pub const ROLLBACK_WINDOWS_MAX: usize = 64;
+
+/// The same for a flatten, which leaves most of the pool's speed to the hosts.
+pub const FLATTEN_WINDOWS_MAX: usize = 4;
+
+/// Writes in flight for one of those MiB, whose changed blocks may be scattered.
+pub const WINDOW_WRITES_MAX: usize = 8;
+
 // The list of requests applied ahead must fit one record, with the rest of a volume's state.
 const _: () = assert!(
     (APPLIED_AHEAD_MAX + GROUP_INFLIGHT_BYTES_MAX / BLOCK_SIZE) * 6 <= TRANSFER_BYTES_MAX * 7 / 8

@@ -74,6 +74,11 @@ pub trait Machine: 'static {
 
     /// The group's write counter.
     fn sequence(&self) -> Sequence;
+
+    /// The sequence from which on a clone reads no base.
+    fn flattened(&self) -> Option<Sequence> {
+        None
+    }
 }
 
 /// openraft's state machine of one replica.
@@ -99,6 +104,7 @@ impl StateMachine {
     ) -> Result<Self, DecodeStateError> {
         // Not the checkpoint's state: a start that failed may have applied entries beyond it.
         machine.borrow_mut().restore(&replica.applied_state())?;
+        replica.set_flattened(machine.borrow().flattened());
         applied.send_replace(replica.applied());
         let source = machine.clone();
         replica.set_state_source(Rc::new(move || source.borrow().encode()));
@@ -147,6 +153,7 @@ impl StateMachine {
             }
             (Decision::Nothing(reply), _) => {
                 self.replica.apply_other(id, None, None);
+                self.replica.set_flattened(self.machine.borrow().flattened());
                 Ok(reply)
             }
             (Decision::Halt(reason), _) => {
@@ -215,6 +222,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         };
         resync.install(install).await.map_err(io::Error::other)?;
         self.machine.borrow_mut().restore(&state).map_err(io::Error::other)?;
+        self.replica.set_flattened(self.machine.borrow().flattened());
         self.applied.send_replace(Some(applied));
         self.controlled.send_replace(());
         Ok(())

@@ -33,8 +33,9 @@ impl VolumeGroup {
         let group = &self.inner.group;
         let start = group.env().now();
         self.read_barrier(origin).await?;
+        let before = self.check_head()?;
         let parts = self.read_stored(None, blocks).await?;
-        self.check_head()?;
+        self.check_same_head(before)?;
         stages::note(&self.inner.stages.read, start, group.env().now());
         let (parts, crcs) = cut(parts, range, blocks);
         Ok(OperationReply::Data(parts, crcs))
@@ -47,8 +48,9 @@ impl VolumeGroup {
     ) -> Result<OperationReply, ExecuteError> {
         self.check_end(Some(range.end())).await?;
         self.read_barrier(origin).await?;
+        let before = self.check_head()?;
         let runs = self.inner.group.replica().allocation(range).await;
-        self.check_head()?;
+        self.check_same_head(before)?;
         Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
     }
 
@@ -128,10 +130,20 @@ impl VolumeGroup {
         Ok(())
     }
 
-    /// Checks that the volume has not ended, which unmaps its head. Call it after the look-up: the
-    /// end may be applied while that waits for a page.
-    fn check_head(&self) -> Result<(), ExecuteError> {
-        if self.state().snapshots().has_ended() { Err(IoError::Fenced.into()) } else { Ok(()) }
+    /// Checks that the volume has not ended, which unmaps its head, and is not being rolled back.
+    /// Returns the number of its last rollback.
+    fn check_head(&self) -> Result<u64, ExecuteError> {
+        let state = self.state();
+        if state.snapshots().has_ended() || state.is_rolling_back() {
+            return Err(IoError::Fenced.into());
+        }
+        Ok(state.rewrites().last_rollback())
+    }
+
+    /// The same after a look-up: while that waits for a page, the end or a whole rollback may be
+    /// applied.
+    fn check_same_head(&self, before: u64) -> Result<(), ExecuteError> {
+        if self.check_head()? == before { Ok(()) } else { Err(IoError::Fenced.into()) }
     }
 
     /// Reads one block for a merge. The caller has passed the gate and holds the lock.
@@ -145,14 +157,15 @@ impl VolumeGroup {
     }
 
     /// Reads the head, or a snapshot.
-    async fn read_stored(
+    pub(crate) async fn read_stored(
         &self,
         snapshot: Option<SnapshotId>,
         range: BlockRange,
     ) -> Result<Vec<StoredPart>, ExecuteError> {
         let replica = self.inner.group.replica();
-        // A round repairs one replica, and a clone reads through several.
-        let bases = if self.inner.is_clone { CLONE_DEPTH_MAX } else { 0 };
+        // A round repairs one replica, and a clone reads through several: at most twice as many as
+        // make it flatten.
+        let bases = if self.inner.is_clone { 2 * CLONE_DEPTH_MAX } else { 0 };
         for _ in 0..REPAIR_ROUNDS_MAX + bases {
             let read = match snapshot {
                 None => replica.read(range).await,
@@ -194,7 +207,7 @@ impl VolumeGroup {
         })
     }
 
-    fn unreadable(&self, error: ReadError) -> ExecuteError {
+    pub(crate) fn unreadable(&self, error: ReadError) -> ExecuteError {
         match error {
             ReadError::Pool(_) | ReadError::Dropped(_) => ExecuteError::Stopped,
             // Another replica has it, or this one will.

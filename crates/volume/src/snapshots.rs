@@ -22,6 +22,8 @@ pub struct Cut {
     pub size: u64,
     /// What it held.
     pub content: Content,
+    /// When, milliseconds since 1970 by its leader's wall clock, if that was noted.
+    pub at_ms: Option<u64>,
 }
 
 /// The snapshots that a volume's group has.
@@ -53,9 +55,12 @@ struct CutV1 {
     size: u64,
     #[prost(message, required, tag = "4")]
     content: SetContentV1,
+    /// Since version 5 of the state.
+    #[prost(uint64, optional, tag = "5")]
+    at_ms: Option<u64>,
 }
 
-fn id_of(bytes: &[u8]) -> Option<SnapshotId> {
+pub(crate) fn id_of(bytes: &[u8]) -> Option<SnapshotId> {
     bytes.try_into().ok().map(SnapshotId::from_bytes)
 }
 
@@ -82,12 +87,22 @@ impl Snapshots {
 
     /// Carries out a command on a volume that is as `now` says, whatever the command's revision.
     /// Returns what has changed; `None` if an id is malformed, and then nothing has.
-    pub(crate) fn set(&mut self, command: &SetSnapshotsV1, now: &Cut) -> Option<SnapshotChange> {
+    pub(crate) fn set(
+        &mut self,
+        command: &SetSnapshotsV1,
+        now: &Cut,
+        rolling_back_to: Option<SnapshotId>,
+    ) -> Option<SnapshotChange> {
         let ids = |all: &[Vec<u8>]| all.iter().map(|id| id_of(id)).collect::<Option<Vec<_>>>();
         let (mut cut, mut delete) = (ids(&command.cut)?, ids(&command.delete)?);
         self.revision = self.revision.max(command.revision);
         // After the end there is nothing left to cut: a snapshot would be empty.
         cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
+        if let Some(target) = rolling_back_to {
+            // The cluster group asks for neither, unless a recovery has hidden the rollback from it.
+            cut.clear();
+            delete.retain(|id| *id != target || command.end);
+        }
         self.snapshots.extend(cut.iter().map(|&id| (id, now.clone())));
         delete.retain(|id| self.snapshots.remove(id).is_some());
         let ends = command.end && !std::mem::replace(&mut self.has_ended, true);
@@ -101,6 +116,7 @@ impl Snapshots {
             sequence: cut.sequence.0,
             size: cut.size,
             content: SetContentV1::of(&cut.content),
+            at_ms: cut.at_ms,
         };
         let (revision, has_ended) = (self.revision, self.has_ended);
         let snapshots = self.iter().map(stored).collect();
@@ -110,7 +126,8 @@ impl Snapshots {
     pub(crate) fn from_state(state: &SnapshotsV1) -> Option<Self> {
         let cut = |stored: &CutV1| {
             let content = Content::from_kind(stored.content.kind, &stored.content.fs_type)?;
-            let cut = Cut { sequence: Sequence(stored.sequence), size: stored.size, content };
+            let (sequence, size, at_ms) = (Sequence(stored.sequence), stored.size, stored.at_ms);
+            let cut = Cut { sequence, size, content, at_ms };
             Some((id_of(&stored.id)?, cut))
         };
         let snapshots = state.snapshots.iter().map(cut).collect::<Option<_>>()?;

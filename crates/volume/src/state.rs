@@ -6,8 +6,11 @@
 //! Step 7 of a write. Before: `crates/volume/src/machine.rs`. After:
 //! `raft-store/src/replica/apply.rs`.
 
+use std::ops::Range;
+
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{AttachmentId, Epoch, Generation, NodeId, Sequence};
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::entry::{Body, Command, Origin};
 use ballast_raft_store::pool::ReplicaDescriptor;
 use ballast_raft_store::replica::SnapshotChange;
@@ -16,18 +19,28 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::command::{
-    AttachV1, ControlReply, DetachV1, Refusal, ResizeV1, SetContentCommandV1, SetContentV1,
-    SetLeasesV1, SetSnapshotsV1, VolumeCommand, VolumeCommandV1, Writer,
+    AttachV1, ControlReply, DetachV1, EndRewriteV1, Refusal, ResizeV1, SetContentCommandV1,
+    SetContentV1, SetLeasesV1, SetSnapshotsV1, VolumeCommand, VolumeCommandV1, Writer,
 };
 use crate::content::{Author, Content, ContentRecord, ContentV1};
 use crate::leases::{LeaseTable, LeaseTableV1};
 use crate::machine::{Decision, DecodeStateError, Machine};
+use crate::rewrites::{OWN, Rewrite, Rewrites, RewritesV1};
 use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
 
-/// A state with snapshots is written as version 4, one that names a formatter as version 3, any
-/// other as version 2.
-const STATE_VERSION: u32 = 4;
+/// A state with rewrites or the times of cuts is written as version 5, one with snapshots as version
+/// 4, one that names a formatter as version 3, any other as version 2.
+const STATE_VERSION: u32 = 5;
+
+/// The planted bugs that change what apply decides.
+pub(crate) const PLANTED: [PlantedBug; 5] = [
+    PlantedBug::StaleCut,
+    PlantedBug::ServedHalfWay,
+    PlantedBug::ReplacedRewriteGoesOn,
+    PlantedBug::RolledBackTwice,
+    PlantedBug::CopyOverHost,
+];
 
 #[derive(Clone, PartialEq, Message)]
 struct StateV1 {
@@ -48,6 +61,8 @@ struct StateV1 {
     content: Option<ContentV1>,
     #[prost(message, optional, tag = "9")]
     snapshots: Option<SnapshotsV1>,
+    #[prost(message, optional, tag = "10")]
+    rewrites: Option<RewritesV1>,
 }
 
 /// The state that a volume is created with, kept in each replica's descriptor.
@@ -82,8 +97,9 @@ pub struct VolumeState {
     leases: LeaseTable,
     content: ContentRecord,
     snapshots: Snapshots,
-    /// [`ballast_env::planted::PlantedBug::StaleCut`].
-    pub(crate) takes_stale_snapshots: bool,
+    rewrites: Rewrites,
+    /// One of [`PLANTED`], in the simulator.
+    pub(crate) planted: Option<PlantedBug>,
 }
 
 impl VolumeState {
@@ -119,7 +135,8 @@ impl VolumeState {
             leases: LeaseTable::default(),
             content: birth.content.clone(),
             snapshots: Snapshots::default(),
-            takes_stale_snapshots: false,
+            rewrites: Rewrites::default(),
+            planted: None,
             birth,
         }
     }
@@ -127,6 +144,16 @@ impl VolumeState {
     /// The volume's snapshots.
     pub fn snapshots(&self) -> &Snapshots {
         &self.snapshots
+    }
+
+    /// The volume's rollbacks and flattens.
+    pub fn rewrites(&self) -> &Rewrites {
+        &self.rewrites
+    }
+
+    /// Whether the head is a mixture of two moments, which no host may see.
+    pub fn is_rolling_back(&self) -> bool {
+        self.rewrites.rolling_back_to().is_some() && self.planted != Some(PlantedBug::ServedHalfWay)
     }
 
     /// The volume's size in bytes.
@@ -185,12 +212,17 @@ impl VolumeState {
         self.sequence != Sequence(0)
     }
 
-    fn admit_write(&mut self, origin: &Origin, end_block: u64) -> Result<(), Rejection> {
+    fn admit_write(&mut self, origin: &Origin, blocks: Range<u64>) -> Result<(), Rejection> {
+        if origin.attachment == OWN && self.rewrites.admits(origin, &blocks, self.planted) {
+            return Ok(());
+        }
         self.writers.check(origin, &self.leases)?;
-        if end_block > self.size.div_ceil(BLOCK_SIZE_U64) {
+        if blocks.end > self.size.div_ceil(BLOCK_SIZE_U64) {
             return Err(Rejection::OutsideVolume);
         }
         self.writers.note(origin);
+        self.content.note_write(Author::under(origin.epoch));
+        self.rewrites.note_host(blocks);
         Ok(())
     }
 
@@ -201,6 +233,10 @@ impl VolumeState {
             VolumeCommand::SetSnapshots(snapshots) => {
                 let change = self.set_snapshots(&snapshots)?;
                 return Some((self.reply(Ok(())), Some(change)));
+            }
+            VolumeCommand::EndRewrite(EndRewriteV1 { number }) => {
+                self.end_rewrite(number);
+                self.reply(Ok(()))
             }
             VolumeCommand::Attach(attach) => match self.attach(&attach) {
                 Ok(generation) => ControlReply { generation: generation.0, ..self.reply(Ok(())) },
@@ -230,18 +266,52 @@ impl VolumeState {
 
     /// A command of an older revision has arrived late, and changes nothing.
     fn set_snapshots(&mut self, command: &SetSnapshotsV1) -> Option<SnapshotChange> {
-        if command.revision <= self.snapshots.revision() && !self.takes_stale_snapshots {
+        let takes_stale = self.planted == Some(PlantedBug::StaleCut);
+        if command.revision <= self.snapshots.revision() && !takes_stale {
             return Some(SnapshotChange::default());
         }
+        let rewrite = match &command.rewrite {
+            Some(asked) => Some(Rewrite::of(asked, self.sequence)?),
+            None => None,
+        };
         let content = self.content.content().clone();
-        let now = Cut { sequence: self.sequence, size: self.size, content };
-        let change = self.snapshots.set(command, &now)?;
+        let now = Cut { sequence: self.sequence, size: self.size, content, at_ms: command.at_ms };
+        let change = self.snapshots.set(command, &now, self.rewrites.rolling_back_to())?;
         if let Some(sequence) = change.end {
             // Nothing may be written any more: no one would ever free it.
             self.sequence = sequence;
             self.writers = Writers::default();
+            self.rewrites.stop();
+        }
+        let takes_again = self.planted == Some(PlantedBug::RolledBackTwice);
+        if let Some(rewrite) = rewrite.filter(|it| self.rewrites.is_new(it) || takes_again) {
+            self.begin_rewrite(rewrite);
         }
         Some(change)
+    }
+
+    /// Only after a recovery can the cluster group ask for what the volume can't do. Such a rewrite
+    /// ends at once, but never takes the place of a rollback: that would leave a mixture.
+    fn begin_rewrite(&mut self, rewrite: Rewrite) {
+        let is_possible = !self.snapshots.has_ended()
+            && match rewrite.target() {
+                Some(to) => self.snapshots.get(to).is_some(),
+                None => self.rewrites.rolling_back_to().is_none(),
+            };
+        if !is_possible {
+            return self.rewrites.pass_over(&rewrite);
+        }
+        if rewrite.target().is_some() {
+            self.writers = Writers::default();
+        }
+        self.rewrites.begin(rewrite);
+    }
+
+    fn end_rewrite(&mut self, number: u64) {
+        let target = self.rewrites.end(number, self.sequence).and_then(|it| it.target());
+        if let Some(cut) = target.and_then(|to| self.snapshots.get(to)) {
+            self.content = ContentRecord::inherited(cut.content.clone());
+        }
     }
 
     fn reply(&self, outcome: Result<(), Refusal>) -> ControlReply {
@@ -263,6 +333,9 @@ impl VolumeState {
         let epoch = Epoch::new(ask.epoch);
         if self.snapshots.has_ended() {
             return Err(Refusal::NotLeased);
+        }
+        if self.is_rolling_back() {
+            return Err(Refusal::RollingBack);
         }
         if !self.leases.lets_write(epoch) {
             return Err(if epoch.is_none() { Refusal::Leased } else { Refusal::NotLeased });
@@ -321,7 +394,7 @@ fn unknown_content() -> DecodeStateError {
 
 impl Machine for VolumeState {
     fn decide(&mut self, command: &Command) -> Decision {
-        let end_block = match &command.body {
+        let blocks = match &command.body {
             Body::Control(bytes) => {
                 let Some((reply, change)) = self.control(bytes) else {
                     return Decision::Halt("unknown volume command: upgrade this node".into());
@@ -333,13 +406,12 @@ impl Machine for VolumeState {
                     None => Decision::Nothing(reply),
                 };
             }
-            Body::Write { range, .. } => range.end(),
-            Body::Trim { start, count } => start + count,
+            Body::Write { range, .. } => range.start..range.end(),
+            Body::Trim { start, count } => *start..start + count,
         };
-        if let Err(rejection) = self.admit_write(&command.origin, end_block) {
+        if let Err(rejection) = self.admit_write(&command.origin, blocks) {
             return Decision::Nothing(ApplyReply::Rejected(rejection));
         }
-        self.content.note_write(Author::under(command.origin.epoch));
         let sequence = self.next_sequence();
         match command.body {
             Body::Write { .. } => Decision::Write { sequence },
@@ -348,10 +420,12 @@ impl Machine for VolumeState {
     }
 
     fn encode(&self) -> Bytes {
-        let snapshots = self.snapshots.to_state();
+        let (snapshots, rewrites) = (self.snapshots.to_state(), self.rewrites.to_state());
+        let has_times = self.snapshots.iter().any(|(_, cut)| cut.at_ms.is_some());
         let state = StateV1 {
             version: match (&snapshots, self.content.is_bound()) {
-                (Some(_), _) => STATE_VERSION,
+                _ if has_times || rewrites.is_some() => STATE_VERSION,
+                (Some(_), _) => 4,
                 (None, true) => 3,
                 (None, false) => 2,
             },
@@ -362,16 +436,14 @@ impl Machine for VolumeState {
             leases: Some(self.leases.to_state()),
             content: Some(self.content.to_state()),
             snapshots,
+            rewrites,
         };
         state.encode_to_vec().into()
     }
 
     fn restore(&mut self, state: &[u8]) -> Result<(), DecodeStateError> {
         if state.is_empty() {
-            *self = Self {
-                takes_stale_snapshots: self.takes_stale_snapshots,
-                ..Self::born(self.birth.clone())
-            };
+            *self = Self { planted: self.planted, ..Self::born(self.birth.clone()) };
             return Ok(());
         }
         let state = StateV1::decode(state).map_err(|error| DecodeStateError(error.to_string()))?;
@@ -390,6 +462,10 @@ impl Machine for VolumeState {
             None => Snapshots::default(),
             Some(snapshots) => Snapshots::from_state(snapshots).ok_or_else(unknown_content)?,
         };
+        self.rewrites = match &state.rewrites {
+            None => Rewrites::default(),
+            Some(rewrites) => Rewrites::from_state(rewrites).ok_or_else(unknown_content)?,
+        };
         self.sequence = Sequence(state.sequence);
         self.size = state.size;
         self.generation = Generation(state.generation);
@@ -401,6 +477,10 @@ impl Machine for VolumeState {
 
     fn sequence(&self) -> Sequence {
         self.sequence
+    }
+
+    fn flattened(&self) -> Option<Sequence> {
+        self.rewrites.flattened()
     }
 }
 

@@ -6,14 +6,13 @@
 //! Before: `crates/node/src/hosts/client.rs`, or `crates/node/src/hosts/mod.rs` for an operation
 //! from another node. After: `crates/volume/src/write.rs` or `crates/volume/src/read.rs`.
 
-use std::cell::{OnceCell, Ref, RefCell};
+use std::cell::{Cell, OnceCell, Ref, RefCell};
 use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
 use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload};
 use ballast_env::Env;
-use ballast_env::planted::PlantedBug;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
@@ -32,9 +31,10 @@ use crate::intake::Intake;
 use crate::locks::RangeLocks;
 use crate::raft_snapshot::{Checkpoint, GroupSnapshot};
 use crate::read_gate::GateShut;
+use crate::rewrite::Progress;
 use crate::split::Operation;
 use crate::stages::Stages;
-use crate::state::{FoundingV1, VolumeState};
+use crate::state::{FoundingV1, PLANTED, VolumeState};
 
 /// The services that a volume group needs from its node.
 pub trait NodeServices: 'static {
@@ -154,6 +154,8 @@ pub(crate) struct Inner {
     founding: FoundingV1,
     /// Whether the volume reads through to a base.
     pub(crate) is_clone: bool,
+    /// Set while this member runs a rollback or a flatten.
+    pub(crate) progress: Cell<Option<Progress>>,
 }
 
 /// This node's member of a volume's group. Clones share it.
@@ -188,7 +190,7 @@ impl VolumeGroup {
         let group_id = replica.group_id();
         let (founding, mut state) = VolumeState::of(&replica.descriptor())
             .map_err(|problem| StartGroupError::StateUnreadable { group_id, problem })?;
-        state.takes_stale_snapshots = env.is_planted(PlantedBug::StaleCut);
+        state.planted = PLANTED.into_iter().find(|bug| env.is_planted(*bug));
         let (state, is_clone) = (Rc::new(RefCell::new(state)), replica.descriptor().base.is_some());
         let group =
             Group::start(env, replica, state.clone(), network, settings, checkpoint).await?;
@@ -204,6 +206,7 @@ impl VolumeGroup {
             _batches: OnceCell::new(),
             founding,
             is_clone,
+            progress: Cell::new(None),
         };
         let inner = Rc::new(inner);
         let batches = batching::run_timer(Rc::downgrade(&inner), inner.batcher.clone());

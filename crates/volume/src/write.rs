@@ -127,7 +127,7 @@ impl VolumeGroup {
 
     /// Reserves space in the pools of all members, waiting as long as a write may. `adds`: how many
     /// of the blocks are new live data.
-    async fn reserve_space(
+    pub(crate) async fn reserve_space(
         &self,
         origin: Origin,
         blocks: BlockRange,
@@ -154,7 +154,7 @@ impl VolumeGroup {
     /// How many blocks a write adds to the live data: those that overwrite nothing, or what a
     /// snapshot or a base holds. They are counted only while space is scarce; otherwise all are
     /// assumed to be new. A trim or cut in flight skews the count by the blocks that it concerns.
-    async fn adds(&self, blocks: BlockRange) -> u64 {
+    pub(crate) async fn adds(&self, blocks: BlockRange) -> u64 {
         let count = u64::from(blocks.count);
         match self.inner.services.is_scarce(&self.members()) {
             true => count - self.reclaimable(blocks).await,

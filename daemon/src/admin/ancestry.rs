@@ -7,8 +7,13 @@ use std::collections::BTreeMap;
 use ballast_api::v1 as api;
 use ballast_block::SnapshotId;
 use ballast_node::cluster::{
-    ClusterState, Snapshot, SnapshotLease, SnapshotPhase, Source, Volume, VolumePhase,
+    ClusterState, RollbackPhase, Snapshot, SnapshotLease, SnapshotPhase, Source, Volume,
+    VolumePhase,
 };
+use ballast_node::groups::{ReplicaReportV1, RewriteReportV1};
+
+/// The most snapshots that are named as keeping a clone's base: a page has a thousand clones.
+const KEPT_BY_MAX: usize = 16;
 
 /// The clones of each snapshot, sorted.
 pub struct Clones(BTreeMap<SnapshotId, Vec<String>>);
@@ -68,6 +73,14 @@ pub fn handle(volume: &Volume) -> String {
     if volume.headless { volume.id.to_string() } else { volume.name.clone() }
 }
 
+/// A volume's name in a message. A deleted one's may be another's by now.
+pub fn label(volume: &Volume) -> String {
+    match volume.headless {
+        true => format!("{} (deleted, {})", volume.name, volume.id),
+        false => volume.name.clone(),
+    }
+}
+
 /// How many snapshots of a volume its users see.
 pub fn listed(volume: &Volume) -> usize {
     volume.snapshots.iter().filter(|snapshot| snapshot.is_listed()).count()
@@ -82,26 +95,58 @@ pub fn api_reader(lease: &SnapshotLease) -> api::SnapshotLease {
 /// What a clone was made from.
 pub fn api_origin(state: &ClusterState, clone: &Volume) -> Option<api::VolumeOrigin> {
     let ancestry = clone.ancestry.as_ref()?;
+    let name = |it: &Snapshot| if it.is_listed() { it.name.clone() } else { it.id.to_string() };
+    let keeping = clone.snapshots_on_base().filter(|it| it.phase == SnapshotPhase::Ready);
+    let is_deleted = |id| state.volume(id).is_none_or(|volume| !volume.is_live());
     let mut shown = api::VolumeOrigin {
-        size_bytes: clone.base().map_or(0, |base| base.size_bytes),
+        size_bytes: clone.founding_base().map_or(0, |base| base.size_bytes),
         depth: clone.depth(),
+        flattened: clone.rewrites.flattened.is_some(),
+        kept_by: keeping.take(KEPT_BY_MAX).map(name).collect(),
         ..Default::default()
     };
     match ancestry.source {
         Source::Volume(id) => {
             (shown.volume_id, shown.volume) = (id.to_string(), ancestry.source_name.clone());
+            shown.volume_deleted = is_deleted(id);
         }
         Source::Snapshot(id) => {
             (shown.snapshot_id, shown.snapshot) = (id.to_string(), ancestry.source_name.clone());
             if let Some((volume, _)) = state.snapshot(id) {
                 (shown.volume_id, shown.volume) = (volume.id.to_string(), volume.name.clone());
+                shown.volume_deleted = is_deleted(volume.id);
             }
         }
     }
     Some(shown)
 }
 
-/// The data of a clone's base, in bytes.
+/// The data of the base that a clone reads, in bytes.
 pub fn shared_bytes(state: &ClusterState, clone: &Volume) -> Option<u64> {
-    Some(state.snapshot(clone.base()?.snapshot)?.1.data_bytes)
+    let base = clone.base().filter(|_| clone.can_be_flattened())?;
+    Some(state.snapshot(base.snapshot)?.1.data_bytes)
+}
+
+/// A volume's last rollback.
+pub fn api_rollback(volume: &Volume) -> Option<api::Rollback> {
+    let last = volume.rewrites.rollback.as_ref()?;
+    let phase = match last.phase {
+        RollbackPhase::Running => api::RollbackPhase::Running,
+        RollbackPhase::Done => api::RollbackPhase::Done,
+        RollbackPhase::Abandoned => api::RollbackPhase::Abandoned,
+    };
+    Some(api::Rollback {
+        number: last.count,
+        snapshot_id: last.to.to_string(),
+        snapshot: last.to_name.clone(),
+        kept_as: last.kept_as.clone().unwrap_or_default(),
+        phase: phase.into(),
+    })
+}
+
+/// The progress of a volume's open rollback or flatten, from the report of its leader.
+pub fn api_progress(volume: &Volume, leader: &ReplicaReportV1) -> Option<api::RewriteProgress> {
+    let it = leader.rewrite.filter(|it| Some(it.number) == volume.rewrites.open())?;
+    let RewriteReportV1 { percent, written_bytes, damaged_offset, waits_for_space, .. } = it;
+    Some(api::RewriteProgress { percent, written_bytes, damaged_offset, waits_for_space })
 }

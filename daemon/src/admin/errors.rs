@@ -51,12 +51,14 @@ pub fn status(error: AdminError) -> Status {
         AdminError::NoQuorum(_)
         | AdminError::NotReady(_)
         | AdminError::SnapshotNotReady(_)
+        | AdminError::CloneNotCut(_)
         | AdminError::NotHeard(_)
         | AdminError::NotRead(..)
         | AdminError::NotTaken(LeaseError::NoQuorum(_)) => Code::Unavailable,
         AdminError::LevelHeld { .. }
         | AdminError::LevelTooLow { .. }
         | AdminError::CantMove { .. }
+        | AdminError::InUse { .. }
         | AdminError::LeaseGone { .. }
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,
     };

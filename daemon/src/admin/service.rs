@@ -259,6 +259,40 @@ impl Admin for Service {
         Ok(Response::new(api::ResizeVolumeResponse { volume }))
     }
 
+    async fn rollback_volume(
+        &self,
+        request: Request<api::RollbackVolumeRequest>,
+    ) -> Result<Response<api::RollbackVolumeResponse>, Status> {
+        let api::RollbackVolumeRequest { volume, snapshot, force, discard, .. } = request.get_ref();
+        let what = if *force { "roll volume back by force" } else { "roll volume back" };
+        let of = format!("{volume} to {snapshot}{}", if *discard { ", discarding" } else { "" });
+        let (mut change, request) = (Change::asked(&request, what, &of), request.into_inner());
+        let begun = async {
+            let (volume, shard) = self.volume_at(&request.volume).await?;
+            change.name(&volume);
+            let begin = move |node| volumes::roll_back(node, volume.id, request);
+            shard.ask(begin).await.map_err(unavailable)?
+        };
+        let begun = begun.await;
+        change.came_to(begun).map(Response::new)
+    }
+
+    async fn flatten_volume(
+        &self,
+        request: Request<api::FlattenVolumeRequest>,
+    ) -> Result<Response<api::FlattenVolumeResponse>, Status> {
+        let api::FlattenVolumeRequest { volume, skip_damaged } = request.get_ref().clone();
+        let mut change = Change::asked(&request, "flatten volume", &volume);
+        let begun = async {
+            let (volume, shard) = self.volume_at(&volume).await?;
+            change.name(&volume);
+            let begin = move |node| volumes::flatten(node, volume.id, skip_damaged);
+            shard.ask(begin).await.map_err(unavailable)?
+        };
+        let begun = begun.await;
+        change.came_to_if(begun, |it| it.flattening).map(Response::new)
+    }
+
     async fn create_snapshot(
         &self,
         request: Request<api::CreateSnapshotRequest>,

@@ -24,6 +24,9 @@ const PAGE_NAMES_MAX: usize = 4000;
 /// Longest wait for the space of a volume's snapshots. The answer is useful without it.
 const SPACE_MAX: Duration = Duration::from_secs(3);
 
+/// The longest page token, in bytes. CSI passes it on, and allows no longer string.
+const TOKEN_BYTES_MAX: usize = 128;
+
 /// A snapshot's place in the list: its volume's name and id, its time and its id.
 type Place<'a> = (&'a str, Uuid, u64, Uuid);
 
@@ -90,9 +93,35 @@ fn place<'a>(volume: &'a Volume, snapshot: &Snapshot) -> Place<'a> {
     (&volume.name, volume.id.0, snapshot.created_at_ms, snapshot.id.0)
 }
 
+/// With a long name the ids are in base 36. Other tokens have the form that older nodes read.
+fn token_of((name, volume, at_ms, id): Place<'_>) -> String {
+    let plain = format!("{name}/{volume}/{at_ms}/{id}");
+    if plain.len() <= TOKEN_BYTES_MAX {
+        return plain;
+    }
+    let [volume, at_ms, id] = [volume.as_u128(), at_ms.into(), id.as_u128()].map(|number| {
+        let rests = std::iter::successors(Some(number), |it| Some(it / 36).filter(|it| *it > 0));
+        let digits: Vec<char> =
+            rests.filter_map(|it| char::from_digit((it % 36) as u32, 36)).collect();
+        digits.iter().rev().collect::<String>()
+    });
+    format!("{name}.{volume}.{at_ms}.{id}")
+}
+
 fn parse_token(token: &str) -> Option<Place<'_>> {
-    let [name, volume, at_ms, id] = token.split('/').collect::<Vec<_>>()[..] else { return None };
-    Some((name, volume.parse().ok()?, at_ms.parse().ok()?, id.parse().ok()?))
+    if let [name, volume, at_ms, id] = token.split('/').collect::<Vec<_>>()[..] {
+        return Some((name, volume.parse().ok()?, at_ms.parse().ok()?, id.parse().ok()?));
+    }
+    let [name, volume, at_ms, id] = token.split('.').collect::<Vec<_>>()[..] else { return None };
+    let uuid = |digits| u128::from_str_radix(digits, 36).ok().map(Uuid::from_u128);
+    Some((name, uuid(volume)?, u64::from_str_radix(at_ms, 36).ok()?, uuid(id)?))
+}
+
+/// The volume of that name or id, and the deleted ones that had that name.
+fn volumes_called<'a>(state: &'a ClusterState, name: &str) -> Result<Vec<&'a Volume>, Status> {
+    let deleted = state.volumes().filter(|volume| volume.headless && volume.name == name);
+    let all: Vec<&Volume> = deleted.chain(state.find_any_volume(name)).collect();
+    if all.is_empty() { Err(volume_unknown(name)) } else { Ok(all) }
 }
 
 fn page(
@@ -107,7 +136,7 @@ fn page(
     };
     let mut volumes: Vec<&Volume> = match request.volume.as_str() {
         "" => state.volumes().collect(),
-        name => vec![state.find_any_volume(name).ok_or_else(|| volume_unknown(name))?],
+        name => volumes_called(state, name)?,
     };
     volumes.retain(|it| !it.snapshots.is_empty() && (&*it.name, it.id.0) >= (after.0, after.1));
     volumes.sort_by_key(|volume| (&volume.name, volume.id));
@@ -131,7 +160,7 @@ fn page(
         page.push((volume, snapshot));
     }
     let last = rest.next().and(page.last()).map(|(volume, snapshot)| place(volume, snapshot));
-    let token = last.map(|(name, volume, at_ms, id)| format!("{name}/{volume}/{at_ms}/{id}"));
+    let token = last.map(token_of);
     let clones = Clones::of(state, page.iter().map(|(_, snapshot)| *snapshot));
     let answer = api::ListSnapshotsResponse {
         snapshots: page.iter().map(|(volume, it)| clones.snapshot(volume, it)).collect(),
@@ -246,14 +275,30 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_volume_is_found_by_its_id_only() {
+    fn a_token_fits_a_csi_string() {
+        for length in [1, 40, 41, 63] {
+            let name = "n".repeat(length);
+            let place = (name.as_str(), Uuid::max(), 4_000_000_000_000, Uuid::from_u128(35));
+            for place in
+                [place, (place.0, place.3, place.2, place.1), (place.0, place.1, place.2, place.1)]
+            {
+                let token = token_of(place);
+                assert!(token.len() <= TOKEN_BYTES_MAX, "{token}");
+                assert_eq!(parse_token(&token), Some(place));
+            }
+        }
+    }
+
+    #[test]
+    fn a_deleted_volume_is_found_by_its_id_and_its_last_name() {
         let mut state = with_snapshots(1, 1);
         let volume = state.volumes().next().unwrap().id;
         state.apply(Command::DeleteVolume { volume });
         let of = |volume: String| {
             page(&state, &api::ListSnapshotsRequest { volume, ..Default::default() })
         };
-        assert!(of("v-000".to_owned()).is_err());
-        assert!(of(volume.to_string()).unwrap().0.snapshots[0].volume_deleted);
+        for asked in ["v-000".to_owned(), volume.to_string()] {
+            assert!(of(asked).unwrap().0.snapshots[0].volume_deleted);
+        }
     }
 }

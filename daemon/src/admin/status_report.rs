@@ -16,7 +16,7 @@ use ballast_node::node;
 use tonic::Status;
 
 use super::access::Access;
-use super::ancestry::{api_origin, listed, shared_bytes};
+use super::ancestry::{api_origin, api_progress, api_rollback, listed, shared_bytes};
 use super::errors::node_unknown;
 use crate::shard::{Condition, ShardEnded};
 
@@ -220,6 +220,9 @@ impl StatusReport {
             snapshots: count(listed(volume)),
             snapshot_bytes: counted.map(|report| report.history_bytes),
             shared_bytes: shared_bytes(&self.state, volume),
+            rollback: api_rollback(volume),
+            flattening: volume.rewrites.flatten.is_some(),
+            progress: self.leader(volume.group_id).and_then(|(_, it)| api_progress(volume, it)),
         }
     }
 

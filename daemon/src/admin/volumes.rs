@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use ballast_api::v1 as api;
 use ballast_api::v1::volume_source::Source;
-use ballast_block::NodeId;
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX};
+use ballast_block::{NodeId, VolumeId};
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX, RollbackAsk};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::Status;
 
-use super::ancestry::{Clones, listed};
+use super::ancestry::{Clones, api_rollback, listed};
 use super::errors::{node_unknown, snapshot_unknown, status, volume_unknown};
 use super::provisioning;
 use super::status_report::{StatusReport, count};
@@ -172,6 +172,36 @@ pub async fn resize(
     node.admin().resize_volume(&request.volume, request.size_bytes).await.map_err(status)
 }
 
+/// Begins a rollback, on the volume's shard.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn roll_back(
+    node: Node,
+    volume: VolumeId,
+    request: api::RollbackVolumeRequest,
+) -> Result<api::RollbackVolumeResponse, Status> {
+    let api::RollbackVolumeRequest {
+        snapshot, force, discard, skip_damaged, seen_rollbacks, ..
+    } = request;
+    let ask = RollbackAsk { snapshot, force, discard, skip_damaged, seen_rollbacks };
+    let volume = node.admin().roll_back(volume, ask).await.map_err(status)?;
+    Ok(api::RollbackVolumeResponse { rollback: api_rollback(&volume) })
+}
+
+/// Begins a flatten, on the volume's shard.
+///
+/// # Errors
+/// As `admin.proto` says.
+pub async fn flatten(
+    node: Node,
+    volume: VolumeId,
+    skip_damaged: bool,
+) -> Result<api::FlattenVolumeResponse, Status> {
+    let volume = node.admin().flatten(volume, skip_damaged).await.map_err(status)?;
+    Ok(api::FlattenVolumeResponse { flattening: volume.rewrites.flatten.is_some() })
+}
+
 /// Moves a volume's leader, on the volume's shard.
 ///
 /// # Errors
@@ -239,7 +269,7 @@ pub fn list(
 pub(super) mod tests {
     use std::collections::BTreeMap;
 
-    use ballast_block::{ClusterId, Level, PoolId, ShardId, SnapshotId, VolumeId};
+    use ballast_block::{ClusterId, Level, PoolId, ShardId, SnapshotId};
     use ballast_node::cluster::{
         AcquireLease, Command, CreateSnapshot, CreateVolume, LeaseMode, NodeBooted, PoolSpace,
         PoolStart, RegisterNode, Reply,
@@ -316,7 +346,13 @@ pub(super) mod tests {
             for (volume, name) in &volumes {
                 let random = SnapshotId::from_bytes([(night * 37 % 251) as u8; 16]);
                 let (volume, name) = (*volume, format!("{name}-{night}"));
-                let create = CreateSnapshot { volume, name, random, created_at_ms: night };
+                let create = CreateSnapshot {
+                    volume,
+                    name,
+                    random,
+                    created_at_ms: night,
+                    absent: Vec::new(),
+                };
                 assert!(matches!(state.apply(Command::CreateSnapshot(create)), Reply::Snapshot(_)));
             }
         }

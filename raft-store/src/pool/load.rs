@@ -74,6 +74,7 @@ async fn load_replica(shared: &Rc<Shared>, saved: ReplicaV1) -> Result<Recoverin
     *replica.applied.borrow_mut() =
         Applied { id: applied, membership, sequence: Sequence(saved.sequence) };
     replica.restored.borrow_mut().state = saved.state;
+    replica.flattened.set(saved.flattened.map(Sequence));
     replica.drop_unnamed();
     if let Some(resync) = saved.resync {
         replica.resync.begin(Rc::new(load_resync(shared, &replica, resync).await));

@@ -460,12 +460,14 @@ impl Shared {
     fn last_under(&self, replica: &ReplicaInner) -> Option<ReplicaId> {
         let (own, replicas) = (&replica.descriptor, self.replicas.borrow());
         let mut all = replicas.values().map(|one| &one.descriptor);
-        if all.clone().any(|other| other.volume == own.volume && other.replica > own.replica) {
+        if all.any(|other| other.volume == own.volume && other.replica > own.replica) {
             return None;
         }
         let rests =
             |base: Base| base.volume == own.volume && replica.snapshot_at(base.snapshot).is_some();
-        all.find(|other| other.base.is_some_and(rests)).map(|clone| clone.replica)
+        let mut needing =
+            replicas.values().filter(|one| one.needs_base()).map(|one| &one.descriptor);
+        needing.find(|other| other.base.is_some_and(rests)).map(|clone| clone.replica)
     }
 
     /// The in-memory part of dropping a replica.

@@ -24,6 +24,13 @@ impl Replica {
         self.inner.has_base()
     }
 
+    /// Notes that the head, and snapshots from that sequence on, have all their blocks here and read
+    /// no base. Call it once the map has that sequence. Calling it late is safe: those views show
+    /// the same through the base, and fail without it.
+    pub fn set_flattened(&self, from: Option<Sequence>) {
+        self.inner.flattened.set(from);
+    }
+
     /// The replica of this pool that a [`ReadError::Damaged`] of this one names: itself, or a base.
     pub fn layer(&self, id: ReplicaId) -> Option<Replica> {
         self.inner.shared.replicas.borrow().get(&id).map(|inner| Replica { inner: inner.clone() })
@@ -47,9 +54,25 @@ impl Shared {
 }
 
 impl ReplicaInner {
-    /// The blocks that a base may supply.
+    /// The blocks that a base may supply to the head.
     pub(crate) fn base_blocks(&self) -> u64 {
-        self.descriptor.base.map_or(0, |base| base.blocks)
+        self.base_blocks_at(None)
+    }
+
+    /// The blocks that a base may supply to the head, or to the snapshot at that sequence.
+    pub(crate) fn base_blocks_at(&self, at: Option<Sequence>) -> u64 {
+        let Some(base) = self.descriptor.base else { return 0 };
+        let Some(from) = self.flattened.get() else { return base.blocks };
+        let is_older = at.is_some_and(|at| at < from)
+            && !self.shared.streams.env().is_planted(PlantedBug::OlderSnapshotsFlattened);
+        if is_older { base.blocks } else { 0 }
+    }
+
+    /// Whether the head or any snapshot reads a base.
+    pub(crate) fn needs_base(&self) -> bool {
+        let reads = |at: &Sequence| self.base_blocks_at(Some(*at)) > 0;
+        self.descriptor.base.is_some()
+            && (self.base_blocks() > 0 || self.snapshots.all().values().any(reads))
     }
 
     /// The base, and the replica that has it.
@@ -67,9 +90,19 @@ impl ReplicaInner {
     }
 
     pub(crate) fn has_base(&self) -> bool {
-        self.descriptor.base.is_none()
-            || self.base().is_some_and(|(base, it)| it.has_whole(base.snapshot) && it.has_base())
-            || self.takes_base_for_empty()
+        !self.needs_base() || self.finds_base()
+    }
+
+    /// Like [`Self::has_base`], only for the head or the snapshot at that sequence.
+    pub(crate) fn has_base_at(&self, at: Option<Sequence>) -> bool {
+        self.base_blocks_at(at) == 0 || self.finds_base()
+    }
+
+    fn finds_base(&self) -> bool {
+        let is_whole = |(base, it): (Base, Rc<Self>)| {
+            it.has_whole(base.snapshot) && it.has_base_at(it.snapshot_at(base.snapshot))
+        };
+        self.base().is_some_and(is_whole) || self.takes_base_for_empty()
     }
 
     fn takes_base_for_empty(&self) -> bool {
@@ -143,15 +176,15 @@ impl ReplicaInner {
             if start < end { start / RANGE_BLOCKS..end.div_ceil(RANGE_BLOCKS) } else { 0..0 };
         let parts =
             ranges.map(|it| (start.max(it * RANGE_BLOCKS), end.min((it + 1) * RANGE_BLOCKS)));
-        parts.filter(|(start, _)| self.base_may_have(*start)).collect()
+        parts.filter(|(start, _)| self.base_may_have(None, *start)).collect()
     }
 
-    fn base_may_have(&self, block: u64) -> bool {
-        block < self.base_blocks()
+    fn base_may_have(&self, at: Option<Sequence>, block: u64) -> bool {
+        block < self.base_blocks_at(at)
             && self.base().is_none_or(|(base, holder)| {
                 !holder.has_whole(base.snapshot)
                     || holder.map.borrow().may_have_versions(block)
-                    || holder.base_may_have(block)
+                    || holder.base_may_have(holder.snapshot_at(base.snapshot), block)
             })
     }
 }

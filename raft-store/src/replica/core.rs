@@ -92,6 +92,8 @@ pub(crate) struct ReplicaInner {
     pub hidden: RefCell<Rc<Hidden>>,
     /// The replica in which a clone found its base last.
     pub last_holder: RefCell<Weak<Self>>,
+    /// See [`super::Replica::set_flattened`].
+    pub flattened: Cell<Option<Sequence>>,
     /// The applied sequence that the keeper saw last, and since when.
     pub seen_at: Cell<Option<(Sequence, Instant)>>,
 
@@ -144,6 +146,7 @@ impl ReplicaInner {
             snapshots: SnapshotNames::default(),
             hidden: RefCell::default(),
             last_holder: RefCell::default(),
+            flattened: Cell::new(None),
             seen_at: Cell::new(None),
             reader: Reader::default(),
             state_is_restored: Cell::new(true),

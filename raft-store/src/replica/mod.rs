@@ -24,6 +24,7 @@ mod read_ahead;
 pub(crate) mod record;
 mod repair;
 pub(crate) mod resync;
+mod rewrite;
 mod salvage;
 pub(crate) mod saved;
 mod scrub;
@@ -46,6 +47,7 @@ pub use condition::Condition;
 pub use hidden::{Hidden, HiddenV1};
 pub use record::SnapshotV1;
 pub use resync::Resync;
+pub use rewrite::{Goal, Piece, Work};
 pub use salvage::Salvaged;
 pub use scrub::{Scrubbed, ScrubbedLog, Stretch, Written};
 pub use snapshots::{SnapshotChange, Snapshots};
@@ -109,7 +111,7 @@ impl Replica {
     /// Whether no block of the head is out of reach: the map has lost none, and a clone has its
     /// base.
     pub fn can_read_all(&self) -> bool {
-        !self.inner.losses.concern(None) && self.has_base()
+        !self.inner.losses.concern(None) && self.inner.has_base_at(None)
     }
 
     /// Whether a resync in place has begun overwriting blocks, and neither its install nor the log

@@ -153,7 +153,7 @@ impl ReplicaInner {
         at: Option<Sequence>,
         range: BlockRange,
     ) -> Result<Vec<Run>, MapError> {
-        let (map, base_blocks) = (self.map(), self.base_blocks());
+        let (map, base_blocks) = (self.map(), self.base_blocks_at(at));
         if base_blocks == 0 {
             return match map.try_lookup(at, range) {
                 Some(runs) => Ok(runs),

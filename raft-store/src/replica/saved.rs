@@ -97,6 +97,9 @@ pub(crate) struct ReplicaV1 {
     /// With `map_lost`: only snapshots before this sequence have lost the blocks. 0 = all have.
     #[prost(uint64, tag = "23")]
     pub lost_before: u64,
+    /// A clone reads no base from this sequence on.
+    #[prost(uint64, optional, tag = "24")]
+    pub flattened: Option<u64>,
     /// The lost blocks exactly. If empty, the fields above tell.
     #[prost(message, repeated, tag = "60")]
     pub lost_runs: Vec<LostV1>,

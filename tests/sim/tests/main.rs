@@ -33,6 +33,7 @@ mod repairs;
 mod reports;
 mod resync_space;
 mod retries;
+mod rewrites;
 mod rot;
 mod runs;
 mod scrub;

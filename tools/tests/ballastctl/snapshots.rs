@@ -71,8 +71,15 @@ fn clone_of(source: Source) -> Result<v1::Volume, Status> {
         Source::Volume(_) => Default::default(),
     };
     let (volume_id, volume, size_bytes) = (DB.to_owned(), "db".to_owned(), 16 * GIB);
-    let origin =
-        v1::VolumeOrigin { snapshot_id, snapshot, volume_id, volume, size_bytes, depth: 1 };
+    let origin = v1::VolumeOrigin {
+        snapshot_id,
+        snapshot,
+        volume_id,
+        volume,
+        size_bytes,
+        depth: 1,
+        ..Default::default()
+    };
     Ok(v1::Volume {
         id: "c0c0c0c0-c0c0-c0c0-c0c0-c0c0c0c0c0c0".to_owned(),
         name: "copy".to_owned(),
@@ -237,7 +244,7 @@ fn deletions_say_what_stays() {
     assert_eq!(failed(&node, "snapshot delete monday --yes", 1), "error: it is read\n");
     assert_eq!(
         done(&node, "snapshot delete monday --yes --force"),
-        "deleted; its space stays in use until its clones are deleted: copy\n"
+        "deleted; its space stays in use until its clones are deleted or flattened: copy\n"
     );
     assert_golden("delete-source.txt", &done(&node, "volume delete db --yes"));
 }

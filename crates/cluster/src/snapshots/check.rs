@@ -3,7 +3,6 @@
 use std::collections::BTreeMap;
 
 use ballast_block::SnapshotId;
-use ballast_block::limits::CLONE_DEPTH_MAX;
 
 use super::{Snapshot, SnapshotPhase};
 use crate::codec::StateProblem;
@@ -85,8 +84,8 @@ impl ClusterState {
             Some(base) => {
                 (base.volume, base.size_bytes) == (parent.id, snapshot.size_bytes)
                     && base.size_bytes <= volume.founded_bytes
-                    && base.depth == parent.depth() + 1
-                    && base.depth <= CLONE_DEPTH_MAX
+                    && [1, parent.founding_base().map_or(1, |it| it.depth + 1)]
+                        .contains(&base.depth)
                     && snapshot.phase != SnapshotPhase::Cutting
             }
             None => match volume.phase {
@@ -113,5 +112,9 @@ fn has_sound_snapshots(volume: &Volume) -> bool {
         VolumePhase::Ready => !volume.headless || volume.is_needed() && volume.leases.is_empty(),
         VolumePhase::Deleting => volume.snapshots.is_empty(),
     };
-    fits_phase && volume.snapshots_reported <= volume.snapshot_revision
+    let fits_rollback = volume.rewrites.rolling_back().is_none_or(|rollback| {
+        let has_target = volume.snapshots.get(rollback.to).is_some_and(Snapshot::is_listed);
+        has_target && volume.is_live() && volume.leases.is_empty()
+    });
+    fits_phase && fits_rollback && volume.snapshots_reported <= volume.snapshot_revision
 }

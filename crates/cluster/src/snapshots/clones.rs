@@ -1,13 +1,13 @@
 //! Clones in the cluster's state: what they rest on, where their replicas go, and their holds.
 //!
 //! A clone reads its base from the replica of the base's volume on the same pool. So every replica
-//! of a clone that may serve has such a replica beside it, and the base stays until the clone's
-//! record is gone (hazard **missing-base**).
+//! of a clone that may serve has such a replica beside it, and the base stays until the clone is
+//! deleted or flattened (hazard **missing-base**).
 
 use std::cmp::Reverse;
 
 use ballast_block::limits::{CLONE_DEPTH_MAX, POOL_REPLICAS_MAX};
-use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
+use ballast_block::{Feature, NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
 
 use super::{
     Ancestry, Base, CloneVolume, Snapshot, SnapshotPhase, SnapshotRefusal, Source, Start,
@@ -15,6 +15,7 @@ use super::{
 };
 use crate::command::CreateVolume;
 use crate::error::Refusal;
+use crate::limits::BASES_MAX;
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -32,7 +33,10 @@ impl ClusterState {
         }
         let snapshot = match command.source {
             Source::Snapshot(id) => self.listed(id)?.1.clone(),
-            Source::Volume(id) => self.draft_snapshot(id, command.random, command.created_at_ms)?,
+            Source::Volume(id) => {
+                self.check_fills(id, &command.absent)?;
+                self.draft_snapshot(id, command.random, command.created_at_ms)?
+            }
         };
         let parent = &self.volumes[&snapshot.volume];
         let source = command.source;
@@ -41,15 +45,16 @@ impl ClusterState {
         let start = start_from(parent, &snapshot);
         let depth = match &start {
             Start::Awaited(_) => parent.depth() + 1,
-            Start::Blank => 0,
+            Start::Blank | Start::Flattened(_) => 0,
             Start::Based(base) => base.depth,
         };
-        if depth > CLONE_DEPTH_MAX {
-            return Err(SnapshotRefusal::CloneTooDeep { name: create.name }.into());
+        let most = if self.level.has(Feature::OwnWrites) { BASES_MAX } else { CLONE_DEPTH_MAX };
+        if depth > most {
+            return Err(SnapshotRefusal::CloneTooDeep { name: create.name, most }.into());
         }
         let (shard, places) = match &start {
             Start::Awaited(_) => self.choose_beside(parent, &create)?,
-            Start::Blank => placement::choose(self, &create)?,
+            Start::Blank | Start::Flattened(_) => placement::choose(self, &create)?,
             Start::Based(base) => self.choose_beside(&self.volumes[&base.volume], &create)?,
         };
         let source_name = if snapshot.is_listed() { &snapshot.name } else { &parent.name }.clone();
@@ -71,8 +76,12 @@ impl ClusterState {
     ) -> Result<(ShardId, Vec<(NodeId, PoolId)>), SnapshotRefusal> {
         let (name, wanted) = (|| create.name.clone(), create.replicas);
         let counts = placement::replicas_per_pool(self);
+        let fill = |replica: &Replica| check_fill(parent, &self.pools[&replica.pool]);
         let check = |replica: &Replica| {
-            check_fill(parent, &self.pools[&replica.pool])?;
+            // A clone takes no space when it is made, and a restore is needed most on a full pool.
+            if !self.level.has(Feature::OwnWrites) {
+                fill(replica)?;
+            }
             if replica.state != ReplicaState::Lost && counts[&replica.pool] >= POOL_REPLICAS_MAX {
                 return Err(SnapshotRefusal::PoolCrowded { name: name(), pool: replica.pool });
             }
@@ -82,8 +91,10 @@ impl ClusterState {
         beside.sort_by_cached_key(|replica| {
             let pool = &self.pools[&replica.pool];
             let is_away = pool.state != PoolState::Ok || create.absent.contains(&replica.node);
+            let is_lost = replica.state == ReplicaState::Lost;
+            let is_full = self.level.has(Feature::OwnWrites) && fill(replica).is_err();
             (
-                (replica.state == ReplicaState::Lost, check(replica).is_err(), is_away),
+                (is_lost, check(replica).is_err(), is_away, is_full),
                 replica.state != ReplicaState::Ready,
                 placement::place_among(&create.preferred, replica.node),
                 Reverse(placement::free_step(pool.space.free_bytes())),
@@ -162,7 +173,7 @@ fn start_from(parent: &Volume, snapshot: &Snapshot) -> Start {
             volume: parent.id,
             snapshot: snapshot.id,
             size_bytes: snapshot.size_bytes,
-            depth: parent.depth() + 1,
+            depth: parent.depth_at(snapshot.sequence) + 1,
             content,
         }),
     }

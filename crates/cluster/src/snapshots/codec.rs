@@ -4,11 +4,12 @@ use ballast_block::{Epoch, NodeId, Sequence, SnapshotId, VolumeId};
 use prost::Message;
 
 use super::{
-    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Snapshot, SnapshotContent,
-    SnapshotLease, Snapshots, SnapshotsApplied, Source, Start, wire,
+    Ancestry, Base, CloneVolume, CreateSnapshot, CutReport, Flatten, FlattenVolume, Rewrites,
+    RewritesApplied, Rollback, RollbackVolume, Snapshot, SnapshotContent, SnapshotLease, Snapshots,
+    SnapshotsApplied, Source, Start, wire,
 };
 use crate::codec::{StateProblem, id_bytes};
-use crate::wire::{ListingNumber, SnapshotPhaseNumber};
+use crate::wire::{ListingNumber, RollbackPhaseNumber, SnapshotPhaseNumber};
 
 /// What a snapshot adds to its volume's record: a tag of one byte, a length, and its own record.
 pub(super) fn encoded_bytes(snapshot: &Snapshot) -> usize {
@@ -73,6 +74,7 @@ impl From<&Snapshot> for wire::SnapshotRecord {
             data_bytes: it.data_bytes,
             leases: it.leases.iter().map(reader).collect(),
             revision: it.revision,
+            released_at: it.released_at,
         }
     }
 }
@@ -97,6 +99,7 @@ fn snapshot(volume: VolumeId, it: wire::SnapshotRecord) -> Result<Snapshot, Stat
         clones: 0,
         leases: it.leases.into_iter().map(lease).collect::<Result<_, _>>()?,
         revision: it.revision,
+        released_at: it.released_at,
     })
 }
 
@@ -139,7 +142,8 @@ impl From<&Ancestry> for wire::AncestryRecord {
         match &it.start {
             Start::Awaited(snapshot) => record.awaited = snapshot.as_bytes().to_vec(),
             Start::Blank => {}
-            Start::Based(base) => {
+            Start::Based(base) | Start::Flattened(base) => {
+                record.released = it.start.held().is_none();
                 record.base = Some(wire::BaseRecord {
                     volume: base.volume.as_bytes().to_vec(),
                     snapshot: base.snapshot.as_bytes().to_vec(),
@@ -157,8 +161,9 @@ impl TryFrom<wire::AncestryRecord> for Ancestry {
     type Error = StateProblem;
 
     fn try_from(it: wire::AncestryRecord) -> Result<Self, StateProblem> {
+        let with_base = if it.released { Start::Flattened } else { Start::Based };
         let start = match it.base {
-            Some(base) => Start::Based(Base {
+            Some(base) => with_base(Base {
                 volume: volume_id(&base.volume)?,
                 snapshot: snapshot_id(&base.snapshot)?,
                 size_bytes: base.size_bytes,
@@ -176,7 +181,8 @@ impl TryFrom<wire::AncestryRecord> for Ancestry {
 impl From<CreateSnapshot> for wire::CreateSnapshot {
     fn from(it: CreateSnapshot) -> Self {
         let (volume, random) = (it.volume.as_bytes().to_vec(), it.random.as_bytes().to_vec());
-        Self { volume, name: it.name, random, created_at_ms: it.created_at_ms }
+        let absent = it.absent.into_iter().map(|node| node.0).collect();
+        Self { volume, name: it.name, random, created_at_ms: it.created_at_ms, absent }
     }
 }
 
@@ -185,7 +191,8 @@ impl TryFrom<wire::CreateSnapshot> for CreateSnapshot {
 
     fn try_from(it: wire::CreateSnapshot) -> Result<Self, StateProblem> {
         let (volume, random) = (volume_id(&it.volume)?, snapshot_id(&it.random)?);
-        Ok(Self { volume, name: it.name, random, created_at_ms: it.created_at_ms })
+        let absent = it.absent.into_iter().map(NodeId).collect();
+        Ok(Self { volume, name: it.name, random, created_at_ms: it.created_at_ms, absent })
     }
 }
 
@@ -231,6 +238,11 @@ impl From<SnapshotsApplied> for wire::SnapshotsApplied {
             size_bytes: cut.size_bytes,
             content: content_record(&cut.content),
             data_bytes: cut.data_bytes,
+            at_ms: cut.at_ms,
+        };
+        let rewrites = |RewritesApplied { ended, flattened }| wire::RewritesApplied {
+            ended,
+            flattened: flattened.map(|from| from.0),
         };
         Self {
             volume: it.volume.as_bytes().to_vec(),
@@ -239,6 +251,7 @@ impl From<SnapshotsApplied> for wire::SnapshotsApplied {
             absent: it.absent.iter().map(|id| id.as_bytes().to_vec()).collect(),
             ended: it.ended,
             at_ms: it.at_ms,
+            rewrites: it.rewrites.map(rewrites),
         }
     }
 }
@@ -254,7 +267,12 @@ impl TryFrom<wire::SnapshotsApplied> for SnapshotsApplied {
                 size_bytes: cut.size_bytes,
                 content: content(cut.content),
                 data_bytes: cut.data_bytes,
+                at_ms: cut.at_ms,
             })
+        };
+        let rewrites = |wire::RewritesApplied { ended, flattened }| RewritesApplied {
+            ended,
+            flattened: flattened.map(Sequence),
         };
         Ok(Self {
             volume: volume_id(&it.volume)?,
@@ -263,6 +281,100 @@ impl TryFrom<wire::SnapshotsApplied> for SnapshotsApplied {
             absent: it.absent.iter().map(|id| snapshot_id(id)).collect::<Result<_, _>>()?,
             ended: it.ended,
             at_ms: it.at_ms,
+            rewrites: it.rewrites.map(rewrites),
         })
     }
+}
+
+impl From<RollbackVolume> for wire::RollbackVolume {
+    fn from(it: RollbackVolume) -> Self {
+        Self {
+            volume: it.volume.as_bytes().to_vec(),
+            snapshot: it.snapshot.as_bytes().to_vec(),
+            seen_rollbacks: it.seen_rollbacks,
+            keep: it.keep.map(|random| random.as_bytes().to_vec()),
+            force: it.force,
+            skip_damaged: it.skip_damaged,
+            at_ms: it.at_ms,
+        }
+    }
+}
+
+impl TryFrom<wire::RollbackVolume> for RollbackVolume {
+    type Error = StateProblem;
+
+    fn try_from(it: wire::RollbackVolume) -> Result<Self, StateProblem> {
+        Ok(Self {
+            volume: volume_id(&it.volume)?,
+            snapshot: snapshot_id(&it.snapshot)?,
+            seen_rollbacks: it.seen_rollbacks,
+            keep: it.keep.as_deref().map(snapshot_id).transpose()?,
+            force: it.force,
+            skip_damaged: it.skip_damaged,
+            at_ms: it.at_ms,
+        })
+    }
+}
+
+impl From<FlattenVolume> for wire::FlattenVolume {
+    fn from(FlattenVolume { volume, skip_damaged, adds_bytes }: FlattenVolume) -> Self {
+        Self { volume: volume.as_bytes().to_vec(), skip_damaged, adds_bytes }
+    }
+}
+
+impl TryFrom<wire::FlattenVolume> for FlattenVolume {
+    type Error = StateProblem;
+
+    fn try_from(it: wire::FlattenVolume) -> Result<Self, StateProblem> {
+        let wire::FlattenVolume { volume, skip_damaged, adds_bytes } = it;
+        Ok(Self { volume: volume_id(&volume)?, skip_damaged, adds_bytes })
+    }
+}
+
+pub(crate) fn rewrites_record(it: &Rewrites) -> Option<Box<wire::RewritesRecord>> {
+    let rollback = |it: &Rollback| wire::RollbackRecord {
+        count: it.count,
+        number: it.number,
+        to: it.to.as_bytes().to_vec(),
+        to_name: it.to_name.clone(),
+        kept_as: it.kept_as.clone(),
+        skip_damaged: it.skip_damaged,
+        phase: RollbackPhaseNumber::from(it.phase).into(),
+    };
+    let flatten = |Flatten { number, skip_damaged, adds_bytes }| wire::FlattenRecord {
+        number,
+        skip_damaged,
+        adds_bytes,
+    };
+    (*it != Rewrites::default()).then(|| {
+        Box::new(wire::RewritesRecord {
+            rollback: it.rollback.as_deref().map(rollback),
+            flatten: it.flatten.map(flatten),
+            flattened: it.flattened.map(|from| from.0),
+        })
+    })
+}
+
+pub(crate) fn rewrites(it: wire::RewritesRecord) -> Result<Rewrites, StateProblem> {
+    let rollback = |it: wire::RollbackRecord| {
+        Ok::<_, StateProblem>(Box::new(Rollback {
+            count: it.count,
+            number: it.number,
+            to: snapshot_id(&it.to)?,
+            phase: it.phase().try_into()?,
+            to_name: it.to_name,
+            kept_as: it.kept_as,
+            skip_damaged: it.skip_damaged,
+        }))
+    };
+    let flatten = |wire::FlattenRecord { number, skip_damaged, adds_bytes }| Flatten {
+        number,
+        skip_damaged,
+        adds_bytes,
+    };
+    Ok(Rewrites {
+        rollback: it.rollback.map(rollback).transpose()?,
+        flatten: it.flatten.map(flatten),
+        flattened: it.flattened.map(Sequence),
+    })
 }

@@ -16,6 +16,9 @@ pub struct CreateSnapshot {
     pub random: SnapshotId,
     /// The proposer's wall clock, milliseconds since 1970. For display only.
     pub created_at_ms: u64,
+    /// Nodes whose replica does not count now: they are down, or it is being rebuilt. The volume's
+    /// writes don't wait for their pools, so it does not matter how full those are.
+    pub absent: Vec<NodeId>,
 }
 
 /// See [`crate::Command::CloneVolume`].
@@ -37,8 +40,39 @@ pub struct CloneVolume {
     pub created_at_ms: u64,
     /// See [`crate::CreateVolume::preferred`]. Only nodes that have the source count.
     pub preferred: Vec<NodeId>,
-    /// See [`crate::CreateVolume::absent`].
+    /// See [`crate::CreateVolume::absent`] and [`CreateSnapshot::absent`].
     pub absent: Vec<NodeId>,
+}
+
+/// See [`crate::Command::RollbackVolume`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct RollbackVolume {
+    /// The volume.
+    pub volume: VolumeId,
+    /// One of its snapshots.
+    pub snapshot: SnapshotId,
+    /// The [`crate::Rewrites::rollbacks`] that the caller saw. With it, a late repetition of the
+    /// command undoes no newer write.
+    pub seen_rollbacks: u64,
+    /// For a snapshot of the present contents, see [`CreateSnapshot::random`]; `None` = take none.
+    pub keep: Option<SnapshotId>,
+    /// End the volume's leases, which otherwise prevent this.
+    pub force: bool,
+    /// Leave zeroes where no replica can read the snapshot.
+    pub skip_damaged: bool,
+    /// The proposer's wall clock, milliseconds since 1970. For display only.
+    pub at_ms: u64,
+}
+
+/// See [`crate::Command::FlattenVolume`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct FlattenVolume {
+    /// The clone.
+    pub volume: VolumeId,
+    /// Leave zeroes where no replica can read the base.
+    pub skip_damaged: bool,
+    /// The space that it will take on each pool at most, in bytes, as the proposer counted it.
+    pub adds_bytes: u64,
 }
 
 /// See [`crate::Command::SnapshotsApplied`].
@@ -56,6 +90,17 @@ pub struct SnapshotsApplied {
     pub ended: bool,
     /// The proposer's wall clock, milliseconds since 1970: the time of adopted snapshots.
     pub at_ms: u64,
+    /// What the group has rolled back and flattened; `None` below the level that allows those.
+    pub rewrites: Option<RewritesApplied>,
+}
+
+/// How far a volume's group has come with rollbacks and flattening.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RewritesApplied {
+    /// The number of its last rewrite, if that has ended; else 0.
+    pub ended: u64,
+    /// See [`crate::Rewrites::flattened`].
+    pub flattened: Option<Sequence>,
 }
 
 /// A snapshot as its volume's group has cut it.
@@ -71,4 +116,6 @@ pub struct CutReport {
     pub content: SnapshotContent,
     /// Approximate bytes that it had written and not trimmed, without those of its base.
     pub data_bytes: u64,
+    /// When it was cut, milliseconds since 1970 by its leader's wall clock, if that was noted.
+    pub at_ms: Option<u64>,
 }

@@ -12,20 +12,27 @@ mod command;
 mod records;
 mod refusal;
 mod report;
+pub(crate) mod rewrites;
 pub(crate) mod wire;
 
-use ballast_block::{Epoch, Sequence, SnapshotId, VolumeId};
+use ballast_block::{Epoch, Feature, NodeId, Sequence, SnapshotId, VolumeId};
 
 pub(crate) use self::clones::check_source;
-pub use self::command::{CloneVolume, CreateSnapshot, CutReport, SnapshotsApplied};
+pub use self::command::{
+    CloneVolume, CreateSnapshot, CutReport, FlattenVolume, RewritesApplied, RollbackVolume,
+    SnapshotsApplied,
+};
 pub use self::records::{
     Ancestry, Base, Listing, Snapshot, SnapshotContent, SnapshotLease, SnapshotPhase, Snapshots,
     Source, Start,
 };
 pub use self::refusal::SnapshotRefusal;
+pub use self::rewrites::{Flatten, Rewrites, Rollback, RollbackPhase};
 use crate::error::Refusal;
 use crate::leases::check_host;
-use crate::limits::{LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
+use crate::limits::{
+    BASES_MAX, LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
+};
 use crate::records::{Pool, PoolState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
 use crate::validate::check_snapshot_name;
@@ -59,18 +66,45 @@ impl ClusterState {
     }
 
     pub(crate) fn create_snapshot(&mut self, command: CreateSnapshot) -> Result<Outcome, Refusal> {
-        let CreateSnapshot { volume, name, random, created_at_ms } = command;
+        let CreateSnapshot { volume, name, random, created_at_ms, absent } = command;
         check_snapshot_name(&name)?;
         if let Some((owner, snapshot)) = self.snapshot_by_name(&name) {
             if owner.id != volume {
-                return Err(SnapshotRefusal::NameTaken { name, volume: owner.name.clone() }.into());
+                let (volume, is_deleted) = (owner.name.clone(), owner.headless);
+                return Err(SnapshotRefusal::NameTaken { name, volume, is_deleted }.into());
             }
             return Ok(Outcome { reply: Reply::Snapshot(snapshot.clone()), changed: false });
         }
         let hidden = self.draft_snapshot(volume, random, created_at_ms)?;
+        self.check_fills(volume, &absent)?;
         let snapshot = Snapshot { name, listing: Listing::Listed, ..hidden };
         self.ask_group(snapshot.clone());
         Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: true })
+    }
+
+    /// A volume that users may change.
+    fn usable(&self, id: VolumeId) -> Result<&Volume, Refusal> {
+        let volume = self.volume(id).filter(|volume| !volume.headless);
+        let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
+        let name = || volume.name.clone();
+        match volume.phase {
+            VolumePhase::Creating => Err(Refusal::VolumeNotReady { name: name() }),
+            VolumePhase::Deleting => Err(Refusal::VolumeBeingDeleted { name: name() }),
+            VolumePhase::Ready => Ok(volume),
+        }
+    }
+
+    /// Refuses if a pool of the volume is too full for a snapshot, unless its node is `absent`.
+    ///
+    /// # Errors
+    /// [`SnapshotRefusal::PoolTooFull`], or the volume can't be used.
+    pub fn check_fills(&self, id: VolumeId, absent: &[NodeId]) -> Result<(), Refusal> {
+        let volume = self.usable(id)?;
+        let is_excused = |node| self.level.has(Feature::OwnWrites) && absent.contains(&node);
+        for replica in self.replicas_of(volume.group_id).filter(|it| !is_excused(it.node)) {
+            check_fill(volume, &self.pools[&replica.pool])?;
+        }
+        Ok(())
     }
 
     /// The record of a new hidden snapshot, if the volume may have one. Changes nothing.
@@ -80,19 +114,14 @@ impl ClusterState {
         random: SnapshotId,
         created_at_ms: u64,
     ) -> Result<Snapshot, Refusal> {
-        let volume = self.volume(id).filter(|volume| !volume.headless);
-        let volume = volume.ok_or(Refusal::UnknownVolume { volume: id })?;
+        let volume = self.usable(id)?;
         let name = || volume.name.clone();
-        match volume.phase {
-            VolumePhase::Creating => return Err(Refusal::VolumeNotReady { name: name() }),
-            VolumePhase::Deleting => return Err(Refusal::VolumeBeingDeleted { name: name() }),
-            VolumePhase::Ready => {}
-        }
+        volume.check_not_rolling_back()?;
         if volume.snapshots.len() >= VOLUME_SNAPSHOTS_MAX {
             return Err(SnapshotRefusal::TooMany { volume: name() }.into());
         }
-        for replica in self.replicas_of(volume.group_id) {
-            check_fill(volume, &self.pools[&replica.pool])?;
+        if volume.depth() >= BASES_MAX {
+            return Err(SnapshotRefusal::TooDeep { volume: name() }.into());
         }
         let snapshot = derive_id(random, self.revision);
         if self.snapshot(snapshot).is_some() {
@@ -134,7 +163,10 @@ impl ClusterState {
         id: SnapshotId,
         force: bool,
     ) -> Result<Outcome, Refusal> {
-        let Ok((_, snapshot)) = self.listed(id) else { return Ok(Outcome::done(false)) };
+        let Ok((volume, snapshot)) = self.listed(id) else { return Ok(Outcome::done(false)) };
+        if volume.rewrites.rolling_back().is_some_and(|rollback| rollback.to == id) {
+            volume.check_not_rolling_back()?;
+        }
         if let Some(lease) = snapshot.leases.first().filter(|_| !force) {
             let (name, host) = (snapshot.name.clone(), lease.host.clone());
             return Err(SnapshotRefusal::Leased { name, host }.into());
@@ -164,22 +196,20 @@ impl ClusterState {
         id: SnapshotId,
         host: String,
         at_ms: u64,
+        seen_revision: Option<u64>,
     ) -> Result<Outcome, Refusal> {
         check_host(&host)?;
         let mut snapshot = self.listed(id)?.1.clone();
         let name = snapshot.name.clone();
-        match snapshot.phase {
-            SnapshotPhase::Ready => {}
-            SnapshotPhase::Lost => return Err(SnapshotRefusal::Lost { name }.into()),
-            SnapshotPhase::Cutting | SnapshotPhase::Deleting => {
-                return Err(SnapshotRefusal::NotReady { name }.into());
-            }
-        }
+        snapshot.check_ready()?;
         let Err(place) = snapshot.leases.binary_search_by(|lease| lease.host.cmp(&host)) else {
             return Ok(Outcome { reply: Reply::Snapshot(snapshot), changed: false });
         };
         if snapshot.leases.len() >= LEASES_PER_VOLUME_MAX {
             return Err(SnapshotRefusal::TooManyLeases { name }.into());
+        }
+        if seen_revision.is_some_and(|seen| seen < snapshot.released_at) {
+            return Err(SnapshotRefusal::ReadersMovedOn { name }.into());
         }
         // As for a volume's lease: the revision that this command raises the state to.
         let epoch = Epoch::new(self.revision + 1).expect("one was added");
@@ -193,14 +223,24 @@ impl ClusterState {
         id: SnapshotId,
         host: &str,
         epoch: Option<Epoch>,
+        seen_revision: Option<u64>,
     ) -> Outcome {
         let Ok((_, snapshot)) = self.listed(id) else { return Outcome::done(false) };
-        let meant = |lease: &SnapshotLease| epoch.is_none_or(|epoch| epoch == lease.epoch);
-        if !snapshot.lease(host).is_some_and(meant) {
+        let is_meant = |lease: &SnapshotLease| {
+            lease.host == host
+                && epoch.is_none_or(|epoch| epoch == lease.epoch)
+                && seen_revision.is_none_or(|seen| lease.epoch.get() <= seen)
+        };
+        // Even with no lease to end: an abandoned request for one may still be on its way.
+        let is_news = seen_revision.is_some_and(|seen| seen >= snapshot.released_at);
+        if !is_news && !snapshot.leases.iter().any(is_meant) {
             return Outcome::done(false);
         }
         let mut snapshot = snapshot.clone();
-        snapshot.leases.retain(|lease| lease.host != host);
+        snapshot.leases.retain(|lease| !is_meant(lease));
+        if let Some(seen) = seen_revision {
+            snapshot.released_at = self.revision.max(seen) + 1;
+        }
         self.put_snapshot(snapshot);
         Outcome::done(true)
     }
@@ -223,6 +263,18 @@ impl Snapshot {
             clones: 0,
             leases: Vec::new(),
             revision: volume.snapshot_revision + 1,
+            released_at: 0,
+        }
+    }
+
+    fn check_ready(&self) -> Result<(), SnapshotRefusal> {
+        let name = self.name.clone();
+        match self.phase {
+            SnapshotPhase::Ready => Ok(()),
+            SnapshotPhase::Lost => Err(SnapshotRefusal::Lost { name }),
+            SnapshotPhase::Cutting | SnapshotPhase::Deleting => {
+                Err(SnapshotRefusal::NotReady { name })
+            }
         }
     }
 }
@@ -233,7 +285,7 @@ fn derive_id(random: SnapshotId, revision: u64) -> SnapshotId {
     SnapshotId::from_bytes(mixed.to_be_bytes())
 }
 
-/// Refuses if a pool of `volume` is too full for a snapshot or clone. A lost pool takes no writes.
+/// Refuses if a pool of `volume` is too full for a snapshot. A lost pool takes no writes.
 fn check_fill(volume: &Volume, pool: &Pool) -> Result<(), SnapshotRefusal> {
     let used = u128::from(pool.space.used_bytes) * 100;
     let percent = used.checked_div(pool.space.capacity_bytes.into()).unwrap_or(100).min(100) as u64;

@@ -18,7 +18,8 @@ pub struct Snapshot {
     pub phase: SnapshotPhase,
     /// Whether users see it.
     pub listing: Listing,
-    /// When it was asked for, milliseconds since 1970 by the proposer's wall clock.
+    /// When it was cut, milliseconds since 1970 by the wall clock of its volume's leader. Until
+    /// then, and below the level of cut times, when it was asked for.
     pub created_at_ms: u64,
     /// The volume's size at the cut, in bytes. Until then, its size when the snapshot was asked
     /// for.
@@ -36,6 +37,8 @@ pub struct Snapshot {
     /// The volume's snapshot revision that asked for its cut or, once it is being deleted, for its
     /// removal.
     pub revision: u64,
+    /// The state's revision after the last release of a lease of it; 0 = there was none.
+    pub released_at: u64,
 }
 
 impl Snapshot {
@@ -203,10 +206,12 @@ pub enum Source {
 pub enum Start {
     /// Unknown until this snapshot is cut. No replica is made before.
     Awaited(SnapshotId),
-    /// Nothing: the source had never been written.
+    /// Nothing: the source had never been written, or the clone is being removed.
     Blank,
     /// A snapshot, which it reads wherever it has not written.
     Based(Base),
+    /// A snapshot that it has copied and that may be gone. Its log still begins with it.
+    Flattened(Base),
 }
 
 impl Start {
@@ -214,7 +219,7 @@ impl Start {
     pub fn held(&self) -> Option<SnapshotId> {
         match self {
             Start::Awaited(snapshot) | Start::Based(Base { snapshot, .. }) => Some(*snapshot),
-            Start::Blank => None,
+            Start::Blank | Start::Flattened(_) => None,
         }
     }
 }

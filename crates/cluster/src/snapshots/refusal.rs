@@ -1,11 +1,14 @@
 //! Why a command about a snapshot or a clone was refused.
 
-use ballast_block::limits::{CLONE_DEPTH_MAX, NAME_BYTES_MAX, POOL_REPLICAS_MAX};
+use ballast_block::limits::{NAME_BYTES_MAX, POOL_REPLICAS_MAX};
+use ballast_block::show::show_size;
 use ballast_block::{Feature, NodeId, PoolId, SnapshotId};
 use thiserror::Error;
 
 use crate::error::{RefusalCode, exact};
-use crate::limits::{LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX};
+use crate::limits::{
+    BASES_MAX, LEASES_PER_VOLUME_MAX, SNAPSHOT_POOL_PERCENT_MAX, VOLUME_SNAPSHOTS_MAX,
+};
 
 /// Why a command about a snapshot or a clone was refused: the thing, the problem, the remedy.
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
@@ -18,8 +21,11 @@ pub enum SnapshotRefusal {
     )]
     NameInvalid { name: String },
     /// See the message.
-    #[error("snapshot {name:?} exists, and is of another volume ({volume:?}): use another name")]
-    NameTaken { name: String, volume: String },
+    #[error(
+        "snapshot {name:?} exists, and is of another volume, {volume:?}{}: use another name",
+        if *is_deleted { " (deleted)" } else { "" }
+    )]
+    NameTaken { name: String, volume: String, is_deleted: bool },
     /// A collision of random ids.
     #[error("snapshot id {snapshot} is in use: ask again")]
     IdTaken { snapshot: SnapshotId },
@@ -41,7 +47,7 @@ pub enum SnapshotRefusal {
     /// See the message.
     #[error(
         "pool {pool} of {node} is {percent}% full, and from {SNAPSHOT_POOL_PERCENT_MAX}% on volume \
-         {volume:?} gets no snapshot or clone, because each overwrite would take new space: delete \
+         {volume:?} gets no snapshot, because each overwrite would take new space: delete \
          snapshots or volumes there, or trim them"
     )]
     PoolTooFull { volume: String, pool: PoolId, node: NodeId, percent: u64 },
@@ -90,10 +96,59 @@ pub enum SnapshotRefusal {
     CloneTooWide { name: String, asked: u32, source_replicas: u32 },
     /// See the message.
     #[error(
-        "clone {name:?} would rest on more than {CLONE_DEPTH_MAX} snapshots, one below the other: \
-         clone an earlier source, or copy the data into a new volume and clone that"
+        "clone {name:?} would rest on more than {most} snapshots, one below the other: clone an \
+         earlier source; from feature {} on, such chains are shortened (`ballastctl cluster level`)",
+        Feature::OwnWrites.since()
     )]
-    CloneTooDeep { name: String },
+    CloneTooDeep { name: String, most: u32 },
+    /// See the message.
+    #[error(
+        "volume {volume:?} rests on {BASES_MAX} snapshots, one below the other, and a snapshot of it \
+         could not be cloned: run `ballastctl volume flatten {volume} --wait` first"
+    )]
+    TooDeep { volume: String },
+    /// See the message.
+    #[error(
+        "volume {volume:?} is being rolled back to snapshot {snapshot:?}: wait until that is done \
+         (`ballastctl volume show {volume}`)"
+    )]
+    RollingBack { volume: String, snapshot: String },
+    /// See the message.
+    #[error(
+        "snapshot {name:?} is not one of volume {volume:?}, but of {owner:?}{}: restore it with \
+         `ballastctl volume create NAME --from-snapshot {name}`",
+        if *is_deleted { " (deleted)" } else { "" }
+    )]
+    OfOtherVolume { name: String, volume: String, owner: String, is_deleted: bool },
+    /// A volume that was written is never formatted, so it would be of no use without its data.
+    #[error(
+        "snapshot {name:?} was taken before its volume was ever written: create a new volume instead"
+    )]
+    NeverWritten { name: String },
+    /// See the message.
+    #[error(
+        "volume {volume:?} was rolled back by another request meanwhile: see `ballastctl volume show \
+         {volume}`, and ask again"
+    )]
+    RollbacksMovedOn { volume: String },
+    /// See the message.
+    #[error("a lease of snapshot {name:?} was released after this request was made: ask again")]
+    ReadersMovedOn { name: String },
+    /// See the message.
+    #[error(
+        "volume {volume:?} needs {} for that on each of its pools, and pool {pool} of {node} has room \
+         for {}: {remedy}",
+        show_size(*needs_bytes),
+        show_size(*room_bytes)
+    )]
+    NoRoom {
+        volume: String,
+        needs_bytes: u64,
+        pool: PoolId,
+        node: NodeId,
+        room_bytes: u64,
+        remedy: &'static str,
+    },
     /// See the message.
     #[error(
         "clone {name:?} wants {wanted} replicas, and volume {volume:?}, on which it rests, has only \
@@ -114,16 +169,23 @@ impl SnapshotRefusal {
             Self::NameInvalid { .. } | Self::CloneTooWide { .. } => RefusalCode::InvalidArgument,
             Self::Unknown { .. } => RefusalCode::NotFound,
             Self::NameTaken { .. } | Self::SourceDiffers { .. } => RefusalCode::AlreadyExists,
-            Self::IdTaken { .. } => RefusalCode::Aborted,
+            Self::IdTaken { .. } | Self::RollbacksMovedOn { .. } | Self::ReadersMovedOn { .. } => {
+                RefusalCode::Aborted
+            }
             Self::NotReady { .. }
             | Self::Lost { .. }
             | Self::Leased { .. }
             | Self::VolumeHasSnapshots { .. }
             | Self::PoolHoldsSnapshots { .. }
             | Self::CloneTooDeep { .. }
+            | Self::TooDeep { .. }
+            | Self::RollingBack { .. }
+            | Self::OfOtherVolume { .. }
+            | Self::NeverWritten { .. }
             | Self::TooFewBases { .. } => RefusalCode::FailedPrecondition,
             Self::TooMany { .. }
             | Self::PoolTooFull { .. }
+            | Self::NoRoom { .. }
             | Self::TooManyLeases { .. }
             | Self::PoolCrowded { .. } => RefusalCode::ResourceExhausted,
             Self::CloneTooSmall { .. } => RefusalCode::OutOfRange,

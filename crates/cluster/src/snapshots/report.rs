@@ -6,24 +6,36 @@
 
 use ballast_block::{SnapshotId, VolumeId};
 
-use super::{CutReport, Listing, Snapshot, SnapshotPhase, SnapshotsApplied};
+use super::{CutReport, Listing, Snapshot, SnapshotPhase, SnapshotsApplied, rewrites};
 use crate::records::{Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
 
 impl ClusterState {
     pub(crate) fn snapshots_applied(&mut self, report: SnapshotsApplied) -> Outcome {
-        let SnapshotsApplied { volume: id, revision, cuts, absent, ended, at_ms } = report;
+        let SnapshotsApplied { volume: id, revision, cuts, absent, ended, at_ms, rewrites } =
+            report;
         let Some(volume) = self.volumes.get_mut(&id) else { return Outcome::done(false) };
         let is_current = (volume.snapshots_reported..=volume.snapshot_revision).contains(&revision);
         if volume.phase != VolumePhase::Ready || !is_current {
             return Outcome::done(false);
         }
+        let was_in_doubt = volume.has_snapshots_in_doubt();
         let mut changed = std::mem::replace(&mut volume.snapshots_reported, revision) != revision;
+        // A report from before a recovery may tell of work that the recovery has undone.
+        let rewrites = rewrites.filter(|_| !volume.has_snapshots_in_doubt());
+        if let Some(applied) = rewrites {
+            // First, because the depth of the clones of new cuts depends on it.
+            changed |= rewrites::note_flattened(volume, applied.flattened, was_in_doubt);
+        }
         for cut in cuts {
             changed |= self.note_cut(id, revision, cut, at_ms);
         }
         for snapshot in absent {
             changed |= self.note_absent(id, revision, snapshot);
+        }
+        if let Some(applied) = rewrites.filter(|_| self.ready(id).is_some()) {
+            changed |= rewrites::note_ended(self, id, applied.ended);
+            changed |= rewrites::release_unread_base(self, id);
         }
         if ended && self.ready(id).is_some_and(Volume::is_live) {
             // A recovery has brought back a volume that was deleted.
@@ -54,12 +66,15 @@ impl ClusterState {
         if asked.revision > revision {
             return false;
         }
-        let base = volume.held().and_then(|base| self.snapshot(base));
+        let base = volume.held().filter(|_| volume.depth_at(cut.sequence) > 0);
+        let base = base.and_then(|base| self.snapshot(base));
         let shared_bytes = base.map_or(0, |(_, base)| base.data_bytes);
         let CutReport { sequence, size_bytes, content, .. } = cut;
         let data_bytes = cut.data_bytes.saturating_add(shared_bytes).min(size_bytes);
-        let phase = SnapshotPhase::Ready;
-        let ready = Snapshot { phase, sequence, size_bytes, content, data_bytes, ..asked };
+        let (phase, created_at_ms) =
+            (SnapshotPhase::Ready, cut.at_ms.unwrap_or(asked.created_at_ms));
+        let ready =
+            Snapshot { phase, created_at_ms, sequence, size_bytes, content, data_bytes, ..asked };
         self.put_snapshot(ready.clone());
         self.start_clones_of(&ready);
         true

@@ -2,7 +2,7 @@
 
 use prost::Message;
 
-use crate::wire::{ListingNumber, SnapshotPhaseNumber};
+use crate::wire::{ListingNumber, RollbackPhaseNumber, SnapshotPhaseNumber};
 
 #[derive(Clone, PartialEq, Message)]
 pub struct CreateSnapshot {
@@ -14,6 +14,8 @@ pub struct CreateSnapshot {
     pub random: Vec<u8>,
     #[prost(uint64, tag = "4")]
     pub created_at_ms: u64,
+    #[prost(uint32, repeated, tag = "5")]
+    pub absent: Vec<u32>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -38,6 +40,83 @@ pub struct SnapshotsApplied {
     pub ended: bool,
     #[prost(uint64, tag = "6")]
     pub at_ms: u64,
+    #[prost(message, optional, tag = "7")]
+    pub rewrites: Option<RewritesApplied>,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RewritesApplied {
+    #[prost(uint64, tag = "1")]
+    pub ended: u64,
+    #[prost(uint64, optional, tag = "2")]
+    pub flattened: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RollbackVolume {
+    #[prost(bytes = "vec", tag = "1")]
+    pub volume: Vec<u8>,
+    #[prost(bytes = "vec", tag = "2")]
+    pub snapshot: Vec<u8>,
+    #[prost(uint64, tag = "3")]
+    pub seen_rollbacks: u64,
+    #[prost(bytes = "vec", optional, tag = "4")]
+    pub keep: Option<Vec<u8>>,
+    #[prost(bool, tag = "5")]
+    pub force: bool,
+    #[prost(bool, tag = "6")]
+    pub skip_damaged: bool,
+    #[prost(uint64, tag = "7")]
+    pub at_ms: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct FlattenVolume {
+    #[prost(bytes = "vec", tag = "1")]
+    pub volume: Vec<u8>,
+    #[prost(bool, tag = "2")]
+    pub skip_damaged: bool,
+    #[prost(uint64, tag = "3")]
+    pub adds_bytes: u64,
+}
+
+/// Left out for a volume that was never rolled back or flattened.
+#[derive(Clone, PartialEq, Message)]
+pub struct RewritesRecord {
+    #[prost(message, optional, tag = "1")]
+    pub rollback: Option<RollbackRecord>,
+    #[prost(message, optional, tag = "2")]
+    pub flatten: Option<FlattenRecord>,
+    #[prost(uint64, optional, tag = "3")]
+    pub flattened: Option<u64>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RollbackRecord {
+    #[prost(uint64, tag = "1")]
+    pub count: u64,
+    #[prost(uint64, tag = "2")]
+    pub number: u64,
+    #[prost(bytes = "vec", tag = "3")]
+    pub to: Vec<u8>,
+    #[prost(string, tag = "4")]
+    pub to_name: String,
+    #[prost(string, optional, tag = "5")]
+    pub kept_as: Option<String>,
+    #[prost(bool, tag = "6")]
+    pub skip_damaged: bool,
+    #[prost(enumeration = "RollbackPhaseNumber", tag = "7")]
+    pub phase: i32,
+}
+
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct FlattenRecord {
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    #[prost(bool, tag = "2")]
+    pub skip_damaged: bool,
+    #[prost(uint64, tag = "3")]
+    pub adds_bytes: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -58,6 +137,8 @@ pub struct CutRecord {
     pub content: Option<ContentRecord>,
     #[prost(uint64, tag = "5")]
     pub data_bytes: u64,
+    #[prost(uint64, optional, tag = "6")]
+    pub at_ms: Option<u64>,
 }
 
 /// Left out for a blank volume. Without a file system's type it means raw data.
@@ -75,6 +156,8 @@ pub struct AcquireSnapshotLease {
     pub host: String,
     #[prost(uint64, tag = "3")]
     pub at_ms: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub seen_revision: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -85,6 +168,8 @@ pub struct ReleaseSnapshotLease {
     pub host: String,
     #[prost(uint64, tag = "3")]
     pub epoch: u64,
+    #[prost(uint64, optional, tag = "4")]
+    pub seen_revision: Option<u64>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -141,6 +226,8 @@ pub struct SnapshotRecord {
     pub leases: Vec<ReaderRecord>,
     #[prost(uint64, tag = "11")]
     pub revision: u64,
+    #[prost(uint64, tag = "12")]
+    pub released_at: u64,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -166,6 +253,9 @@ pub struct AncestryRecord {
     pub awaited: Vec<u8>,
     #[prost(message, optional, tag = "5")]
     pub base: Option<BaseRecord>,
+    /// The clone is flattened, and holds `base` no longer.
+    #[prost(bool, tag = "6")]
+    pub released: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

@@ -2,8 +2,9 @@
 
 use ballast_block::{Level, ReplicaId, Sequence, SnapshotId, VolumeId};
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, CreateSnapshot, CutReport, PoolStart, Reply, Snapshot,
-    SnapshotContent, SnapshotPhase, SnapshotsApplied, Source, Volume,
+    CloneVolume, ClusterState, Command, CreateSnapshot, CutReport, FlattenVolume, PoolStart, Reply,
+    RewritesApplied, RollbackVolume, Snapshot, SnapshotContent, SnapshotPhase, SnapshotsApplied,
+    Source, Volume,
 };
 
 use super::{CREATED_AT_MS, MIB, cluster_of, created, ready_volume, refused, volume_id};
@@ -41,7 +42,13 @@ pub fn refusal_of(state: &mut ClusterState, command: Command) -> String {
 
 pub fn snapshot_of(volume: VolumeId, name: &str) -> Command {
     let (name, random) = (name.to_owned(), SnapshotId::from_bytes([0x55; 16]));
-    Command::CreateSnapshot(CreateSnapshot { volume, name, random, created_at_ms: CREATED_AT_MS })
+    Command::CreateSnapshot(CreateSnapshot {
+        volume,
+        name,
+        random,
+        created_at_ms: CREATED_AT_MS,
+        absent: Vec::new(),
+    })
 }
 
 pub fn asked(reply: Reply) -> Snapshot {
@@ -53,11 +60,19 @@ pub fn asked(reply: Reply) -> Snapshot {
 
 pub fn cut(snapshot: SnapshotId, sequence: u64, size_bytes: u64) -> CutReport {
     let content = SnapshotContent::Filesystem("ext4".to_owned());
-    CutReport { snapshot, sequence: Sequence(sequence), size_bytes, content, data_bytes: MIB }
+    CutReport {
+        snapshot,
+        sequence: Sequence(sequence),
+        size_bytes,
+        content,
+        data_bytes: MIB,
+        at_ms: None,
+    }
 }
 
 /// The report of a group that has done all that is open, at `sequence`.
 pub fn all_taken(volume: &Volume, sequence: u64) -> SnapshotsApplied {
+    let flattened = volume.rewrites.flattened;
     let open = |phase| volume.snapshots.open().filter(move |it| it.phase == phase);
     let cuts = open(SnapshotPhase::Cutting).map(|it| cut(it.id, sequence, volume.size_bytes));
     SnapshotsApplied {
@@ -67,6 +82,7 @@ pub fn all_taken(volume: &Volume, sequence: u64) -> SnapshotsApplied {
         absent: open(SnapshotPhase::Deleting).map(|it| it.id).collect(),
         ended: volume.headless,
         at_ms: CREATED_AT_MS,
+        rewrites: flattened.map(|_| RewritesApplied { ended: 0, flattened }),
     }
 }
 
@@ -99,7 +115,12 @@ pub fn delete_volume(id: u8) -> Command {
 }
 
 pub fn read(snapshot: SnapshotId, host: &str) -> Command {
-    Command::AcquireSnapshotLease { snapshot, host: host.to_owned(), at_ms: CREATED_AT_MS }
+    Command::AcquireSnapshotLease {
+        snapshot,
+        host: host.to_owned(),
+        at_ms: CREATED_AT_MS,
+        seen_revision: None,
+    }
 }
 
 /// A clone named after its number, with the size and replicas of its source.
@@ -138,4 +159,41 @@ pub fn remove(state: &mut ClusterState, id: u8) {
     for replica in replicas {
         assert_eq!(checked(state, Command::ReplicaRemoved { replica }), Reply::Done);
     }
+}
+
+/// As [`with_volume`], at the level of rollbacks and flattens.
+pub fn with_rewrites(nodes: u32) -> ClusterState {
+    let mut state = with_volume(nodes);
+    rise(&mut state, Level(6));
+    state
+}
+
+/// A rollback of volume `id` that has seen `seen_rollbacks`, and keeps the present.
+pub fn rollback(id: u8, snapshot: SnapshotId, seen_rollbacks: u64) -> RollbackVolume {
+    RollbackVolume {
+        volume: volume_id(id),
+        snapshot,
+        seen_rollbacks,
+        keep: Some(SnapshotId::from_bytes([0x77; 16])),
+        force: false,
+        skip_damaged: false,
+        at_ms: CREATED_AT_MS,
+    }
+}
+
+pub fn flatten(id: u8) -> Command {
+    let volume = volume_id(id);
+    Command::FlattenVolume(FlattenVolume { volume, skip_damaged: false, adds_bytes: MIB })
+}
+
+/// Has the group of volume `id` end its open rewrite at `sequence`.
+pub fn end_rewrite(state: &mut ClusterState, id: u8, sequence: u64) {
+    let known = volume(state, id);
+    let is_flatten = known.rewrites.rolling_back().is_none();
+    let rewrites = Some(RewritesApplied {
+        ended: known.rewrites.open().expect("one is open"),
+        flattened: known.rewrites.flattened.or(is_flatten.then_some(Sequence(sequence))),
+    });
+    let report = SnapshotsApplied { rewrites, ..all_taken(&known, sequence) };
+    assert_eq!(checked(state, Command::SnapshotsApplied(report)), Reply::Done);
 }

@@ -24,6 +24,23 @@ pub enum AdminError {
          volume's nodes, then ask again"
     )]
     SnapshotNotReady(String),
+    /// The clone was asked for, and begins with what its source holds when that is cut.
+    #[error(
+        "clone {0:?} is asked for, but its source has no quorum of replicas and is not cut yet, so \
+         later writes may be in it: check the source's nodes, then ask again, or delete the clone"
+    )]
+    CloneNotCut(String),
+    /// A host without a lease writes to a volume that is to be rolled back.
+    #[error(
+        "volume {volume:?} is open for writing through {node}: stop that client first, or end its \
+         session with `--force`"
+    )]
+    InUse {
+        /// The volume.
+        volume: String,
+        /// The node that serves the host.
+        node: NodeId,
+    },
     /// There is no such node.
     #[error("there is no {0}: see the list of nodes")]
     NodeUnknown(NodeId),

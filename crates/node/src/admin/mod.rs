@@ -5,6 +5,7 @@ mod error;
 mod leasing;
 mod level;
 mod metrics;
+mod rewrites;
 mod snapshots;
 mod verify;
 mod volumes;
@@ -35,6 +36,7 @@ pub use self::error::AdminError;
 pub use self::leasing::LeaseAsk;
 pub use self::level::LevelNow;
 pub use self::metrics::describe_metrics;
+pub use self::rewrites::RollbackAsk;
 pub use self::snapshots::{CloneAsk, CloneSource};
 pub use self::volumes::READY_MAX;
 

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, Feature, NodeId, SnapshotId, VolumeId};
 use ballast_cluster::{
-    CloneVolume, ClusterState, Command, CreateSnapshot, Reply, Snapshot, SnapshotLease,
-    SnapshotPhase, SnapshotRefusal, Source, Volume,
+    CloneVolume, ClusterState, Command, CreateSnapshot, RefusalCode, Reply, Snapshot,
+    SnapshotLease, SnapshotPhase, SnapshotRefusal, Source, Volume,
 };
 
 use super::Admin;
@@ -21,6 +21,10 @@ use super::volumes::check_state_size;
 /// Longest wait for a volume's group to delete a snapshot. Timing out is safe: the request
 /// stays in the cluster's state.
 const DELETE_MAX: Duration = Duration::from_secs(3);
+
+/// How long after its arrival a request for a lease may be made again with a newer view of the
+/// state. Later its caller may have given up, and released the lease.
+const ASK_AGAIN_MAX: Duration = Duration::from_secs(1);
 
 /// What a clone is to be a copy of, by name or id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -63,14 +67,17 @@ impl Admin {
         let end = self.env.now().after(ready_max);
         self.need(Feature::Snapshots, "snapshots").await?;
         let volume = self.surely(|state| volume_to_cut(state, volume, name)).await?;
+        let mut absent = Vec::new();
         if self.cluster_state().snapshot_by_name(name).is_none() {
             check_state_size(&self.cluster_state())?;
+            absent = self.before_snapshot(volume, ready_max / 2).await;
         }
         let command = Command::CreateSnapshot(CreateSnapshot {
             volume,
             name: name.to_owned(),
             random: SnapshotId::from_random(self.env.random_16()),
             created_at_ms: self.env.wall_ms(),
+            absent,
         });
         let asked = self.propose_about_snapshot(&command).await?;
         // The reply may be ahead of this node's state.
@@ -135,14 +142,26 @@ impl Admin {
         name_or_id: &str,
         host: &str,
     ) -> Result<(Snapshot, SnapshotLease), AdminError> {
+        let (end, mut seen) =
+            (self.env.now().after(ASK_AGAIN_MAX), self.cluster_state().revision());
         self.need(Feature::Snapshots, "snapshots").await?;
         let known = self.find_snapshot_surely(name_or_id).await?;
         if known.lease(host).is_none() {
             check_state_size(&self.cluster_state())?;
         }
         let (snapshot, at_ms) = (known.id, self.env.wall_ms());
-        let command = Command::AcquireSnapshotLease { snapshot, host: host.to_owned(), at_ms };
-        let leased = self.propose_about_snapshot(&command).await?;
+        let leased = loop {
+            let (host, seen_revision) = (host.to_owned(), self.guarded_by(seen));
+            let command = Command::AcquireSnapshotLease { snapshot, host, at_ms, seen_revision };
+            match self.propose_about_snapshot(&command).await {
+                Err(AdminError::Refused(refusal))
+                    if refusal.code() == RefusalCode::Aborted && self.env.now() < end =>
+                {
+                    seen = self.cluster_state().revision();
+                }
+                leased => break leased?,
+            }
+        };
         let lease = leased.lease(host).expect("the reply has the lease that it grants").clone();
         Ok((leased, lease))
     }
@@ -163,8 +182,15 @@ impl Admin {
         let known = self.find_snapshot(name_or_id)?;
         let held = known.lease(host).is_some_and(|it| epoch.is_none_or(|epoch| epoch == it.epoch));
         let (snapshot, host) = (known.id, host.to_owned());
-        self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch }).await?;
+        let seen_revision = self.guarded_by(self.cluster_state().revision());
+        self.propose_done(&Command::ReleaseSnapshotLease { snapshot, host, epoch, seen_revision })
+            .await?;
         Ok(held)
+    }
+
+    /// The revision for a command about a snapshot's lease, once all nodes understand that.
+    fn guarded_by(&self, seen_revision: u64) -> Option<u64> {
+        self.cluster_state().level().has(Feature::OwnWrites).then_some(seen_revision)
     }
 
     /// Creates a volume that begins as a copy of a snapshot or of another volume, and waits until
@@ -172,7 +198,8 @@ impl Admin {
     /// For any shard.
     ///
     /// # Errors
-    /// [`AdminError`]; [`AdminError::NotReady`] if the clone is not usable within `ready_max`.
+    /// [`AdminError`]. If the clone is not usable within `ready_max`: [`AdminError::CloneNotCut`]
+    /// while its contents are not fixed, and [`AdminError::NotReady`] after that.
     pub async fn clone_volume(
         &self,
         ask: CloneAsk,
@@ -182,8 +209,12 @@ impl Admin {
         self.need(Feature::Clones, "clones").await?;
         let CloneAsk { name, source, size_bytes, replicas, preferred } = ask;
         let source = self.surely(|state| source_to_clone(state, &source, &name)).await?;
+        let mut absent = self.absent();
         if self.cluster_state().volume_by_name(&name).is_none() {
             check_state_size(&self.cluster_state())?;
+            if let Source::Volume(volume) = source {
+                absent.extend(self.before_snapshot(volume, ready_max / 2).await);
+            }
         }
         let command = Command::CloneVolume(CloneVolume {
             volume: VolumeId::from_random(self.env.random_16()),
@@ -194,7 +225,7 @@ impl Admin {
             replicas,
             created_at_ms: self.env.wall_ms(),
             preferred,
-            absent: self.absent(),
+            absent,
         });
         let clone = self.propose_about_volume(&command).await?;
         let awaited = clone.held().filter(|_| clone.awaits_cut());
@@ -202,7 +233,9 @@ impl Admin {
         if let Some(parent) = parent {
             let is_cut =
                 |state: &ClusterState| !state.volume(clone.id).is_some_and(Volume::awaits_cut);
-            self.until_snapshots(parent, end.since(self.env.now()), is_cut).await;
+            if !self.until_snapshots(parent, end.since(self.env.now()), is_cut).await {
+                return Err(AdminError::CloneNotCut(clone.name));
+            }
         }
         self.until_ready(&clone, end).await
     }

@@ -58,7 +58,7 @@ impl Admin {
     }
 }
 
-/// The volume or its snapshot, and then each base below it.
+/// The volume or its snapshot, and then each base that it reads.
 fn layers<'a>(
     state: &'a ClusterState,
     mut volume: &'a Volume,
@@ -73,7 +73,8 @@ fn layers<'a>(
         }
         let (blocks, upto) = (bytes.div_ceil(BLOCK_SIZE_U64), snapshot.map(|it| it.sequence));
         layers.push(Layer { group_id: volume.group_id, blocks, upto });
-        let Some(base) = volume.base() else { return Ok(layers) };
+        let depth = upto.map_or(volume.depth(), |cut| volume.depth_at(cut));
+        let Some(base) = volume.base().filter(|_| depth > 0) else { return Ok(layers) };
         let gone = || format!("its base, snapshot {}, is gone", base.snapshot);
         let below = state.snapshot(base.snapshot).ok_or_else(gone)?;
         (volume, snapshot) = (below.0, Some(below.1));

@@ -126,6 +126,8 @@ async fn admit(
         // this one. So do not replace it here: the serving node retries if its host is still
         // waiting.
         Some(Refusal::Raced) => Err(Redirect::NotLeader(Some(groups.config.node))),
+        // The serving node asks again for as long as its host waits.
+        Some(Refusal::RollingBack) => Err(Redirect::Unavailable),
         Some(other @ (Refusal::Shrinks | Refusal::ContentConflict)) => {
             unreachable!("an attachment was refused with {other:?}")
         }

@@ -4,7 +4,7 @@
 //! Where the base is here, a checkpoint has it before the clone's replica is made, so that a crash
 //! leaves no clone without it (hazard **missing-base**). Where the replica of the base's volume
 //! still fills, the clone's is made at once: it votes and acknowledges, and serves once the base
-//! has arrived.
+//! has arrived. So does a new replica of a flattened clone, until it has the end of the flatten.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -40,7 +40,7 @@ pub(super) async fn make_replica(
         return Ok(());
     }
     let descriptor = descriptor(replica, volume);
-    if let Some(base) = &descriptor.base {
+    if let Some(base) = descriptor.base.as_ref().filter(|_| volume.base().is_some()) {
         if groups.pool.holder_of(base).is_none() && awaited.insert(base.snapshot) {
             wait_for_cut(groups, base).await;
         }
@@ -56,7 +56,7 @@ pub(super) async fn make_replica(
 
 /// Depends only on what never changes in `volume`: a replica that is made years later begins alike.
 fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
-    let content = volume.base().map(|base| {
+    let content = volume.founding_base().map(|base| {
         SetContentV1::of(&match &base.content {
             SnapshotContent::Blank => Content::Blank,
             SnapshotContent::Filesystem(fs_type) => Content::Filesystem(fs_type.clone()),
@@ -64,7 +64,7 @@ fn descriptor(replica: &Replica, volume: &Volume) -> ReplicaDescriptor {
         })
     });
     let founding = FoundingV1 { name: volume.name.clone(), size: volume.founded_bytes, content };
-    let base = volume.base().map(|base| Base {
+    let base = volume.founding_base().map(|base| Base {
         volume: base.volume,
         snapshot: base.snapshot,
         blocks: base.size_bytes / BLOCK_SIZE_U64,

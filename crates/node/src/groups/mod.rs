@@ -11,6 +11,7 @@ mod birth;
 mod content;
 mod doubt;
 mod fetch;
+mod flattening;
 mod forgotten;
 mod forming;
 mod leadership;
@@ -22,6 +23,7 @@ mod reconcile;
 mod renewal;
 mod report;
 mod report_messages;
+pub(crate) mod rewrite_cost;
 mod snapshot_bytes;
 mod snapshots;
 mod standing;
@@ -59,6 +61,7 @@ pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, A
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::{NoCopy, Told};
+pub(crate) use self::flattening::run_flattening;
 pub(crate) use self::forgotten::answer_about_log;
 pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
@@ -66,7 +69,7 @@ pub(crate) use self::quiesce::SleepV1;
 pub(crate) use self::raft_server::serve_append_stream;
 pub(crate) use self::report_messages::ReportAskV1;
 pub use self::report_messages::{
-    Cover, NodeReportV1, RebuildV1, ReplicaReportV1, StallV1, WriterV1,
+    Cover, NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
 
 /// The groups of one shard.

@@ -4,6 +4,7 @@
 //! crash between any two steps. A replica is created only while the cluster lists it as "creating",
 //! so a pool that lost one never recreates it under the same id (hazard **amnesia**).
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
@@ -159,7 +160,9 @@ fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume
 }
 
 async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
-    let own = due_replicas(groups, agenda);
+    let mut own = due_replicas(groups, agenda);
+    // Removals first, newest group first: a pool drops a clone before the volume of its base.
+    own.sort_by_key(|(it, _)| Reverse((it.state == ReplicaState::Removing).then_some(it.group_id)));
     let mut awaited = BTreeSet::new();
     for (replica, volume) in own {
         match (replica.state, volume) {
@@ -324,7 +327,8 @@ async fn remove(groups: &Rc<Groups>, replica: &Replica) {
     ids.retain(|(group_id, id)| *group_id == replica.group_id && *id <= replica.id);
     for (group_id, id) in ids {
         if let Err(reason) = groups.remove_replica(group_id, id).await {
-            return tracing::error!(replica = %id, reason, "replica can't be removed");
+            // Usual for a while: a flattened clone on it may have yet to catch up.
+            return tracing::warn!(replica = %id, reason, "replica can't be removed yet");
         }
     }
     // A failed pool no longer lists a replica whose removal it could not write. That one is back

@@ -79,6 +79,7 @@ impl Groups {
             let state = member.state();
             report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
             report.size = state.size();
+            report.rewrite = member.progress().map(Into::into);
             let waits =
                 self.space.table().waits(member.group().replica().group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
@@ -203,6 +204,7 @@ fn replica(group: &Group) -> ReplicaReportV1 {
         map_lost: store.lost().is_some(),
         history_bytes: store.history_bytes(),
         base_missing: !store.has_base(),
+        rewrite: None,
     }
 }
 

@@ -1,6 +1,8 @@
 //! The wire format of a node's report on itself and its replicas. [`super::report`] fills it in.
 
 use ballast_block::GroupId;
+use ballast_block::geometry::BLOCK_SIZE_U64;
+use ballast_volume::rewrite::Progress;
 use prost::Message;
 
 /// Which replicas a report is to cover.
@@ -129,6 +131,41 @@ pub struct ReplicaReportV1 {
     /// It is a clone's replica, and its pool does not have the base now. `suspect` is set as well.
     #[prost(bool, tag = "25")]
     pub base_missing: bool,
+    /// On the leader: how far it has come with a rollback or a flatten.
+    #[prost(message, optional, tag = "26")]
+    pub rewrite: Option<RewriteReportV1>,
+}
+
+/// The progress of a rollback or a flatten.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RewriteReportV1 {
+    /// The snapshot revision that asked for it.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The share of the ranges that may need work, and are done.
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+    /// Bytes that this leader has written.
+    #[prost(uint64, tag = "3")]
+    pub written_bytes: u64,
+    /// Where the first block is that no replica could read, in bytes.
+    #[prost(uint64, optional, tag = "4")]
+    pub damaged_offset: Option<u64>,
+    /// A pool has no space for its writes.
+    #[prost(bool, tag = "5")]
+    pub waits_for_space: bool,
+}
+
+impl From<Progress> for RewriteReportV1 {
+    fn from(it: Progress) -> Self {
+        Self {
+            number: it.number,
+            percent: (it.windows_done * 100).checked_div(it.windows).unwrap_or(0).min(100) as u32,
+            written_bytes: it.written_bytes,
+            damaged_offset: it.damaged.map(|block| block * BLOCK_SIZE_U64),
+            waits_for_space: it.waits_for_space,
+        }
+    }
 }
 
 /// The progress of one replica's resync.

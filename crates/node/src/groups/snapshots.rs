@@ -1,4 +1,5 @@
-//! Has each volume's group cut and delete the snapshots that the cluster group asks for.
+//! Has each volume's group cut and delete the snapshots that the cluster group asks for, roll back
+//! and flatten.
 //!
 //! The volume's leader proposes all that is open in one entry, under the cluster's snapshot
 //! revision, and reports the result to the cluster group. Both are idempotent, so the next leader
@@ -9,16 +10,17 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::{GroupId, SnapshotId};
+use ballast_block::{Feature, GroupId, Level, SnapshotId};
 use ballast_cluster::{
-    Command, CutReport, Listing, Snapshot, SnapshotContent, SnapshotPhase, SnapshotsApplied,
-    Volume, VolumePhase,
+    Command, CutReport, Listing, RewritesApplied, Snapshot, SnapshotContent, SnapshotPhase,
+    SnapshotsApplied, Volume, VolumePhase,
 };
 use ballast_env::clock::{Instant, timeout};
 use ballast_env::planted::PlantedBug;
-use ballast_volume::command::{SetSnapshotsV1, VolumeCommand};
+use ballast_volume::command::{RewriteV1, SetSnapshotsV1, VolumeCommand};
 use ballast_volume::content::Content;
-use ballast_volume::snapshots::{Cut, Snapshots};
+use ballast_volume::snapshots::Cut;
+use ballast_volume::state::VolumeState;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::{Groups, leases};
@@ -64,7 +66,13 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
     for member in due {
         let id = member.group().replica().group_id();
         let Some(volume) = state.volume_of_group(id) else { continue };
-        if !is_due(volume, member.state().snapshots()) {
+        if member.state().rewrites().running().is_some() {
+            groups.snapshot_agenda.keep(id);
+            if member.progress().is_none() && member.group().leading_term().is_some() {
+                groups.env.spawn(rewrite(groups.clone(), member.clone()));
+            }
+        }
+        if !is_due(volume, &member.state(), state.level()) {
             continue;
         }
         groups.snapshot_agenda.keep(id);
@@ -86,11 +94,24 @@ fn round(groups: &Rc<Groups>, before: &BTreeMap<GroupId, Instant>) -> BTreeMap<G
     open
 }
 
-/// Whether the group has not taken the cluster's revision, or the cluster does not know that it
-/// has.
-fn is_due(volume: &Volume, applied: &Snapshots) -> bool {
-    volume.phase == VolumePhase::Ready
-        && volume.snapshots_reported.min(applied.revision()) < volume.snapshot_revision
+/// Whether the group has not taken the cluster's revision, or the cluster does not know what it has
+/// done.
+fn is_due(volume: &Volume, applied: &VolumeState, level: Level) -> bool {
+    let (known, done) = (&volume.rewrites, applied.rewrites());
+    let has_news = known.open().is_some_and(|number| number <= done.ended())
+        || known.flattened.is_none() && done.flattened().is_some() && level.has(Feature::OwnWrites);
+    let revision = volume.snapshots_reported.min(applied.snapshots().revision());
+    volume.phase == VolumePhase::Ready && (revision < volume.snapshot_revision || has_news)
+}
+
+/// The volume's log says what is to be written, so this needs no cluster group.
+async fn rewrite(groups: Rc<Groups>, member: VolumeGroup) {
+    let mut stopping = groups.stopping.subscribe();
+    tokio::select! {
+        biased;
+        _ = stopping.wait_for(|&stop| stop) => {}
+        () = member.run_rewrites() => {}
+    }
 }
 
 /// Takes steps until the cluster asks for nothing newer, or one fails.
@@ -126,7 +147,8 @@ async fn take_all(groups: Rc<Groups>, member: VolumeGroup) {
 
 /// Commits the open snapshots of `volume`, a copy of the cluster's record, and reports the result.
 async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<(), Redirect> {
-    if !is_due(volume, member.state().snapshots()) {
+    let level = groups.cluster.state().level();
+    if !is_due(volume, &member.state(), level) {
         return Ok(());
     }
     // From here on this replica has applied all that earlier leaders have committed.
@@ -137,15 +159,16 @@ async fn step(groups: &Groups, member: &VolumeGroup, volume: &Volume) -> Result<
         tracing::warn!(volume = volume.name, taken, "a recovery has undone changes of snapshots");
         return tell(groups, &Command::DoubtSnapshots { volume: volume.id }).await;
     }
-    if member.state().size() < volume.size_bytes {
+    // A holder whose lease has ended must not attach again once the rollback is over.
+    if member.state().size() < volume.size_bytes || volume.rewrites.rolling_back().is_some() {
         leases::commit_leases_and_size(groups, member).await?;
     }
     // Before the entry, which frees the data of a headless volume.
     let data_bytes = member.group().replica().used_bytes_max();
     if taken < volume.snapshot_revision || groups.env.is_planted(PlantedBug::StaleCut) {
-        member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume))).await?;
+        member.control(VolumeCommand::SetSnapshots(open_snapshots(groups, volume, level))).await?;
     }
-    let report = report(volume, member.state().snapshots(), data_bytes, groups.env.wall_ms());
+    let report = report(volume, &member.state(), level, data_bytes, groups.env.wall_ms());
     // Without a report, the group is ahead of this node's copy of the cluster's state.
     tell(groups, &Command::SnapshotsApplied(report.ok_or(Redirect::Unavailable)?)).await
 }
@@ -154,7 +177,7 @@ async fn tell(groups: &Groups, command: &Command) -> Result<(), Redirect> {
     groups.cluster.propose(command).await.map(drop).map_err(|_| Redirect::Unavailable)
 }
 
-fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
+fn open_snapshots(groups: &Groups, volume: &Volume, level: Level) -> SetSnapshotsV1 {
     let ids = |phase| -> Vec<SnapshotId> {
         volume.snapshots.open().filter(|it| it.phase == phase).map(|it| it.id).collect()
     };
@@ -163,17 +186,31 @@ fn open_snapshots(groups: &Groups, volume: &Volume) -> SetSnapshotsV1 {
         let deleted = volume.snapshots.iter().filter(|it| it.listing == Listing::Deleted);
         delete.extend(deleted.map(|it| it.id));
     }
-    SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless)
+    let mut command = SetSnapshotsV1::new(volume.snapshot_revision, &cut, &delete, volume.headless);
+    command.at_ms = level.has(Feature::CutTimes).then(|| groups.env.wall_ms());
+    command.rewrite = match (volume.rewrites.rolling_back(), volume.rewrites.flatten) {
+        (Some(it), _) => {
+            let back_to = Some(it.to.as_bytes().into());
+            Some(RewriteV1 { number: it.number, back_to, skip_damaged: it.skip_damaged })
+        }
+        (None, Some(it)) => {
+            Some(RewriteV1 { number: it.number, back_to: None, skip_damaged: it.skip_damaged })
+        }
+        (None, None) => None,
+    };
+    command
 }
 
 /// How the group's snapshots differ from `volume`; `None` unless both are of one revision. Only
 /// after a recovery can more than the open snapshots differ.
 fn report(
     volume: &Volume,
-    applied: &Snapshots,
+    state: &VolumeState,
+    level: Level,
     data_bytes: u64,
     at_ms: u64,
 ) -> Option<SnapshotsApplied> {
+    let (applied, done) = (state.snapshots(), state.rewrites());
     if applied.revision() != volume.snapshot_revision {
         return None;
     }
@@ -183,6 +220,7 @@ fn report(
         size_bytes: cut.size,
         content: content_at_cut(&cut.content),
         data_bytes,
+        at_ms: cut.at_ms.filter(|_| level.has(Feature::CutTimes)),
     };
     let cutting = volume.snapshots.open().filter(|it| it.phase == SnapshotPhase::Cutting);
     let mut cuts: Vec<CutReport> =
@@ -195,7 +233,9 @@ fn report(
         volume.snapshots.open().filter_map(absent).collect()
     };
     let (revision, ended) = (applied.revision(), applied.has_ended());
-    Some(SnapshotsApplied { volume: volume.id, revision, cuts, absent, ended, at_ms })
+    let rewrites = RewritesApplied { ended: done.ended(), flattened: done.flattened() };
+    let rewrites = level.has(Feature::OwnWrites).then_some(rewrites);
+    Some(SnapshotsApplied { volume: volume.id, revision, cuts, absent, ended, at_ms, rewrites })
 }
 
 /// Nobody can finish a format that a cut has interrupted, so that is data of an unknown kind.

@@ -164,6 +164,9 @@ impl Exports<'_> {
             Ok(volume) => volume,
             Err(error) => return error,
         };
+        if volume.rewrites.rolling_back().is_some() {
+            return OpenExportError::RollingBack;
+        }
         let hosts = &self.hosts;
         let state = hosts.cluster.state();
         let replicas = state.replicas_of(volume.group_id);

@@ -373,7 +373,12 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
         fate => fate,
     };
     let voters = members.voter_ids().count();
-    Some(group(shard, replica, volume.name.clone(), voters, fate).await)
+    Some(group(shard, replica, label(volume), voters, fate).await)
+}
+
+/// A deleted volume's name may be another's by now.
+fn label(volume: &ballast_cluster::Volume) -> String {
+    format!("{}{}", volume.name, if volume.headless { " (deleted)" } else { "" })
 }
 
 async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {
@@ -416,8 +421,8 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
         let names = left.iter().filter_map(|&node| facts.state.node(node));
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
-            0 => gone.push((volume.name.clone(), volume.id.to_string())),
-            left if left * 2 <= replicas().count() => elsewhere.push((volume.name.clone(), names)),
+            0 => gone.push((label(volume), volume.id.to_string())),
+            left if left * 2 <= replicas().count() => elsewhere.push((label(volume), names)),
             _ => {}
         }
     }

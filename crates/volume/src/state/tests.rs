@@ -4,7 +4,8 @@ use ballast_block::{AlignedBuf, SnapshotId, VolumeId};
 use ballast_raft_store::pool::Base;
 
 use super::*;
-use crate::command::GrantV1;
+use crate::command::{EndRewriteV1, GrantV1, RewriteV1};
+use crate::limits::FLATTEN_RECENT_WRITES_MAX;
 
 fn attach(state: &mut VolumeState, attachment: u64, seen_generation: u64) -> ControlReply {
     attach_under(state, attachment, seen_generation, 0)
@@ -382,4 +383,109 @@ fn a_clone_is_born_written_with_its_content_and_is_never_formatted() {
         let formats = state.set_content(Content::Formatting(ext4()), Author::Administrator);
         assert_eq!(formats.is_ok(), base.is_none(), "{held:?}");
     }
+}
+
+/// Asks for rewrite `number` under `revision`: a rollback to that snapshot, or else a flatten.
+fn ask(state: &mut VolumeState, revision: u64, number: u64, to: Option<u8>) {
+    let back_to = to.map(|to| snapshot(to).as_bytes().into());
+    let rewrite = Some(RewriteV1 { number, back_to, skip_damaged: false });
+    let command = SetSnapshotsV1 { rewrite, ..SetSnapshotsV1::new(revision, &[], &[], false) };
+    control(state, VolumeCommand::SetSnapshots(command));
+}
+
+fn end_rewrite(state: &mut VolumeState, number: u64) {
+    let end = VolumeCommand::EndRewrite(EndRewriteV1 { number });
+    state.decide(&Command::control(end.to_log()));
+}
+
+/// The running rewrite's write of one block, which is looked up now.
+fn own_write(state: &VolumeState, block: u64) -> Command {
+    let origin = state.rewrites().origin(state.rewrites().running().expect("one runs"));
+    Command::write(origin, block, AlignedBuf::zeroed(4096).freeze())
+}
+
+/// A volume with a writer, one write, and snapshots 1 and 2.
+fn written(planted: Option<PlantedBug>) -> VolumeState {
+    let mut state = VolumeState { planted, ..fresh() };
+    attach(&mut state, 7, 0);
+    write(&mut state, 7, 1, 1);
+    set_snapshots(&mut state, 1, [&[1, 2], &[]], false);
+    state
+}
+
+/// Checks that `holds` is true, and false with the bug.
+#[track_caller]
+fn holds_without(bug: PlantedBug, holds: impl Fn(VolumeState) -> bool) {
+    assert_eq!([None, Some(bug)].map(|planted| holds(written(planted))), [true, false]);
+}
+
+#[test]
+fn no_host_writes_while_a_volume_is_rolled_back() {
+    holds_without(PlantedBug::ServedHalfWay, |mut state| {
+        ask(&mut state, 2, 2, Some(1));
+        assert!(!is_written(write(&mut state, 7, 1, 2)), "its writer is fenced");
+        let attach_now =
+            |state: &mut VolumeState| (0..4).any(|seen| attach(state, 8, seen).refusal().is_none());
+        let is_closed = !attach_now(&mut state);
+        end_rewrite(&mut state, 2);
+        is_closed && attach_now(&mut state)
+    });
+}
+
+#[test]
+fn a_replaced_rollback_writes_nothing_more() {
+    holds_without(PlantedBug::ReplacedRewriteGoesOn, |mut state| {
+        ask(&mut state, 2, 2, Some(1));
+        let late = own_write(&state, 0);
+        assert!(is_written(state.decide(&late)));
+        ask(&mut state, 3, 3, Some(2));
+        end_rewrite(&mut state, 2);
+        assert_eq!(state.rewrites().rolling_back_to(), Some(snapshot(2)));
+        !is_written(state.decide(&late))
+    });
+}
+
+#[test]
+fn a_rollback_that_is_asked_for_again_after_its_end_does_not_begin_again() {
+    holds_without(PlantedBug::RolledBackTwice, |mut state| {
+        ask(&mut state, 2, 2, Some(1));
+        end_rewrite(&mut state, 2);
+        ask(&mut state, 3, 2, Some(1));
+        state.rewrites().running().is_none()
+    });
+}
+
+#[test]
+fn a_copy_is_not_applied_over_what_a_host_wrote_since_its_look_up() {
+    holds_without(PlantedBug::CopyOverHost, |mut state| {
+        ask(&mut state, 2, 2, None);
+        let [overtaken, beside] = [0, 1].map(|block| own_write(&state, block));
+        assert!(is_written(write(&mut state, 7, 1, 2)), "hosts go on");
+        let mut restarted = VolumeState { planted: state.planted, ..fresh() };
+        restarted.restore(&state.encode()).unwrap();
+        assert!(is_written(restarted.decide(&beside)));
+        !is_written(restarted.decide(&overtaken))
+    });
+}
+
+#[test]
+fn a_copy_that_is_older_than_all_remembered_writes_is_not_applied() {
+    let mut state = written(None);
+    ask(&mut state, 2, 2, None);
+    let old = own_write(&state, 1);
+    for request in 0..=FLATTEN_RECENT_WRITES_MAX as u64 {
+        assert!(is_written(write(&mut state, 7, 1, 2 + request)));
+    }
+    assert!(!is_written(state.decide(&old)));
+    assert!(is_written(state.decide(&own_write(&state, 1))));
+}
+
+#[test]
+fn state_v5_is_frozen() {
+    let mut state = written(None);
+    ask(&mut state, 2, 2, Some(1));
+    end_rewrite(&mut state, 2);
+    ask(&mut state, 3, 3, None);
+    let hex: String = state.encode().iter().map(|byte| format!("{byte:02x}")).collect();
+    assert_eq!(include_str!("../golden/state-v5.txt").trim(), hex);
 }

@@ -39,6 +39,7 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         );
         notes.push(reason(api::ClusterHealth::Ok, "thin-provisioned", "", message));
     }
+    super::snapshots::notes(status_report, &mut notes);
     notes
 }
 

@@ -1,14 +1,14 @@
-//! What is wrong with snapshots, and with the bases of clones.
+//! What is wrong with snapshots, rollbacks and flattens, and with the bases of clones.
 
 use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
-use ballast_block::show::show_seconds;
-use ballast_node::cluster::SnapshotPhase;
+use ballast_block::show::{show_seconds, show_size};
+use ballast_node::cluster::{SnapshotPhase, Volume};
 
 use super::reason;
 use super::volumes::rests_on_damaged_map;
-use crate::admin::ancestry::handle;
+use crate::admin::ancestry::{api_progress, handle, label};
 use crate::admin::status_report::StatusReport;
 
 /// How long a snapshot must wait for its cut to be reported. Far more than an election takes, and
@@ -18,6 +18,7 @@ const CUTTING_MIN_MS: u64 = 30_000;
 /// Adds the status reasons for snapshots and bases.
 pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     bases(status_report, reasons);
+    reasons.extend(rewrites(status_report).filter(|it| it.severity() != api::ClusterHealth::Ok));
     for (volume, snapshot) in status_report.state.snapshots().filter(|(_, it)| it.is_listed()) {
         let (name, waits_ms) =
             (&snapshot.name, status_report.wall_ms().saturating_sub(snapshot.created_at_ms));
@@ -28,20 +29,87 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
                     "snapshot {name} was asked for {} ago, and is taken once volume {} has a leader: start \
                      its nodes, or delete the snapshot",
                     show_seconds(waits_ms / 1000),
-                    handle(volume)
+                    label(volume)
                 ),
             ),
             SnapshotPhase::Lost => (
                 "snapshot-lost",
                 format!(
                     "snapshot {name} was not on the replica that volume {} was recovered from: delete it",
-                    handle(volume)
+                    label(volume)
                 ),
             ),
             _ => continue,
         };
         reasons.push(reason(api::ClusterHealth::Degraded, code, name, message));
     }
+}
+
+/// Adds the notes on rollbacks and flattens that go on, and on space that a flatten would free.
+pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
+    notes.extend(rewrites(status_report).filter(|it| it.severity() == api::ClusterHealth::Ok));
+    let state = &status_report.state;
+    for clone in state.volumes().filter(|it| it.is_live() && it.rewrites.flatten.is_none()) {
+        let Some((_, base)) = clone.base().and_then(|base| state.snapshot(base.snapshot)) else {
+            continue;
+        };
+        let is_tight = || state.check_fills(clone.id, &[]).is_err();
+        if base.is_listed() || base.clones > 1 || !is_tight() {
+            continue;
+        }
+        let (name, size) = (&clone.name, show_size(base.data_bytes));
+        let remedy = match clone.can_be_flattened() {
+            true => format!("`ballastctl volume flatten {name}` copies the rest, and frees them"),
+            false => format!("delete its older snapshots (`ballastctl volume show {name}`)"),
+        };
+        let message = format!(
+            "volume {name} keeps deleted snapshots of up to {size} in use, also where it has \
+             overwritten them: {remedy}"
+        );
+        notes.push(reason(api::ClusterHealth::Ok, "source-kept", name, message));
+    }
+}
+
+/// One line for each volume that is being rolled back or flattened.
+fn rewrites(status_report: &StatusReport) -> impl Iterator<Item = api::HealthReason> {
+    let open = status_report.state.volumes().filter(|it| it.rewrites.open().is_some());
+    open.map(|volume| {
+        let leader = status_report.leader(volume.group_id);
+        rewrite(volume, leader.and_then(|(_, it)| api_progress(volume, it)).unwrap_or_default())
+    })
+}
+
+fn rewrite(volume: &Volume, progress: api::RewriteProgress) -> api::HealthReason {
+    let name = &volume.name;
+    let (code, what, command) = match volume.rewrites.rolling_back().map(|it| &it.to_name) {
+        Some(to) => (
+            "rolling-back",
+            format!("is being rolled back to snapshot {to}, and can't be used until then"),
+            format!("rollback {name} --to {to}"),
+        ),
+        None => ("flattening", "is being flattened".to_owned(), format!("flatten {name}")),
+    };
+    let (severity, code, state) = match progress {
+        api::RewriteProgress { damaged_offset: Some(offset), .. } => (
+            api::ClusterHealth::Degraded,
+            "rewrite-damaged",
+            format!(
+                "no replica that answers can read the block at byte {offset}; start the volume's other \
+                 nodes, or leave zeroes there with `ballastctl volume {command} --skip-damaged`"
+            ),
+        ),
+        api::RewriteProgress { waits_for_space: true, .. } => (
+            api::ClusterHealth::Degraded,
+            "rewrite-waits",
+            "a pool is full; it goes on when snapshots or volumes there are deleted".to_owned(),
+        ),
+        api::RewriteProgress { percent, written_bytes, .. } => (
+            api::ClusterHealth::Ok,
+            code,
+            format!("{percent}%, {} written", show_size(written_bytes)),
+        ),
+    };
+    reason(severity, code, name, format!("volume {name} {what}: {state}"))
 }
 
 /// Reports each replica of a source that clones beside it wait for.
@@ -57,13 +125,13 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
             if status_report.report(replica).is_some_and(|report| report.base_missing)
                 && !rests_on_damaged_map(status_report, clone, replica.node)
             {
-                *waiting.entry((handle(source), replica.node)).or_insert(0_u32) += 1;
+                *waiting.entry((handle(source), label(source), replica.node)).or_insert(0_u32) += 1;
             }
         }
     }
-    for ((source, node), clones) in waiting {
+    for ((source, name, node), clones) in waiting {
         let message = format!(
-            "clones of volume {source} ({clones}) can't be read on {} until its replica there is rebuilt: \
+            "clones of volume {name} ({clones}) can't be read on {} until its replica there is rebuilt: \
              keep its other nodes running. If a recovery has lost their snapshot \
              (`ballastctl snapshot list --all`), delete them instead",
             status_report.name_of(node)
@@ -76,10 +144,10 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 mod tests {
     use ballast_block::{NodeId, Sequence, ShardId, SnapshotId, VolumeId};
     use ballast_node::cluster::{
-        CloneVolume, ClusterState, Command, CutReport, Reply, SnapshotContent, SnapshotsApplied,
-        Source,
+        CloneVolume, ClusterState, Command, CutReport, Reply, RollbackVolume, SnapshotContent,
+        SnapshotsApplied, Source,
     };
-    use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
+    use ballast_node::groups::{NodeReportV1, ReplicaReportV1, RewriteReportV1};
 
     use super::super::status;
     use super::*;
@@ -96,8 +164,14 @@ mod tests {
         let mut state = with_snapshots(1, 1);
         let (volume, snapshot) = state.snapshots().map(|(v, s)| (v.id, s.id)).next().unwrap();
         let (sequence, content) = (Sequence(5), SnapshotContent::Raw);
-        let cuts =
-            vec![CutReport { snapshot, sequence, size_bytes: 1 << 20, content, data_bytes: 0 }];
+        let cuts = vec![CutReport {
+            snapshot,
+            sequence,
+            size_bytes: 1 << 20,
+            content,
+            data_bytes: 0,
+            at_ms: None,
+        }];
         let taken = SnapshotsApplied {
             volume,
             revision: 1,
@@ -105,6 +179,7 @@ mod tests {
             absent: Vec::new(),
             ended: false,
             at_ms: 0,
+            rewrites: None,
         };
         state.apply(Command::SnapshotsApplied(taken.clone()));
         (state, taken)
@@ -131,6 +206,35 @@ mod tests {
         state.apply(Command::SnapshotsApplied(lost));
         let reason = said(&state, NodeReportV1::default(), "snapshot-lost").unwrap();
         assert_eq!(reason.object, "v-000-0");
+    }
+
+    #[test]
+    fn a_rollback_is_a_note_until_it_is_stuck() {
+        let (mut state, taken) = with_a_ready_snapshot();
+        let Reply::Volume(volume) = state.apply(Command::RollbackVolume(RollbackVolume {
+            volume: taken.volume,
+            snapshot: taken.cuts[0].snapshot,
+            seen_rollbacks: 0,
+            keep: None,
+            force: false,
+            skip_damaged: false,
+            at_ms: 0,
+        })) else {
+            panic!("not a volume")
+        };
+        let notes = status(&status_report(state.clone())).notes;
+        assert!(notes.iter().any(|note| note.code == "rolling-back" && note.object == "v-000"));
+        let stuck = |rewrite: RewriteReportV1, code| {
+            let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
+            let (group_id, role) = (volume.group_id.0, "leader".to_owned());
+            let replicas = vec![ReplicaReportV1 { group_id, role, rewrite, ..Default::default() }];
+            said(&state, NodeReportV1 { replicas, ..Default::default() }, code).unwrap().message
+        };
+        let damaged = RewriteReportV1 { damaged_offset: Some(8192), ..Default::default() };
+        let damaged = stuck(damaged, "rewrite-damaged");
+        assert!(damaged.contains("8192") && damaged.contains("--to v-000-0 --skip-damaged"));
+        let full = RewriteReportV1 { waits_for_space: true, ..Default::default() };
+        assert!(stuck(full, "rewrite-waits").contains("a pool is full"));
     }
 
     #[test]

@@ -40,8 +40,11 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
         scrubbed(status_report, volume, reasons);
         if volume.headless {
             for reason in &mut reasons[first..] {
-                reason.message +=
-                    " (the volume is deleted, and stays for its snapshots and clones)";
+                let name = &volume.name;
+                reason.message = format!(
+                    "{} (it is {name}, which is deleted, and stays for its snapshots and clones)",
+                    reason.message
+                );
             }
         }
     }

@@ -36,10 +36,16 @@ fn an_older_cluster_refuses_snapshots_and_clones_until_its_level_rises() {
     run("qemu-io", &["-f", "raw", "-c", "write -P 0x53 0 12M", &cluster.uri_of(1, "three")]);
     assert_eq!(sum_of_snapshot(&cluster, 3, "s"), before);
 
-    assert_eq!(raise_with(&mut cluster, "# No limit."), 5);
+    assert_eq!(raise_with(&mut cluster, "level_max = 5"), 5);
     ctl(&cluster, "volume delete three --yes");
     ctl(&cluster, "volume create c --from-snapshot s --wait");
     cluster.wait_known("c");
+    assert_eq!(cluster.sum_of("c"), before);
+    assert_refused(&cluster, "volume flatten c", "level");
+
+    assert_eq!(raise_with(&mut cluster, "# No limit."), 6);
+    ctl(&cluster, "volume flatten c --wait");
+    ctl(&cluster, "snapshot delete s --yes");
     assert_eq!(cluster.sum_of("c"), before);
 }
 
@@ -61,7 +67,9 @@ fn a_nearly_full_pool_refuses_snapshots_and_deleting_one_releases_waiting_writes
         refused
     });
     assert!(message.contains("85%"), "{message}");
-    assert_refused(&cluster, "volume create clone --from-snapshot first", "85%");
+    assert_refused(&cluster, "volume create clone --from-volume demo", "85%");
+    ctl(&cluster, "volume create clone --from-snapshot first --wait");
+    ctl(&cluster, "volume delete clone --yes");
     assert_eq!(json(&cluster, "snapshot create first --volume demo")["existed"], true);
 
     let rest = ["qemu-io", "-f", "raw", "-c", &write(2, 28, 60), &uri];

@@ -71,7 +71,9 @@ fn a_deleted_source_is_gone_for_users_and_says_what_stays() {
     assert_eq!(json(&cluster, "snapshot show base")["snapshot"]["volume_deleted"], true);
     // The name is free, and the snapshot is none of the new volume's.
     ctl(&cluster, "volume create source --size 4MiB --wait");
-    assert_eq!(names(&cluster, "snapshot list --volume source", "snapshots"), [""; 0]);
+    assert_eq!(json(&cluster, "volume show source")["volume"]["snapshots"], 0);
+    let of_the_name = json(&cluster, "snapshot list --volume source");
+    assert_eq!(of_the_name["snapshots"][0]["volume_deleted"], true);
     line.base.assert_snapshot(&cluster);
     line.base.clone_as(&cluster, "snapshot", "late", 16).assert_volume(&cluster);
 

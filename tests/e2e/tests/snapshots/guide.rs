@@ -22,14 +22,14 @@ fn snapshots_clones_and_backups_are_made_as_the_guide_says() {
     shell.follow(&mut Section::of("snapshots", "Read a snapshot"), 3);
     monday.assert_in(&cluster.scratch.file("db-monday.raw"));
 
-    let mut restore = Section::of("snapshots", "Restore or clone");
-    shell.follow(&mut restore, 2);
+    shell.follow(&mut Section::of("snapshots", "Restore or clone"), 2);
     monday.assert_at(&cluster.uri_of(1, "db-again"));
     cluster.wait_known("db-test");
     db.assert_at(&cluster.uri_of(1, "db-test"));
-    shell.run_typing(&restore.take(), "db");
-    shell.run(&restore.take());
+    shell.follow(&mut Section::of("snapshots", "Roll a volume back"), 1);
     monday.assert_at(&cluster.uri_of(1, "db"));
+    shell.follow(&mut Section::of("snapshots", "Flatten a clone"), 1);
+    db.assert_at(&cluster.uri_of(1, "db-test"));
 }
 
 /// First from a snapshot, then from the volume itself.

@@ -22,7 +22,8 @@ impl Image {
         Image { name: name.to_owned(), bytes: vec![0; (mib * MIB) as usize] }
     }
 
-    fn named(&self, name: &str) -> Image {
+    /// The same contents under another name.
+    pub fn named(&self, name: &str) -> Image {
         Image { name: name.to_owned(), bytes: self.bytes.clone() }
     }
 

@@ -4,6 +4,7 @@ mod clones;
 mod guide;
 mod image;
 mod reading;
+mod rewrites;
 
 use ballast_e2e::cluster::{Cluster, Options};
 use ballast_e2e::process::output;

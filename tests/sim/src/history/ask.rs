@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{Epoch, ShardId, SnapshotId};
-use ballast_node::admin::{AdminError, CloneAsk, CloneSource};
+use ballast_cluster::Volume;
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource, RollbackAsk};
 use ballast_node::node::Node;
 
 use super::{History, Source, Taken, source_of};
@@ -97,6 +98,30 @@ impl History {
         self.ask(source, call).await
     }
 
+    pub(super) async fn ask_to_roll_back(
+        &self,
+        taken: &Taken,
+        ask: RollbackAsk,
+    ) -> Result<Volume, AdminError> {
+        let id = taken.source.id;
+        let call = |node: Node| {
+            let ask = ask.clone();
+            async move { node.admin().roll_back(id, ask).await }
+        };
+        self.ask(&taken.source, call).await
+    }
+
+    /// Begins to flatten a clone.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn flatten(&self, clone: &Source) -> Result<(), AdminError> {
+        self.world.note(format!("{} is flattened", volume_name(clone.index)));
+        let id = clone.id;
+        let call = |node: Node| async move { node.admin().flatten(id, false).await };
+        self.ask(clone, call).await.map(drop)
+    }
+
     /// Tries once to raise the feature level, as a refusal for a low one advises.
     pub(super) async fn raise_level(&self) {
         let through = self.ballast.any_node(&self.rng);
@@ -140,6 +165,7 @@ fn may_pass(error: &AdminError) -> bool {
         AdminError::NoQuorum(_)
             | AdminError::NotReady(_)
             | AdminError::SnapshotNotReady(_)
+            | AdminError::CloneNotCut(_)
             | AdminError::NotHeard(_)
             | AdminError::NotTaken(_)
     )

@@ -13,7 +13,7 @@ use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 
 use ballast_block::{NodeId, ShardId, SnapshotId, VolumeId};
-use ballast_node::admin::AdminError;
+use ballast_node::admin::{AdminError, RollbackAsk};
 
 pub use self::random::Administrator;
 use crate::ballast::{Ballast, volume_name};
@@ -56,6 +56,7 @@ pub struct Source {
     pub id: VolumeId,
     shard: ShardId,
     bytes: u64,
+    rollbacks: Cell<u64>,
     /// Its deletion has been asked for.
     is_deleted: Cell<bool>,
 }
@@ -203,6 +204,21 @@ impl History {
         clone
     }
 
+    /// Begins to roll a volume back, by force. No host may write it to new places meanwhile.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn roll_back(self: &Rc<Self>, taken: &Rc<Taken>) -> Result<(), AdminError> {
+        self.read_whole(taken, None).await;
+        self.world.note(format!("a rollback to {} begins", taken.name));
+        let (snapshot, rollbacks) = (taken.name.clone(), &taken.source.rollbacks);
+        let seen_rollbacks = Some(rollbacks.get());
+        let ask = RollbackAsk { snapshot, force: true, seen_rollbacks, ..RollbackAsk::default() };
+        rollbacks.set(self.ask_to_roll_back(taken, ask).await?.rewrites.rollbacks());
+        self.oracle.rolled_back(taken.number);
+        Ok(())
+    }
+
     /// Deletes a snapshot, and ends its readers' leases.
     pub async fn delete_snapshot(&self, taken: &Taken) {
         self.world.note(format!("{} is deleted", taken.name));
@@ -233,5 +249,12 @@ impl History {
 
 fn source_of(index: usize, volume: &ballast_cluster::Volume) -> Rc<Source> {
     let (id, shard, bytes) = (volume.id, volume.shard, volume.size_bytes);
-    Rc::new(Source { index, id, shard, bytes, is_deleted: Cell::new(false) })
+    Rc::new(Source {
+        index,
+        id,
+        shard,
+        bytes,
+        rollbacks: Cell::new(0),
+        is_deleted: Cell::new(false),
+    })
 }

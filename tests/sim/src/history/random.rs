@@ -1,5 +1,5 @@
 //! The administrator of a random run: makes, reads and deletes snapshots and clones while faults
-//! happen, two things at a time, and gives each clone a host.
+//! happen, two things at a time, gives each clone a host, and flattens some.
 //!
 //! Never deletes the run's own volumes. Clones are the sources that go before their snapshots.
 
@@ -178,6 +178,10 @@ impl Administrator {
         };
         let Ok(clone) = made else { return };
         self.add_host(&clone);
+        if self.rng.chance(400_000) {
+            // A refusal is no failure: a pool may be too full, or a clone deleted.
+            let _ = self.history.flatten(&self.any(&self.clones()).unwrap_or(clone)).await;
+        }
         if self.clones().len() > self.plan.clones {
             self.delete_clone().await;
         }

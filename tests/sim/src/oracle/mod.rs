@@ -81,7 +81,7 @@ pub struct Oracle {
     contents: Contents,
     snapshots: RefCell<Vec<Moment>>,
     /// By clone and block.
-    inherited: RefCell<BTreeMap<(u64, u64), Inherited>>,
+    inherited: RefCell<BTreeMap<(u64, u64), Vec<Inherited>>>,
 }
 
 /// The attachment, lease and purpose of a write.

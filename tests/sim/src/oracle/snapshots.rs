@@ -6,7 +6,8 @@
 //! have a moment in common. A value, once learnt, never changes.
 //!
 //! A clone begins with one completed write for each block that holds data in its snapshot, and is
-//! then a volume like any other. Those blocks carry the stamps of the volume that wrote them.
+//! then a volume like any other. Those blocks carry the stamps of the volume that wrote them. A
+//! rollback is one such write for each block of its volume, and a flatten is nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -27,12 +28,12 @@ pub(super) struct Moment {
     values: BTreeMap<u64, Value>,
 }
 
-/// A block that a clone got from its snapshot.
+/// A block that a volume got from a snapshot, as a clone or by a rollback.
 #[derive(Clone, Copy)]
 pub(super) struct Inherited {
     /// The volume and the write that its stamp names.
     stamp: (u64, WriteId),
-    /// The write that stands for it in the clone's history.
+    /// The write that stands for it in the volume's history.
     write: WriteId,
 }
 
@@ -62,8 +63,9 @@ impl Oracle {
         range: BlockRange,
         bytes: &[u8],
     ) -> Result<(), Violation> {
-        let volume = self.snapshots.borrow()[snapshot.0].volume;
-        let values = self.recognise(volume, range, bytes).map_err(|it| within(snapshot, it))?;
+        let Moment { volume, ended, .. } = self.snapshots.borrow()[snapshot.0];
+        let values = self.recognise_at(ended, volume, range, bytes);
+        let values = values.map_err(|it| within(snapshot, it))?;
         self.snapshot_read_with(snapshot, range.start, &values)
     }
 
@@ -149,14 +151,38 @@ impl Oracle {
         for (&block, &value) in &moment.values {
             // Zeroes are read back too: the source may have data there by now.
             self.blocks.borrow_mut().entry((clone, block)).or_default();
-            let Value::Written(id) = value else { continue };
-            let of_source = self.inherited.borrow().get(&(moment.volume, block)).copied();
-            let older = of_source.filter(|inherited| inherited.write == id);
-            let stamp = older.map_or((moment.volume, id), |inherited| inherited.stamp);
-            let write = self.write_begins(clone, BlockRange::new(block, 1), false);
-            self.write_ends(write, Outcome::Done).expect("a new volume has no fences");
-            self.inherited.borrow_mut().insert((clone, block), Inherited { stamp, write });
+            if let Value::Written(id) = value {
+                self.inherit(clone, block, (moment.volume, id));
+            }
         }
+    }
+
+    /// A rollback to the snapshot has begun, which has been read wherever its volume was ever
+    /// written. No read that begins from now on may show anything else.
+    pub fn rolled_back(&self, snapshot: SnapshotNumber) {
+        let moment = &self.snapshots.borrow()[snapshot.0];
+        self.fence(moment.volume);
+        for (&block, &value) in &moment.values {
+            match value {
+                Value::Written(id) => self.inherit(moment.volume, block, (moment.volume, id)),
+                Value::Zero => _ = self.done_write(moment.volume, block, true),
+            }
+        }
+    }
+
+    fn done_write(&self, volume: u64, block: u64, zeroes: bool) -> WriteId {
+        let write = self.write_begins(volume, BlockRange::new(block, 1), zeroes);
+        self.write_ends(write, Outcome::Done).expect("nothing fences a write of no attachment");
+        write
+    }
+
+    /// `volume` gets the bytes that the write `id` left in that block of the volume `of`.
+    fn inherit(&self, volume: u64, block: u64, (of, id): (u64, WriteId)) {
+        let write = self.done_write(volume, block, false);
+        let mut inherited = self.inherited.borrow_mut();
+        let older = inherited.get(&(of, block)).into_iter().flatten().find(|it| it.write == id);
+        let stamp = older.map_or((of, id), |it| it.stamp);
+        inherited.entry((volume, block)).or_default().push(Inherited { stamp, write });
     }
 
     /// The values in `bytes`, which were read from `range` of `volume`.
@@ -169,15 +195,28 @@ impl Oracle {
         range: BlockRange,
         bytes: &[u8],
     ) -> Result<Vec<Value>, Violation> {
+        self.recognise_at(u64::MAX, volume, range, bytes)
+    }
+
+    /// A stamp that was inherited before the time `at` stands for its latest such write.
+    fn recognise_at(
+        &self,
+        at: u64,
+        volume: u64,
+        range: BlockRange,
+        bytes: &[u8],
+    ) -> Result<Vec<Value>, Violation> {
         let unit = bytes.len() / range.count as usize;
+        let (all, writes) = (self.inherited.borrow(), self.writes.borrow());
         let inherited = |block, bytes| {
-            let Inherited { stamp: (of, id), write } =
-                *self.inherited.borrow().get(&(volume, block))?;
-            let is_it = stamp::recognise(of, block, bytes) == Some(Value::Written(id));
-            is_it.then_some(Value::Written(write))
+            let is_it = |&&Inherited { stamp: (of, id), write }: &&Inherited| {
+                writes[(write.0 - 1) as usize].began < at
+                    && stamp::recognise(of, block, bytes) == Some(Value::Written(id))
+            };
+            all.get(&(volume, block))?.iter().rfind(is_it).map(|it| Value::Written(it.write))
         };
         let values = (range.start..).zip(bytes.chunks(unit)).map(|(block, bytes)| {
-            let value = stamp::recognise(volume, block, bytes).or_else(|| inherited(block, bytes));
+            let value = inherited(block, bytes).or_else(|| stamp::recognise(volume, block, bytes));
             value.ok_or_else(|| not_of(volume, block, bytes))
         });
         values.collect()

@@ -66,6 +66,18 @@ impl Scene {
         clone
     }
 
+    /// Begins to roll a snapshot's volume back to it.
+    pub async fn roll_back(&self, taken: &Rc<Taken>) {
+        let begun = self.in_time("a rollback begins", self.history().roll_back(taken)).await;
+        begun.expect("nothing stands against a rollback");
+    }
+
+    /// Begins to flatten the current volume.
+    pub async fn flatten(&self) {
+        let begun = self.in_time("a flatten begins", self.history().flatten(&self.source())).await;
+        begun.expect("nothing stands against a flatten");
+    }
+
     /// Deletes a snapshot.
     pub async fn delete_snapshot(&self, taken: &Taken) {
         self.in_time("a snapshot is deleted", self.history().delete_snapshot(taken)).await;

@@ -21,6 +21,7 @@ Examples:
   ballastctl lease list
   ballastctl snapshot create db-monday --volume db
   ballastctl volume create db-again --from-snapshot db-monday
+  ballastctl volume rollback db --to db-monday
   ballastctl volume delete db --yes
 
 Exit codes: 0 done, 1 refused or no answer, 2 wrong usage; `status --exit-code` has more.";
@@ -76,8 +77,8 @@ pub enum Format {
 /// What to do.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Create, list, show, delete and resize volumes, map them on this host, attach and detach
-    /// them, move their leaders
+    /// Create, list, show, delete, resize, roll back and flatten volumes, map them on this host,
+    /// attach and detach them, move their leaders
     #[command(subcommand)]
     Volume(VolumeCommand),
     /// Take, list, show and delete snapshots of volumes, and let hosts read them
@@ -170,6 +171,10 @@ pub enum VolumeCommand {
         #[arg(long, value_parser = parse_size, allow_hyphen_values = true)]
         size: u64,
     },
+    /// Give a volume the contents of one of its snapshots; what it holds now is kept as a snapshot
+    Rollback(crate::rewrites::Rollback),
+    /// Copy into a clone what it reads from its source, so that the source's space can be freed
+    Flatten(crate::rewrites::Flatten),
     /// Make a node's replica the leader of a volume
     MoveLeader {
         /// Name or id
@@ -220,7 +225,8 @@ pub enum LeaseCommand {
 
 const CREATE_HELP: &str = "\
 A clone starts with the contents of its source, and nothing is copied. Its replicas are on the pools
-of its source. The source can be deleted, but its space stays in use until its clones are deleted.
+of its source. The source can be deleted, but its space stays in use until its clones are deleted or
+flattened.
 
 Examples:
   ballastctl volume create db --size 100GiB --wait

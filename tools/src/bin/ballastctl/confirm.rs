@@ -37,6 +37,20 @@ pub fn confirm_delete_snapshot(snapshot: &str) -> io::Result<Answer> {
     typed(snapshot, &mut io::stdin().lock(), &mut output)
 }
 
+/// Confirms a rollback that loses something, which `loss` says: the user must type the volume's
+/// name.
+///
+/// # Errors
+/// When the terminal can't be read or written.
+pub fn confirm_rollback(volume: &str, loss: &str) -> io::Result<Answer> {
+    if !io::stdin().is_terminal() {
+        return Ok(Answer::Nobody);
+    }
+    let mut output = io::stderr();
+    write!(output, "{loss} Type the name of volume {volume:?} to roll it back: ")?;
+    typed(volume, &mut io::stdin().lock(), &mut output)
+}
+
 /// Confirms abandoning a node's pool: the user must type the node's name as given.
 ///
 /// # Errors

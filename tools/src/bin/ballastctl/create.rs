@@ -31,7 +31,20 @@ pub async fn volume(
 ) -> Result<Created, Failure> {
     let CreateVolume { name, wait, .. } = create;
     let request = request(create)?;
-    let v1::CreateVolumeResponse { volume, existed } = client.create_volume(request).await?;
+    let v1::CreateVolumeResponse { volume, existed } = loop {
+        // A clone is an error until its source is cut, which `--wait` waits for too.
+        let may_wait = *wait && request.source.is_some();
+        match client.create_volume(request.clone()).await {
+            Err(status)
+                if may_wait
+                    && status.code() == Code::Unavailable
+                    && Instant::now() + SETTLE_MAX < deadline =>
+            {
+                tokio::time::sleep(WAIT_STEP).await;
+            }
+            answer => break answer?,
+        }
+    };
     let created = volume.ok_or(Failure::AnswerIncomplete("volume"))?;
     if !wait {
         return Ok(Created { volume: created.into(), existed });

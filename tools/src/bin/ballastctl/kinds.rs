@@ -27,6 +27,7 @@ impl<'a> Named<'a> {
                 let volume = it.from_volume.as_deref().map(Self::Volume);
                 volume.or(it.from_snapshot.as_deref().map(Self::Snapshot))
             }
+            Command::Volume(V::Flatten(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(V::Attach(it)) => Some(Self::Volume(&it.volume)),
             Command::Volume(
                 V::Show { volume } | V::Verify { volume } | V::Resize { volume, .. },

@@ -16,6 +16,7 @@ mod map;
 mod names;
 mod record;
 mod render;
+mod rewrites;
 mod run;
 mod snapshots;
 mod table;

@@ -7,6 +7,7 @@ use ballast_api::v1;
 use serde::Serialize;
 
 use crate::leases::Lease;
+use crate::rewrites::{LastRollback, Progress};
 
 /// A volume.
 #[derive(Debug, Serialize)]
@@ -30,6 +31,11 @@ pub struct Volume {
     pub shared_bytes: Option<u64>,
     /// `null` unless it is a clone.
     pub source: Option<Source>,
+    /// Its last rollback.
+    pub rollback: Option<LastRollback>,
+    pub flattening: bool,
+    /// Of the rollback that is running, or else of the flatten.
+    pub progress: Option<Progress>,
 }
 
 /// What a clone was made from. The snapshot is `null` if a volume was named.
@@ -40,6 +46,10 @@ pub struct Source {
     pub volume: Option<String>,
     pub volume_id: Option<String>,
     pub depth: u32,
+    pub volume_deleted: bool,
+    pub flattened: bool,
+    /// Snapshots of the clone from before it was flattened, which keep the source in use.
+    pub kept_by: Vec<String>,
 }
 
 /// A replica. The fields from `role` on come from its last report, and are unknown without one.
@@ -289,6 +299,9 @@ impl From<v1::Volume> for Volume {
             snapshot_bytes: it.snapshot_bytes,
             shared_bytes: it.shared_bytes,
             source: it.origin.map(Source::from),
+            rollback: it.rollback.map(LastRollback::from),
+            flattening: it.flattening,
+            progress: it.progress.map(Progress::from),
         }
     }
 }
@@ -301,6 +314,9 @@ impl From<v1::VolumeOrigin> for Source {
             volume: known(it.volume),
             volume_id: known(it.volume_id),
             depth: it.depth,
+            volume_deleted: it.volume_deleted,
+            flattened: it.flattened,
+            kept_by: it.kept_by,
         }
     }
 }

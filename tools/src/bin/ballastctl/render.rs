@@ -316,11 +316,13 @@ fn has_history(volume: &Volume) -> bool {
 }
 
 fn volume_fields(volume: &Volume) -> String {
+    let own =
+        if volume.shared_bytes.is_some() { " of its own, besides what is shared" } else { "" };
     let mut shown = vec![
         ("Name", volume.name.clone()),
         ("Id", volume.id.clone()),
         ("Size", format!("{} ({} bytes)", show_size(volume.size_bytes), volume.size_bytes)),
-        ("Used", or_dash(volume.used_bytes.map(show_size))),
+        ("Used", or_dash(volume.used_bytes.map(show_size)) + own),
         ("Replicas", volume.replicas.to_string()),
         ("Phase", volume.phase.to_owned()),
         ("Health", volume.health.to_owned()),
@@ -335,10 +337,13 @@ fn volume_fields(volume: &Volume) -> String {
     }
     if let Some(source) = &volume.source {
         let snapshot = source.snapshot.iter().map(|name| format!("snapshot {name}"));
-        let parts = snapshot.chain(source.volume.iter().map(|name| format!("volume {name}")));
+        let deleted = if source.volume_deleted { " (deleted)" } else { "" };
+        let parts =
+            snapshot.chain(source.volume.iter().map(|name| format!("volume {name}{deleted}")));
         shown.push(("Source", parts.collect::<Vec<_>>().join(" of ")));
         shown.push(("Shared", or_dash(volume.shared_bytes.map(show_size))));
     }
+    shown.extend(crate::rewrites::fields_of(volume));
     fields(&shown)
 }
 

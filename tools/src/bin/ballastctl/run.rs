@@ -14,7 +14,7 @@ use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
-use crate::{create, find, leases, names, record, verify};
+use crate::{create, find, leases, names, record, rewrites, verify};
 
 /// Why a command failed.
 #[derive(Debug, Error)]
@@ -46,12 +46,20 @@ pub enum Failure {
     /// The user did not confirm deleting the snapshot.
     #[error("snapshot {0:?} was not deleted: its name was not typed")]
     SnapshotNotConfirmed(String),
-    /// The user asked for a rollback.
+    /// The user looked for a rollback among the commands for snapshots.
     #[error(
-        "a volume can't be rolled back in place; restore the snapshot into a new volume: \
-         `ballastctl volume create NAME --from-snapshot SNAPSHOT`"
+        "to restore a snapshot, roll its volume back: `ballastctl volume rollback VOLUME --to \
+         SNAPSHOT`; or make a new volume: `ballastctl volume create NAME --from-snapshot SNAPSHOT`"
     )]
     NoRollback,
+    /// A snapshot of that name exists, and a new one was asked for.
+    #[error(
+        "snapshot {0:?} exists, and is older than this command: delete it, or use another name"
+    )]
+    SnapshotExists(String),
+    /// A rollback or a flatten was not confirmed, or has not ended.
+    #[error(transparent)]
+    Rewrite(#[from] rewrites::RewriteFailure),
     /// Replacing a pool needs confirmation, but there is no terminal.
     #[error("the pool of {0} was not abandoned: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
@@ -247,6 +255,8 @@ async fn volume(
             let volume = volume.ok_or(Failure::AnswerIncomplete("volume"))?.into();
             Ok(show_named(cli, client, &record::OneVolume { volume }).await)
         }
+        VolumeCommand::Rollback(it) => rewrites::roll_back(cli, client, it).await,
+        VolumeCommand::Flatten(it) => rewrites::flatten(cli, client, it).await,
         VolumeCommand::MoveLeader { volume, node } => {
             let request = v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone() };
             let leader_node = client.move_leader(request).await?.leader_node;
@@ -266,6 +276,7 @@ fn confirm_first(command: &Command) -> Result<(), Failure> {
         Command::Snapshot(SnapshotCommand::Delete { snapshot, yes: false, .. }) => {
             snapshots::confirm_delete(snapshot)
         }
+        Command::Volume(VolumeCommand::Rollback(it)) => rewrites::confirm(it),
         Command::Pool(PoolCommand::Replace { node, yes: false, .. }) => confirm_pool(node),
         Command::Volume(VolumeCommand::Attach(it)) | Command::Lease(LeaseCommand::Acquire(it))
             if it.force && !it.yes =>

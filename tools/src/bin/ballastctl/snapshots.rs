@@ -26,11 +26,14 @@ pub enum SnapshotCommand {
         /// The volume's name or id
         #[arg(long)]
         volume: String,
+        /// Fail if there is a snapshot of that name already
+        #[arg(long)]
+        new: bool,
     },
     /// List all snapshots, or those of a volume
     #[command(visible_alias = "ls", after_help = LIST_HELP)]
     List {
-        /// The volume's name or id; a deleted volume's id
+        /// The volume's name or id; a name also means deleted volumes that had it
         #[arg(long)]
         volume: Option<String>,
         /// Also deleted snapshots that still hold space, as those do that clones read
@@ -81,7 +84,7 @@ pub enum SnapshotCommand {
         #[arg(long, default_value_t = 0, hide_default_value = true)]
         epoch: u64,
     },
-    /// Not supported: says how to restore instead
+    /// Says which commands restore a snapshot
     #[command(hide = true, alias = "restore")]
     Rollback {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
@@ -95,6 +98,7 @@ disk after a power failure.
 
 Examples:
   ballastctl snapshot create db-monday --volume db
+  ballastctl volume rollback db --to db-monday
   ballastctl volume create db-again --from-snapshot db-monday";
 
 const LIST_HELP: &str = "\
@@ -112,7 +116,10 @@ Examples:
 /// Does what the command line says; returns what to print.
 pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Result<String, Failure> {
     match command {
-        SnapshotCommand::Create { name, volume } => {
+        SnapshotCommand::Create { name, volume, new } => {
+            if *new {
+                check_is_new(client, name).await?;
+            }
             let request = v1::CreateSnapshotRequest { volume: volume.clone(), name: name.clone() };
             let answer = client.create_snapshot(request).await?;
             Ok(show(cli, &Created { snapshot: given(answer.snapshot)?, existed: answer.existed }))
@@ -153,6 +160,17 @@ pub async fn run(cli: &Cli, client: &Client, command: &SnapshotCommand) -> Resul
             Ok(show(cli, &Released { released }))
         }
         SnapshotCommand::Rollback { .. } => Err(Failure::NoRollback),
+    }
+}
+
+/// Asks before the snapshot is taken: afterwards, a retry on another node would find it there.
+async fn check_is_new(client: &Client, name: &str) -> Result<(), Failure> {
+    let request =
+        v1::GetSnapshotRequest { snapshot: name.to_owned(), fresh: true, with_space: false };
+    match client.get_snapshot(request).await {
+        Ok(_) => Err(Failure::SnapshotExists(name.to_owned())),
+        Err(status) if status.code() == tonic::Code::NotFound => Ok(()),
+        Err(status) => Err(status.into()),
     }
 }
 
@@ -350,7 +368,7 @@ impl Answer for Deleted {
             (false, _) => "not there: nothing to delete\n".to_owned(),
             (true, []) => "deleted\n".to_owned(),
             (true, clones) => format!(
-                "deleted; its space stays in use until its clones are deleted: {}\n",
+                "deleted; its space stays in use until its clones are deleted or flattened: {}\n",
                 some_names(clones)
             ),
         }

@@ -1,0 +1,227 @@
+//! Decides which of the clones that are led here get flattened without being asked for: those that
+//! are deep, and those whose deleted bases keep more space than a copy would take.
+//!
+//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. A flatten that
+//! nobody asked for never fills a pool.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::limits::CLONE_DEPTH_MAX;
+use ballast_block::{Feature, GroupId, NodeId, Sequence};
+use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
+use ballast_cluster::{ClusterState, Command, FlattenVolume, Snapshot, Volume, VolumePhase};
+use ballast_env::clock::Instant;
+use ballast_raft_store::replica::Goal;
+use ballast_volume::volume_group::VolumeGroup;
+
+use super::Groups;
+use super::agenda::{Agenda, Due};
+use super::rewrite_cost::COUNT_MAX;
+
+/// Time between two looks at all clones.
+const ROUND: Duration = Duration::from_secs(1);
+
+/// A clone's blocks are counted again after this many times as long as the last count took.
+const COUNT_PAUSE_TIMES: u32 = 100;
+
+/// The least that a flatten must free, in bytes, and as one part in this many of what it copies.
+const GAIN_BYTES_MIN: u64 = 1 << 20;
+const GAIN_ONE_IN: u64 = 16;
+
+/// Snapshots of a clone keep its base after a flatten. It must then be this many times the copy.
+const WITH_SNAPSHOTS_TIMES: u64 = 4;
+
+/// The last count of what a clone inherits.
+#[derive(Clone, Copy)]
+struct Counted {
+    /// It is not counted again before this.
+    again_at: Instant,
+    /// The clone's sequence and the most that it could have copied, if the copy was too large.
+    too_large_at: Option<(Sequence, u64)>,
+}
+
+/// Two loops, so that a long count for space delays no deep clone.
+pub(crate) async fn run_flattening(groups: Rc<Groups>) {
+    tokio::select! {
+        biased;
+        () = shorten_chains(&groups) => {}
+        () = free_bases(&groups) => {}
+    }
+}
+
+/// Acts as soon as a deep clone is ready, before it has a snapshot that would keep the chain.
+async fn shorten_chains(groups: &Groups) {
+    let (mut changes, agenda) = (groups.cluster.changes(), Agenda::new(ROUND));
+    let mut counts = BTreeMap::new();
+    loop {
+        changes.seen();
+        let is_deep = |volume: &&Volume| volume.depth() >= CLONE_DEPTH_MAX;
+        let deep: Vec<GroupId> = {
+            let state = groups.cluster.state();
+            counts.retain(|id, _| state.volume_of_group(*id).filter(is_deep).is_some());
+            match agenda.take(&state, groups.env.now()) {
+                Due::All => state.volumes().filter(is_deep).map(|it| it.group_id).collect(),
+                Due::Only(mut ids) => {
+                    ids.retain(|id| state.volume_of_group(*id).filter(is_deep).is_some());
+                    ids.into_iter().collect()
+                }
+            }
+        };
+        for (member, clone) in deep.into_iter().filter_map(|id| candidate(groups, id)) {
+            let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
+            let at_most = base(&groups.cluster.state()).unwrap_or(0);
+            let percent = SNAPSHOT_POOL_PERCENT_MAX;
+            if !flatten_if_room(groups, &member, &clone, at_most, percent).await
+                && let Some(bytes) = count(groups, &member, u64::MAX, &mut counts).await
+            {
+                flatten_if_room(groups, &member, &clone, bytes, percent).await;
+            }
+        }
+        tokio::select! {
+            biased;
+            going_on = changes.next() => if !going_on { return },
+            () = groups.env.sleep(ROUND) => {}
+        }
+    }
+}
+
+async fn free_bases(groups: &Groups) {
+    let mut counts = BTreeMap::new();
+    loop {
+        groups.env.sleep(ROUND).await;
+        let on_deleted: Vec<GroupId> = {
+            let state = groups.cluster.state();
+            let clones = state.volumes().filter(|clone| deleted_base(&state, clone).is_some());
+            counts.retain(|id, _| state.volume_of_group(*id).is_some_and(Volume::can_be_flattened));
+            clones.map(|clone| clone.group_id).collect()
+        };
+        for (member, clone) in on_deleted.into_iter().filter_map(|id| candidate(groups, id)) {
+            let kept = kept_for(groups, &groups.cluster.state(), &clone);
+            let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { continue };
+            if let Some(bytes) = count(groups, &member, most, &mut counts).await {
+                let frees_now = clone.snapshots.is_empty();
+                let percent =
+                    if frees_now { REWRITE_POOL_PERCENT_MAX } else { SNAPSHOT_POOL_PERCENT_MAX };
+                flatten_if_room(groups, &member, &clone, bytes, percent).await;
+            }
+        }
+    }
+}
+
+/// A clone that is led here, and that a flatten could begin on now.
+fn candidate(groups: &Groups, id: GroupId) -> Option<(VolumeGroup, Volume)> {
+    let member = groups.volume_group(id).filter(|it| it.group().leading_term().is_some())?;
+    let state = groups.cluster.state();
+    let clone = state.volume_of_group(id).filter(|it| {
+        it.is_live()
+            && it.phase == VolumePhase::Ready
+            && it.can_be_flattened()
+            && it.rewrites.open().is_none()
+    })?;
+    state.level().has(Feature::OwnWrites).then(|| (member, clone.clone()))
+}
+
+/// The base of `clone` and its volume, if it stays only for clones.
+fn deleted_base<'a>(state: &'a ClusterState, clone: &Volume) -> Option<(&'a Volume, &'a Snapshot)> {
+    state.snapshot(clone.base()?.snapshot).filter(|(_, base)| !base.is_listed())
+}
+
+/// The clone's share of the bytes that this pool keeps only for deleted bases, at least.
+fn kept_for(groups: &Groups, state: &ClusterState, clone: &Volume) -> u64 {
+    let Some((source, base)) = deleted_base(state, clone) else { return 0 };
+    let Some(member) = groups.volume_group(source.group_id) else { return 0 };
+    let charged = member.group().replica().snapshot_bytes().get(&base.id).copied().unwrap_or(0);
+    // What an older snapshot shows passes to that one.
+    let older =
+        source.snapshots.iter().filter(|it| it.id != base.id && it.sequence <= base.sequence);
+    let stays = older.max_by_key(|it| it.sequence).map_or(0, |it| it.data_bytes);
+    let goes_too = source.headless && source.snapshots.len() == 1;
+    let below = if goes_too { kept_for(groups, state, source) } else { 0 };
+    (charged.saturating_sub(stays) + below) / u64::from(base.clones.max(1))
+}
+
+/// The most bytes that are worth copying to free `kept` bytes.
+fn worth_copying(kept: u64, has_snapshots: bool) -> Option<u64> {
+    let most = match has_snapshots {
+        true => kept / WITH_SNAPSHOTS_TIMES,
+        false => kept / (GAIN_ONE_IN + 1) * GAIN_ONE_IN,
+    };
+    Some(most.min(kept.checked_sub(GAIN_BYTES_MIN)?))
+}
+
+/// The bytes that a flatten would copy, unless they are more than `most` or no count is due.
+async fn count(
+    groups: &Groups,
+    member: &VolumeGroup,
+    most: u64,
+    counts: &mut BTreeMap<GroupId, Counted>,
+) -> Option<u64> {
+    let (replica, began) = (member.group().replica(), groups.env.now());
+    let now_at = Some((replica.applied_sequence(), most));
+    let last = counts.get(&replica.group_id());
+    if last.is_some_and(|last| began < last.again_at || last.too_large_at == now_at) {
+        return None;
+    }
+    let (mut bytes, mut next) = (0, Some(0));
+    while let Some(from) = next.filter(|_| bytes <= most) {
+        let Ok(part) = member.cost(Goal::Flatten, from, COUNT_MAX / 10).await else { break };
+        (bytes, next) = (bytes + part.write_bytes, part.next);
+    }
+    let again_at = began.after(groups.env.now().since(began) * COUNT_PAUSE_TIMES);
+    counts.insert(
+        replica.group_id(),
+        Counted { again_at, too_large_at: now_at.filter(|_| bytes > most) },
+    );
+    (next.is_none() && bytes <= most).then_some(bytes)
+}
+
+/// Asks for the flatten, unless it and those that run beside it would take a pool over `percent`.
+/// Returns whether there is room.
+async fn flatten_if_room(
+    groups: &Groups,
+    member: &VolumeGroup,
+    clone: &Volume,
+    adds_bytes: u64,
+    percent: u64,
+) -> bool {
+    let has_room = {
+        let state = groups.cluster.state();
+        let beside = state.volumes().filter(|it| it.shard == clone.shard);
+        let running: u64 = beside.filter_map(|it| Some(it.rewrites.flatten?.adds_bytes)).sum();
+        let others = state.replicas_of(clone.group_id).map(|replica| replica.node);
+        let is_away =
+            |node: &NodeId| *node != groups.config.node && groups.links.peer(*node).is_none();
+        let absent: Vec<NodeId> = others.filter(is_away).collect();
+        let room = clone.check_room(&state, (adds_bytes + running, percent), &absent, "");
+        adds_bytes == 0 || room.is_ok()
+    };
+    if has_room && member.group().leading_term().is_some() {
+        tracing::info!(
+            volume = clone.name,
+            depth = clone.depth(),
+            adds_bytes,
+            "flattening a clone"
+        );
+        let flatten = FlattenVolume { volume: clone.id, skip_damaged: false, adds_bytes };
+        // The next round finds the clone again if this fails.
+        let _ = groups.cluster.propose(&Command::FlattenVolume(flatten)).await;
+    }
+    has_room
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    #[test]
+    fn a_copy_must_free_more_than_it_takes() {
+        assert_eq!(worth_copying(MIB - 1, false), None);
+        assert_eq!(worth_copying(4 * MIB, false), Some(3 * MIB));
+        assert_eq!(worth_copying(170 * MIB, false), Some(160 * MIB));
+        assert_eq!(worth_copying(160 * MIB, true), Some(40 * MIB));
+    }
+}

@@ -1,0 +1,116 @@
+//! Asks a volume's leader whether a host writes to it, and what a rollback or a flatten would
+//! write. Changes nothing.
+
+use std::time::Duration;
+
+use ballast_block::{GroupId, NodeId, Sequence, SnapshotId};
+use ballast_cluster::Volume;
+use ballast_raft_store::replica::Goal;
+use ballast_volume::rewrite::Cost;
+use prost::Message;
+
+use super::Groups;
+use super::ask_leader::{LeaseError, at_leader, call};
+use crate::peers::calls::Tag;
+use crate::peers::redirect::Redirect;
+
+/// How long the leader counts before it answers: well within the time-out of a call.
+pub(super) const COUNT_MAX: Duration = Duration::from_millis(500);
+
+/// Asks what a rewrite would write.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CostAskV1 {
+    /// The id of the snapshot to roll back to; none for a flatten.
+    #[prost(bytes = "vec", optional, tag = "1")]
+    back_to: Option<Vec<u8>>,
+    /// The block to count from. Without it, the question is only who writes to the volume.
+    #[prost(uint64, optional, tag = "2")]
+    from: Option<u64>,
+}
+
+/// The answer to a [`CostAskV1`].
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct CostV1 {
+    /// With `node`: see [`Redirect`].
+    #[prost(uint32, tag = "1")]
+    code: u32,
+    #[prost(uint32, tag = "2")]
+    node: u32,
+    /// With the next two: see [`Cost`].
+    #[prost(uint64, tag = "3")]
+    write_bytes: u64,
+    #[prost(uint64, tag = "4")]
+    freed_bytes: u64,
+    #[prost(uint64, optional, tag = "5")]
+    next: Option<u64>,
+    /// The node through which a host without a lease has the volume open for writing.
+    #[prost(uint32, optional, tag = "6")]
+    writer_node: Option<u32>,
+}
+
+/// The node that serves a writer without a lease, if there is one. Call it on the volume's shard.
+pub(crate) async fn writer_without_lease(
+    groups: &Groups,
+    volume: &Volume,
+) -> Result<Option<NodeId>, LeaseError> {
+    Ok(ask(groups, volume, CostAskV1::default()).await?.writer_node.map(NodeId))
+}
+
+/// What a rollback to `back_to` would write, or without it a flatten. Its time grows with that.
+/// Call it on the volume's shard.
+pub(crate) async fn count(
+    groups: &Groups,
+    volume: &Volume,
+    back_to: Option<SnapshotId>,
+) -> Result<Cost, LeaseError> {
+    let mut sum = Cost { next: Some(0), ..Cost::default() };
+    while sum.next.is_some() {
+        let back_to = back_to.map(|id| id.as_bytes().into());
+        let part = ask(groups, volume, CostAskV1 { back_to, from: sum.next }).await?;
+        sum.write_bytes += part.write_bytes;
+        sum.freed_bytes += part.freed_bytes;
+        sum.next = part.next;
+    }
+    Ok(sum)
+}
+
+async fn ask(groups: &Groups, volume: &Volume, ask: CostAskV1) -> Result<CostV1, LeaseError> {
+    at_leader(groups, volume, async |target| {
+        let reply = match target == groups.config.node {
+            true => answer(groups, volume.group_id, ask.clone()).await,
+            false => call(groups, target, volume.group_id, Tag::RewriteCost.message(&ask)).await?,
+        };
+        Redirect::check(reply.code, reply.node).map(|()| reply)
+    })
+    .await
+}
+
+/// The leader's side.
+pub(crate) async fn answer(groups: &Groups, group_id: GroupId, ask: CostAskV1) -> CostV1 {
+    cost_here(groups, group_id, ask).await.unwrap_or_else(|redirect| {
+        let (code, node) = redirect.encode();
+        CostV1 { code, node, ..CostV1::default() }
+    })
+}
+
+async fn cost_here(groups: &Groups, group_id: GroupId, ask: CostAskV1) -> Result<CostV1, Redirect> {
+    let member = groups.volume_group(group_id).ok_or(Redirect::Unavailable)?;
+    member.group().confirm_leadership().await?;
+    let Some(from) = ask.from else {
+        let writer = member.state().writer().filter(|writer| writer.epoch.is_none());
+        let writer_node = match writer {
+            Some(writer) if groups.is_alive_at_its_node(writer).await => Some(writer.node.0),
+            _ => None,
+        };
+        return Ok(CostV1 { writer_node, ..CostV1::default() });
+    };
+    let goal = match ask.back_to {
+        None => Goal::Flatten,
+        Some(id) => {
+            let to = SnapshotId::from_bytes(id.try_into().map_err(|_| Redirect::Unavailable)?);
+            Goal::Rollback { to, upto: Sequence(u64::MAX) }
+        }
+    };
+    let Cost { write_bytes, freed_bytes, next } = member.cost(goal, from, COUNT_MAX).await?;
+    Ok(CostV1 { write_bytes, freed_bytes, next, ..CostV1::default() })
+}

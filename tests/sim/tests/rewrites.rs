@@ -1,0 +1,326 @@
+//! Rollbacks and flattens while leaders die, hosts write and nodes are away, and restores that no
+//! dead node or depth stands against (guarantee **restorable**).
+
+use std::rc::Rc;
+use std::time::Duration;
+
+use ballast_block::{BlockRange, NodeId};
+use ballast_cluster::{ClusterState, ReplicaState, Volume};
+use ballast_env::planted::PlantedBug;
+use ballast_node::admin::{AdminError, CloneAsk, CloneSource};
+use ballast_sim::history::Taken;
+use ballast_sim::machine::Crash;
+use ballast_sim::oracle::Outcome;
+use ballast_sim::scene::{Scene, ScriptHost};
+
+use crate::away::{purge_logs, replace_disk, slow_down};
+use crate::pools::writer;
+use crate::snapshots::{finds, holds, must_trim, places_of, rot, write_blocks};
+
+const N1: NodeId = NodeId(1);
+const N2: NodeId = NodeId(2);
+const N3: NodeId = NodeId(3);
+
+/// Waits until all nodes that serve have such a state.
+async fn until_all(scene: &Scene, what: &str, holds: impl Fn(&ClusterState) -> bool) {
+    let holds_on =
+        |id: NodeId| !scene.is_ready(id) || holds(&scene.node(id).admin().cluster_state());
+    scene.until(what, || scene.nodes().into_iter().all(holds_on)).await;
+}
+
+async fn until_volume(scene: &Scene, what: &str, holds: impl Fn(&Volume) -> bool) {
+    let id = scene.source().id;
+    until_all(scene, what, |state| state.volume(id).is_some_and(&holds)).await;
+}
+
+async fn until_rolled_back(scene: &Scene, count: u64) {
+    let is_done = |it: &Volume| it.rewrites.rollbacks() == count && it.rewrites.open().is_none();
+    until_volume(scene, "the rollback ends", is_done).await;
+}
+
+async fn until_flattened(scene: &Scene) {
+    until_volume(scene, "the flatten ends", |it| it.rewrites.flattened.is_some()).await;
+}
+
+/// Lets a MiB take half a second, so that a rewrite can be caught half way.
+fn slow_all(scene: &Scene) {
+    scene.nodes().into_iter().for_each(|id| slow_down(scene, id, 2_000));
+}
+
+/// Waits until the leader has written a part, and returns it.
+async fn half_way(scene: &Scene) -> NodeId {
+    let has_written = |id| scene.member(id).progress().is_some_and(|it| it.written_bytes > 0);
+    scene.until("it is half way", || scene.leader().is_some_and(has_written)).await;
+    scene.leader().expect("it leads")
+}
+
+/// A snapshot, after which blocks were overwritten, trimmed and first written.
+async fn changed_since(scene: &Scene) -> (ScriptHost, Rc<Taken>) {
+    let writer = writer(scene, N2).await;
+    write_blocks(&writer, 0..600).await;
+    must_trim(&writer, 50..60).await;
+    let taken = scene.snapshot().await;
+    write_blocks(&writer, 40..560).await;
+    must_trim(&writer, 0..20).await;
+    write_blocks(&writer, 800..810).await;
+    (writer, taken)
+}
+
+async fn a_rollback_loses_its_leader(scene: Scene) {
+    let (writer, taken) = changed_since(&scene).await;
+    slow_all(&scene);
+    scene.roll_back(&taken).await;
+    let leader = half_way(&scene).await;
+    scene.machine(leader).crash(Crash::PowerLoss);
+    until_rolled_back(&scene, 1).await;
+    scene.heal();
+    scene.read_back(N1).await;
+    writer.attach(N3).await;
+    write_blocks(&writer, 100..110).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_rollback_outlives_its_leader() {
+    holds(a_rollback_loses_its_leader);
+}
+
+/// A clone with a host, which has overwritten and trimmed some of its base.
+async fn written_clone(scene: &Scene) -> (ScriptHost, Rc<Taken>) {
+    write_blocks(&writer(scene, N2).await, 0..600).await;
+    let base = scene.snapshot().await;
+    scene.clone_of(&base).await;
+    let writer = writer(scene, N2).await;
+    write_blocks(&writer, 250..270).await;
+    must_trim(&writer, 300..310).await;
+    (writer, base)
+}
+
+async fn a_flatten_loses_its_leader(scene: Scene) {
+    let (writer, base) = written_clone(&scene).await;
+    let older = scene.snapshot().await;
+    slow_all(&scene);
+    scene.flatten().await;
+    let leader = half_way(&scene).await;
+    scene.machine(leader).crash(Crash::PowerLoss);
+    writer.attach(if leader == N1 { N3 } else { N1 }).await;
+    write_blocks(&writer, 590..610).await;
+    until_flattened(&scene).await;
+    scene.heal();
+    scene.delete_snapshot(&base).await;
+    scene.delete_volume(&base.source).await;
+    scene.read_snapshot(&older, N1).await;
+    scene.delete_snapshot(&older).await;
+    until_all(&scene, "the source goes", |state| state.volume(base.source.id).is_none()).await;
+    scene.end().await;
+}
+
+#[test]
+fn a_flatten_outlives_its_leader_and_frees_the_source() {
+    holds(a_flatten_loses_its_leader);
+}
+
+#[test]
+fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
+    holds(async |scene: Scene| {
+        let source = CloneSource::Volume(scene.source().id.to_string());
+        for id in scene.nodes() {
+            let member = scene.member(id);
+            scene.ask(id, |_| async move { member.stop().await }).await;
+        }
+        let (name, preferred) = ("copy".to_owned(), Vec::new());
+        let ask = CloneAsk { name, source, size_bytes: None, replicas: None, preferred };
+        let patience = Duration::from_secs(1);
+        let made =
+            scene.ask(N1, |node| async move { node.admin().clone_volume(ask, patience).await });
+        let made = made.await;
+        assert!(matches!(made, Err(AdminError::CloneNotCut(_))), "{made:?}");
+    });
+}
+
+mod long {
+    use super::*;
+
+    #[test]
+    fn finds_blocks_that_stay_after_a_rollback() {
+        finds(PlantedBug::NewBlocksStay, "was seen although", a_rollback_loses_its_leader);
+    }
+
+    #[test]
+    fn finds_a_volume_that_is_served_half_way() {
+        finds(PlantedBug::ServedHalfWay, "a mixture is served", async |scene: Scene| {
+            let (_, taken) = changed_since(&scene).await;
+            a_reader_gets_nothing(&scene, &taken).await;
+        });
+    }
+
+    async fn a_reader_gets_nothing(scene: &Scene, taken: &Rc<Taken>) {
+        let reader = scene.host();
+        reader.attach_reader(N2).await;
+        slow_all(scene);
+        scene.roll_back(taken).await;
+        let leader = half_way(scene).await;
+        let read = reader.read(BlockRange::new(555, 1)).within(10_000).await.flatten();
+        let is_over = scene.member(leader).progress().is_none();
+        assert!(read.is_none() || is_over, "a mixture is served: {read:?}");
+    }
+
+    #[test]
+    fn a_rollback_shuts_out_readers_and_gives_way_to_another() {
+        holds(async |scene: Scene| {
+            let (_, first) = changed_since(&scene).await;
+            let second = scene.snapshot().await;
+            a_reader_gets_nothing(&scene, &first).await;
+            scene.roll_back(&second).await;
+            until_rolled_back(&scene, 2).await;
+            scene.end().await;
+        });
+    }
+
+    #[test]
+    fn finds_older_snapshots_that_lose_their_base() {
+        finds(PlantedBug::OlderSnapshotsFlattened, "snapshot 1 of", a_flatten_loses_its_leader);
+    }
+
+    async fn a_host_races_a_flatten(scene: Scene) {
+        let (writer, _) = written_clone(&scene).await;
+        slow_all(&scene);
+        let mut writes = Vec::new();
+        let racing = async {
+            for nth in 0..300 {
+                writes.push(writer.write(BlockRange::new(nth * 67 % 600, 1)));
+                scene.world.sleep_ms(2).await;
+            }
+        };
+        tokio::join!(scene.flatten(), racing);
+        for write in writes {
+            assert_eq!(write.within(20_000).await, Some(Outcome::Done));
+        }
+        until_flattened(&scene).await;
+        scene.end().await;
+    }
+
+    #[test]
+    fn a_flatten_never_overwrites_a_host() {
+        holds(a_host_races_a_flatten);
+    }
+
+    #[test]
+    fn finds_a_copy_over_a_hosts_write() {
+        finds(PlantedBug::CopyOverHost, "was seen although", a_host_races_a_flatten);
+    }
+
+    #[test]
+    fn a_clone_is_rolled_back_before_and_after_it_is_flattened() {
+        holds(async |scene: Scene| {
+            let (writer, _) = written_clone(&scene).await;
+            let taken = scene.snapshot().await;
+            for count in 1..=2 {
+                writer.attach(N2).await;
+                must_trim(&writer, 100..280).await;
+                write_blocks(&writer, 290..330).await;
+                write_blocks(&writer, 700..710).await;
+                scene.roll_back(&taken).await;
+                until_rolled_back(&scene, count).await;
+                scene.read_back(N1).await;
+                scene.flatten().await;
+                until_flattened(&scene).await;
+            }
+            scene.end().await;
+        });
+    }
+
+    #[test]
+    fn a_rollback_brings_back_whole_mibs_of_the_base_that_were_trimmed() {
+        holds(async |scene: Scene| {
+            write_blocks(&writer(&scene, N2).await, 0..800).await;
+            scene.clone_of(&scene.snapshot().await).await;
+            let writer = writer(&scene, N2).await;
+            write_blocks(&writer, 900..901).await;
+            let taken = scene.snapshot().await;
+            for (count, trimmed) in [(1, 0..256), (2, 512..768)] {
+                writer.attach(N2).await;
+                must_trim(&writer, trimmed).await;
+                scene.roll_back(&taken).await;
+                until_rolled_back(&scene, count).await;
+                scene.read_back(N1).await;
+                scene.flatten().await;
+                until_flattened(&scene).await;
+            }
+            scene.end().await;
+        });
+    }
+
+    #[test]
+    fn replicas_that_missed_a_flatten_catch_up_without_the_base() {
+        holds(async |scene: Scene| {
+            let (_, base) = written_clone(&scene).await;
+            scene.audit().await;
+            scene.machine(N3).crash(Crash::PowerLoss);
+            scene.flatten().await;
+            until_flattened(&scene).await;
+            scene.delete_snapshot(&base).await;
+            scene.delete_volume(&base.source).await;
+            purge_logs(&scene).await;
+            scene.start_node(N3);
+            until_all(&scene, "it goes", |state| state.volume(base.source.id).is_none()).await;
+            scene.until("it serves", || scene.is_ready(N3)).await;
+            scene.audit().await;
+            replace_disk(&scene, N1).await;
+            scene.start_node(N1);
+            scene.until("it serves", || scene.is_ready(N1)).await;
+            scene.audit().await;
+            for id in [N3, N1] {
+                scene.move_leader(id).await;
+                scene.read_back(id).await;
+            }
+            scene.end().await;
+        });
+    }
+
+    #[test]
+    fn a_rollback_fetches_a_block_that_has_rotted_on_two_replicas() {
+        holds(async |scene: Scene| {
+            let (_, taken) = changed_since(&scene).await;
+            let places = places_of(&scene, 10);
+            scene.read_snapshot(&taken, N3).await;
+            rot(&scene, &places, &[N1, N2]).await;
+            scene.roll_back(&taken).await;
+            until_rolled_back(&scene, 1).await;
+            scene.read_back(N1).await;
+        });
+    }
+
+    #[test]
+    fn deleted_clones_and_their_source_leave_the_living_pools_while_a_node_is_dead() {
+        holds(async |scene: Scene| {
+            let (_, base) = written_clone(&scene).await;
+            scene.machine(N3).crash(Crash::PowerLoss);
+            scene.delete_snapshot(&base).await;
+            scene.delete_volume(&base.source).await;
+            scene.delete_volume(&scene.source()).await;
+            let is_left = |state: &ClusterState| {
+                state.replicas().all(|it| it.node == N3 || it.state == ReplicaState::Removed)
+            };
+            until_all(&scene, "the living pools drop both", is_left).await;
+            scene.start_node(N3);
+            until_all(&scene, "all go", |state| state.volumes().count() == 0).await;
+        });
+    }
+
+    #[test]
+    fn a_restore_of_a_restore_works_for_ever() {
+        holds(async |scene: Scene| {
+            for round in 0..20 {
+                let writer = scene.host();
+                writer.attach(N1).await;
+                write_blocks(&writer, round * 3..round * 3 + 5).await;
+                let taken = scene.snapshot().await;
+                scene.clone_of(&taken).await;
+                scene.delete_snapshot(&taken).await;
+                scene.delete_volume(&taken.source).await;
+            }
+            scene.end().await;
+        });
+    }
+}
