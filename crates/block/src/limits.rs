@@ -55,8 +55,13 @@ pub const SEGMENT_BYTES_MIN: u64 = 2 << 20;
 /// Segments that a pool must have: all reserves, the open segments, and something to use.
 pub const POOL_SEGMENTS_MIN: u64 = 32;
 
-/// Bases below a clone. A read of a block that none of them has written looks it up in each.
+/// Bases below a clone from which it is flattened. A read of a block that none of them has written
+/// looks it up in each. Before feature level 6, a deeper clone is refused.
 pub const CLONE_DEPTH_MAX: u32 = 8;
+
+/// Bases below a volume from which it gets no snapshot until it is flattened, so that every
+/// snapshot can be cloned.
+pub const BASES_MAX: u32 = 2 * CLONE_DEPTH_MAX;
 
 /// Size of the cluster state at which no more volumes or snapshots are created, in bytes: some
 /// 14,000 volumes, or 28,000 snapshots. A member that was away for long gets the whole state in one

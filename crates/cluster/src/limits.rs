@@ -1,6 +1,6 @@
 //! The limits of this crate, each with its unit and its reason (guarantee **bounded**).
 
-use ballast_block::limits::CLONE_DEPTH_MAX;
+pub use ballast_block::limits::BASES_MAX;
 
 /// Snapshots of one volume, hidden ones and deleted bases included. A resync's offer lists them
 /// all, and a look-up in the oldest may read a record of each.
@@ -13,10 +13,6 @@ pub const SNAPSHOT_POOL_PERCENT_MAX: u64 = 85;
 /// Use of a pool, in percent of its capacity, that a rollback or a flatten may lead to. The rest
 /// covers the error of a pool's report, so that one that is accepted does not wait for space.
 pub const REWRITE_POOL_PERCENT_MAX: u64 = 98;
-
-/// Bases below a volume from which it gets no snapshot until it is flattened, so that every
-/// snapshot can be cloned. Flattening begins by itself at half of that.
-pub const BASES_MAX: u32 = 2 * CLONE_DEPTH_MAX;
 
 /// Nodes of a cluster group that bootstraps statically.
 pub const CLUSTER_NODES_MAX: usize = 5;

@@ -45,6 +45,7 @@ pub struct ClusterState {
 
 /// The result of a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[allow(clippy::large_enum_variant, reason = "a reply lives for one call")]
 pub enum Reply {
     /// The command took effect, now or earlier.
     Done,

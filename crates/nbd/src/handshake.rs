@@ -384,7 +384,7 @@ fn reply_of(error: &OpenExportError) -> u32 {
         | OpenExportError::LeaseNeeded
         | OpenExportError::SnapshotNotReady(_)
         | OpenExportError::SnapshotNotLeased(_)
-        | OpenExportError::RollingBack { .. }
+        | OpenExportError::RollingBack
         | OpenExportError::NoQuorum { .. }
         | OpenExportError::NotServedHere { .. }
         | OpenExportError::TooManyConnections { .. } => option_reply::ERR_POLICY,

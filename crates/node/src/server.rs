@@ -169,7 +169,6 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
             let member = cluster.member().ok_or(PeerError::ReplicaNotHere)?;
             message(&member.propose_here(call.bytes).await)
         }
-
         Tag::SpaceReport => {
             space.table().note(peer.node, decode(body)?, context.env.now());
             Ok((Bytes::new(), Vec::new()))

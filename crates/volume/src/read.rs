@@ -8,7 +8,7 @@
 use ballast_block::checksum::crcs_at;
 use ballast_block::command::ReadPart;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
-use ballast_block::limits::{CLONE_DEPTH_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
+use ballast_block::limits::{BASES_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{
@@ -163,9 +163,8 @@ impl VolumeGroup {
         range: BlockRange,
     ) -> Result<Vec<StoredPart>, ExecuteError> {
         let replica = self.inner.group.replica();
-        // A round repairs one replica, and a clone reads through several: at most twice as many as
-        // make it flatten.
-        let bases = if self.inner.is_clone { 2 * CLONE_DEPTH_MAX } else { 0 };
+        // A round repairs one replica, and a clone reads through several.
+        let bases = if self.inner.is_clone { BASES_MAX } else { 0 };
         for _ in 0..REPAIR_ROUNDS_MAX + bases {
             let read = match snapshot {
                 None => replica.read(range).await,

@@ -73,8 +73,8 @@ impl VolumeGroup {
         self.inner.progress.get()
     }
 
-    /// Runs the volume's rewrites until none is left or this member no longer leads. Returns at once
-    /// if another task runs them.
+    /// Runs the volume's rewrites until none is left or this member no longer leads. Returns at
+    /// once if another task runs them.
     pub async fn run_rewrites(&self) {
         if self.progress().is_some() {
             return;

@@ -99,7 +99,7 @@ impl Snapshots {
         // After the end there is nothing left to cut: a snapshot would be empty.
         cut.retain(|id| !self.has_ended && !self.snapshots.contains_key(id));
         if let Some(target) = rolling_back_to {
-            // The cluster group asks for neither, unless a recovery has hidden the rollback from it.
+            // The cluster group asks for neither, unless a recovery has hidden the rollback.
             cut.clear();
             delete.retain(|id| *id != target || command.end);
         }

@@ -29,8 +29,8 @@ use crate::rewrites::{OWN, Rewrite, Rewrites, RewritesV1};
 use crate::snapshots::{Cut, Snapshots, SnapshotsV1};
 use crate::writers::{WriterV1, Writers};
 
-/// A state with rewrites or the times of cuts is written as version 5, one with snapshots as version
-/// 4, one that names a formatter as version 3, any other as version 2.
+/// A state with rewrites or the times of cuts is written as version 5, one with snapshots as
+/// version 4, one that names a formatter as version 3, any other as version 2.
 const STATE_VERSION: u32 = 5;
 
 /// The planted bugs that change what apply decides.

@@ -24,9 +24,9 @@ impl Replica {
         self.inner.has_base()
     }
 
-    /// Notes that the head, and snapshots from that sequence on, have all their blocks here and read
-    /// no base. Call it once the map has that sequence. Calling it late is safe: those views show
-    /// the same through the base, and fail without it.
+    /// Notes that the head, and snapshots from that sequence on, have all their blocks here and
+    /// read no base. Call it once the map has that sequence. Calling it late is safe: those views
+    /// show the same through the base, and fail without it.
     pub fn set_flattened(&self, from: Option<Sequence>) {
         self.inner.flattened.set(from);
     }

@@ -155,9 +155,9 @@ impl Admin {
         fits(cost.write_bytes.saturating_sub(freed_bytes), &self.uncounted(volume).await)
     }
 
-    /// Readies a request for a snapshot of the volume. Waits for at most `limit` while the volume is
-    /// too deep for one, which ends when it is flattened. Returns the nodes whose pools are not to
-    /// refuse it; they are looked for only if a pool would.
+    /// Readies a request for a snapshot of the volume. Waits for at most `limit` while the volume
+    /// is too deep for one, which ends when it is flattened. Returns the nodes whose pools are not
+    /// to refuse it; they are looked for only if a pool would.
     pub(super) async fn before_snapshot(&self, id: VolumeId, limit: Duration) -> Vec<NodeId> {
         let is_shallow =
             |state: &ClusterState| state.volume(id).is_none_or(|it| it.depth() < BASES_MAX);
