@@ -7,6 +7,7 @@ mod copies;
 mod digest;
 mod never_forgets;
 mod observe;
+mod pages;
 mod parts;
 mod process;
 mod replace;
@@ -48,9 +49,10 @@ use crate::sizes::LEVEL_AT_ONCE_MS;
 use crate::world::World;
 
 pub use self::acts::Act;
+pub use self::pages::{Page, PageKind, pages_of};
 pub use self::parts::{Parts, parts_of};
 pub use self::replicas::ReplicaContents;
-pub use self::salvage::{Export, Exported, Exports, agree};
+pub use self::salvage::{Export, Exported, Exports, agree, shows_no_less};
 pub use crate::sizes::Sizes;
 
 /// Path of a node's first pool: shard 0's.

@@ -8,8 +8,10 @@
 //! - *power loss*: all nodes lose power, a random majority returns, and every block is read again.
 //! - *compare*: replicas at the same log position must have the same content, and the same
 //!   snapshots.
-//! - *copies*: the cluster must refuse copies of a node.
+//! - *ending*, if no disk was damaged: the cluster must refuse copies of a node, or outlast an
+//!   [`Ending`].
 
+mod endings;
 mod report;
 
 use std::cell::{Cell, OnceCell, RefCell};
@@ -19,6 +21,7 @@ use std::rc::Rc;
 use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
+pub use self::endings::Ending;
 pub use self::report::{Failure, Report};
 use crate::ballast::{Act, Ballast, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
@@ -181,12 +184,14 @@ impl Cluster {
         self.compare(rotten).await?;
         self.audit(rotten).await?;
         self.check_nodes(true)?;
-        if self.unharmed.get()
-            && let Some(admitted) = self.ballast.admitted_copy(&self.world).await
-        {
-            return Err(Failure::Forgets(admitted));
+        match self.plan.ending {
+            _ if !self.unharmed.get() => Ok(()),
+            Some(ending) => self.end_with(ending).await,
+            None => {
+                let admitted = self.ballast.admitted_copy(&self.world).await;
+                admitted.map_or(Ok(()), |what| Err(Failure::Forgets(what)))
+            }
         }
-        Ok(())
     }
 
     /// Compares snapshots, counts the live blocks of every pool, and exports a copy of one.

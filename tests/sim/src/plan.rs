@@ -5,10 +5,13 @@
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::TRANSFER_BYTES_MAX;
+use ballast_env::knobs::Knob;
 use ballast_env::planted::PlantedBug;
 use ballast_node::limits::DOUBT_SECONDS_MAX;
+use clap::ValueEnum;
 
 use crate::ballast::Ballast;
+use crate::cluster::Ending;
 use crate::host::islands;
 use crate::host::workload::Mix;
 use crate::knobs::{self, Knobs};
@@ -70,6 +73,8 @@ pub struct Plan {
     pub flip_rate: u64,
     /// Whether one node stays down after everything else is healed.
     pub loses_one: bool,
+    /// How the run ends if no disk was damaged. `None`: with copies of a node.
+    pub ending: Option<Ending>,
     /// Largest rate difference of two clocks, in parts per million.
     pub drift_ppm: u64,
     /// Answered requests that end the safety phase, once there were enough faults.
@@ -134,6 +139,7 @@ impl Plan {
             faults,
             flip_rate: if flips.below(5) < 4 { 0 } else { *flips.pick(&[300, 10_000]) },
             loses_one: loses_one && replicas > Some(2),
+            ending: ending_of(seed),
             drift_ppm: *rng.pick(&[0, 50, 20_000]),
             steps: steps.unwrap_or(own_steps),
             // Time must not end a run whose length was asked for: a stall of a second per answer is
@@ -142,6 +148,11 @@ impl Plan {
             // A replica in doubt waits for a node that is away.
             liveness_ms: 60_000 + DOUBT_SECONDS_MAX * 1_000,
         }
+    }
+
+    /// Whether the pools hold all that the hosts write.
+    pub fn has_space(&self) -> bool {
+        self.mix.blocks <= FITTING_BLOCKS
     }
 
     /// Makes the writers send large writes and few trims, so that they use up their volumes soon.
@@ -165,6 +176,12 @@ impl Plan {
             mix.blocks = FITTING_BLOCKS / 16;
         }
     }
+}
+
+/// Copies of a node can be tried only in runs that renew their marks quickly, so those try them.
+fn ending_of(seed: u64) -> Option<Ending> {
+    let ending = *Rng::named(seed, "ending", 0).pick(Ending::value_variants());
+    (!knobs::of(seed).contains_key(&Knob::RenewalMs)).then_some(ending)
 }
 
 /// In a fifth of the seeds hosts write sectors; in some of those, in the largest atomic writes.

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::planted::PlantedBug;
-use ballast_sim::ballast::{Exported, Exports, POOL, Sizes, agree, parts_of};
+use ballast_sim::ballast::{Exports, POOL, PageKind, Sizes, agree, pages_of, shows_no_less};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
@@ -15,11 +15,6 @@ use crate::snapshots::{sizes, write_blocks};
 const N1: NodeId = NodeId(1);
 const N2: NodeId = NodeId(2);
 const N3: NodeId = NodeId(3);
-
-// docs/internals/extent-map.md, "Page header".
-const HEAD_PAGE: u8 = 1;
-const HISTORY: u8 = 3;
-const CHANGES: u8 = 5;
 
 fn only_copy() -> Sizes {
     Sizes { nodes: 1, replicas: 1, ..sizes() }
@@ -47,39 +42,14 @@ async fn save(scene: &Scene, id: NodeId) {
     saved.await;
 }
 
-/// The offsets of a node's pages of that kind, each with the number in its header.
-fn pages(scene: &Scene, id: NodeId, kind: u8) -> Vec<(u64, u32)> {
-    let (disk, pool, mut found) = (scene.world.disk(id), Path::new(POOL), Vec::new());
-    for block in parts_of(&disk, pool).pages {
-        // Small pages share a block. A page's checksum tells where it ends.
-        let (bytes, mut at) = (disk.peek(pool, block, 4096).unwrap_or_default(), 0);
-        let is_page =
-            |page: &[u8]| page[..4] == ballast_block::checksum::crc32(&page[4..]).to_le_bytes();
-        while let Some(end) = (at + 32..=bytes.len()).find(|end| is_page(&bytes[at..*end])) {
-            // Both kinds of head page count as the first.
-            if bytes[at + 4] == kind || (kind, bytes[at + 4]) == (HEAD_PAGE, 2) {
-                let number = u32::from_le_bytes(bytes[at + 8..at + 12].try_into().unwrap());
-                found.push((block + at as u64, number));
-            }
-            at = end;
-        }
-    }
-    found
-}
-
 /// Kills a node, and flips a bit in each of its pages of that kind whose number is `wanted`.
-fn damage(scene: &Scene, id: NodeId, kind: u8, wanted: impl Fn(u32) -> bool) {
+fn damage(scene: &Scene, id: NodeId, kind: PageKind, wanted: impl Fn(u32) -> bool) {
     scene.machine(id).crash(Crash::Kill);
-    let mut pages = pages(scene, id, kind);
-    pages.retain(|(_, number)| wanted(*number));
-    assert!(!pages.is_empty(), "{id} has no such page");
     let (disk, pool) = (scene.world.disk(id), Path::new(POOL));
-    for (offset, _) in pages {
-        let block = offset / 4096 * 4096;
-        let mut bytes = disk.peek(pool, block, 4096).expect("it is written");
-        bytes[(offset - block) as usize + 33] ^= 1;
-        disk.misplace(pool, block, &bytes);
-    }
+    let mut pages = pages_of(&disk, pool);
+    pages.retain(|page| page.kind == kind && wanted(page.number));
+    assert!(!pages.is_empty(), "{id} has no such page");
+    pages.into_iter().for_each(|page| page.damage(&disk, pool));
 }
 
 /// Has a node's replica read each page by itself, so that it meets all damage.
@@ -110,7 +80,7 @@ fn two_nodes_that_have_lost_different_pages_repair_each_other() {
         scene.machine(N3).crash(Crash::PowerLoss);
         for (id, numbers) in [(N1, &[0, 3][..]), (N2, &[1])] {
             save(&scene, id).await;
-            damage(&scene, id, HEAD_PAGE, |number| numbers.contains(&number));
+            damage(&scene, id, PageKind::Head, |number| numbers.contains(&number));
         }
         // Each finds its damage while the other is away.
         for (id, blocks) in [(N1, 512), (N2, 256)] {
@@ -145,9 +115,9 @@ fn a_cluster_with_damage_on_every_node_becomes_whole_and_leaks_nothing() {
         save(&scene, N2).await;
         save(&scene, N3).await;
         purge_logs(&scene).await;
-        damage(&scene, N1, CHANGES, |_| true);
-        damage(&scene, N2, HEAD_PAGE, |number| number == 1);
-        damage(&scene, N3, HEAD_PAGE, |number| number == 2);
+        damage(&scene, N1, PageKind::Changes, |_| true);
+        damage(&scene, N2, PageKind::Head, |number| number == 1);
+        damage(&scene, N3, PageKind::Head, |number| number == 2);
         scene.heal();
         for id in [N1, N2, N3] {
             meet_damage(&scene, id).await;
@@ -165,7 +135,7 @@ fn a_host_writes_over_what_an_only_copy_has_lost() {
         written(&scene).await;
         purge_logs(&scene).await;
         save(&scene, N1).await;
-        damage(&scene, N1, HEAD_PAGE, |number| number == 0 || number == 3);
+        damage(&scene, N1, PageKind::Head, |number| number == 0 || number == 3);
         scene.start_node(N1);
         meet_damage(&scene, N1).await;
         let host = scene.host();
@@ -181,7 +151,7 @@ fn a_host_writes_over_what_an_only_copy_has_lost() {
 }
 
 /// Damages a page of an only copy that has snapshots, and exports it before and after its node ran.
-async fn an_only_copy_is_exported(scene: Scene, kind: u8) {
+async fn an_only_copy_is_exported(scene: Scene, kind: PageKind) {
     let writer = written(&scene).await;
     for _ in 0..3 {
         scene.snapshot().await;
@@ -199,27 +169,20 @@ async fn an_only_copy_is_exported(scene: Scene, kind: u8) {
     purge_logs(&scene).await;
     let after = export(&scene, N1).await;
     assert_eq!(agree(&whole, &before).and(agree(&whole, &after)), Ok(()));
-    let count = |exports: &Exports, is: fn(&Exported) -> bool| {
-        exports.values().flat_map(|it| &it.blocks).filter(|it| is(it)).count()
-    };
-    let is_there: fn(&Exported) -> bool = |block| *block != Exported::Missing;
-    let is_certain: fn(&Exported) -> bool = |block| matches!(block, Exported::Certain(_));
-    assert!(count(&before, is_certain) < count(&whole, is_certain), "nothing was damaged");
-    for is in [is_there, is_certain] {
-        assert!(count(&after, is) >= count(&before, is), "the run has lost more");
-    }
+    assert!(shows_no_less(&whole, &before).is_err(), "nothing was damaged");
+    assert_eq!(shows_no_less(&before, &after), Ok(()));
 }
 
 #[test]
 fn running_the_node_of_an_only_copy_makes_no_less_of_it_recoverable() {
-    for kind in [CHANGES, HISTORY] {
+    for kind in [PageKind::Changes, PageKind::History] {
         play(0, only_copy(), None, |scene| an_only_copy_is_exported(scene, kind));
     }
 }
 
 #[test]
 fn an_export_that_takes_an_older_version_for_a_lost_one_is_found() {
-    let script = |scene| an_only_copy_is_exported(scene, CHANGES);
+    let script = |scene| an_only_copy_is_exported(scene, PageKind::Changes);
     fails(only_copy(), PlantedBug::OlderVersionForLost, "is certain of a wrong block", script);
 }
 

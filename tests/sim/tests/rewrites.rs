@@ -139,7 +139,12 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
 }
 
 mod long {
+    use ballast_cluster::Pool;
+    use ballast_node::admin::RollbackAsk;
+    use ballast_sim::scene::play;
+
     use super::*;
+    use crate::pools::small_pools;
 
     #[test]
     fn finds_blocks_that_stay_after_a_rollback() {
@@ -288,6 +293,55 @@ mod long {
             scene.roll_back(&taken).await;
             until_rolled_back(&scene, 1).await;
             scene.read_back(N1).await;
+        });
+    }
+
+    /// Asks without the history, whose oracle would have to read all of the snapshot.
+    async fn ask(scene: &Scene, taken: &Taken, ask: RollbackAsk) -> Result<Volume, AdminError> {
+        let (id, snapshot) = (taken.source.id, taken.name.clone());
+        let ask = RollbackAsk { snapshot, force: true, ..ask };
+        scene.ask(N1, move |node| async move { node.admin().roll_back(id, ask).await }).await
+    }
+
+    #[test]
+    fn a_block_that_no_replica_can_read_holds_a_rollback_until_it_is_skipped() {
+        holds(async |scene: Scene| {
+            let (_, taken) = changed_since(&scene).await;
+            rot(&scene, &places_of(&scene, 10), &[N1, N2, N3]).await;
+            ask(&scene, &taken, RollbackAsk::default()).await.unwrap();
+            let names_it =
+                |id| scene.member(id).progress().is_some_and(|it| it.damaged == Some(10));
+            scene.until("the block is named", || scene.leader().is_some_and(names_it)).await;
+            let skipping = RollbackAsk { skip_damaged: true, ..RollbackAsk::default() };
+            ask(&scene, &taken, skipping).await.unwrap();
+            until_rolled_back(&scene, 2).await;
+            scene.level().await;
+            let replica = scene.member(N1).group().replica().clone();
+            let read = |_| async move { replica.allocation(BlockRange::new(0, 20)).await };
+            let runs = scene.ask(N1, read).await.unwrap();
+            let holes = runs.iter().flat_map(|&(is_data, count)| vec![!is_data; count as usize]);
+            assert!(holes.eq((0..20).map(|block| block == 10)), "{runs:?}");
+        });
+    }
+
+    #[test]
+    fn a_rollback_that_does_not_fit_is_refused_and_changes_nothing() {
+        play(0, small_pools().with_snapshots(true), None, async |scene: Scene| {
+            let writer = writer(&scene, N1).await;
+            let end = scene.node(N1).pool().space().capacity * 6 / 10 / 4096;
+            write_blocks(&writer, 0..end).await;
+            let taken = scene.snapshot().await;
+            must_trim(&writer, 0..end).await;
+            let is_half_full = |it: &Pool| it.space.used_bytes > it.space.capacity_bytes / 2;
+            until_all(&scene, "the pools report", |state| state.pools().all(is_half_full)).await;
+            let record = || scene.ballast.known_to(N1, taken.source.id).unwrap();
+            let before = record().snapshot_revision;
+            let refusal = ask(&scene, &taken, RollbackAsk::default()).await.unwrap_err();
+            assert!(refusal.to_string().contains("--from-snapshot"), "{refusal}");
+            assert_eq!((record().snapshot_revision, record().rewrites.rollbacks()), (before, 0));
+            write_blocks(&writer, 0..8).await;
+            scene.clone_of(&taken).await;
+            scene.end().await;
         });
     }
 

@@ -145,6 +145,31 @@ pub fn agree(right: &Exports, other: &Exports) -> Result<(), String> {
     Ok(())
 }
 
+/// Checks that `after` has every block that `before` has, and doubts none that was certain.
+///
+/// # Errors
+/// The first block of which less is known.
+pub fn shows_no_less(before: &Exports, after: &Exports) -> Result<(), String> {
+    for (key, export) in before {
+        let blocks = after.get(key).map_or(&[][..], |it| &it.blocks);
+        for (nth, &was) in export.blocks.iter().enumerate() {
+            let is = blocks.get(nth).copied().unwrap_or(Exported::Missing);
+            let is_less = match was {
+                Exported::Certain(_) => is != was,
+                Exported::Doubtful(_) => is == Exported::Missing,
+                Exported::Missing => false,
+            };
+            if is_less {
+                return Err(format!(
+                    "block {nth} of {} {key:?} was {was:?}, is {is:?}",
+                    export.name
+                ));
+            }
+        }
+    }
+    Ok(())
+}
+
 async fn export_pool(env: &Env, path: PathBuf, blocks_max: u64) -> Exports {
     let Ok(pool) = SalvagedPool::open(env, &path).await else { return Exports::new() };
     let (mut volumes, mut exports) = (Vec::new(), Exports::new());

@@ -9,6 +9,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use ballast_env::planted::PlantedBug;
+use ballast_sim::cluster::Ending;
 use ballast_sim::coverage::Mark;
 use ballast_sim::nemesis::{Fault, Faults};
 use ballast_sim::plan::Plan;
@@ -83,6 +84,9 @@ struct RunOptions {
     /// Pieces of data between nodes in which a bit flips, per million, in place of the seed's own.
     #[arg(long)]
     flips: Option<u64>,
+    /// How a run ends if no disk was damaged, in place of the seed's own choice.
+    #[arg(long, value_enum)]
+    ending: Option<Ending>,
     /// Real seconds after which a run counts as hung.
     #[arg(long, default_value_t = 300)]
     limit: u64,
@@ -123,6 +127,10 @@ const PLANTS: &[(&str, Plant)] = &[
     ("base-deleted", Plant::Bug(PlantedBug::BaseDeleted)),
     ("trim-shows-base", Plant::Bug(PlantedBug::TrimShowsBase)),
     ("missing-base-is-empty", Plant::Bug(PlantedBug::MissingBaseIsEmpty)),
+    ("served-half-way", Plant::Bug(PlantedBug::ServedHalfWay)),
+    ("new-blocks-stay", Plant::Bug(PlantedBug::NewBlocksStay)),
+    ("copy-over-host", Plant::Bug(PlantedBug::CopyOverHost)),
+    ("older-snapshots-flattened", Plant::Bug(PlantedBug::OlderSnapshotsFlattened)),
     ("path-reopened", Plant::Bug(PlantedBug::PathReopened)),
     ("path-error-after-start", Plant::Bug(PlantedBug::PathErrorAfterStart)),
     ("nobody-polls", Plant::Bug(PlantedBug::NobodyPolls)),
@@ -158,6 +166,7 @@ impl RunOptions {
         plan.mix.moves_hidden = self.plant == Some(Plant::HiddenMoves);
         plan.readers = self.readers.unwrap_or(plan.readers);
         plan.flip_rate = self.flips.unwrap_or(plan.flip_rate);
+        plan.ending = self.ending.or(plan.ending);
         if !self.faults.is_empty() {
             plan.faults = Faults::only(&self.faults, self.every);
             plan.fault_count = 20;
@@ -176,6 +185,7 @@ impl RunOptions {
         arguments.extend(self.full.then(|| "--full".to_owned()));
         arguments.extend(self.reach.iter().map(|mark| format!("--reach={}", name_of(*mark))));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
+        arguments.extend(self.ending.map(|ending| format!("--ending={}", name_of(ending))));
         arguments.extend(self.plant.map(|bug| format!("--plant={}", bug.name())));
         if !self.faults.is_empty() {
             let names: Vec<String> = self.faults.iter().copied().map(name_of).collect();

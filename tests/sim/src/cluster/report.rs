@@ -39,6 +39,9 @@ pub enum Failure {
     /// The replicas' snapshots or clones differ, or the count of live blocks is wrong.
     #[error("snapshots and clones: {0}")]
     History(String),
+    /// An export of a last copy is wrong, or running its node has made less recoverable.
+    #[error("last copy: {0}")]
+    LastCopy(String),
     /// An assertion of the program failed.
     #[error("panic: {0}")]
     Panicked(String),

@@ -65,7 +65,7 @@ impl Administrator {
     }
 
     /// What it has made.
-    pub fn history(&self) -> &History {
+    pub fn history(&self) -> &Rc<History> {
         &self.history
     }
 
