@@ -155,6 +155,11 @@ impl Volume {
         !self.headless && self.phase != VolumePhase::Deleting
     }
 
+    /// Whether hosts have it, and none of them may write.
+    pub fn has_only_readers(&self) -> bool {
+        !self.leases.is_empty() && self.leases.iter().all(|lease| lease.read_only)
+    }
+
     /// The snapshot that it, or an older snapshot of it, reads wherever it has not written.
     pub fn base(&self) -> Option<&Base> {
         match &self.ancestry.as_ref()?.start {

@@ -4,12 +4,12 @@
 use ballast_block::{Level, NodeId};
 use ballast_cluster::limits::BASES_MAX;
 use ballast_cluster::{
-    ClusterState, Command, CreateSnapshot, CutReport, PoolState, Reply, SnapshotPhase,
+    ClusterState, Command, CreateSnapshot, CutReport, LeaseMode, PoolState, Reply, SnapshotPhase,
     SnapshotsApplied, Source, VolumePhase,
 };
 
 use crate::common::snapshots::*;
-use crate::common::{CREATED_AT_MS, MIB, created, report, volume_id};
+use crate::common::{CREATED_AT_MS, MIB, acquire, created, report, volume_id};
 
 /// Deletes volume `id`. Node 3 is dead, and confirms nothing.
 fn delete_without_node_3(state: &mut ClusterState, id: u8) {
@@ -74,7 +74,9 @@ fn a_ready_snapshot_is_cloned_on_full_pools() {
     }
     assert_eq!(ready_clone(&mut state, snapshot, 2).replicas.len(), 3);
     let with_a_cut = Command::CloneVolume(clone_of(Source::Volume(volume_id(1)), 3));
-    assert!(refusal_of(&mut state, with_a_cut).contains("90% full"));
+    assert!(refusal_of(&mut state, with_a_cut.clone()).contains("90% full"));
+    checked(&mut state, Command::AcquireLease(acquire(1, "reader", LeaseMode::Readers)));
+    created(checked(&mut state, with_a_cut));
 }
 
 #[test]

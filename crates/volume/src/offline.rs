@@ -37,6 +37,8 @@ pub struct OfflineVolume {
     /// The term of its last vote. If that is above the term of `last`, another replica may have led
     /// since.
     pub voted: u64,
+    /// The snapshot to which a rollback had begun, and not ended.
+    pub rolling_back_to: Option<SnapshotId>,
     /// Why the log was not applied to its end.
     pub stopped: Option<String>,
 }
@@ -53,6 +55,9 @@ impl OfflineVolume {
         }
         if snapshot.is_none() && !replica.is_voter() {
             doubts.push("it was still being built, or was replaced: it may be far behind".into());
+        }
+        if let Some(to) = self.rolling_back_to.filter(|_| snapshot.is_none()) {
+            doubts.push(format!("it was being rolled back: export its snapshot {to} instead"));
         }
         doubts.extend(self.stopped.iter().map(|why| format!("its log ends early: {why}")));
         doubts
@@ -112,6 +117,7 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
     let vote = log.read_vote().await.map_err(unreadable)?;
     let committed = log.read_committed().await.map_err(unreadable)?;
     let (size, snapshots) = (state.borrow().size(), state.borrow().snapshots().clone());
+    let rolling_back_to = state.borrow().rewrites().rolling_back_to();
     Ok(OfflineVolume {
         name: founding.name,
         size,
@@ -119,6 +125,7 @@ pub async fn replay_log(replica: &Replica) -> Result<OfflineVolume, DecodeStateE
         last: replica.applied(),
         committed,
         voted: vote.map_or(0, |vote| vote.leader_id.term),
+        rolling_back_to,
         stopped,
     })
 }

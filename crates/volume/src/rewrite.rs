@@ -204,9 +204,14 @@ impl<'a> Pass<'a> {
         self.check()?;
         let pieces = self.rewrite.goal.pieces(self.member.group().replica(), range).await;
         match pieces.map_err(|error| self.member.unreadable(error)) {
-            // An only copy has lost this part of its map, so nobody can tell what it inherits.
+            // An only copy has lost this part of a map, so nobody can tell what is inherited.
             Err(ExecuteError::Failed(IoError::Damaged)) if self.rewrite.goal == Goal::Flatten => {
-                self.skips(range.start);
+                let own = self.member.group().replica().lost_of_head().unwrap_or_default();
+                match own.within(range.start..range.end()).next() {
+                    // The base is intact there, and an export still needs it.
+                    Some((blocks, _)) => self.note_damaged(blocks.start),
+                    None => _ = self.skips(range.start),
+                }
                 Ok(Vec::new())
             }
             pieces => pieces,
@@ -219,9 +224,13 @@ impl<'a> Pass<'a> {
             let (volume, offset) = (&self.member.founding().name, block * BLOCK_SIZE_U64);
             tracing::error!(volume, offset, "a block that no replica can read is skipped");
         } else {
-            self.damaged.set(Some(self.damaged.get().map_or(block, |first| first.min(block))));
+            self.note_damaged(block);
         }
         self.rewrite.skip_damaged
+    }
+
+    fn note_damaged(&self, block: u64) {
+        self.damaged.set(Some(self.damaged.get().map_or(block, |first| first.min(block))));
     }
 
     /// Works on a piece, and on what is left of it, until nothing is.

@@ -276,7 +276,11 @@ impl VolumeState {
         };
         let content = self.content.content().clone();
         let now = Cut { sequence: self.sequence, size: self.size, content, at_ms: command.at_ms };
-        let change = self.snapshots.set(command, &now, self.rewrites.rolling_back_to())?;
+        // The command that replaces a rollback may also delete the snapshot that it led to.
+        let next = rewrite.filter(|it| self.rewrites.is_new(it)).and_then(|it| it.target());
+        let next = next.filter(|to| self.snapshots.get(*to).is_some());
+        let needed = self.rewrites.rolling_back_to().map(|to| next.unwrap_or(to));
+        let change = self.snapshots.set(command, &now, needed)?;
         if let Some(sequence) = change.end {
             // Nothing may be written any more: no one would ever free it.
             self.sequence = sequence;

@@ -3,11 +3,10 @@
 //!
 //! Its victims are full segments that hold no retained entry and precede the recovery start. It
 //! verifies their live blocks, copies them to the cold stream, the damaged ones as they are, and
-//! updates the maps. The next
-//! checkpoint makes that durable and frees the segment; an earlier crash leaves it unchanged. A
-//! block's owner comes from the segment's batch headers, and is trusted only if the owner's map
-//! agrees. The cleaner never waits for space or for a merge: it runs in the keeper, which provides
-//! both.
+//! updates the maps. The next checkpoint makes that durable and frees the segment; an earlier crash
+//! leaves it unchanged. A block's owner comes from the segment's batch headers, and is trusted only
+//! if the owner's map agrees. The cleaner never waits for space or for a merge: it runs in the
+//! keeper, which provides both.
 
 use std::rc::Rc;
 

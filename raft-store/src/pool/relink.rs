@@ -52,7 +52,8 @@ pub(super) async fn relink(shared: &Rc<Shared>) -> Result<(), CheckpointError> {
                 {
                     let place = header.plus(1 + u64::from(record.payload_first));
                     adopt(replica, record, place).await;
-                    replica.wait_for_map_memory().await?;
+                    // A replica that is dropped meanwhile must not end this for the others.
+                    replica.wait_for_map_memory().await.or_else(|_| shared.check())?;
                 }
             }
             block += 1 + batch.fields.payload_blocks;

@@ -114,7 +114,7 @@ impl ReplicaInner {
         match self.base() {
             Some((base, holder)) => {
                 let read = Box::pin(holder.read(ReadTarget::Snapshot(base.snapshot), range)).await;
-                read.map_err(|error| self.base_error(error))
+                read.map_err(|error| self.base_error(&holder, error))
             }
             None if self.takes_base_for_empty() => {
                 let (content, crcs) = (ReadContent::Hole, Vec::new());
@@ -131,13 +131,19 @@ impl ReplicaInner {
     ) -> Result<Vec<(bool, u32)>, ReadError> {
         let (base, holder) = self.base().ok_or(ReadError::BaseMissing(self.descriptor.replica))?;
         let runs = Box::pin(holder.allocation(ReadTarget::Snapshot(base.snapshot), range)).await;
-        runs.map_err(|error| self.base_error(error))
+        runs.map_err(|error| self.base_error(&holder, error))
+    }
+
+    fn is_only_copy(&self) -> bool {
+        self.applied.borrow().membership.voter_ids().count() == 1
     }
 
     /// What an error of the base's replica means for the clone's.
-    fn base_error(&self, error: ReadError) -> ReadError {
+    fn base_error(&self, holder: &Self, error: ReadError) -> ReadError {
         match error {
             ReadError::Damaged { .. } | ReadError::Disk { .. } | ReadError::Pool(_) => error,
+            // No peer will bring it back, so the clone must not wait.
+            ReadError::MapLost(_) if holder.is_only_copy() => error,
             _ => ReadError::BaseMissing(self.descriptor.replica),
         }
     }

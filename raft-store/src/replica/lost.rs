@@ -124,6 +124,9 @@ impl ReplicaInner {
         let PageSubject::Blocks(first) = what else { return };
         let lost = self.alive().is_ok().then(|| self.map().lose(first, at));
         let Some(loss) = lost.flatten() else { return };
+        if !self.shared.salvages && !self.shared.streams.level().has(Feature::LostPages) {
+            self.map().lose_history_without_head(first);
+        }
         count(&self.shared.counters.damaged_pages, 1);
         self.lose(first..first + RANGE_BLOCKS, loss);
         tracing::error!(replica = %self.descriptor.replica, %error, ?loss,

@@ -69,8 +69,8 @@ impl ReplicaInner {
                 self.map.borrow().relocate(&[Move { block, sequence, from, to }]);
                 self.note_damaged_entry(from);
                 self.note_delta();
-                // Ask for a merge: until then the old place counts as live, and the cleaner has
-                // skipped its segment.
+                // The cleaner may have skipped the old place's segment, and tries again after a
+                // merge.
                 self.shared.unpruned.set(true);
                 self.shared.request_checkpoint(Reason::Repaired);
                 count(&self.shared.counters.repaired_blocks, 1);

@@ -32,7 +32,7 @@ fn page(number: u64) -> BlockRange {
 
 /// A pool with head pages, history, unmerged changes with moves, and a log beyond its checkpoint.
 /// Below feature level 4, so that no two pages share a block.
-async fn written() -> (Image, Expected) {
+async fn written_for(level: Level) -> (Image, Expected) {
     let (node, mut expected) = (Node::new().await, Expected::over(vec![0; BLOCKS as usize]));
     let mut index = 0..;
     for round in 1..=5 {
@@ -55,8 +55,12 @@ async fn written() -> (Image, Expected) {
             node.pool.checkpoint().await.unwrap();
         }
     }
-    node.pool.raise_level(Level::NEWEST).await.unwrap();
+    node.pool.raise_level(level).await.unwrap();
     (node.env.image(&path()), expected)
+}
+
+async fn written() -> (Image, Expected) {
+    written_for(Level::NEWEST).await
 }
 
 /// The offsets of the map's pages.
@@ -161,7 +165,11 @@ fn whichever_page_is_damaged_an_export_gives_no_less_once_the_node_has_run() {
 
 /// The pool with those head pages damaged.
 async fn without_heads(numbers: &[u32]) -> (Node, Expected) {
-    let (mut image, expected) = written().await;
+    let (image, expected) = written().await;
+    (after_a_run(rot_heads(image, numbers).await).await, expected)
+}
+
+async fn rot_heads(mut image: Image, numbers: &[u32]) -> Image {
     for offset in pages_of(&image).await {
         // docs/internals/extent-map.md, "Page header".
         let header = image.block(offset / BLOCK_SIZE as u64);
@@ -170,7 +178,27 @@ async fn without_heads(numbers: &[u32]) -> (Node, Expected) {
             rot(&mut image, offset);
         }
     }
-    (after_a_run(image).await, expected)
+    image
+}
+
+/// Release 0.1.0 would not find the history of a range without a head page.
+#[test]
+fn history_outlives_its_head_page_only_from_level_6() {
+    run(async {
+        let mut left = Vec::new();
+        for level in [5, 6] {
+            let image = rot_heads(written_for(Level(level)).await.0, &[1]).await;
+            let image = after_a_run(image).await.env.image(&path());
+            let pages = pages_of(&image).await.into_iter();
+            let headers = pages.map(|offset| {
+                let block = image.block(offset / BLOCK_SIZE as u64);
+                let header = &block[offset as usize % BLOCK_SIZE..];
+                (header[4], header[8])
+            });
+            left.push(headers.filter(|&(kind, range)| kind <= 3 && range == 1).count());
+        }
+        assert!(left[0] == 0 && left[1] > 0, "{left:?}");
+    });
 }
 
 #[test]

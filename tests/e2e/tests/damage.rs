@@ -334,7 +334,10 @@ fn scrubbing_repairs_damage_in_unread_data() {
     });
     wait_repaired(&cluster, "payload that nobody reads");
     assert_eq!(gauge(&cluster, 2, "ballast_scrub_unmended_blocks"), Some(0.0));
-    Shell::beside(&cluster).replace("NAME", "still").run(&Section::of("scrub", "On demand").take());
+    let (mut shell, mut guide) = (Shell::beside(&cluster), Section::of("scrub", "On demand"));
+    shell.replace("NAME", "still").run(&guide.take());
+    cluster.ballastctl(1, &["snapshot", "create", "kept", "--volume", "still"]);
+    shell.replace("NAME", "kept").run(&guide.take());
     let verified = cluster.ballastctl(3, &["volume", "verify", "still", "-o", "json"]);
     let verified: Value = serde_json::from_str(&verified).expect("JSON");
     assert_eq!(verified["ok"], true, "{verified:#}");

@@ -150,6 +150,49 @@ fn a_host_writes_over_what_an_only_copy_has_lost() {
     });
 }
 
+#[test]
+fn a_flatten_does_not_wait_for_a_page_that_the_only_copy_of_its_base_has_lost() {
+    play(0, only_copy(), None, async |scene: Scene| {
+        written(&scene).await;
+        let clone = scene.clone_of(&scene.snapshot().await).await.id;
+        save(&scene, N1).await;
+        purge_logs(&scene).await;
+        damage(&scene, N1, PageKind::Head, |number| number == 1);
+        scene.start_node(N1);
+        meet_damage(&scene, N1).await;
+        scene.until("it serves", || scene.is_ready(N1) && scene.leader().is_some()).await;
+        scene.flatten().await;
+        let progress = || scene.member(N1).progress();
+        scene.until("it is named", || progress().is_some_and(|it| it.damaged == Some(256))).await;
+        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        skipping.await.unwrap();
+        let record = || scene.ballast.known_to(N1, clone);
+        scene.until("it ends", || record().is_some_and(|it| it.rewrites.flattened.is_some())).await;
+    });
+}
+
+#[test]
+fn no_flatten_cuts_off_the_base_under_blocks_that_an_only_copy_has_lost() {
+    play(0, only_copy(), None, async |scene: Scene| {
+        written(&scene).await;
+        let clone = scene.clone_of(&scene.snapshot().await).await.id;
+        save(&scene, N1).await;
+        let host = scene.host();
+        host.attach(N1).await;
+        write_blocks(&host, 0..8).await;
+        purge_logs(&scene).await;
+        damage(&scene, N1, PageKind::Changes, |_| true);
+        scene.start_node(N1);
+        meet_damage(&scene, N1).await;
+        scene.until("it serves", || scene.is_ready(N1) && scene.leader().is_some()).await;
+        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        skipping.await.unwrap();
+        let waits = || scene.member(N1).progress().is_some_and(|it| it.damaged.is_some());
+        scene.until("it waits", waits).await;
+        assert_eq!(scene.member(N1).state().rewrites().flattened(), None);
+    });
+}
+
 /// Damages a page of an only copy that has snapshots, and exports it before and after its node ran.
 async fn an_only_copy_is_exported(scene: Scene, kind: PageKind) {
     let writer = written(&scene).await;

@@ -141,6 +141,7 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
 mod long {
     use ballast_cluster::Pool;
     use ballast_node::admin::RollbackAsk;
+    use ballast_sim::ballast::{Exported, POOL};
     use ballast_sim::scene::play;
 
     use super::*;
@@ -321,6 +322,22 @@ mod long {
             let runs = scene.ask(N1, read).await.unwrap();
             let holes = runs.iter().flat_map(|&(is_data, count)| vec![!is_data; count as usize]);
             assert!(holes.eq((0..20).map(|block| block == 10)), "{runs:?}");
+        });
+    }
+
+    #[test]
+    fn an_export_is_certain_of_no_block_half_way_through_a_rollback() {
+        holds(async |scene: Scene| {
+            let (_, taken) = changed_since(&scene).await;
+            slow_all(&scene);
+            scene.roll_back(&taken).await;
+            let image = scene.world.disk(half_way(&scene).await).image();
+            let exports = scene.ballast.export(&scene.world, &image, POOL.into(), &[]).await;
+            assert_eq!(exports.len(), 3, "the head and two snapshots");
+            for ((_, snapshot), export) in exports {
+                let is_certain = |block: &Exported| matches!(block, Exported::Certain(_));
+                assert_eq!(export.blocks.iter().any(is_certain), snapshot.is_some());
+            }
         });
     }
 

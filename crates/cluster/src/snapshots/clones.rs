@@ -34,7 +34,10 @@ impl ClusterState {
         let snapshot = match command.source {
             Source::Snapshot(id) => self.listed(id)?.1.clone(),
             Source::Volume(id) => {
-                self.check_fills(id, &command.absent)?;
+                // Nothing overwrites it, and a reader may need the clone to mount it.
+                if !(self.level.has(Feature::ReplayCopies) && self.usable(id)?.has_only_readers()) {
+                    self.check_fills(id, &command.absent)?;
+                }
                 self.draft_snapshot(id, command.random, command.created_at_ms)?
             }
         };

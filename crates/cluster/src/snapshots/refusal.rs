@@ -23,7 +23,7 @@ pub enum SnapshotRefusal {
     /// See the message.
     #[error(
         "snapshot {name:?} exists, and is of another volume, {volume:?}{}: use another name",
-        if *is_deleted { " (deleted)" } else { "" }
+        if *is_deleted { "an earlier, deleted " } else { "" }
     )]
     NameTaken { name: String, volume: String, is_deleted: bool },
     /// A collision of random ids.
@@ -115,9 +115,9 @@ pub enum SnapshotRefusal {
     RollingBack { volume: String, snapshot: String },
     /// See the message.
     #[error(
-        "snapshot {name:?} is not one of volume {volume:?}, but of {owner:?}{}: restore it with \
+        "snapshot {name:?} is not one of volume {volume:?}, but of {}volume {owner:?}: restore it with \
          `ballastctl volume create NAME --from-snapshot {name}`",
-        if *is_deleted { " (deleted)" } else { "" }
+        if *is_deleted { "an earlier, deleted " } else { "" }
     )]
     OfOtherVolume { name: String, volume: String, owner: String, is_deleted: bool },
     /// A volume that was written is never formatted, so it would be of no use without its data.

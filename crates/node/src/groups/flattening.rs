@@ -1,17 +1,19 @@
 //! Decides which of the clones that are led here get flattened without being asked for: those that
 //! are deep, and those whose deleted bases keep more space than a copy would take.
 //!
-//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. A flatten that
-//! nobody asked for never fills a pool.
+//! Only asks the cluster group; `crates/node/src/groups/snapshots.rs` does the rest. It asks only
+//! if the pools have room for the copy at that time.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::limits::CLONE_DEPTH_MAX;
+use ballast_block::limits::{BASES_MAX, CLONE_DEPTH_MAX};
 use ballast_block::{Feature, GroupId, NodeId, Sequence};
 use ballast_cluster::limits::{REWRITE_POOL_PERCENT_MAX, SNAPSHOT_POOL_PERCENT_MAX};
-use ballast_cluster::{ClusterState, Command, FlattenVolume, Snapshot, Volume, VolumePhase};
+use ballast_cluster::{
+    ClusterState, Command, FlattenVolume, Snapshot, Source, Volume, VolumePhase,
+};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Goal;
 use ballast_volume::volume_group::VolumeGroup;
@@ -70,6 +72,9 @@ async fn shorten_chains(groups: &Groups) {
             }
         };
         for (member, clone) in deep.into_iter().filter_map(|id| candidate(groups, id)) {
+            if serves_a_reader(&groups.cluster.state(), &clone) {
+                continue;
+            }
             let base = |state: &ClusterState| Some(state.snapshot(clone.held()?)?.1.data_bytes);
             let at_most = base(&groups.cluster.state()).unwrap_or(0);
             let percent = SNAPSHOT_POOL_PERCENT_MAX;
@@ -87,6 +92,17 @@ async fn shorten_chains(groups: &Groups) {
     }
 }
 
+/// Whether it may be the copy through which a host mounts a volume for reading. That lasts only as
+/// long as the mount, and gets no deeper.
+fn serves_a_reader(state: &ClusterState, clone: &Volume) -> bool {
+    let Some(Source::Volume(id)) = clone.ancestry.as_ref().map(|it| it.source) else {
+        return false;
+    };
+    clone.depth() < BASES_MAX
+        && clone.snapshots.is_empty()
+        && state.volume(id).is_some_and(Volume::has_only_readers)
+}
+
 async fn free_bases(groups: &Groups) {
     let mut counts = BTreeMap::new();
     loop {
@@ -101,7 +117,9 @@ async fn free_bases(groups: &Groups) {
             let kept = kept_for(groups, &groups.cluster.state(), &clone);
             let Some(most) = worth_copying(kept, !clone.snapshots.is_empty()) else { continue };
             if let Some(bytes) = count(groups, &member, most, &mut counts).await {
-                let frees_now = clone.snapshots.is_empty();
+                let is_last = deleted_base(&groups.cluster.state(), &clone)
+                    .is_some_and(|(_, base)| base.clones == 1);
+                let frees_now = is_last && clone.snapshots.is_empty();
                 let percent =
                     if frees_now { REWRITE_POOL_PERCENT_MAX } else { SNAPSHOT_POOL_PERCENT_MAX };
                 flatten_if_room(groups, &member, &clone, bytes, percent).await;

@@ -433,6 +433,18 @@ fn no_host_writes_while_a_volume_is_rolled_back() {
 }
 
 #[test]
+fn the_snapshot_of_a_replaced_rollback_is_deleted_by_the_same_command() {
+    let mut state = written(None);
+    ask(&mut state, 2, 2, Some(1));
+    let back_to = Some(snapshot(2).as_bytes().into());
+    let rewrite = Some(RewriteV1 { number: 3, back_to, skip_damaged: false });
+    let both = SetSnapshotsV1 { rewrite, ..SetSnapshotsV1::new(4, &[], &[snapshot(1)], false) };
+    control(&mut state, VolumeCommand::SetSnapshots(both));
+    assert!(state.snapshots().get(snapshot(1)).is_none());
+    assert_eq!(state.rewrites().rolling_back_to(), Some(snapshot(2)));
+}
+
+#[test]
 fn a_replaced_rollback_writes_nothing_more() {
     holds_without(PlantedBug::ReplacedRewriteGoesOn, |mut state| {
         ask(&mut state, 2, 2, Some(1));

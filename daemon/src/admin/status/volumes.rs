@@ -275,12 +275,13 @@ fn scrubbed(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api
         let remedy = match replicas.all(|it| status_report.report(it).is_some()) {
             true => {
                 "no replica has them, so reads of them fail, also in snapshots and clones: \
-                     `ballastctl volume verify` names them; write them anew, or restore the volume"
+                     `ballastctl volume verify` names them. If the volume can't read them, write them \
+                     anew or restore it; if it can, only snapshots have them: delete those"
             }
             false => "no other replica that answers has them: start the nodes that are down",
         };
         let message =
-            format!("{unrepaired} blocks of volume {name} are damaged on a disk, and {remedy}");
+            format!("volume {name} has damaged blocks on a disk ({unrepaired}), and {remedy}");
         add("blocks-damaged", message);
     }
 }

@@ -253,7 +253,7 @@ fn a_check_that_fails_without_space_names_the_pools() {
     csi.cluster.wait_for_reason("writes-wait", "big");
     let message = refused();
     for replica in csi.cluster.replicas("big") {
-        assert!(message.contains(&format!("pool {}", replica.pool_id)), "{message}");
+        assert!(message.contains(&format!("pool of node-{}", replica.node)), "{message}");
     }
     Driver::assert_nothing_left(&csi);
 }

@@ -137,8 +137,8 @@ impl Cluster {
         self.set_gone(Some(dead), true);
         let deleting = async {
             while !self.state_on(living).is_some_and(|state| is_freed_except_on(&state, dead)) {
-                let volumes = self.state_on(living).map(|it| it.volumes().cloned().collect());
-                for volume in volumes.unwrap_or_else(Vec::new) {
+                let state = self.state_on(living);
+                for volume in state.iter().flat_map(ClusterState::volumes).cloned() {
                     let shard = volume.shard;
                     self.ballast.call(&self.world, living, shard, |it| delete(it, volume)).await;
                 }

@@ -76,7 +76,7 @@ impl Answer for Volumes {
                 it.name.clone(),
                 show_size(it.size_bytes),
                 it.replicas.to_string(),
-                it.phase.to_owned(),
+                crate::rewrites::phase_of(it).to_owned(),
                 it.health.to_owned(),
                 or_dash(it.leader_node.map(node_name)),
                 it.id.clone(),

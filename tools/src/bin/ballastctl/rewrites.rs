@@ -94,8 +94,9 @@ pub enum RewriteFailure {
     NotConfirmed(String),
     /// It has met a block that it can't read.
     #[error(
-        "volume {volume:?} is not done: no replica that answers can read the block at byte {offset}. \
-         Start the volume's other nodes, or repeat the command with --skip-damaged to leave zeroes there"
+        "the work on volume {volume:?} waits: no replica that answers can read the block at byte \
+         {offset}. Start the volume's other nodes, or repeat the command with --skip-damaged to leave zeroes there. \
+         If `ballastctl status` says that a clone's own map is damaged, write those blocks anew"
     )]
     Damaged {
         /// The volume.
@@ -105,8 +106,8 @@ pub enum RewriteFailure {
     },
     /// It has made no progress within the time-out.
     #[error(
-        "volume {volume:?} is not done, and has made no progress for {seconds} s: {why}. It goes on by \
-         itself, and the same command resumes the wait"
+        "the work on volume {volume:?} has made no progress for {seconds} s: {why}. It goes on by \
+         itself, and `ballastctl volume show` says when it is done"
     )]
     Stalled {
         /// The volume.
@@ -319,8 +320,14 @@ impl Progress {
             None if self.waits_for_space => "; waits for space".to_owned(),
             None => String::new(),
         };
-        format!("{}%, {} written{stop}", self.percent, show_size(self.written_bytes))
+        format!("{}%, {} written{stop}", self.percent.min(99), show_size(self.written_bytes))
     }
+}
+
+/// A volume's phase in a list. One that is being rolled back is ready, but can't be used.
+pub fn phase_of(volume: &Volume) -> &'static str {
+    let is_running = volume.rollback.as_ref().is_some_and(|last| last.phase == "running");
+    if is_running { "rolling-back" } else { volume.phase }
 }
 
 /// The lines of `volume show` about rollbacks and flattening.
