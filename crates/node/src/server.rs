@@ -16,7 +16,7 @@ use tokio::sync::mpsc;
 use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
     AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
-    SleepV1, answer_about_log, rewrite_cost, serve_append_stream,
+    SleepV1, answer_about_log, lost_everywhere, rewrite_cost, serve_append_stream,
 };
 use crate::modules::Modules;
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
@@ -134,6 +134,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
             groups.answer_raft(tag, &frame, &body).await
         }
         Tag::Block => groups.answer_block(&frame, decode(body)?).await,
+        Tag::HasLost => message(&lost_everywhere::answer(groups, &frame, decode(body)?).await?),
         Tag::Entry => groups.answer_entry(&frame, decode(body)?).await,
         Tag::Attach => {
             message(&AttachReplyV1::of_attach(groups.attach_here(id, decode(body)?).await))

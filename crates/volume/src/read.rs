@@ -14,6 +14,7 @@ use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{
     DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
 };
+use futures_util::future::LocalBoxFuture;
 
 use crate::read_gate::Reads;
 use crate::stages;
@@ -51,7 +52,10 @@ impl VolumeGroup {
         let before = self.check_head()?;
         let runs = self.inner.group.replica().allocation(range).await;
         self.check_same_head(before)?;
-        Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+        match runs {
+            Ok(runs) => Ok(OperationReply::Status(runs)),
+            Err(error) => Err(self.unreadable_in(None, range, error).await),
+        }
     }
 
     /// Reads a snapshot on this replica, whether it leads or not.
@@ -79,8 +83,10 @@ impl VolumeGroup {
         range: BlockRange,
     ) -> Result<OperationReply, ExecuteError> {
         self.check_snapshot_end(id, Some(range.end()))?;
-        let runs = self.inner.group.replica().snapshot_allocation(id, range).await;
-        Ok(OperationReply::Status(runs.map_err(|error| self.unreadable(error))?))
+        match self.inner.group.replica().snapshot_allocation(id, range).await {
+            Ok(runs) => Ok(OperationReply::Status(runs)),
+            Err(error) => Err(self.unreadable_in(Some(id), range, error).await),
+        }
     }
 
     fn check_snapshot_end(&self, id: SnapshotId, end: Option<u64>) -> Result<(), ExecuteError> {
@@ -177,7 +183,7 @@ impl VolumeGroup {
                         self.repair(replica, damaged).await?;
                     }
                 }
-                Err(error) => return Err(self.unreadable(error)),
+                Err(error) => return Err(self.unreadable_in(snapshot, range, error).await),
             }
         }
         Err(IoError::Damaged.into())
@@ -203,6 +209,29 @@ impl VolumeGroup {
                 RepairError::Read(error) => self.unreadable(error),
                 _ => ExecuteError::Failed(IoError::Damaged),
             }
+        })
+    }
+
+    /// Like [`Self::unreadable`], but sends nobody on to replicas that have all lost the same block.
+    /// It is boxed, so that it does not enlarge the future of every read.
+    pub(crate) fn unreadable_in(
+        &self,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+        error: ReadError,
+    ) -> LocalBoxFuture<'_, ExecuteError> {
+        Box::pin(async move {
+            let replica = self.inner.group.replica();
+            if matches!(error, ReadError::MapLost(_) | ReadError::BaseMissing(_))
+                && let Some(block) = replica.first_lost(snapshot, range).await
+                && self.inner.services.have_all_others_lost(snapshot, block).await
+                // This replica may have got it from one that has lost it since.
+                && replica.first_lost(snapshot, BlockRange::new(block, 1)).await.is_some()
+            {
+                tracing::error!(family = %replica.group_id(), block, "every replica's map has lost this block");
+                return IoError::Damaged.into();
+            }
+            self.unreadable(error)
         })
     }
 

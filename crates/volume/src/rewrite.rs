@@ -112,8 +112,7 @@ impl VolumeGroup {
         let (replica, env) = (self.inner.group.replica(), self.inner.group.env());
         let (end, mut cost) = (env.now().after(patience), Cost::default());
         for (nth, window) in (1..).zip(self.windows(goal, from)) {
-            let pieces = match goal.pieces(replica, window).await.map_err(|it| self.unreadable(it))
-            {
+            let pieces = match self.pieces(goal, window).await {
                 Err(ExecuteError::Failed(IoError::Damaged)) => Vec::new(),
                 pieces => pieces?,
             };
@@ -127,6 +126,13 @@ impl VolumeGroup {
             }
         }
         Ok(cost)
+    }
+
+    async fn pieces(&self, goal: Goal, range: BlockRange) -> Result<Vec<Piece>, ExecuteError> {
+        match goal.pieces(self.inner.group.replica(), range).await {
+            Ok(pieces) => Ok(pieces),
+            Err(error) => Err(self.unreadable_in(None, range, error).await),
+        }
     }
 
     /// The MiB from block `from` on that may need work, each found when it is asked for.
@@ -202,20 +208,28 @@ impl<'a> Pass<'a> {
 
     async fn pieces(&self, range: BlockRange) -> Result<Vec<Piece>, ExecuteError> {
         self.check()?;
-        let pieces = self.rewrite.goal.pieces(self.member.group().replica(), range).await;
-        match pieces.map_err(|error| self.member.unreadable(error)) {
-            // An only copy has lost this part of a map, so nobody can tell what is inherited.
+        match self.member.pieces(self.rewrite.goal, range).await {
+            // Every copy has lost a part of a map, so nobody can tell what is inherited there.
             Err(ExecuteError::Failed(IoError::Damaged)) if self.rewrite.goal == Goal::Flatten => {
                 let own = self.member.group().replica().lost_of_head().unwrap_or_default();
                 match own.within(range.start..range.end()).next() {
                     // The base is intact there, and an export still needs it.
                     Some((blocks, _)) => self.note_damaged(blocks.start),
+                    None if range.count > 1 => return Box::pin(self.by_halves(range)).await,
                     None => _ = self.skips(range.start),
                 }
                 Ok(Vec::new())
             }
             pieces => pieces,
         }
+    }
+
+    /// Keeps the blocks beside lost ones from being skipped with them.
+    async fn by_halves(&self, range: BlockRange) -> Result<Vec<Piece>, ExecuteError> {
+        let first = BlockRange::new(range.start, range.count / 2);
+        let mut pieces = self.pieces(first).await?;
+        pieces.extend(self.pieces(BlockRange::new(first.end(), range.count - first.count)).await?);
+        Ok(pieces)
     }
 
     /// Notes a block that no replica can read, and returns whether the rewrite goes on without it.

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload};
+use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, SnapshotId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
@@ -64,6 +64,13 @@ pub trait NodeServices: 'static {
         group_id: GroupId,
         wanted: DamagedBlock,
     ) -> LocalBoxFuture<'static, Option<Payload>>;
+
+    /// Whether the maps of all other replicas have lost that block of the head, or of a snapshot.
+    fn have_all_others_lost(
+        &self,
+        snapshot: Option<SnapshotId>,
+        block: u64,
+    ) -> LocalBoxFuture<'static, bool>;
 }
 
 /// A write's request for space. Attachment and request number identify a retry, which keeps its

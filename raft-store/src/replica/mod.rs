@@ -14,6 +14,7 @@ mod base;
 mod condition;
 pub(crate) mod core;
 mod doubt;
+mod find_lost;
 mod forced;
 mod hidden;
 mod install;

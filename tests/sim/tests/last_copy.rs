@@ -4,6 +4,7 @@ use std::path::Path;
 
 use ballast_block::{BlockRange, NodeId};
 use ballast_env::planted::PlantedBug;
+use ballast_node::admin::RollbackAsk;
 use ballast_sim::ballast::{Exports, POOL, PageKind, Sizes, agree, pages_of, shows_no_less};
 use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
@@ -190,6 +191,82 @@ fn no_flatten_cuts_off_the_base_under_blocks_that_an_only_copy_has_lost() {
         let waits = || scene.member(N1).progress().is_some_and(|it| it.damaged.is_some());
         scene.until("it waits", waits).await;
         assert_eq!(scene.member(N1).state().rewrites().flattened(), None);
+    });
+}
+
+/// Has every node lose the second page of its maps.
+async fn lose_one_page_everywhere(scene: &Scene) {
+    scene.level().await;
+    for id in [N1, N2, N3] {
+        save(scene, id).await;
+    }
+    purge_logs(scene).await;
+    for id in [N1, N2, N3] {
+        damage(scene, id, PageKind::Head, |number| number == 1);
+    }
+    scene.heal();
+    for id in [N1, N2, N3] {
+        meet_damage(scene, id).await;
+    }
+    scene.until("it serves", || scene.is_ready(N1) && scene.leader().is_some()).await;
+}
+
+async fn until_damage_is_named(scene: &Scene, block: u64) {
+    let names_it = |id| scene.member(id).progress().is_some_and(|it| it.damaged == Some(block));
+    scene.until("the block is named", || scene.leader().is_some_and(names_it)).await;
+}
+
+/// For each block of the first four pages, whether the leader has data for it.
+async fn allocation(scene: &Scene) -> Vec<bool> {
+    let leader = scene.leader().expect("it has a leader");
+    let replica = scene.member(leader).group().replica().clone();
+    let runs = |_| async move { replica.allocation(BlockRange::new(0, 1024)).await };
+    let runs = scene.ask(leader, runs).await.expect("nothing is lost any more");
+    runs.into_iter().flat_map(|(is_data, count)| vec![is_data; count as usize]).collect()
+}
+
+#[test]
+fn a_page_that_every_replica_has_lost_fails_reads_and_is_skipped_by_a_rollback() {
+    play(0, sizes(), None, async |scene: Scene| {
+        let writer = written(&scene).await;
+        let taken = scene.snapshot().await;
+        write_blocks(&writer, 0..8).await;
+        lose_one_page_everywhere(&scene).await;
+        let host = scene.host();
+        host.attach(N1).await;
+        assert_eq!(host.read(page(1)).within(5_000).await, Some(None), "it must fail, not wait");
+        assert!(host.read(page(2)).within(5_000).await.flatten().is_some());
+        let id = taken.source.id;
+        let roll_back = async |skip_damaged| {
+            let (snapshot, force) = (taken.name.clone(), true);
+            let ask = RollbackAsk { snapshot, force, skip_damaged, ..RollbackAsk::default() };
+            let asked =
+                scene.ask(N1, move |node| async move { node.admin().roll_back(id, ask).await });
+            asked.await.unwrap();
+        };
+        roll_back(false).await;
+        until_damage_is_named(&scene, 256).await;
+        roll_back(true).await;
+        let has_ended =
+            || scene.ballast.known_to(N1, id).is_some_and(|it| it.rewrites.open().is_none());
+        scene.until("it ends", has_ended).await;
+        assert!(allocation(&scene).await.into_iter().eq((0..1024).map(|block| block / 256 != 1)));
+    });
+}
+
+#[test]
+fn a_flatten_skips_a_page_that_every_replica_of_its_base_has_lost() {
+    play(0, sizes(), None, async |scene: Scene| {
+        written(&scene).await;
+        let clone = scene.clone_of(&scene.snapshot().await).await.id;
+        lose_one_page_everywhere(&scene).await;
+        scene.flatten().await;
+        until_damage_is_named(&scene, 256).await;
+        let skipping = scene.ask(N1, |node| async move { node.admin().flatten(clone, true).await });
+        skipping.await.unwrap();
+        let record = || scene.ballast.known_to(N1, clone);
+        scene.until("it ends", || record().is_some_and(|it| it.rewrites.flattened.is_some())).await;
+        assert!(allocation(&scene).await.into_iter().eq((0..1024).map(|block| block / 256 != 1)));
     });
 }
 

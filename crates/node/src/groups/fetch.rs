@@ -20,7 +20,7 @@ use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a peer's copy of a damaged block.
-const FETCH_MAX: std::time::Duration = std::time::Duration::from_secs(5);
+pub(super) const FETCH_MAX: Duration = Duration::from_secs(5);
 
 /// Asks for the bytes of one block.
 #[derive(Clone, Copy, PartialEq, Message)]

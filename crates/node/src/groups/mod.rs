@@ -16,6 +16,7 @@ mod forgotten;
 mod forming;
 mod leadership;
 mod leases;
+pub(crate) mod lost_everywhere;
 mod members;
 mod quiesce;
 mod raft_server;

@@ -2,13 +2,13 @@
 
 use std::rc::{Rc, Weak};
 
-use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
+use ballast_block::{GroupId, NodeId, Payload, ReplicaId, SnapshotId};
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 
-use super::{Groups, doubt};
+use super::{Groups, doubt, lost_everywhere};
 use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
@@ -49,6 +49,18 @@ impl NodeServices for Services {
     ) -> LocalBoxFuture<'static, Option<Payload>> {
         let groups = self.groups.upgrade();
         Box::pin(async move { groups?.fetch_block(group_id, wanted).await })
+    }
+
+    fn have_all_others_lost(
+        &self,
+        snapshot: Option<SnapshotId>,
+        block: u64,
+    ) -> LocalBoxFuture<'static, bool> {
+        let (groups, group_id) = (self.groups.upgrade(), self.group_id);
+        Box::pin(async move {
+            let Some(groups) = groups else { return false };
+            lost_everywhere::have_all_others_lost(&groups, group_id, snapshot, block).await
+        })
     }
 }
 

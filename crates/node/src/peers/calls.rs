@@ -68,12 +68,14 @@ pub enum Tag {
     Retire = 26,
     /// The bytes that each snapshot of a volume takes on the receiver's replica.
     SnapshotBytes = 27,
-    /// What a rollback or a flatten would take: see `crates/node/src/groups/rewrite_cost.rs`.
-    RewriteCost = 35,
     /// Open the receiver's standby NVMe paths to a volume, in place of the open ones.
     OpenPaths = 28,
     /// Where the receiver listens for NVMe/TCP hosts.
     Portal = 29,
+    /// What a rollback or a flatten would take: see `crates/node/src/groups/rewrite_cost.rs`.
+    RewriteCost = 35,
+    /// Whether the receiver's maps have lost a block.
+    HasLost = 36,
 }
 
 impl Tag {
@@ -108,9 +110,10 @@ impl Tag {
             LogEnd,
             Retire,
             SnapshotBytes,
-            RewriteCost,
             OpenPaths,
             Portal,
+            RewriteCost,
+            HasLost,
         ]
         .into_iter()
         .find(|&tag| tag as u8 == byte)
