@@ -18,7 +18,7 @@ fn sizes() -> Sizes {
     Sizes { volumes: 2, ..small_pools() }.with_snapshots(true)
 }
 
-async fn host_of(scene: &Scene, volume: usize) -> ScriptHost {
+pub async fn host_of(scene: &Scene, volume: usize) -> ScriptHost {
     scene.select(volume);
     let host = scene.host();
     host.attach(N1).await;

@@ -141,10 +141,11 @@ fn a_clone_of_a_volume_is_not_called_made_before_its_cut() {
 mod long {
     use ballast_cluster::Pool;
     use ballast_node::admin::RollbackAsk;
-    use ballast_sim::ballast::{Exported, POOL};
+    use ballast_sim::ballast::{Exported, POOL, Sizes};
     use ballast_sim::scene::play;
 
     use super::*;
+    use crate::neighbours::host_of;
     use crate::pools::small_pools;
 
     #[test]
@@ -359,6 +360,27 @@ mod long {
             write_blocks(&writer, 0..8).await;
             scene.clone_of(&taken).await;
             scene.end().await;
+        });
+    }
+
+    #[test]
+    fn a_rollback_is_refused_if_it_fits_only_without_one_that_runs() {
+        let sizes = Sizes { volumes: 2, ..small_pools().with_snapshots(true) };
+        play(0, sizes, None, async |scene: Scene| {
+            let end = scene.node(N1).pool().space().capacity * 28 / 100 / 4096;
+            let mut taken = Vec::new();
+            for volume in 0..2 {
+                let writer = host_of(&scene, volume).await;
+                write_blocks(&writer, 0..end).await;
+                taken.push(scene.snapshot().await);
+                must_trim(&writer, 0..end).await;
+            }
+            let is_half_full = |it: &Pool| it.space.used_bytes > it.space.capacity_bytes / 2;
+            until_all(&scene, "the pools report", |state| state.pools().all(is_half_full)).await;
+            slow_all(&scene);
+            ask(&scene, &taken[0], RollbackAsk::default()).await.unwrap();
+            let refusal = ask(&scene, &taken[1], RollbackAsk::default()).await.unwrap_err();
+            assert!(refusal.to_string().contains("of other volumes"), "{refusal}");
         });
     }
 

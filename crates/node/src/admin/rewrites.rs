@@ -4,9 +4,10 @@
 //! They return once the cluster group has the request; the volume's leader then carries it out
 //! (`crates/node/src/groups/snapshots.rs`), and the volume's record shows the end.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
+use ballast_block::{Feature, NodeId, PoolId, SnapshotId, VolumeId};
 use ballast_cluster::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use ballast_cluster::{
     ClusterState, Command, FlattenVolume, Refusal, Replica, Reply, RollbackVolume, Volume,
@@ -27,6 +28,8 @@ const KEEPING_REMEDY: &str = "give `--discard` to keep no snapshot of the presen
 const DISCARDING_REMEDY: &str = "delete newer snapshots or other volumes, or restore into a new \
     volume, which takes no space (`ballastctl volume create NAME --from-snapshot SNAPSHOT`)";
 const FLATTEN_REMEDY: &str = "delete snapshots or volumes there, or trim them";
+const BESIDE_REMEDY: &str = "that includes what the running rollbacks and flattens of other volumes \
+    have yet to write there; free space, or try again when they have ended (`ballastctl status`)";
 
 /// A request for a rollback.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -42,6 +45,31 @@ pub struct RollbackAsk {
     /// How many rollbacks of the volume the caller knows of. With it, a repetition of the request
     /// rolls back no second time. `None` = as many as there are now.
     pub seen_rollbacks: Option<u64>,
+}
+
+/// A rollback or a flatten that may still add to a pool.
+struct Running {
+    volume: Volume,
+    /// The snapshot of a rollback.
+    back_to: Option<SnapshotId>,
+    /// The most bytes that it adds.
+    at_most: u64,
+}
+
+/// The rewrites of the other volumes that share a pool with `volume`.
+fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
+    let pools = |it: &Volume| state.replicas_of(it.group_id).map(|replica| replica.pool).collect();
+    let own: BTreeSet<PoolId> = pools(volume);
+    let running = |other: &Volume| {
+        let back_to = other.rewrites.rolling_back().map(|it| it.to);
+        let at_most = match back_to {
+            Some(id) => state.snapshot(id)?.1.data_bytes,
+            None => other.rewrites.flatten?.adds_bytes,
+        };
+        let is_beside = other.id != volume.id && !own.is_disjoint(&pools(other));
+        is_beside.then(|| Running { volume: other.clone(), back_to, at_most })
+    };
+    state.volumes().filter_map(running).collect()
 }
 
 impl Admin {
@@ -129,8 +157,8 @@ impl Admin {
     }
 
     /// Fails unless the pools have room for a flatten, or for a rollback to that snapshot which may
-    /// discard the present. The leader counts only if `at_most` bytes would not fit. Returns the
-    /// bytes that it reckons with.
+    /// discard the present, beside those that run. The leaders count only if `at_most` bytes would
+    /// not fit. Returns the bytes that it reckons with.
     async fn check_room(
         &self,
         volume: &Volume,
@@ -142,17 +170,26 @@ impl Admin {
             Some((_, false)) => KEEPING_REMEDY,
             None => FLATTEN_REMEDY,
         };
-        let fits = |bytes, absent: &[NodeId]| {
+        let fits = |bytes: u64, absent: &[NodeId], remedy| {
             let adds = (bytes, REWRITE_POOL_PERCENT_MAX);
-            let room = volume.check_room(&self.cluster_state(), adds, absent, remedy);
-            room.map(|()| bytes).map_err(|refusal| AdminError::from(Refusal::from(refusal)))
+            volume.check_room(&self.cluster_state(), adds, absent, remedy).map_err(Refusal::from)
         };
-        if let Ok(bytes) = fits(at_most, &[]) {
-            return Ok(bytes);
+        let beside = running_beside(&self.cluster_state(), volume);
+        if fits(at_most + beside.iter().map(|it| it.at_most).sum::<u64>(), &[], remedy).is_ok() {
+            return Ok(at_most);
         }
         let cost = rewrite_cost::count(&self.groups, volume, rollback.map(|(to, _)| to)).await?;
         let freed_bytes = if matches!(rollback, Some((_, true))) { cost.freed_bytes } else { 0 };
-        fits(cost.write_bytes.saturating_sub(freed_bytes), &self.uncounted(volume).await)
+        let (own, absent) =
+            (cost.write_bytes.saturating_sub(freed_bytes), self.uncounted(volume).await);
+        fits(own, &absent, remedy)?;
+        let mut left = 0;
+        for other in beside.iter().filter(|_| own > 0) {
+            let cost = rewrite_cost::count(&self.groups, &other.volume, other.back_to).await;
+            left += cost.map_or(other.at_most, |it| it.write_bytes.saturating_sub(it.freed_bytes));
+        }
+        fits(own + left, &absent, BESIDE_REMEDY)?;
+        Ok(own)
     }
 
     /// Readies a request for a snapshot of the volume. Waits for at most `limit` while the volume
