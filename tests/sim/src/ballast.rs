@@ -275,6 +275,11 @@ impl Ballast {
         64
     }
 
+    /// The size with which pools are formatted, unless [`Ballast::format_with`] sets another.
+    pub fn pool_bytes(&self) -> u64 {
+        self.0.sizes.pool_bytes
+    }
+
     /// The files that a node keeps everything in; each stands for a disk.
     pub fn pools(&self) -> Vec<PathBuf> {
         self.shards().map(pool_of).collect()

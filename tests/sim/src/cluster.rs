@@ -13,6 +13,7 @@
 
 mod endings;
 mod report;
+mod small_pool;
 
 use std::cell::{Cell, OnceCell, RefCell};
 use std::collections::BTreeMap;

@@ -6,6 +6,7 @@ use ballast_block::{NodeId, ShardId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
 use ballast_node::node::Node;
 
+use super::small_pool::LARGE_POOL_BYTES;
 use super::{Cluster, Failure};
 use crate::ballast::{Act, Exports, PageKind, agree, pages_of, parts_of, shows_no_less};
 use crate::machine::Crash;
@@ -36,6 +37,8 @@ pub enum Ending {
     DeadNode,
     /// A volume is rolled back while a node crashes.
     Rollback,
+    /// A pool is replaced by one that is too small, and then by one that fits. No write may wait.
+    SmallPool,
 }
 
 impl Cluster {
@@ -44,10 +47,16 @@ impl Cluster {
         let rng = self.world.rng("ending", 0);
         let is_replicated = self.ballast.volumes().iter().all(|volume| volume.replicas >= 3);
         let (has_history, has_space) = (self.administrator.get().is_some(), self.plan.has_space());
+        let is_everywhere =
+            is_replicated && self.ballast.volumes().iter().all(|it| it.replicas == self.plan.nodes);
+        let is_roomy = self.ballast.pool_bytes() >= LARGE_POOL_BYTES;
         self.world.note(format!("ending {ending:?}"));
         match ending {
             Ending::Rollback if has_history && has_space => self.roll_back(&rng).await,
             Ending::DeadNode if has_history && is_replicated => self.delete_without(&rng).await,
+            Ending::SmallPool if has_space && is_everywhere && is_roomy => {
+                self.replace_by_small_pool(&rng).await
+            }
             Ending::LastCopy => self.run_last_copy(&rng).await,
             _ if is_replicated && has_space => self.damage_everywhere(&rng).await,
             _ => self.run_last_copy(&rng).await,
@@ -55,7 +64,7 @@ impl Cluster {
     }
 
     /// Writes the maps of a node and purges its logs, so that no replay mends what is damaged.
-    async fn save(&self, id: NodeId, is_merged: bool) {
+    pub(super) async fn save(&self, id: NodeId, is_merged: bool) {
         for shard in self.ballast.shards().filter(|_| is_merged) {
             let merge = |node: Node| async move {
                 node.pool().quiesce_maps().await.expect("its pages are intact");
