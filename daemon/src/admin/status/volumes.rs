@@ -165,8 +165,7 @@ fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
     let what = stall.map(|stall| stall.to_string()).or(still);
     let space = "its pool has no space for it: delete or trim volumes there, or replace the pool by a larger one";
     match (what, live.cramped) {
-        (Some(what), true) => Some(format!("{what}; {space}")),
-        (None, true) => Some(space.to_owned()),
+        (_, true) => Some(space.to_owned()),
         (Some(what), false) => Some(format!(
             "{what}; see the logs of that node and of the leader, its disk, and whether large packets pass \
              between them (MTU)"
