@@ -39,7 +39,12 @@ pub struct Admin {
 impl Nodes {
     /// Starts a new cluster.
     pub fn start(wanted: &Wanted) -> Nodes {
-        let more = vec!["--pool-size".to_owned(), format!("{}MiB", wanted.pool_mib)];
+        Nodes::with_pools_of(wanted, wanted.pool_mib)
+    }
+
+    /// Starts a new cluster whose pools have that size.
+    pub fn with_pools_of(wanted: &Wanted, mib: u64) -> Nodes {
+        let more = vec!["--pool-size".to_owned(), format!("{mib}MiB")];
         let options = Options { volume_mib: 16, more, ..Options::default() };
         let program = wanted.programs.join("ballastd");
         let cluster = Cluster::of_program(Scratch::new("snapshots-bench"), &options, &program);
@@ -124,6 +129,27 @@ impl Admin {
     pub fn create_snapshot(&self, volume: &str, name: &str) {
         let request = api::CreateSnapshotRequest { volume: volume.into(), name: name.into() };
         self.runtime.block_on(self.client.create_snapshot(request)).expect(name);
+    }
+
+    /// Rolls a volume back, keeps nothing of its present contents, and waits for the end.
+    pub fn roll_back(&self, volume: &str, snapshot: &str) {
+        let request = api::RollbackVolumeRequest {
+            volume: volume.into(),
+            snapshot: snapshot.into(),
+            discard: true,
+            ..Default::default()
+        };
+        let begun = self.runtime.block_on(self.client.rollback_volume(request)).expect(volume);
+        let number = begun.rollback.expect("the answer has the rollback").number;
+        let has_ended = || {
+            let request = api::GetVolumeRequest { volume: volume.into(), fresh: false };
+            let found = self.runtime.block_on(self.client.get_volume(request)).expect(volume);
+            let last = found.volume.and_then(|it| it.rollback);
+            last.is_some_and(|it| it.number == number && it.phase() == api::RollbackPhase::Done)
+        };
+        while !has_ended() {
+            std::thread::sleep(LOOK / 10);
+        }
     }
 
     /// Deletes a snapshot.

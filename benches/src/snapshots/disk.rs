@@ -20,6 +20,11 @@ impl Random {
         Random(0x9e37_79b9_7f4a_7c15)
     }
 
+    /// A generator that gives other numbers for each `seed`.
+    pub fn seeded(seed: u64) -> Random {
+        Random(Random::new().0.wrapping_mul(2 * seed + 1))
+    }
+
     /// A number under `limit`.
     pub fn below(&mut self, limit: u64) -> u64 {
         self.0 ^= self.0 << 13;
@@ -40,18 +45,22 @@ impl Random {
 pub struct Disk {
     connection: Connection,
     mib: u64,
-    random: Random,
+    /// Chooses the blocks of [`Self::scatter`].
+    pub random: Random,
+    /// What writes are filled with.
+    pub byte: u8,
 }
 
 impl Disk {
     /// Opens an export of `mib`.
     pub fn open(uri: &str, mib: u64) -> Disk {
-        Disk { connection: Connection::open(uri).expect(uri), mib, random: Random::new() }
+        let connection = Connection::open(uri).expect(uri);
+        Disk { connection, mib, random: Random::new(), byte: 0x5a }
     }
 
     /// Reads or writes `bytes` at each offset, [`DEPTH`] at a time.
     pub fn run(&mut self, command: u16, offsets: &[u64], bytes: u64) {
-        let data = vec![0x5a; if command == WRITE { bytes as usize } else { 0 }];
+        let data = vec![self.byte; if command == WRITE { bytes as usize } else { 0 }];
         for batch in offsets.chunks(DEPTH as usize) {
             for &offset in batch {
                 let sent = self.connection.send_head(command, offset, offset, bytes as u32);

@@ -4,6 +4,7 @@
 mod bench;
 mod disk;
 mod many;
+mod restores;
 mod stalls;
 
 use std::path::PathBuf;
@@ -13,13 +14,15 @@ use ballast_e2e::scratch;
 
 const USAGE: &str = "\
 usage: snapshots [OPTION VALUE]...
-  --only chain,clones,large,nightly,cluster   the parts to run
+  --only large,chain,clones,rollback,generations,nightly,cluster   the parts to run
   --programs FOLDER   where ballastd is; default: beside this program
-  --seconds 440       for all parts together; a part that runs out of time says how far it came
+  --seconds 720       for all parts together; a part that runs out of time says how far it came
   --snapshots 1000    chain: snapshots of one volume
   --clones 300        clones: clones of one image
   --image-mib 256     chain, clones: the volume's size
-  --turns 200         chain, clones: turns of reads and writes on each volume
+  --changed-mib 1024  rollback: what is changed; its pools have at least six times as much
+  --generations 1000  generations: clones, each of the one before
+  --turns 200         chain, clones, generations: turns of reads and writes on each volume
   --large-mib 65536   large: the large volume's size
   --volumes 50        nightly: volumes, of 16 MiB
   --nights 30         nightly, cluster: snapshots of each volume
@@ -30,10 +33,12 @@ usage: snapshots [OPTION VALUE]...
 type Part = fn(&Wanted, Instant);
 
 /// The parts, each with its share of the time. What one leaves over goes to those after it.
-const PARTS: [(&str, u32, Part); 5] = [
+const PARTS: [(&str, u32, Part); 7] = [
     ("large", 2, stalls::large),
     ("chain", 4, many::chain),
     ("clones", 5, many::clones),
+    ("rollback", 8, restores::rollback),
+    ("generations", 8, restores::generations),
     ("nightly", 7, stalls::nightly),
     ("cluster", 8, many::cluster),
 ];
@@ -46,6 +51,8 @@ struct Wanted {
     snapshots: u64,
     clones: u64,
     image_mib: u64,
+    changed_mib: u64,
+    generations: u64,
     turns: u64,
     large_mib: u64,
     volumes: u64,
@@ -74,10 +81,12 @@ fn parse() -> Result<Wanted, String> {
     let mut wanted = Wanted {
         only: PARTS.map(|(name, ..)| name.to_owned()).to_vec(),
         programs: scratch::binaries(),
-        seconds: 440,
+        seconds: 720,
         snapshots: 1000,
         clones: 300,
         image_mib: 256,
+        changed_mib: 1024,
+        generations: 1000,
         turns: 200,
         large_mib: 65_536,
         volumes: 50,
@@ -107,6 +116,8 @@ fn parse() -> Result<Wanted, String> {
             "--snapshots" => &mut wanted.snapshots,
             "--clones" => &mut wanted.clones,
             "--image-mib" => &mut wanted.image_mib,
+            "--changed-mib" => &mut wanted.changed_mib,
+            "--generations" => &mut wanted.generations,
             "--turns" => &mut wanted.turns,
             "--large-mib" => &mut wanted.large_mib,
             "--volumes" => &mut wanted.volumes,

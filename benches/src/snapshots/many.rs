@@ -12,7 +12,7 @@ use crate::{Wanted, compare, median, timed};
 /// "The first" and "the last" are medians of this many.
 const SAMPLE: usize = 21;
 /// Blocks written between two snapshots of the chain, and into each clone.
-const CHANGED: u64 = 32;
+pub const CHANGED: u64 = 32;
 /// Single requests in one turn.
 const SINGLES: usize = 8;
 
@@ -23,7 +23,7 @@ fn first_and_last(what: &str, times: &[Duration]) {
 }
 
 /// Compares the two volumes' reads and writes. They take turns, so that noise hits both alike.
-fn heads(what: &str, mut disks: [&mut Disk; 2], turns: u64) {
+pub fn heads(what: &str, mut disks: [&mut Disk; 2], (other, turns): (&str, u64)) {
     for (command, name) in [(READ, "read"), (WRITE, "write")] {
         for (depth, requests) in [(1, SINGLES), (DEPTH, 1)] {
             let mut times = [Vec::new(), Vec::new()];
@@ -35,7 +35,7 @@ fn heads(what: &str, mut disks: [&mut Disk; 2], turns: u64) {
                 }
             }
             let what = format!("4k random {name}, {depth} at a time, {what}");
-            compare(&what, median(&times[0]), (median(&times[1]), "plain"), "1.1");
+            compare(&what, median(&times[0]), (median(&times[1]), other), "1.1");
         }
     }
 }
@@ -59,7 +59,11 @@ pub fn chain(wanted: &Wanted, end: Instant) {
     }
     let what = format!("{} snapshots of one volume", names.len());
     first_and_last(&what, &times);
-    heads(&format!("under {} snapshots", names.len()), [&mut volume, &mut twin], wanted.turns);
+    heads(
+        &format!("under {} snapshots", names.len()),
+        [&mut volume, &mut twin],
+        ("plain", wanted.turns),
+    );
     // What the twin has overwritten counts as used until its map is merged, which may take long.
     drop(twin);
     let most = nodes.used().saturating_sub(wanted.image_mib * MIB);
@@ -87,7 +91,7 @@ pub fn clones(wanted: &Wanted, end: Instant) {
     let what = format!("{} clones of one image", names.len());
     first_and_last(&what, &times);
     let mut last = nodes.open(&names[names.len() - 1], mib);
-    heads("in the last clone", [&mut last, &mut twin], wanted.turns);
+    heads("in the last clone", [&mut last, &mut twin], ("plain", wanted.turns));
     drop(last);
     let most = nodes.used();
     names.extend(["image".to_owned(), "golden".to_owned()]);
