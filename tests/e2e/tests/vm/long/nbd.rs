@@ -450,7 +450,9 @@ END
     assert!(flags.len() > 1, "a shard has a thread of its own: {flags:?}");
     assert!(flags.iter().all(|flags| flags & FLUSHER == FLUSHER), "not all threads: {flags:x?}");
     let log = guest.run("cat /var/lib/node/log");
-    assert!(!log.contains("WARN"), "{log}");
+    // The guest has no disk.
+    let warnings: Vec<&str> = log.lines().filter(|line| line.contains("WARN")).collect();
+    assert!(matches!(warnings[..], [only] if only.contains("the pool lies in memory")), "{log}");
     guest.run("kill -9 $(cat /var/lib/node/pid); rm -rf /var/lib/node");
 }
 
