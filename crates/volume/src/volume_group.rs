@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, SnapshotId};
+use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, ReplicaId, SnapshotId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
@@ -50,6 +50,9 @@ pub trait NodeServices: 'static {
         members: Vec<NodeId>,
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation>;
+
+    /// Whether the cluster has given up that replica. It stays a voter until it has a successor.
+    fn is_given_up(&self, replica: ReplicaId) -> bool;
 
     /// Whether a member's pool is so nearly full that writes must count the live data they add.
     fn is_scarce(&self, members: &[NodeId]) -> bool;

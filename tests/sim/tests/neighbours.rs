@@ -62,26 +62,43 @@ fn zeroes_in_parts_of_blocks_add_nothing_to_a_full_pool() {
     });
 }
 
+/// Below level 6 an offer does not tell the volume's size, so the resync fills the pool.
+#[test]
+fn a_full_replacement_pool_holds_no_write_for_the_voter_that_it_replaces() {
+    play(0, Sizes { pool_bytes: 160 << 20, ..small_pools() }, None, async |scene: Scene| {
+        let (host, end) = outgrow_a_replacement(&scene).await;
+        assert!(scene.node(N3).pool().space_report().full);
+        scene.world.sleep_ms(500).await;
+        assert_eq!(host.write(BlockRange::new(end, 1)).within(1_000).await, Some(Outcome::Done));
+    });
+}
+
+/// Gives node 3 a pool that is too small for volume 0. Returns its host, and the blocks written.
+async fn outgrow_a_replacement(scene: &Scene) -> (ScriptHost, u64) {
+    let host = host_of(scene, 0).await;
+    let mut end = 0;
+    while live(scene, N1) < 30 << 20 {
+        host.must_write(BlockRange::new(end, 256)).await;
+        end += 256;
+    }
+    purge_logs(scene).await;
+    replace_disk(scene, N3).await;
+    scene.ballast.format_with(N3, 96 << 20);
+    scene.start_node(N3);
+    let is_cramped = || {
+        let member = scene.ballast.member(N3, 0);
+        member.is_some_and(|it| it.group().replica().lacks_space_for_resync())
+    };
+    scene.until("the volume does not fit", is_cramped).await;
+    (host, end)
+}
+
 #[test]
 fn a_replacement_pool_that_is_too_small_holds_no_write() {
     play(0, Sizes { pool_bytes: 160 << 20, ..sizes() }, None, async |scene: Scene| {
         let small = host_of(&scene, 1).await;
         write_blocks(&small, 0..64).await;
-        let large = host_of(&scene, 0).await;
-        let mut end = 0;
-        while live(&scene, N1) < 30 << 20 {
-            large.must_write(BlockRange::new(end, 256)).await;
-            end += 256;
-        }
-        purge_logs(&scene).await;
-        replace_disk(&scene, N3).await;
-        scene.ballast.format_with(N3, 96 << 20);
-        scene.start_node(N3);
-        let is_cramped = || {
-            let member = scene.ballast.member(N3, 0);
-            member.is_some_and(|it| it.group().replica().lacks_space_for_resync())
-        };
-        scene.until("the large volume does not fit", is_cramped).await;
+        let (large, end) = outgrow_a_replacement(&scene).await;
         for nth in 0..12 {
             for (host, start) in [(&large, end), (&small, 64)] {
                 let write = host.write(BlockRange::new(start + nth, 1));

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{BlockRange, Feature, GroupId, NodeId, ReplicaId, SnapshotId};
-use ballast_cluster::ReplicaState;
 use prost::Message;
 
 use super::Groups;
@@ -54,8 +53,7 @@ fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeI
     let state = groups.cluster.state();
     state.volume_of_group(group_id).filter(|_| state.level().has(Feature::LostPages))?;
     all.extend(state.replicas_of(group_id).map(|it| (it.node, it.id)));
-    let is_lost = |id| state.replica(id).is_some_and(|it| it.state == ReplicaState::Lost);
-    all.retain(|&(node, id)| node != groups.config.node && !is_lost(id));
+    all.retain(|&(node, id)| node != groups.config.node && !groups.is_given_up(id));
     Some(all)
 }
 

@@ -3,6 +3,7 @@
 use std::rc::{Rc, Weak};
 
 use ballast_block::{GroupId, NodeId, Payload, ReplicaId, SnapshotId};
+use ballast_cluster::ReplicaState;
 use ballast_raft_store::replica::{DamagedBlock, Replica};
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
@@ -32,6 +33,10 @@ impl NodeServices for Services {
     ) -> LocalBoxFuture<'static, Reservation> {
         let (space, claim) = (self.space.clone(), SpaceClaim { group_id: self.group_id, ask });
         Box::pin(async move { space.wait(claim, members).await })
+    }
+
+    fn is_given_up(&self, replica: ReplicaId) -> bool {
+        self.groups.upgrade().is_some_and(|groups| groups.is_given_up(replica))
     }
 
     fn is_scarce(&self, members: &[NodeId]) -> bool {
@@ -80,6 +85,12 @@ async fn feed_agendas(groups: Weak<Groups>, id: GroupId, mut controlled: watch::
 }
 
 impl Groups {
+    /// Whether a volume's replica is lost or replaced, as far as this node knows.
+    pub(super) fn is_given_up(&self, id: ReplicaId) -> bool {
+        let state = self.cluster.state();
+        state.replica(id).map_or(state.has_given_out(id), |it| it.state == ReplicaState::Lost)
+    }
+
     /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
     /// caller must retry.
     pub(super) async fn start_group(self: &Rc<Self>, replica: Replica) {
