@@ -2,13 +2,13 @@
 //! because the oracle could not tell what may be lost. The run's faults have left the maps, logs
 //! and snapshots in a state that no script would build.
 
-use ballast_block::{NodeId, ShardId};
+use ballast_block::{Feature, NodeId, ShardId};
 use ballast_cluster::{ClusterState, ReplicaState, Volume};
 use ballast_node::node::Node;
 
 use super::small_pool::LARGE_POOL_BYTES;
 use super::{Cluster, Failure};
-use crate::ballast::{Act, Exports, PageKind, agree, pages_of, parts_of, shows_no_less};
+use crate::ballast::{Act, Exports, PageKind, agree, pages_of, parts_of, pool_of, shows_no_less};
 use crate::machine::Crash;
 use crate::nemesis::start_if_down;
 use crate::oracle::stamp;
@@ -113,8 +113,11 @@ impl Cluster {
     }
 
     async fn run_last_copy(&self, rng: &Rng) -> Result<(), Failure> {
-        let (id, pool) = (*rng.pick(&self.nodes), rng.pick(&self.ballast.pools()).clone());
+        let shards: Vec<ShardId> = self.ballast.shards().collect();
+        let (id, shard) = (*rng.pick(&self.nodes), *rng.pick(&shards));
+        let pool = pool_of(shard);
         self.save(id, rng.chance(500_000)).await;
+        let level = self.ballast.shard(id, shard).expect("all nodes run").pool().level();
         self.unharmed.set(false);
         self.nodes.iter().for_each(|id| self.kill(*id));
         let disk = self.world.disk(id);
@@ -136,8 +139,12 @@ impl Cluster {
         self.check_nodes(false)?;
         self.kill(id);
         let after = export().await;
-        let checked = agree(&whole, &before).and(agree(&whole, &after));
-        checked.and(shows_no_less(&before, &after)).map_err(Failure::LastCopy)
+        agree(&whole, &before).and(agree(&whole, &after)).map_err(Failure::LastCopy)?;
+        // The older formats can't store which pages are lost, only one range around them.
+        match level.has(Feature::LostPages) {
+            true => shows_no_less(&before, &after).map_err(Failure::LastCopy),
+            false => Ok(()),
+        }
     }
 
     async fn delete_without(&self, rng: &Rng) -> Result<(), Failure> {
