@@ -223,12 +223,11 @@ impl VolumeGroup {
         Box::pin(async move {
             let replica = self.inner.group.replica();
             if matches!(error, ReadError::MapLost(_) | ReadError::BaseMissing(_))
-                && let Some(block) = replica.first_lost(snapshot, range).await
-                && self.inner.services.have_all_others_lost(snapshot, block).await
-                // This replica may have got it from one that has lost it since.
-                && replica.first_lost(snapshot, BlockRange::new(block, 1)).await.is_some()
+                && let Some(lost) = replica.first_lost(snapshot, range).await
+                && self.inner.services.is_lost_everywhere(lost.clone()).await
             {
-                tracing::error!(family = %replica.group_id(), block, "every replica's map has lost this block");
+                let (family, block) = (lost.replica.group_id(), lost.block);
+                tracing::error!(%family, block, "every replica's map has lost this block");
                 return IoError::Damaged.into();
             }
             self.unreadable(error)

@@ -11,11 +11,11 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, ReplicaId, SnapshotId};
+use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
-use ballast_raft_store::replica::{DamagedBlock, Replica};
+use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_raft_store::types::{ApplyReply, TypeConfig};
 use futures_util::future::LocalBoxFuture;
 use openraft::RaftNetworkFactory;
@@ -52,7 +52,7 @@ pub trait NodeServices: 'static {
     ) -> LocalBoxFuture<'static, Reservation>;
 
     /// Whether the cluster has given up that replica. It stays a voter until it has a successor.
-    fn is_given_up(&self, replica: ReplicaId) -> bool;
+    fn is_given_up(&self, node: NodeId, replica: ReplicaId) -> bool;
 
     /// Whether a member's pool is so nearly full that writes must count the live data they add.
     fn is_scarce(&self, members: &[NodeId]) -> bool;
@@ -68,12 +68,8 @@ pub trait NodeServices: 'static {
         wanted: DamagedBlock,
     ) -> LocalBoxFuture<'static, Option<Payload>>;
 
-    /// Whether the maps of all other replicas have lost that block of the head, or of a snapshot.
-    fn have_all_others_lost(
-        &self,
-        snapshot: Option<SnapshotId>,
-        block: u64,
-    ) -> LocalBoxFuture<'static, bool>;
+    /// Whether the maps of all other replicas of its volume have lost that block too.
+    fn is_lost_everywhere(&self, lost: LostBlock) -> LocalBoxFuture<'static, bool>;
 }
 
 /// A write's request for space. Attachment and request number identify a retry, which keeps its

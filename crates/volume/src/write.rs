@@ -186,12 +186,13 @@ impl VolumeGroup {
         let metrics = group.raft().server_metrics();
         let metrics = metrics.borrow_watched();
         let members = metrics.membership_config.membership();
-        let counts = |id: &u64| {
+        let counts = |id: &u64, node| {
             members.get_joint_config().iter().any(|voters| voters.contains(id))
                 && !group.acks().awaits_resync(ReplicaId(*id), term)
-                && !self.inner.services.is_given_up(ReplicaId(*id))
+                && !self.inner.services.is_given_up(node, ReplicaId(*id))
         };
-        members.nodes().filter(|(id, _)| counts(id)).map(|(_, member)| member.node).collect()
+        let nodes = members.nodes().map(|(id, member)| (id, member.node));
+        nodes.filter(|&(id, node)| counts(id, node)).map(|(_, node)| node).collect()
     }
 
     /// Releases the intake permits that a write has held since `taken`.

@@ -1,5 +1,7 @@
 //! Finds the block for which a read fails because a map has lost it. That map may be a base's.
 
+use std::rc::Rc;
+
 use ballast_block::{BlockRange, SnapshotId};
 use ballast_extent_map::RunContent;
 
@@ -7,34 +9,68 @@ use crate::replica::core::ReplicaInner;
 use crate::replica::read::ReadTarget;
 use crate::replica::{ReadError, Replica};
 
-impl Replica {
-    /// The first block in `range` of the head, or of a snapshot, that this pool's maps have lost.
-    /// A snapshot or a base that is not here has lost nothing: it may still come.
-    pub async fn first_lost(&self, snapshot: Option<SnapshotId>, range: BlockRange) -> Option<u64> {
-        let target = snapshot.map_or(ReadTarget::Head, ReadTarget::Snapshot);
-        let mut left = range;
-        while left.count > 1 {
-            let half = BlockRange::new(left.start, left.count / 2);
-            left = match has_lost(&self.inner, target, half).await {
-                true => half,
-                false => BlockRange::new(half.end(), left.count - half.count),
-            };
-        }
-        has_lost(&self.inner, target, left).await.then_some(left.start)
+/// A block that one replica's own map has lost.
+#[derive(Clone)]
+pub struct LostBlock {
+    /// The replica.
+    pub replica: Replica,
+    /// Its snapshot that lacks the block; `None` is the head.
+    pub snapshot: Option<SnapshotId>,
+    /// The block.
+    pub block: u64,
+}
+
+impl LostBlock {
+    /// Whether that map lacks the block now.
+    pub async fn is_lost(&self) -> bool {
+        let range = BlockRange::new(self.block, 1);
+        let runs = self.replica.inner.runs(target_of(self.snapshot), range).await;
+        matches!(runs, Err(ReadError::MapLost(_)))
     }
 }
 
-async fn has_lost(replica: &ReplicaInner, target: ReadTarget, range: BlockRange) -> bool {
-    let runs = match replica.runs(target, range).await {
-        Ok(runs) => runs,
-        Err(error) => return matches!(error, ReadError::MapLost(_)),
+impl Replica {
+    /// The first block in `range` of the head, or of a snapshot, that this replica or a base has
+    /// lost. A snapshot or a base that is not here has lost nothing: it may still come.
+    pub async fn first_lost(
+        &self,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Option<LostBlock> {
+        let mut left = range;
+        while left.count > 1 {
+            let half = BlockRange::new(left.start, left.count / 2);
+            left = match layer_with_loss(&self.inner, snapshot, half).await {
+                Some(_) => half,
+                None => BlockRange::new(half.end(), left.count - half.count),
+            };
+        }
+        let (inner, snapshot) = layer_with_loss(&self.inner, snapshot, left).await?;
+        Some(LostBlock { replica: Replica { inner }, snapshot, block: left.start })
+    }
+}
+
+fn target_of(snapshot: Option<SnapshotId>) -> ReadTarget {
+    snapshot.map_or(ReadTarget::Head, ReadTarget::Snapshot)
+}
+
+/// The topmost replica and snapshot that a read of `range` needs, and that has lost some of it.
+async fn layer_with_loss(
+    replica: &Rc<ReplicaInner>,
+    snapshot: Option<SnapshotId>,
+    range: BlockRange,
+) -> Option<(Rc<ReplicaInner>, Option<SnapshotId>)> {
+    let runs = match replica.runs(target_of(snapshot), range).await {
+        Err(ReadError::MapLost(_)) => return Some((replica.clone(), snapshot)),
+        runs => runs.ok()?,
     };
-    let Some((base, holder)) = replica.base() else { return false };
+    let (base, holder) = replica.base()?;
     for run in runs.into_iter().filter(|run| run.what == RunContent::Inherited) {
         let inherited = BlockRange::new(run.start, run.count);
-        if Box::pin(has_lost(&holder, ReadTarget::Snapshot(base.snapshot), inherited)).await {
-            return true;
+        let found = Box::pin(layer_with_loss(&holder, Some(base.snapshot), inherited)).await;
+        if found.is_some() {
+            return found;
         }
     }
-    false
+    None
 }

@@ -45,6 +45,7 @@ use bytes::Bytes;
 use openraft::storage::IOFlushed;
 
 pub use condition::Condition;
+pub use find_lost::LostBlock;
 pub use hidden::{Hidden, HiddenV1};
 pub use record::SnapshotV1;
 pub use resync::Resync;

@@ -10,7 +10,7 @@ use ballast_sim::machine::Crash;
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 
-use crate::away::purge_logs;
+use crate::away::{purge_logs, replace_disk};
 use crate::snapshots::{sizes, write_blocks};
 
 const N1: NodeId = NodeId(1);
@@ -267,6 +267,56 @@ fn a_flatten_skips_a_page_that_every_replica_of_its_base_has_lost() {
         let record = || scene.ballast.known_to(N1, clone);
         scene.until("it ends", || record().is_some_and(|it| it.rewrites.flattened.is_some())).await;
         assert!(allocation(&scene).await.into_iter().eq((0..1024).map(|block| block / 256 != 1)));
+    });
+}
+
+#[test]
+fn no_read_fails_while_one_node_lacks_a_page_of_the_base_and_the_others_that_of_the_clone() {
+    play(0, sizes(), None, async |scene: Scene| {
+        written(&scene).await;
+        scene.clone_of(&scene.snapshot().await).await;
+        let heads = async |id| {
+            scene.level().await;
+            save(&scene, id).await;
+            let mut pages = pages_of(&scene.world.disk(id), Path::new(POOL));
+            pages.retain(|page| page.kind == PageKind::Head && page.number == 1);
+            pages
+        };
+        let of_base = [heads(N1).await, heads(N2).await, heads(N3).await];
+        let host = scene.host();
+        host.attach(N1).await;
+        write_blocks(&host, 256..260).await;
+        let mut damaged = Vec::new();
+        for (id, of_base) in [N1, N2, N3].into_iter().zip(of_base) {
+            let mut pages = heads(id).await;
+            pages.retain(|page| of_base.iter().any(|it| it.offset == page.offset) == (id == N1));
+            assert!(!pages.is_empty(), "{id} has no such page");
+            damaged.push((id, pages));
+        }
+        purge_logs(&scene).await;
+        for (id, pages) in damaged {
+            scene.machine(id).crash(Crash::Kill);
+            pages.into_iter().for_each(|page| page.damage(&scene.world.disk(id), Path::new(POOL)));
+        }
+        scene.heal();
+        let reader = scene.host();
+        reader.attach_reader(N1).await;
+        let read = reader.read(BlockRange::new(300, 1)).within(30_000).await;
+        assert!(read.flatten().is_some(), "each page has a copy");
+    });
+}
+
+#[test]
+fn a_replacement_that_cannot_be_filled_keeps_no_reader_waiting() {
+    play(0, sizes(), None, async |scene: Scene| {
+        written(&scene).await;
+        lose_one_page_everywhere(&scene).await;
+        replace_disk(&scene, N3).await;
+        scene.start_node(N3);
+        scene.until("it has a member", || scene.ballast.member(N3, 0).is_some()).await;
+        let host = scene.host();
+        host.attach(N1).await;
+        assert_eq!(host.read(page(1)).within(10_000).await, Some(None), "it must fail, not wait");
     });
 }
 

@@ -4,19 +4,19 @@
 //! They return once the cluster group has the request; the volume's leader then carries it out
 //! (`crates/node/src/groups/snapshots.rs`), and the volume's record shows the end.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{Feature, NodeId, PoolId, SnapshotId, VolumeId};
+use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
 use ballast_cluster::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use ballast_cluster::{
-    ClusterState, Command, FlattenVolume, Refusal, Replica, Reply, RollbackVolume, Volume,
+    ClusterState, Command, FlattenVolume, Replica, Reply, RollbackVolume, Volume,
 };
 
 use super::Admin;
 use super::error::AdminError;
 use super::volumes::check_state_size;
-use crate::groups::{Cover, rewrite_cost};
+use crate::groups::Cover;
+use crate::groups::rewrite_cost::{self, check_room_beside, running_beside};
 
 /// How long a node may take to notice that its client has gone.
 const LEAVING_MAX: Duration = Duration::from_secs(1);
@@ -45,31 +45,6 @@ pub struct RollbackAsk {
     /// How many rollbacks of the volume the caller knows of. With it, a repetition of the request
     /// rolls back no second time. `None` = as many as there are now.
     pub seen_rollbacks: Option<u64>,
-}
-
-/// A rollback or a flatten that may still add to a pool.
-struct Running {
-    volume: Volume,
-    /// The snapshot of a rollback.
-    back_to: Option<SnapshotId>,
-    /// The most bytes that it adds.
-    at_most: u64,
-}
-
-/// The rewrites of the other volumes that share a pool with `volume`.
-fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
-    let pools = |it: &Volume| state.replicas_of(it.group_id).map(|replica| replica.pool).collect();
-    let own: BTreeSet<PoolId> = pools(volume);
-    let running = |other: &Volume| {
-        let back_to = other.rewrites.rolling_back().map(|it| it.to);
-        let at_most = match back_to {
-            Some(id) => state.snapshot(id)?.1.data_bytes,
-            None => other.rewrites.flatten?.adds_bytes,
-        };
-        let is_beside = other.id != volume.id && !own.is_disjoint(&pools(other));
-        is_beside.then(|| Running { volume: other.clone(), back_to, at_most })
-    };
-    state.volumes().filter_map(running).collect()
 }
 
 impl Admin {
@@ -170,25 +145,25 @@ impl Admin {
             Some((_, false)) => KEEPING_REMEDY,
             None => FLATTEN_REMEDY,
         };
-        let fits = |bytes: u64, absent: &[NodeId], remedy| {
+        let fits = |bytes, beside: &[_], absent: &[NodeId], remedy| {
             let adds = (bytes, REWRITE_POOL_PERCENT_MAX);
-            volume.check_room(&self.cluster_state(), adds, absent, remedy).map_err(Refusal::from)
+            check_room_beside(&self.cluster_state(), volume, adds, beside, absent, remedy)
         };
-        let beside = running_beside(&self.cluster_state(), volume);
-        if fits(at_most + beside.iter().map(|it| it.at_most).sum::<u64>(), &[], remedy).is_ok() {
+        let mut beside = running_beside(&self.cluster_state(), volume);
+        if fits(at_most, &beside, &[], remedy).is_ok() {
             return Ok(at_most);
         }
         let cost = rewrite_cost::count(&self.groups, volume, rollback.map(|(to, _)| to)).await?;
         let freed_bytes = if matches!(rollback, Some((_, true))) { cost.freed_bytes } else { 0 };
         let (own, absent) =
             (cost.write_bytes.saturating_sub(freed_bytes), self.uncounted(volume).await);
-        fits(own, &absent, remedy)?;
-        let mut left = 0;
-        for other in beside.iter().filter(|_| own > 0) {
-            let cost = rewrite_cost::count(&self.groups, &other.volume, other.back_to).await;
-            left += cost.map_or(other.at_most, |it| it.write_bytes.saturating_sub(it.freed_bytes));
+        fits(own, &[], &absent, remedy)?;
+        if own > 0 {
+            for other in &mut beside {
+                other.count(&self.groups).await;
+            }
+            fits(own, &beside, &absent, BESIDE_REMEDY)?;
         }
-        fits(own + left, &absent, BESIDE_REMEDY)?;
         Ok(own)
     }
 

@@ -20,7 +20,7 @@ use ballast_volume::volume_group::VolumeGroup;
 
 use super::Groups;
 use super::agenda::{Agenda, Due};
-use super::rewrite_cost::COUNT_MAX;
+use super::rewrite_cost::{COUNT_MAX, check_room_beside, running_beside};
 
 /// Time between two looks at all clones.
 const ROUND: Duration = Duration::from_secs(1);
@@ -206,13 +206,12 @@ async fn flatten_if_room(
 ) -> bool {
     let has_room = {
         let state = groups.cluster.state();
-        let beside = state.volumes().filter(|it| it.shard == clone.shard);
-        let running: u64 = beside.filter_map(|it| Some(it.rewrites.flatten?.adds_bytes)).sum();
+        let beside = running_beside(&state, clone);
         let others = state.replicas_of(clone.group_id).map(|replica| replica.node);
         let is_away =
             |node: &NodeId| *node != groups.config.node && groups.links.peer(*node).is_none();
         let absent: Vec<NodeId> = others.filter(is_away).collect();
-        let room = clone.check_room(&state, (adds_bytes + running, percent), &absent, "");
+        let room = check_room_beside(&state, clone, (adds_bytes, percent), &beside, &absent, "");
         adds_bytes == 0 || room.is_ok()
     };
     if has_room && member.group().leading_term().is_some() {

@@ -1,10 +1,11 @@
 //! Asks a volume's leader whether a host writes to it, and what a rollback or a flatten would
-//! write. Changes nothing.
+//! write, and checks that against the pools' room. Changes nothing.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
 
-use ballast_block::{GroupId, NodeId, Sequence, SnapshotId};
-use ballast_cluster::Volume;
+use ballast_block::{GroupId, NodeId, PoolId, Sequence, SnapshotId};
+use ballast_cluster::{ClusterState, Refusal, Volume};
 use ballast_raft_store::replica::Goal;
 use ballast_volume::rewrite::Cost;
 use prost::Message;
@@ -72,6 +73,62 @@ pub(crate) async fn count(
         sum.next = part.next;
     }
     Ok(sum)
+}
+
+/// A rollback or a flatten that may still add to its pools.
+pub(crate) struct Running {
+    volume: Volume,
+    /// The snapshot of a rollback.
+    back_to: Option<SnapshotId>,
+    pools: BTreeSet<PoolId>,
+    /// The most bytes that it adds to each.
+    adds_bytes: u64,
+}
+
+impl Running {
+    /// Asks its leader how much is really left. Call it on the volume's shard.
+    pub(crate) async fn count(&mut self, groups: &Groups) {
+        if let Ok(cost) = count(groups, &self.volume, self.back_to).await {
+            self.adds_bytes = cost.write_bytes.saturating_sub(cost.freed_bytes);
+        }
+    }
+}
+
+/// The rewrites of the other volumes that share a pool with `volume`.
+pub(crate) fn running_beside(state: &ClusterState, volume: &Volume) -> Vec<Running> {
+    let pools_of = |it: &Volume| state.replicas_of(it.group_id).map(|it| it.pool).collect();
+    let own: BTreeSet<PoolId> = pools_of(volume);
+    let running = |other: &Volume| {
+        let back_to = other.rewrites.rolling_back().map(|it| it.to);
+        let adds_bytes = match back_to {
+            Some(id) => state.snapshot(id)?.1.data_bytes,
+            None => other.rewrites.flatten?.adds_bytes,
+        };
+        let pools = pools_of(other);
+        let is_beside = other.id != volume.id && !own.is_disjoint(&pools);
+        is_beside.then(|| Running { volume: other.clone(), back_to, pools, adds_bytes })
+    };
+    state.volumes().filter_map(running).collect()
+}
+
+/// Like [`Volume::check_room`], but each pool must also have room for the rewrites `beside` it.
+pub(crate) fn check_room_beside(
+    state: &ClusterState,
+    volume: &Volume,
+    (adds_bytes, percent): (u64, u64),
+    beside: &[Running],
+    absent: &[NodeId],
+    remedy: &'static str,
+) -> Result<(), Refusal> {
+    let replicas = || state.replicas_of(volume.group_id);
+    for replica in replicas().filter(|it| !absent.contains(&it.node)) {
+        let here = beside.iter().filter(|it| it.pools.contains(&replica.pool));
+        let bytes = adds_bytes + here.map(|it| it.adds_bytes).sum::<u64>();
+        let others: Vec<NodeId> =
+            replicas().map(|it| it.node).filter(|node| *node != replica.node).collect();
+        volume.check_room(state, (bytes, percent), &others, remedy)?;
+    }
+    Ok(())
 }
 
 async fn ask(groups: &Groups, volume: &Volume, ask: CostAskV1) -> Result<CostV1, LeaseError> {

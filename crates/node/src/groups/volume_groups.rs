@@ -2,9 +2,9 @@
 
 use std::rc::{Rc, Weak};
 
-use ballast_block::{GroupId, NodeId, Payload, ReplicaId, SnapshotId};
+use ballast_block::{GroupId, NodeId, Payload, ReplicaId};
 use ballast_cluster::ReplicaState;
-use ballast_raft_store::replica::{DamagedBlock, Replica};
+use ballast_raft_store::replica::{DamagedBlock, LostBlock, Replica};
 use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, VolumeGroup};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
@@ -35,8 +35,8 @@ impl NodeServices for Services {
         Box::pin(async move { space.wait(claim, members).await })
     }
 
-    fn is_given_up(&self, replica: ReplicaId) -> bool {
-        self.groups.upgrade().is_some_and(|groups| groups.is_given_up(replica))
+    fn is_given_up(&self, node: NodeId, replica: ReplicaId) -> bool {
+        self.groups.upgrade().is_some_and(|groups| groups.is_given_up(self.group_id, node, replica))
     }
 
     fn is_scarce(&self, members: &[NodeId]) -> bool {
@@ -56,15 +56,11 @@ impl NodeServices for Services {
         Box::pin(async move { groups?.fetch_block(group_id, wanted).await })
     }
 
-    fn have_all_others_lost(
-        &self,
-        snapshot: Option<SnapshotId>,
-        block: u64,
-    ) -> LocalBoxFuture<'static, bool> {
-        let (groups, group_id) = (self.groups.upgrade(), self.group_id);
+    fn is_lost_everywhere(&self, lost: LostBlock) -> LocalBoxFuture<'static, bool> {
+        let groups = self.groups.upgrade();
         Box::pin(async move {
             let Some(groups) = groups else { return false };
-            lost_everywhere::have_all_others_lost(&groups, group_id, snapshot, block).await
+            lost_everywhere::is_lost_everywhere(&groups, &lost).await
         })
     }
 }
@@ -85,10 +81,14 @@ async fn feed_agendas(groups: Weak<Groups>, id: GroupId, mut controlled: watch::
 }
 
 impl Groups {
-    /// Whether a volume's replica is lost or replaced, as far as this node knows.
-    pub(super) fn is_given_up(&self, id: ReplicaId) -> bool {
+    /// Whether a volume's replica is lost or replaced, as far as this node knows. A replica that
+    /// the cluster does not know may also be one that a recovery has left without a record.
+    pub(super) fn is_given_up(&self, group_id: GroupId, node: NodeId, id: ReplicaId) -> bool {
         let state = self.cluster.state();
-        state.replica(id).map_or(state.has_given_out(id), |it| it.state == ReplicaState::Lost)
+        match state.replica(id) {
+            Some(known) => known.state == ReplicaState::Lost,
+            None => state.replicas_of(group_id).any(|it| it.node == node && it.id > id),
+        }
     }
 
     /// Starts a volume's member on this node. Does nothing while its last entries are in doubt; the
