@@ -15,6 +15,7 @@ use crate::peers::calls::{FlagV1, Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
+use crate::repair::refill::reach;
 
 /// Asks whether the receiver's map has lost a block.
 #[derive(Clone, PartialEq, Message)]
@@ -24,7 +25,8 @@ pub(crate) struct HasLostV1 {
     snapshot: Option<Vec<u8>>,
     #[prost(uint64, tag = "2")]
     block: u64,
-    /// The newest write that the caller has applied.
+    /// The write that the receiver must have applied. Having the snapshot is enough, so it is 0
+    /// with one.
     #[prost(uint64, tag = "3")]
     sequence: u64,
 }
@@ -37,7 +39,7 @@ pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> boo
     let ask = HasLostV1 {
         snapshot: lost.snapshot.map(|id| id.as_bytes().into()),
         block: lost.block,
-        sequence: lost.replica.applied_sequence().0,
+        sequence: if lost.snapshot.is_some() { 0 } else { lost.replica.applied_sequence().0 },
     };
     for (node, to) in others {
         let plain = Frame::plain(Kind::Call, 0, Tag::HasLost.message(&ask));
@@ -68,19 +70,20 @@ pub(crate) async fn answer(
     frame: &Frame,
     ask: HasLostV1,
 ) -> Result<FlagV1, PeerError> {
-    let replica = groups.addressed_by(frame)?.replica().clone();
+    let group = groups.addressed_by(frame)?;
+    let replica = group.replica().clone();
     let snapshot = ask.snapshot.map(|id| id.try_into().map(SnapshotId::from_bytes)).transpose();
     let snapshot = snapshot.map_err(|_| refused("a snapshot's id has the wrong length"))?;
     if ask.block >= VOLUME_BYTES_MAX / BLOCK_SIZE_U64 {
         return Err(refused("no volume has that block"));
     }
     let votes = replica.last_membership().voter_ids().any(|id| id == replica.id().0);
-    let flag = match replica.applied_sequence() {
+    if !votes && replica.applied_sequence() == Sequence(0) {
         // A replacement can't be filled from maps that have all lost something.
-        Sequence(0) if !votes => true,
-        // The log may still bring the block.
-        Sequence(own) if own < ask.sequence => false,
-        _ => LostBlock { replica, snapshot, block: ask.block }.is_lost().await,
-    };
+        return Ok(FlagV1 { flag: true });
+    }
+    // While this replica is behind, the log may still bring the block.
+    let flag = reach(&groups.env, &group, Sequence(ask.sequence)).await
+        && LostBlock { replica, snapshot, block: ask.block }.is_lost().await;
     Ok(FlagV1 { flag })
 }

@@ -112,7 +112,7 @@ impl Repair {
         if ask.from >= ask.end || ask.from > BLOCKS_MAX {
             return Err(refused("there are no such blocks"));
         }
-        if !refill::reach(self, group, Sequence(ask.applied)).await {
+        if !refill::reach(&self.env, group, Sequence(ask.applied)).await {
             return Err(refused("has not applied as much as the asker"));
         }
         let replica = group.replica();

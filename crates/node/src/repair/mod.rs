@@ -9,7 +9,7 @@ mod messages;
 mod pages;
 mod progress;
 mod reach;
-mod refill;
+pub(crate) mod refill;
 mod replicas;
 mod resync;
 mod retention;

@@ -12,6 +12,7 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{NodeId, ReplicaId, Sequence};
+use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
@@ -242,7 +243,7 @@ async fn fill(
     }
     let hidden = repair.accept_hidden(&hidden).await.map_err(Stopped::Peer)?;
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
-    reach(repair, group, sequence).await;
+    reach(&repair.env, group, sequence).await;
     pull_lost(group.replica(), resync, &source, transfer).await
 }
 
@@ -286,9 +287,9 @@ async fn pull_lost(
 
 /// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,
 /// a replica refilled from that pin mixes different points in time and can't be read.
-pub(crate) async fn reach(repair: &Repair, group: &Group, sequence: Sequence) -> bool {
+pub(crate) async fn reach(env: &Env, group: &Group, sequence: Sequence) -> bool {
     let mut applied = group.applied();
-    let waited = repair.env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
+    let waited = env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
     let mut waited = std::pin::pin!(waited);
     while group.replica().applied_sequence() < sequence {
         tokio::select! {
