@@ -15,8 +15,8 @@ use tokio::sync::mpsc;
 
 use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
-    AttachReplyV1, AttachmentV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1,
-    SleepV1, answer_about_log, lost_everywhere, rewrite_cost, serve_append_stream,
+    AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SleepV1,
+    answer_about_log, lost_everywhere, rewrite_cost, serve_append_stream,
 };
 use crate::modules::Modules;
 use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
@@ -142,10 +142,7 @@ async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallRep
         Tag::Detach => {
             message(&AttachReplyV1::of_detach(groups.detach_here(id, decode(body)?).await))
         }
-        Tag::AttachmentAlive => {
-            let ask: AttachmentV1 = decode(body)?;
-            message(&FlagV1 { flag: groups.holds_attachment(ask.attachment) })
-        }
+        Tag::AttachmentAlive => message(&groups.answer_attachment_alive(&decode(body)?)),
         Tag::CommitLeases => {
             message(&CommitLeasesReplyV1::of(groups.commit_leases_here(id, decode(body)?).await))
         }

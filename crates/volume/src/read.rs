@@ -12,7 +12,7 @@ use ballast_block::limits::{BASES_MAX, ENTRY_BLOCKS_MAX, TRANSFER_BYTES_MAX};
 use ballast_block::{BlockRange, ByteRange, IoError, ReplicaId, SnapshotId};
 use ballast_raft_store::entry::Origin;
 use ballast_raft_store::replica::{
-    DamagedBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
+    DamagedBlock, LostBlock, ReadContent, ReadError, ReadPart as StoredPart, RepairError,
 };
 use futures_util::future::LocalBoxFuture;
 
@@ -212,8 +212,8 @@ impl VolumeGroup {
         })
     }
 
-    /// Like [`Self::unreadable`], but sends nobody on to replicas that have all lost the same block.
-    /// It is boxed, so that it does not enlarge the future of every read.
+    /// Like [`Self::unreadable`], but sends nobody on to replicas that have all lost the same
+    /// block. It is boxed, so that it does not enlarge the future of every read.
     pub(crate) fn unreadable_in(
         &self,
         snapshot: Option<SnapshotId>,
@@ -223,7 +223,7 @@ impl VolumeGroup {
         Box::pin(async move {
             let replica = self.inner.group.replica();
             if matches!(error, ReadError::MapLost(_) | ReadError::BaseMissing(_))
-                && let Some(lost) = replica.first_lost(snapshot, range).await
+                && let Some(lost) = LostBlock::first(replica, snapshot, range).await
                 && self.inner.services.is_lost_everywhere(lost.clone()).await
             {
                 let (family, block) = (lost.replica.group_id(), lost.block);

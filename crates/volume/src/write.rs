@@ -179,8 +179,8 @@ impl VolumeGroup {
                 .is_ok_and(|runs| runs.iter().all(|(is_allocated, _)| !is_allocated))
     }
 
-    /// The nodes whose space a write depends on: those of the voters that follow the log. A learner,
-    /// a lost voter or one in need of a resync counts no more than a dead node.
+    /// The nodes whose space a write depends on: those of the voters that follow the log. A
+    /// learner, a lost voter or one in need of a resync counts no more than a dead node.
     fn members(&self) -> Vec<NodeId> {
         let (group, term) = (&self.inner.group, self.inner.group.leading_term().unwrap_or(0));
         let metrics = group.raft().server_metrics();

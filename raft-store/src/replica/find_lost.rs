@@ -21,32 +21,30 @@ pub struct LostBlock {
 }
 
 impl LostBlock {
+    /// The first block in `range` of the head, or of a snapshot, that `replica` or a base has
+    /// lost. A snapshot or a base that is not here has lost nothing: it may still come.
+    pub async fn first(
+        replica: &Replica,
+        snapshot: Option<SnapshotId>,
+        range: BlockRange,
+    ) -> Option<Self> {
+        let mut left = range;
+        while left.count > 1 {
+            let half = BlockRange::new(left.start, left.count / 2);
+            left = match layer_with_loss(&replica.inner, snapshot, half).await {
+                Some(_) => half,
+                None => BlockRange::new(half.end(), left.count - half.count),
+            };
+        }
+        let (inner, snapshot) = layer_with_loss(&replica.inner, snapshot, left).await?;
+        Some(Self { replica: Replica { inner }, snapshot, block: left.start })
+    }
+
     /// Whether that map lacks the block now.
     pub async fn is_lost(&self) -> bool {
         let range = BlockRange::new(self.block, 1);
         let runs = self.replica.inner.runs(target_of(self.snapshot), range).await;
         matches!(runs, Err(ReadError::MapLost(_)))
-    }
-}
-
-impl Replica {
-    /// The first block in `range` of the head, or of a snapshot, that this replica or a base has
-    /// lost. A snapshot or a base that is not here has lost nothing: it may still come.
-    pub async fn first_lost(
-        &self,
-        snapshot: Option<SnapshotId>,
-        range: BlockRange,
-    ) -> Option<LostBlock> {
-        let mut left = range;
-        while left.count > 1 {
-            let half = BlockRange::new(left.start, left.count / 2);
-            left = match layer_with_loss(&self.inner, snapshot, half).await {
-                Some(_) => half,
-                None => BlockRange::new(half.end(), left.count - half.count),
-            };
-        }
-        let (inner, snapshot) = layer_with_loss(&self.inner, snapshot, left).await?;
-        Some(LostBlock { replica: Replica { inner }, snapshot, block: left.start })
     }
 }
 

@@ -45,6 +45,11 @@ impl Groups {
         self.attachments.borrow().contains_key(&AttachmentId(attachment))
     }
 
+    /// Answers a leader that wants to replace that attachment.
+    pub(crate) fn answer_attachment_alive(&self, ask: &AttachmentV1) -> FlagV1 {
+        FlagV1 { flag: self.holds_attachment(ask.attachment) }
+    }
+
     /// Makes an attachment a writer, if this node leads and no other writer takes precedence.
     ///
     /// A lease holder replaces its own previous attachment. Without a lease, or for a standby NVMe

@@ -9,13 +9,12 @@ use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence, SnapshotId};
 use ballast_raft_store::replica::LostBlock;
 use prost::Message;
 
-use super::Groups;
 use super::fetch::FETCH_MAX;
+use super::{Groups, catch_up};
 use crate::peers::calls::{FlagV1, Tag, decode, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
-use crate::repair::refill::reach;
 
 /// Asks whether the receiver's map has lost a block.
 #[derive(Clone, PartialEq, Message)]
@@ -83,7 +82,7 @@ pub(crate) async fn answer(
         return Ok(FlagV1 { flag: true });
     }
     // While this replica is behind, the log may still bring the block.
-    let flag = reach(&groups.env, &group, Sequence(ask.sequence)).await
+    let flag = catch_up(&groups.env, &group, Sequence(ask.sequence)).await
         && LostBlock { replica, snapshot, block: ask.block }.is_lost().await;
     Ok(FlagV1 { flag })
 }

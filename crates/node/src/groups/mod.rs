@@ -8,6 +8,7 @@ mod ask_leader;
 mod attach;
 mod attach_messages;
 mod birth;
+mod catch_up;
 mod content;
 mod doubt;
 mod fetch;
@@ -59,6 +60,7 @@ use crate::space::Space;
 
 pub use self::ask_leader::LeaseError;
 pub(crate) use self::attach_messages::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1};
+pub(crate) use self::catch_up::catch_up;
 pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::{NoCopy, Told};

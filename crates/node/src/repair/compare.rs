@@ -21,7 +21,8 @@ use prost::Message;
 use thiserror::Error;
 
 use super::messages::ChangeV1;
-use super::{Repair, refill, scrub};
+use super::{Repair, scrub};
+use crate::groups::catch_up;
 use crate::limits::SCRUB_FINDINGS_MAX;
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
@@ -112,7 +113,7 @@ impl Repair {
         if ask.from >= ask.end || ask.from > BLOCKS_MAX {
             return Err(refused("there are no such blocks"));
         }
-        if !refill::reach(&self.env, group, Sequence(ask.applied)).await {
+        if !catch_up(&self.env, group, Sequence(ask.applied)).await {
             return Err(refused("has not applied as much as the asker"));
         }
         let replica = group.replica();

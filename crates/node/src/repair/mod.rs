@@ -9,7 +9,7 @@ mod messages;
 mod pages;
 mod progress;
 mod reach;
-pub(crate) mod refill;
+mod refill;
 mod replicas;
 mod resync;
 mod retention;

@@ -12,7 +12,6 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{NodeId, ReplicaId, Sequence};
-use ballast_env::Env;
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
@@ -26,6 +25,7 @@ use super::Repair;
 use super::messages::{ResyncPageAskV1, decode_snapshots};
 use super::pages::PIN_DROPPED;
 use super::resync::Source;
+use crate::groups::catch_up;
 use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX, REFILL_REFUSALS_MAX};
 use crate::peers::calls::{Tag, decode, refused};
 use crate::peers::connection::PeerError;
@@ -243,7 +243,8 @@ async fn fill(
     }
     let hidden = repair.accept_hidden(&hidden).await.map_err(Stopped::Peer)?;
     resync.expect(&decode_snapshots(&snapshots).map_err(Stopped::Peer)?, &hidden, sequence);
-    reach(&repair.env, group, sequence).await;
+    // Until it has applied as much, the replica mixes different points in time and can't be read.
+    catch_up(&repair.env, group, sequence).await;
     pull_lost(group.replica(), resync, &source, transfer).await
 }
 
@@ -283,20 +284,4 @@ async fn pull_lost(
         (at, step) = (next, PAGE_BLOCKS);
     }
     refusals.pop().map_or(Ok(()), |reason| Err(Stopped::Peer(PeerError::Refused(reason))))
-}
-
-/// Waits briefly for the local replica to apply `sequence`, and returns whether it has. Until then,
-/// a replica refilled from that pin mixes different points in time and can't be read.
-pub(crate) async fn reach(env: &Env, group: &Group, sequence: Sequence) -> bool {
-    let mut applied = group.applied();
-    let waited = env.sleep(Duration::from_millis(PIN_WAIT_MS_MAX));
-    let mut waited = std::pin::pin!(waited);
-    while group.replica().applied_sequence() < sequence {
-        tokio::select! {
-            biased;
-            changed = applied.changed() => if changed.is_err() { return false },
-            () = &mut waited => return false,
-        }
-    }
-    true
 }

@@ -85,7 +85,7 @@ impl Cluster {
         self.within(self.plan.liveness_ms, "the filler is created", creating).await
     }
 
-    /// Has a host write to the filler: so many `blocks` at a time, with pauses up to `pause_ms_max`.
+    /// Has a host write to the filler: `blocks` at a time, with pauses up to `pause_ms_max`.
     async fn write_until(
         &self,
         oracle: &Rc<Oracle>,
