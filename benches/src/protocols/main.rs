@@ -5,6 +5,7 @@ mod client;
 
 use std::time::{Duration, Instant};
 
+use ballast_benches::turn_read_cache_off;
 use ballast_e2e::cluster::{Cluster, MIB, Options};
 use ballast_e2e::nvme::{Path, crowd, lease};
 use ballast_e2e::{nbd, process};
@@ -100,18 +101,6 @@ fn pass(volumes: [&str; 2], rounds: usize) -> [Vec<Turn>; WORKS.len()] {
     }
     let pids: Vec<u32> = cluster.nodes().iter().map(|node| node.pid).collect();
     WORKS.map(|work| (0..rounds).map(|round| turn(&mut clients, work, round % 2, &pids)).collect())
-}
-
-/// The volume that is read first would keep the cache for itself.
-fn turn_read_cache_off(cluster: &mut Cluster) {
-    let config = cluster.data().join("node-1/config.toml");
-    let text = std::fs::read_to_string(&config).expect("`ballastd dev` wrote it");
-    assert!(text.contains("[memory]\n"));
-    let text = text.replace("[memory]\n", "[memory]\nread_cache = \"0\"\n");
-    std::fs::write(&config, text).expect("it can be written");
-    cluster.kill(1);
-    cluster.restart(1);
-    cluster.wait_in_sync("demo");
 }
 
 fn turn(clients: &mut [Client; 2], work: Work, first: usize, pids: &[u32]) -> Turn {

@@ -2,6 +2,7 @@
 
 use std::time::Instant;
 
+use ballast_benches::turn_read_cache_off;
 use ballast_e2e::cluster::MIB;
 use ballast_e2e::nbd::WRITE;
 
@@ -45,27 +46,30 @@ pub fn rollback(wanted: &Wanted, _end: Instant) {
 
 /// Each volume is restored from a snapshot of the one before, which is then deleted.
 pub fn generations(wanted: &Wanted, end: Instant) {
-    let nodes = Nodes::start(wanted);
+    let mut nodes = Nodes::start(wanted);
     let (admin, made_by) = (&nodes.admin, share(end, 80));
     nodes.create("generation-0", GENERATION_MIB).fill(MIB);
     admin.create_snapshot("generation-0", "origin");
     admin.create_volume("first", GENERATION_MIB, Some("origin"));
-    let mut first = nodes.open("first", GENERATION_MIB);
-    first.scatter(WRITE, CHANGED);
-    let (mut count, mut last) = (0, None);
+    nodes.open("first", GENERATION_MIB).scatter(WRITE, CHANGED);
+    let mut count = 0;
     while count == 0 || count < wanted.generations && Instant::now() < made_by {
         let [old, new] = [count, count + 1].map(|it| format!("generation-{it}"));
         admin.create_snapshot(&old, "between");
         admin.create_volume(&new, GENERATION_MIB, Some("between"));
-        drop(last.take());
         admin.delete_snapshot("between");
         admin.delete_volume(&old);
         count += 1;
-        let disk = last.insert(nodes.open(&new, GENERATION_MIB));
+        let mut disk = nodes.open(&new, GENERATION_MIB);
         disk.random = Random::seeded(count);
         disk.scatter(WRITE, CHANGED);
     }
-    let mut last = last.expect("there is one generation at least");
+    // The restart also empties the log cache, which holds what the last flatten has written.
+    turn_read_cache_off(&mut nodes.cluster);
+    let [mut last, mut first] = [&format!("generation-{count}"), "first"].map(|name| {
+        nodes.cluster.wait_in_sync(name);
+        nodes.open(name, GENERATION_MIB)
+    });
     let what = format!("in the last of a chain of {count} clones");
     heads(&what, [&mut last, &mut first], ("the first", wanted.turns));
 }
