@@ -68,7 +68,7 @@ impl Identity for IdentityService {
         let answer =
             health.ask(|client| async move { client.health(Default::default()).await }).await;
         if let Err(refusal) = answer {
-            tracing::warn!(%refusal, "no daemon answers");
+            tracing::warn!(%refusal, "no storage node answers: check that ballastd runs");
         }
         Ok(Response::new(ProbeResponse { ready: Some(true) }))
     }

@@ -106,6 +106,7 @@ mod long {
         (1..=3).for_each(|node| plain.start(node));
         plain.wait_status(1, "Volumes:     1, 1 ok");
         plain.wait_status(1, "node host-5 is not in the configuration");
+        plain.wait_status(1, "restart the answering node");
         plain.create(1, "second", "3");
         let shown = plain.say(1, "volume show second");
         assert!(!shown.contains("host-4") && !shown.contains("host-5"), "{shown}");

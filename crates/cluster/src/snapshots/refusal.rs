@@ -22,8 +22,8 @@ pub enum SnapshotRefusal {
     NameInvalid { name: String },
     /// See the message.
     #[error(
-        "snapshot {name:?} exists, and is of another volume, {volume:?}{}: use another name",
-        if *is_deleted { "an earlier, deleted " } else { "" }
+        "snapshot {name:?} exists, and is of {} volume, {volume:?}: use another name",
+        if *is_deleted { "an earlier, deleted" } else { "another" }
     )]
     NameTaken { name: String, volume: String, is_deleted: bool },
     /// A collision of random ids.
@@ -117,7 +117,7 @@ pub enum SnapshotRefusal {
     #[error(
         "snapshot {name:?} is not one of volume {volume:?}, but of {}volume {owner:?}: restore it with \
          `ballastctl volume create NAME --from-snapshot {name}`",
-        if *is_deleted { "an earlier, deleted " } else { "" }
+        if *is_deleted { "an earlier, deleted" } else { "another" }
     )]
     OfOtherVolume { name: String, volume: String, owner: String, is_deleted: bool },
     /// A volume that was written is never formatted, so it would be of no use without its data.
@@ -189,6 +189,20 @@ impl SnapshotRefusal {
             | Self::TooManyLeases { .. }
             | Self::PoolCrowded { .. } => RefusalCode::ResourceExhausted,
             Self::CloneTooSmall { .. } => RefusalCode::OutOfRange,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_taken_name_says_whether_its_volume_is_deleted() {
+        for (is_deleted, whose) in [(false, "another"), (true, "an earlier, deleted")] {
+            let (name, volume) = ("monday".to_owned(), "db".to_owned());
+            let said = SnapshotRefusal::NameTaken { name, volume, is_deleted }.to_string();
+            assert!(said.contains(&format!("is of {whose} volume, \"db\": use")), "{said}");
         }
     }
 }

@@ -120,7 +120,7 @@ async fn serve(
     if let Some(text) = refusal.as_ref().map(Refusal::to_string)
         && links.turn_away(peer.node, &text)
     {
-        tracing::warn!(from, peer = %peer.node, refusal = text, "peer refused");
+        tracing::warn!(from, peer = %peer.node, refusal = text, "this node refuses a peer");
     }
     let (reader, writer) = tokio::io::split(stream);
     inbound.serve(FrameReader::new(reader, links.buffers.clone()), writer).await;

@@ -115,7 +115,10 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
     for node in status_report.state.nodes() {
         let (name, address) = (&node.name, &node.peer_address);
         let is_configured = status_report.configured.iter().any(|it| it.node == node.id);
-        let (code, problem) = match (status_report.node_report(node.id), refusal(status_report, node.id)) {
+        let (code, problem) = match (
+            status_report.node_report(node.id),
+            refusal(status_report, node.id),
+        ) {
             (Some(report), _) if report.not_accepted.is_empty() => continue,
             (Some(report), _) => {
                 ("node-refused", format!("runs, and is not accepted: {}", report.not_accepted))
@@ -124,13 +127,14 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
             (None, None) if node.replacing => ("node-down", "waits for its new pool".to_owned()),
             (None, None) if !is_configured => (
                 "node-down",
-                "was not in the configuration when the node that answers was started: restart this node, \
-                 with all nodes in its file"
+                "is not in the configuration with which the answering node was started: restart \
+                 the answering node, with all nodes in its file"
                     .to_owned(),
             ),
-            (None, None) if answering < needed => {
-                ("node-down", format!("does not answer at {address}: start it, or check the network between"))
-            }
+            (None, None) if answering < needed => (
+                "node-down",
+                format!("does not answer at {address}: start it, or check the network between"),
+            ),
             (None, None) => (
                 "node-down",
                 format!(
