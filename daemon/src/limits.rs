@@ -56,3 +56,9 @@ pub const ERROR_CHARS_MAX: usize = 1200;
 
 /// A configuration file, in bytes: the largest has two thousand. A larger one is another file.
 pub const CONFIG_BYTES_MAX: u64 = 1 << 20;
+
+/// Jobs in a shard's queue. Further callers wait for a slot.
+pub const SHARD_JOBS_MAX: usize = 64;
+
+/// Requests of one administration connection that are worked on at a time. Further ones wait.
+pub const ADMIN_REQUESTS_MAX: usize = 32;

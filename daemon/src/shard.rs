@@ -17,10 +17,8 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use crate::error::DaemonError;
+use crate::limits::SHARD_JOBS_MAX;
 use crate::prometheus::ShardRecorder;
-
-/// The capacity of a shard's job queue. Further callers wait for a slot.
-const JOBS_MAX: usize = 64;
 
 type Job = Box<dyn FnOnce(Node) -> LocalBoxFuture<'static, ()> + Send>;
 
@@ -156,7 +154,7 @@ pub fn start(
     recorder: ShardRecorder,
 ) -> Result<Shard, DaemonError> {
     let id = wiring.shard();
-    let (jobs, queue) = mpsc::channel(JOBS_MAX);
+    let (jobs, queue) = mpsc::channel(SHARD_JOBS_MAX);
     let (tell, condition) = watch::channel(Condition::Starting);
     let (stop, stopping) = watch::channel(false);
     let main = move || {

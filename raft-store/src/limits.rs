@@ -239,3 +239,6 @@ pub const RECOVERY_READ_ATTEMPTS: u32 = 16;
 
 // One AppendEntries message holds at least one largest entry.
 const _: () = assert!(ENTRY_BLOCKS_MAX * BLOCK_SIZE <= APPEND_BYTES_MAX);
+
+/// Payloads that a cache remembers having turned away: a megabyte of memory.
+pub const CACHE_REFUSALS_MAX: usize = 1 << 16;

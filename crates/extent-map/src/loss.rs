@@ -1,6 +1,6 @@
 //! What a map has lost with its unreadable pages.
 //!
-//! A map gives up only the page that it can't read. It then lacks some versions of some blocks, and
+//! A map abandons only the page that it can't read. It then lacks some versions of some blocks, and
 //! every version that it still has is a real one. So a block is known again once it has a version
 //! that is newer than all that are missing, or once a peer has supplied those.
 

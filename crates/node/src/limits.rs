@@ -146,3 +146,10 @@ pub const RECOUNT_TIME_ONE_IN: u32 = 50;
 // A frame holds the largest AppendEntries message, or the cluster's whole state.
 const _: () = assert!(APPEND_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
 const _: () = assert!(CLUSTER_STATE_BYTES_MAX + (1 << 20) <= PEER_FRAME_BYTES_MAX);
+
+/// Frames of one peer's stream that may wait for their group. At the limit, reading from the
+/// connection pauses.
+pub const STREAM_FRAMES_MAX: usize = 64;
+
+/// Payload of one resync page, in bytes. It must fit one frame together with its records.
+pub const RESYNC_PAGE_BYTES_MAX: usize = 1 << 20;

@@ -51,8 +51,8 @@ pub trait NodeServices: 'static {
         ask: SpaceRequest,
     ) -> LocalBoxFuture<'static, Reservation>;
 
-    /// Whether the cluster has given up that replica. It stays a voter until it has a successor.
-    fn is_given_up(&self, node: NodeId, replica: ReplicaId) -> bool;
+    /// Whether the cluster has abandoned that replica. It stays a voter until it has a successor.
+    fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool;
 
     /// Whether a member's pool is so nearly full that writes must count the live data they add.
     fn is_scarce(&self, members: &[NodeId]) -> bool;

@@ -189,7 +189,7 @@ impl VolumeGroup {
         let counts = |id: &u64, node| {
             members.get_joint_config().iter().any(|voters| voters.contains(id))
                 && !group.acks().awaits_resync(ReplicaId(*id), term)
-                && !self.inner.services.is_given_up(node, ReplicaId(*id))
+                && !self.inner.services.is_abandoned(node, ReplicaId(*id))
         };
         let nodes = members.nodes().map(|(id, member)| (id, member.node));
         nodes.filter(|&(id, node)| counts(id, node)).map(|(_, node)| node).collect()

@@ -29,10 +29,8 @@ pub use provisioning::Provisioning;
 use service::Service;
 
 use crate::gate::Gate;
-use crate::limits::{ADMIN_REQUEST_BYTES_MAX, SILENCE_SECONDS_MAX};
+use crate::limits::{ADMIN_REQUEST_BYTES_MAX, ADMIN_REQUESTS_MAX, SILENCE_SECONDS_MAX};
 
-/// Requests of one connection that are worked on at a time.
-const REQUESTS_MAX: usize = 32;
 /// The request timeout: longer than any of the node's own timeouts.
 const REQUEST_MAX: Duration = Duration::from_secs(45);
 /// The resolution of "since when" times. Each poll asks all nodes about all their replicas.
@@ -56,7 +54,7 @@ pub async fn serve(gate: Gate, access: Access) {
         Some((Ok::<_, Infallible>(gate.accept().await), gate))
     });
     let served = tonic::transport::Server::builder()
-        .concurrency_limit_per_connection(REQUESTS_MAX)
+        .concurrency_limit_per_connection(ADMIN_REQUESTS_MAX)
         .timeout(REQUEST_MAX)
         .http2_keepalive_interval(Some(Duration::from_secs(SILENCE_SECONDS_MAX / 3)))
         .add_service(errors::Brief(service))

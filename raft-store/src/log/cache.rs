@@ -7,6 +7,8 @@ use ballast_block::Payload;
 use ballast_block::geometry::BLOCK_SIZE;
 use ballast_extent_map::Place;
 
+use crate::limits::CACHE_REFUSALS_MAX;
+
 /// A place in one use of its segment. Its bytes never change, so no entry is ever stale.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct PayloadKey {
@@ -28,9 +30,6 @@ pub(crate) struct PayloadCache {
     /// Bytes offered so far.
     offered: u64,
 }
-
-/// Most refusals remembered: a megabyte.
-const REFUSED_MAX: usize = 1 << 16;
 
 impl PayloadCache {
     /// An empty cache of at most `limit` bytes.
@@ -79,7 +78,7 @@ impl PayloadCache {
         self.offered += charge as u64;
         if self.bytes + charge > self.limit {
             self.refused
-                .resize((self.limit / BLOCK_SIZE).clamp(1, REFUSED_MAX), Default::default());
+                .resize((self.limit / BLOCK_SIZE).clamp(1, CACHE_REFUSALS_MAX), Default::default());
             let hash = key.place.0.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32;
             let slot = hash as usize % self.refused.len();
             let (place, then) =

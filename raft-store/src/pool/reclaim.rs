@@ -8,8 +8,8 @@
 //!
 //! The pool goes on meanwhile. What is appended later is not among the noted blocks. Those can pass
 //! only from a log or a repair into a map, and from a resync's map into the replica's, so they are
-//! struck off in that order. A map that is given up frees its blocks itself, and the pass waits for
-//! that: a second free could hit reused space (hazard **segment-reuse**).
+//! struck off in that order. A map that is abandoned frees its blocks itself, and the pass waits
+//! for that: a second free could hit reused space (hazard **segment-reuse**).
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -166,7 +166,7 @@ async fn strike_off_maps(replica: &ReplicaInner, unheld: &mut LiveSet) -> bool {
     strike_off(&map, is_usable, |error| replica.note_map_damage(error), unheld).await
 }
 
-/// `note_damage` gives up the page that can't be read, or the whole map.
+/// `note_damage` abandons the page that can't be read, or the whole map.
 async fn strike_off(
     map: &Map,
     is_usable: impl Fn() -> bool,

@@ -1,6 +1,6 @@
 //! Blocks of which a replica's extent map has lost versions.
 //!
-//! When a page is unreadable even on retry, the map gives up that page and nothing else (guarantee
+//! When a page is unreadable even on retry, the map abandons that page and nothing else (guarantee
 //! **recoverable**). Log and vote are intact, so the replica votes and acknowledges as before. A
 //! lost block can't be read until it is written again, or a resync in place ([`ResyncBase::Lost`])
 //! has restored it from a peer. The payload that only the page knew of has leaked
@@ -113,7 +113,7 @@ impl Replica {
 }
 
 impl ReplicaInner {
-    /// Handles an error of the replica's own map: gives up the page, and notes what is lost with
+    /// Handles an error of the replica's own map: abandons the page, and notes what is lost with
     /// it.
     pub(crate) fn note_map_damage(&self, error: &MapError) {
         let (MapError::DamagedPage { what, at, .. } | MapError::ReadPage { what, at, .. }) = *error
@@ -149,7 +149,7 @@ impl ReplicaInner {
         }
     }
 
-    /// Gives up a resync that the replica has installed, or may have. Any block may then lack
+    /// Abandons a resync that the replica has installed, or may have. Any block may then lack
     /// versions. Those that the map has stay.
     pub(crate) fn lose_resync(&self) {
         if let Some(resync) = self.resync.end() {

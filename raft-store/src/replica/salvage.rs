@@ -52,7 +52,7 @@ impl Replica {
         loop {
             match self.salvage_known(at, range).await {
                 Ok(parts) => return parts,
-                // Each round gives up one page.
+                // Each round abandons one page.
                 Err(error) if self.inner.alive().is_ok() => self.inner.note_map_damage(&error),
                 Err(error) => return vec![Salvaged::lost(range.count, &error.to_string())],
             }

@@ -52,14 +52,16 @@ pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> boo
     lost.is_lost().await
 }
 
-/// The other replicas that are not given up; `None` if they can't be asked. This node's log and its
-/// copy of the cluster's state may each be old, so both count.
+/// The other replicas that are not abandoned; `None` if they can't be asked. This node's log and
+/// its copy of the cluster's state may each be old, so both count.
 fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeId, ReplicaId)>> {
     let mut all = BTreeSet::from_iter(groups.other_members(&groups.group(group_id)?));
     let state = groups.cluster.state();
     state.volume_of_group(group_id).filter(|_| state.level().has(Feature::LostPages))?;
     all.extend(state.replicas_of(group_id).map(|it| (it.node, it.id)));
-    all.retain(|&(node, id)| node != groups.config.node && !groups.is_given_up(group_id, node, id));
+    all.retain(|&(node, id)| {
+        node != groups.config.node && !groups.is_abandoned(group_id, node, id)
+    });
     Some(all)
 }
 

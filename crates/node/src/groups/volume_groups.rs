@@ -35,8 +35,10 @@ impl NodeServices for Services {
         Box::pin(async move { space.wait(claim, members).await })
     }
 
-    fn is_given_up(&self, node: NodeId, replica: ReplicaId) -> bool {
-        self.groups.upgrade().is_some_and(|groups| groups.is_given_up(self.group_id, node, replica))
+    fn is_abandoned(&self, node: NodeId, replica: ReplicaId) -> bool {
+        self.groups
+            .upgrade()
+            .is_some_and(|groups| groups.is_abandoned(self.group_id, node, replica))
     }
 
     fn is_scarce(&self, members: &[NodeId]) -> bool {
@@ -83,7 +85,7 @@ async fn feed_agendas(groups: Weak<Groups>, id: GroupId, mut controlled: watch::
 impl Groups {
     /// Whether a volume's replica is lost or replaced, as far as this node knows. A replica that
     /// the cluster does not know may also be one that a recovery has left without a record.
-    pub(super) fn is_given_up(&self, group_id: GroupId, node: NodeId, id: ReplicaId) -> bool {
+    pub(super) fn is_abandoned(&self, group_id: GroupId, node: NodeId, id: ReplicaId) -> bool {
         let state = self.cluster.state();
         match state.replica(id) {
             Some(known) => known.state == ReplicaState::Lost,

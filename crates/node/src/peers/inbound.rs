@@ -16,11 +16,8 @@ use super::connection::{Connection, PeerError, encode_failure};
 use super::identity::{Identity, Refusal, address_in};
 use super::links::{HANDSHAKE_MAX, Handler, Links, PING_INTERVAL, SILENCE_MAX};
 use super::wire::{Frame, FrameReader, Kind};
+use crate::limits::STREAM_FRAMES_MAX;
 use crate::shards::{HandOver, HandOverError};
-
-/// Most frames of one stream that may wait for the group. At the limit, reading from the connection
-/// pauses.
-const STREAM_FRAMES_MAX: usize = 64;
 
 /// Serves a connection that was accepted: here, or on the shard that it is for.
 pub(super) async fn accept_one(

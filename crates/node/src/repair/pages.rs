@@ -14,12 +14,10 @@ use super::messages::ResyncPageAskV1;
 use super::progress::{self, Given};
 use crate::counter;
 use crate::groups::NoCopy;
+use crate::limits::RESYNC_PAGE_BYTES_MAX;
 use crate::peers::calls::refused;
 use crate::peers::connection::PeerError;
 use crate::peers::wire::Frame;
-
-/// Payload of one resync page, in bytes. It must fit one frame together with its records.
-const PAGE_BYTES_MAX: usize = 1 << 20;
 
 /// Most attempts to repair the blocks of one page. Damage may recur, or a block may have been
 /// overwritten, so that no peer has the old version; the next pin no longer includes it.
@@ -61,7 +59,7 @@ impl Repair {
         ask: ResyncPageAskV1,
     ) -> Result<DiffPage, ReadError> {
         let (replica, since, from) = (pin.replica(), Sequence(ask.since), ask.from());
-        let page_max = self.env.knob(Knob::ResyncPageBytes, PAGE_BYTES_MAX);
+        let page_max = self.env.knob(Knob::ResyncPageBytes, RESYNC_PAGE_BYTES_MAX);
         if ask.holes {
             return replica.diff_holes(pin, since, from, page_max).await;
         }
