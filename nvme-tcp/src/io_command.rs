@@ -2,6 +2,7 @@
 //!
 //! Knows no volume's size: its leader refuses what lies beyond the end. Write path, step 2.
 
+use ballast_block::buffer::BufferPool;
 use ballast_block::geometry::{BLOCK_SIZE, BLOCK_SIZE_U64};
 use ballast_block::limits::{TRANSFER_BYTES_MAX, VOLUME_BYTES_MAX};
 use ballast_block::{ByteRange, IoCommand};
@@ -21,7 +22,7 @@ const MAY_DEALLOCATE: u32 = 1 << 25;
 
 /// What a valid command needs.
 pub(crate) enum Action {
-    /// To be run. Its reply will hold so many bytes.
+    /// To be run. The buffer of its reply will take so many bytes.
     Run(IoCommand, usize),
     /// Its data.
     Receive(Incoming),
@@ -74,7 +75,10 @@ pub(crate) fn check(command: &Command, in_capsule: usize) -> Result<Action, Stat
         io::READ if command.sgl_type() != sgl::TRANSPORT => Err(Status::INVALID_SGL),
         io::READ => {
             let range = transferred(command, range()?)?;
-            Ok(Action::Run(IoCommand::Read { range }, command.data_length()))
+            Ok(Action::Run(
+                IoCommand::Read { range },
+                BufferPool::capacity_of(command.data_length()),
+            ))
         }
         io::WRITE_ZEROES => {
             let may_unmap = command.dword(12) & MAY_DEALLOCATE != 0;

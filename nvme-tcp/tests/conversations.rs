@@ -260,3 +260,22 @@ fn a_half_done_transfer_never_waits_for_shared_memory() {
     pair.host.output.extend_from_slice(&second_half);
     assert_eq!(pair.settle().unwrap().len(), 3);
 }
+
+#[test]
+fn reads_and_writes_are_charged_whole_buffers() {
+    for request in [Request::read(0, 33), Request::write(0, pattern(1, 33))] {
+        let memory = RequestMemory::new(32 << 20);
+        let mut pair = Pair::io(Habits { in_capsule_max: 0, ..Habits::default() });
+        pair.target.session.share(memory.clone());
+        pair.host.submit(request);
+        while pair.target.done.is_empty() {
+            pair.host.input.extend_from_slice(&pair.target.sent());
+            assert_eq!(pair.host.next_completion(), Ok(None));
+            let output = pair.host.output.split();
+            let mut input = &output[..];
+            while pair.target.receive(&mut input, usize::MAX) {}
+        }
+        // A buffer of 256 KiB, less the connection's own allowance.
+        assert_eq!(memory.used(), 128 << 10);
+    }
+}

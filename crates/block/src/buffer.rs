@@ -12,7 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use bytes::Bytes;
 
 use crate::geometry::BLOCK_SIZE;
-use crate::limits::{BUFFER_POOL_BYTES_MAX, BUFFER_SIZE_CLASSES, BUFFER_SLAB_BYTES};
+use crate::limits::{BUFFER_SIZE_CLASSES, BUFFER_SLAB_BYTES};
 
 /// Owned memory, block-aligned, a whole number of blocks in capacity, `len` bytes in use.
 pub struct AlignedBuf {
@@ -164,13 +164,12 @@ pub fn is_block_aligned(bytes: &[u8]) -> bool {
     bytes.as_ptr().addr().is_multiple_of(BLOCK_SIZE) && bytes.len().is_multiple_of(BLOCK_SIZE)
 }
 
-/// Idle memory of one size class, in bytes.
-const SHELF_BYTES: usize = BUFFER_POOL_BYTES_MAX / BUFFER_SIZE_CLASSES.len();
-
 /// The idle buffers of one size.
 struct Shelf {
     size: usize,
     free: Vec<Memory>,
+    /// The number of idle buffers to keep.
+    idle_max: usize,
     /// The number of idle buffers above which slabs are freed.
     trim_above: usize,
     /// Buffers allocated so far.
@@ -178,8 +177,8 @@ struct Shelf {
 }
 
 impl Shelf {
-    fn new(size: usize) -> Self {
-        Self { size, free: Vec::new(), trim_above: SHELF_BYTES / size, made: 0 }
+    fn new((size, idle_max): (usize, usize)) -> Self {
+        Self { size, free: Vec::new(), idle_max, trim_above: idle_max, made: 0 }
     }
 
     fn per_slab(&self) -> usize {
@@ -191,7 +190,7 @@ impl Shelf {
             // In the order of their addresses, neighbours go to the disk as one vector.
             self.free.extend(Memory::cut(self.size, self.per_slab()).rev());
             self.made += self.per_slab() as u64;
-            self.trim_above = SHELF_BYTES / self.size;
+            self.trim_above = self.idle_max;
         }
         self.free.pop().expect("just filled")
     }
@@ -206,7 +205,7 @@ impl Shelf {
     /// Frees idle slabs, down to three quarters of the limit. The idle parts of a slab in use stay,
     /// also above the limit: dropping them would free nothing.
     fn trim(&mut self) {
-        let (limit, per_slab) = (SHELF_BYTES / self.size, self.per_slab());
+        let (limit, per_slab) = (self.idle_max, self.per_slab());
         let mut all = std::mem::take(&mut self.free);
         all.sort_unstable_by_key(|memory| Reverse(memory.pointer()));
         let slabs = all.chunk_by(|one, next| Arc::ptr_eq(&one.slab, &next.slab));
@@ -242,7 +241,7 @@ impl Shelves {
 }
 
 /// A pool of buffers in a few sizes; one per shard. Idle memory is bounded by
-/// [`BUFFER_POOL_BYTES_MAX`]; what is in use is bounded by admission.
+/// [`BUFFER_SIZE_CLASSES`]; what is in use is bounded by admission.
 #[derive(Clone)]
 pub struct BufferPool {
     shelves: Arc<Shelves>,
@@ -258,7 +257,7 @@ impl Default for BufferPool {
 impl BufferPool {
     /// Bytes of memory that a buffer of `len` bytes takes.
     pub fn capacity_of(len: usize) -> usize {
-        let class = BUFFER_SIZE_CLASSES.iter().copied().find(|&size| size >= len);
+        let class = BUFFER_SIZE_CLASSES.iter().map(|&(size, _)| size).find(|&size| size >= len);
         class.unwrap_or_else(|| len.next_multiple_of(BLOCK_SIZE))
     }
 
@@ -312,21 +311,22 @@ mod tests {
     #[test]
     fn idle_slabs_are_freed_above_the_limit() {
         let pool = BufferPool::default();
-        let idle = || pool.shelves.lock()[0].free.len() * BLOCK_SIZE;
-        let count = 3 * SHELF_BYTES / BLOCK_SIZE;
+        let idle = || pool.shelves.lock()[0].free.len();
+        let (_, idle_max) = BUFFER_SIZE_CLASSES[0];
+        let count = 3 * idle_max;
         let mut buffers: Vec<_> = (0..count).map(|_| Some(pool.get(BLOCK_SIZE))).collect();
         // Half of each slab first: none can be freed yet, and all of that is used again.
         buffers.iter_mut().step_by(2).for_each(|buffer| *buffer = None);
         buffers.iter_mut().step_by(2).for_each(|buffer| *buffer = Some(pool.get(BLOCK_SIZE)));
         assert_eq!(pool.made(), count as u64);
         drop(buffers);
-        assert!((SHELF_BYTES / 2..=SHELF_BYTES).contains(&idle()), "{}", idle());
+        assert!((idle_max / 2..=idle_max).contains(&idle()), "{}", idle());
     }
 
     #[test]
     fn larger_than_every_class() {
         let pool = BufferPool::default();
-        let largest = BUFFER_SIZE_CLASSES[BUFFER_SIZE_CLASSES.len() - 1];
+        let (largest, _) = BUFFER_SIZE_CLASSES[BUFFER_SIZE_CLASSES.len() - 1];
         assert_eq!(pool.get(largest + 1).len(), largest + 1);
     }
 
@@ -335,6 +335,13 @@ mod tests {
         let pool = BufferPool::default();
         for len in [1, 4096, 4097, 17 << 10, 1 << 20, (1 << 20) + 1, 32 << 20] {
             assert_eq!(pool.get(len).capacity(), BufferPool::capacity_of(len), "{len}");
+        }
+    }
+
+    #[test]
+    fn whole_blocks_fill_more_than_half_of_their_buffer() {
+        for len in (1..=300).map(|blocks| blocks * BLOCK_SIZE) {
+            assert!(BufferPool::capacity_of(len) < 2 * len, "{len}");
         }
     }
 }

@@ -26,13 +26,23 @@ pub const VOLUME_BYTES_MIN: u64 = 1 << 20;
 /// Largest volume, in bytes: 64 TiB. Block numbers of a volume fit 34 bits, ranges of 1 MiB 26.
 pub const VOLUME_BYTES_MAX: u64 = 64 << 40;
 
-/// Sizes of pooled buffers in bytes: one block, small writes, frames, the largest entry.
-pub const BUFFER_SIZE_CLASSES: [usize; 4] = [4 << 10, 16 << 10, 128 << 10, 1 << 20];
-
-/// Idle memory kept by one buffer pool, in bytes, all size classes together: covers the in-flight
-/// writes of a busy shard, small against the map cache. The idle parts of a slab that is in use
-/// stay on top of that, so a class never holds more than was once in use at the same time.
-pub const BUFFER_POOL_BYTES_MAX: usize = 64 << 20;
+/// The sizes of pooled buffers in bytes, each with the number of idle ones that a pool keeps.
+///
+/// Sizes double up to the largest entry, so that a buffer is more than half used: a read takes one
+/// for each run of blocks, and is admitted before its runs are known. The idle ones, 96 MiB in all,
+/// cover the writes in flight on a busy shard. The idle parts of a slab that is in use stay on top
+/// of that, so a class never holds more than was once in use at the same time.
+pub const BUFFER_SIZE_CLASSES: [(usize, usize); 9] = [
+    (4 << 10, 4096),
+    (8 << 10, 1024),
+    (16 << 10, 1024),
+    (32 << 10, 128),
+    (64 << 10, 128),
+    (128 << 10, 128),
+    (256 << 10, 16),
+    (512 << 10, 16),
+    (1 << 20, 16),
+];
 
 /// Smaller pooled buffers are cut from allocations of this many bytes. Allocated singly, each would
 /// cost page faults on a host's request, and waste up to a block for its alignment.

@@ -5,7 +5,7 @@
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::limits::NBD_REQUEST_BYTES_MAX;
-use ballast_block::{ByteRange, IoCommand};
+use ballast_block::{BLOCK_SIZE, ByteRange, IoCommand};
 use thiserror::Error;
 
 use crate::reply::{ReadRequest, StatusRequest};
@@ -95,11 +95,21 @@ impl Refusal {
 impl Action {
     /// Bytes of memory that the action holds until its reply is sent, rounded up to whole buffers.
     pub(crate) fn memory_cost(&self) -> usize {
-        let range = match self {
-            Action::Submit(IoCommand::Read { range }, _) | Action::Write(range, _) => range,
-            Action::Submit(..) | Action::Answer(_) | Action::Disconnect => return 0,
+        let blocks = |range: &ByteRange| {
+            BufferPool::capacity_of(range.covering_blocks().count as usize * BLOCK_SIZE)
         };
-        BufferPool::capacity_of(usize::try_from(range.length).expect("within the request limit"))
+        let cost = match self {
+            Action::Submit(IoCommand::Read { range }, _) => blocks(range),
+            Action::Write(range, _) if range.is_block_aligned() => blocks(range),
+            // The leader merges partial blocks in a second buffer.
+            Action::Write(range, _) => {
+                let length = usize::try_from(range.length).expect("within the request limit");
+                BufferPool::capacity_of(length) + blocks(range)
+            }
+            Action::Submit(..) | Action::Answer(_) | Action::Disconnect => 0,
+        };
+        // The smallest budget holds no more.
+        cost.min(NBD_REQUEST_BYTES_MAX)
     }
 }
 
@@ -303,5 +313,19 @@ mod tests {
             let empty = check(&request(command, 0, 0, 0), &EXPORT);
             assert!(matches!(empty, Ok(Action::Answer(_))), "{command}");
         }
+    }
+
+    #[test]
+    fn a_request_costs_the_buffers_of_its_blocks_and_of_their_merge() {
+        let export = Negotiated { size: 1 << 40, ..EXPORT };
+        let kib = |command, offset, kib: u32| {
+            check(&request(command, 0, offset, kib << 10), &export).unwrap().memory_cost() >> 10
+        };
+        for command in [command::READ, command::WRITE] {
+            assert_eq!([4, 20, 128].map(|length| kib(command, 4096, length)), [4, 32, 128]);
+            assert_eq!(kib(command, 512, 32 << 10), 32 << 10);
+        }
+        assert_eq!(kib(command::READ, 512, 128), 256);
+        assert_eq!(kib(command::WRITE, 512, 128), 128 + 256);
     }
 }

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::{Child, Command, Stdio};
 
 use ballast_e2e::cluster::{Cluster, MIB, Options};
-use ballast_e2e::process::{resident_bytes, run};
+use ballast_e2e::process::{peak_resident_bytes, resident_bytes, run};
 use ballast_e2e::wait;
 
 /// The minimum for a node with one pool: one request of the maximum size.
@@ -66,20 +66,37 @@ fn many_deep_queues_stay_within_the_memory_for_requests() {
     });
 }
 
-/// These sizes leave most of a pooled buffer unused. docs/internals/memory.md gives the log cache
-/// and the idle buffers 64 MiB each.
+/// These sizes leave nearly half of a pooled buffer unused, and fill the log cache: the budget in
+/// docs/internals/memory.md gives it 64 MiB.
 #[test]
 fn writes_of_awkward_sizes_stay_within_the_budget_of_the_log_cache() {
-    let cluster =
-        Cluster::with("memory-sizes", &Options { nodes: 1, ..Options::volume(128) }.large_pools());
-    let (uri, pid) = (format!("--uri={}", cluster.uri(1)), cluster.node(1).pid);
-    let before = resident_bytes(pid);
-    for (size, all) in [("--bs=132k", "--size=40m"), ("--bs=20k", "--size=24m")] {
+    for (size, all) in [("--bs=132k", "--size=66m"), ("--bs=20k", "--size=60m")] {
+        let cluster = Cluster::with(
+            "memory-sizes",
+            &Options { nodes: 1, ..Options::volume(128) }.large_pools(),
+        );
+        let (uri, pid) = (format!("--uri={}", cluster.uri(1)), cluster.node(1).pid);
+        let before = resident_bytes(pid);
         run(
             "fio",
             &["--ioengine=nbd", "--name=awkward", "--rw=write", "--iodepth=4", size, all, &uri],
         );
         let grown = resident_bytes(pid).saturating_sub(before);
-        assert!(grown < 128 * MIB, "{size}: memory grew by {} MiB", grown / MIB);
+        assert!(grown < 100 * MIB, "{size}: memory grew by {} MiB", grown / MIB);
     }
+}
+
+/// As from a partition that begins at an odd sector. The leader merges each write in a second
+/// buffer, and all 256 can be in flight at once.
+#[test]
+fn a_deep_queue_of_unaligned_writes_stays_within_the_budget() {
+    let one = Options { nodes: 1, ..Options::volume(128) }.large_pools();
+    let cluster = Cluster::with("memory-unaligned", &one);
+    let (uri, pid) = (format!("--uri={}", cluster.uri(1)), cluster.node(1).pid);
+    let before = resident_bytes(pid);
+    let load = ["--rw=randwrite", "--iodepth=256", "--bs=128k", "--offset=512", "--size=120m"];
+    run("fio", &[&["--ioengine=nbd", "--name=unaligned", &uri], &load[..]].concat());
+    let grown = peak_resident_bytes(pid).saturating_sub(before);
+    // A connection's requests and the log cache have 64 MiB each, and two sizes of idle buffers 20.
+    assert!(grown < 160 * MIB, "memory grew by {} MiB", grown / MIB);
 }

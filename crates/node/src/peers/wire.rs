@@ -362,4 +362,17 @@ mod tests {
         next(&mut reader);
         assert!(reader.into_inner().is_ok());
     }
+
+    #[test]
+    fn a_queue_counts_whole_buffers_until_they_are_sent() {
+        let payload = vec![BufferPool::default().get(132 << 10).freeze()];
+        let frame = Frame { payload, ..Frame::plain(Kind::Hello, 7, Bytes::new()) };
+        let (mut queue, wire_bytes) = (OutQueue::default(), frame.wire_bytes());
+        queue.push(frame);
+        assert_eq!(queue.bytes(), HEADER_BYTES + (256 << 10));
+        queue.advance(wire_bytes - 1);
+        assert_eq!(queue.bytes(), 256 << 10);
+        queue.advance(1);
+        assert_eq!(queue.bytes(), 0);
+    }
 }
