@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
-use ballast_node::cluster::{SnapshotPhase, Volume};
+use ballast_node::cluster::{SnapshotPhase, Volume, VolumePhase};
 
 use super::reason;
 use super::volumes::rests_on_damaged_map;
@@ -53,7 +53,9 @@ pub fn notes(status_report: &StatusReport, notes: &mut Vec<api::HealthReason>) {
         let Some((_, base)) = clone.base().and_then(|base| state.snapshot(base.snapshot)) else {
             continue;
         };
-        let is_tight = || state.check_fills(clone.id, &[]).is_err();
+        // The check also refuses a clone that is still being created.
+        let is_tight =
+            || clone.phase == VolumePhase::Ready && state.check_fills(clone.id, &[]).is_err();
         if base.is_listed() || base.clones > 1 || !is_tight() {
             continue;
         }
@@ -142,10 +144,10 @@ fn bases(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 #[cfg(test)]
 mod tests {
-    use ballast_block::{NodeId, Sequence, ShardId, SnapshotId, VolumeId};
+    use ballast_block::{NodeId, PoolId, Sequence, ShardId, SnapshotId, VolumeId};
     use ballast_node::cluster::{
-        CloneVolume, ClusterState, Command, CutReport, Reply, RollbackVolume, SnapshotContent,
-        SnapshotsApplied, Source,
+        CloneVolume, ClusterState, Command, CutReport, PoolSpace, PoolState, Reply, RollbackVolume,
+        SnapshotContent, SnapshotsApplied, Source,
     };
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1, RewriteReportV1};
 
@@ -183,6 +185,26 @@ mod tests {
         };
         state.apply(Command::SnapshotsApplied(taken.clone()));
         (state, taken)
+    }
+
+    /// Also returns the source and the clone.
+    fn with_a_clone() -> (ClusterState, VolumeId, Volume) {
+        let (mut state, taken) = with_a_ready_snapshot();
+        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
+        let Reply::Volume(clone) = state.apply(Command::CloneVolume(CloneVolume {
+            volume: VolumeId::from_bytes([9; 16]),
+            name: "clone".to_owned(),
+            source: Source::Snapshot(snapshot),
+            random: SnapshotId::from_bytes([9; 16]),
+            size_bytes: None,
+            replicas: None,
+            created_at_ms: 0,
+            preferred: Vec::new(),
+            absent: Vec::new(),
+        })) else {
+            panic!("not a volume")
+        };
+        (state, volume, Volume::clone(&clone))
     }
 
     #[test]
@@ -252,21 +274,7 @@ mod tests {
 
     #[test]
     fn a_deleted_source_is_not_counted_and_its_troubles_are_told() {
-        let (mut state, taken) = with_a_ready_snapshot();
-        let (volume, snapshot) = (taken.volume, taken.cuts[0].snapshot);
-        let Reply::Volume(clone) = state.apply(Command::CloneVolume(CloneVolume {
-            volume: VolumeId::from_bytes([9; 16]),
-            name: "clone".to_owned(),
-            source: Source::Snapshot(snapshot),
-            random: SnapshotId::from_bytes([9; 16]),
-            size_bytes: None,
-            replicas: None,
-            created_at_ms: 0,
-            preferred: Vec::new(),
-            absent: Vec::new(),
-        })) else {
-            panic!("not a volume")
-        };
+        let (mut state, volume, clone) = with_a_clone();
         state.apply(Command::DeleteVolume { volume });
         let counts = status(&status_report(state.clone())).counts.unwrap();
         assert_eq!((counts.volumes, counts.snapshots, counts.promised_bytes), (1, 1, 1 << 20));
@@ -275,12 +283,53 @@ mod tests {
         let report =
             ReplicaReportV1 { group_id, replica, base_missing: true, ..Default::default() };
         let report = NodeReportV1 { replicas: vec![report], ..Default::default() };
-        assert_eq!(
-            said(&state, report.clone(), "base-missing").unwrap().object,
-            volume.to_string()
-        );
+        let missing = said(&state, report.clone(), "base-missing").unwrap();
+        assert_eq!(missing.object, volume.to_string());
+        assert!(missing.message.contains("v-000 (deleted, "), "{}", missing.message);
         let gone = said(&state, report, "volume-unavailable").unwrap();
         assert_eq!(gone.object, volume.to_string());
         assert!(gone.message.contains("is deleted, and stays for"), "{}", gone.message);
+    }
+
+    #[test]
+    fn a_clone_of_a_damaged_map_is_not_promised_a_rebuild() {
+        let (state, source, clone) = with_a_clone();
+        let of = |volume: &Volume| ReplicaReportV1 {
+            group_id: volume.group_id.0,
+            replica: volume.replicas[0].0,
+            role: "leader".to_owned(),
+            ..Default::default()
+        };
+        let replicas = vec![
+            ReplicaReportV1 { map_lost: true, ..of(state.volume(source).unwrap()) },
+            ReplicaReportV1 { base_missing: true, ..of(&clone) },
+        ];
+        let report = NodeReportV1 { replicas, ..Default::default() };
+        assert_eq!(said(&state, report.clone(), "base-missing"), None);
+        let damaged = said(&state, report, "map-damaged").unwrap().message;
+        assert!(damaged.contains("no other copy"), "{damaged}");
+    }
+
+    #[test]
+    fn a_clone_that_keeps_a_deleted_snapshot_on_a_tight_pool_is_named() {
+        let (mut state, _, clone) = with_a_clone();
+        let note_at = |state: &mut ClusterState, used_bytes| {
+            let pool = PoolId::from_bytes([1; 16]);
+            let space = PoolSpace { capacity_bytes: 100 << 20, used_bytes };
+            state.apply(Command::ReportPool { pool, space, state: PoolState::Ok });
+            let notes = status(&status_report(state.clone())).notes;
+            notes.into_iter().find(|note| note.code == "source-kept")
+        };
+        let mut creating = state.clone();
+        state.apply(Command::ReplicaReady { replica: clone.replicas[0] });
+        state.apply(Command::GroupFormed { group_id: clone.group_id });
+        assert_eq!(note_at(&mut state, 90 << 20), None, "the snapshot is still listed");
+        let snapshot = clone.base().unwrap().snapshot;
+        state.apply(Command::DeleteSnapshot { snapshot, force: false });
+        creating.apply(Command::DeleteSnapshot { snapshot, force: false });
+        assert_eq!(note_at(&mut creating, 10 << 20), None);
+        assert_eq!(note_at(&mut state, 10 << 20), None);
+        let note = note_at(&mut state, 90 << 20).unwrap();
+        assert!(note.message.contains("`ballastctl volume flatten clone`"), "{}", note.message);
     }
 }
