@@ -15,7 +15,7 @@ use tokio::sync::watch;
 use crate::shard::{Condition, Shard};
 
 /// How soon `status` shows that a disk has grown.
-const LOOK_INTERVAL: Duration = Duration::from_secs(10);
+const POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// What a pool lies on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -103,7 +103,7 @@ pub async fn watch(shard: Shard, path: std::path::PathBuf) {
         }
         let is_in_memory = medium == Medium::Memory;
         while tell.send(DiskNow { bytes: size(&path), is_in_memory }).is_ok() {
-            std::thread::sleep(LOOK_INTERVAL);
+            std::thread::sleep(POLL_INTERVAL);
         }
     });
     while told.changed().await.is_ok() {
@@ -111,5 +111,17 @@ pub async fn watch(shard: Shard, path: std::path::PathBuf) {
         if shard.ask(async move |node| node.admin().note_disk(disk)).await.is_err() {
             return;
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_file_system_other_than_ext4_and_xfs_gets_a_warning() {
+        assert_eq!(Medium::of_file_system(0xef53).warning(), None);
+        let warning = Medium::of(Path::new("/proc/pool")).warning().unwrap();
+        assert!(warning.contains("other than ext4 and XFS"), "{warning}");
     }
 }

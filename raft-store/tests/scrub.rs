@@ -98,3 +98,19 @@ fn a_scrub_yields_to_host_io_for_a_limited_time() {
         }
     });
 }
+
+/// The peers no longer have such a version, so a scrub must not call it lost.
+#[test]
+fn damage_in_a_version_that_was_overwritten_since_is_over() {
+    run(async {
+        let (env, _pool, machine) = unread(1).await;
+        let place = place_of(&env, 2);
+        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
+        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
+        assert!(machine.replica.is_still_damaged(damaged).await);
+        let anew = write(1, 102, blocks(1, 9));
+        append(&machine.replica, vec![anew.clone()]).await.unwrap();
+        machine.apply_one(anew);
+        assert!(!machine.replica.is_still_damaged(damaged).await);
+    });
+}

@@ -94,6 +94,17 @@ fn status_reports_the_cause_and_start_of_an_outage() {
 mod long {
     use super::*;
 
+    /// For a pool whose replica of `db` is half built.
+    fn assert_export_is_in_doubt(pool: &str) {
+        let file = std::fs::File::open(pool).expect("the pool file is there");
+        until_true("the pool is free", 20, || file.try_lock().is_ok());
+        drop(file);
+        let program = ballast_e2e::scratch::program("ballast-inspect").display().to_string();
+        let done = output(&program, &["export", pool, "db", &format!("{pool}.raw")]);
+        assert_eq!(done.status.code(), Some(3), "{done:?}");
+        assert_has(&String::from_utf8_lossy(&done.stdout), &["DOUBT", "still being built"]);
+    }
+
     #[test]
     fn status_leads_through_the_replacement_of_a_disk() {
         let mut plain = Plain::running("rebuild", 3);
@@ -109,7 +120,10 @@ mod long {
         assert_has(&status, &["node host-3 runs", "ballastctl pool replace"]);
         plain.kill(3);
         plain.wait_status(1, "Health:      degraded");
-        let number = plain.json(1, "pool replace --node host-3 --yes")["replacement"].to_string();
+        let replaced = plain.json(1, "pool replace --node host-3 --yes");
+        let number = replaced["replacement"].to_string();
+        let least = replaced["least_bytes"].as_u64().expect("the least size of the new disk");
+        assert!((64 << 20..384 << 20).contains(&least), "{least} bytes for 32 MiB");
         assert_has(&plain.wait_status(1, &format!("--replacement {number}")), &["pool-lost"]);
         for other in [1, 2] {
             let slow = slow_link::from(&format!("127.0.0.1:{}", plain.ports(other).peer), 3 << 20);
@@ -133,6 +147,9 @@ mod long {
         assert!(new.is_some_and(|it| it["lag_bytes"] == it["rebuild"]["left_bytes"]), "{replicas}");
         let pages = plain.page(1, "/metrics").1 + &plain.page(2, "/metrics").1;
         assert_has(&pages, &["ballast_rebuild_left_bytes{volume=\"db\",peer=\"host-3\""]);
+        plain.kill(3);
+        assert_export_is_in_doubt(&plain.scratch.file("pool-3"));
+        plain.start(3);
         plain.wait_well(1, 3);
         assert_eq!(plain.json(1, "node show host-3")["node"]["pools"], 1);
     }
@@ -209,5 +226,37 @@ mod long {
         assert_has(&refusal(), &["TYPE=ext4", "LABEL=photos", "--overwrite-foreign"]);
         std::fs::write(plain.file(1), b"node = 1\n# Gr\xf6\xdfe\n").expect("it can be written");
         assert_has(&refusal(), &["in line 2: save it as UTF-8"]);
+    }
+
+    /// Detaches the loop device when dropped.
+    struct LoopDevice(String);
+
+    impl Drop for LoopDevice {
+        fn drop(&mut self) {
+            // The flag would outlast the detachment.
+            output("blockdev", &["--setrw", &self.0]);
+            output("losetup", &["--detach", &self.0]);
+        }
+    }
+
+    #[test]
+    fn a_device_that_is_read_only_or_used_by_its_node_is_refused_as_that() {
+        let mut plain = Plain::described("device", 1);
+        let file = plain.scratch.file("pool-1");
+        plain.format(1, &[]);
+        let device = LoopDevice(run("losetup", &["--find", "--show", &file]).trim().to_owned());
+        plain.edit(1, "\"pool-1\"", &format!("\"{}\"", device.0));
+        let config = plain.file(1);
+        let refusal = |command| {
+            let refused = output("timeout", &["60", &ballastd(), command, "--config", &config]);
+            String::from_utf8_lossy(&[refused.stdout, refused.stderr].concat()).into_owned()
+        };
+        run("blockdev", &["--setro", &device.0]);
+        assert_has(&refusal("run"), &["is read-only", "blockdev --setrw"]);
+        run("blockdev", &["--setrw", &device.0]);
+        plain.start(1);
+        plain.wait_well(1, 1);
+        assert_has(&refusal("recover"), &["in use by a running ballastd"]);
+        plain.stop(1);
     }
 }

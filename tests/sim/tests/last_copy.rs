@@ -2,13 +2,18 @@
 
 use std::path::Path;
 
-use ballast_block::{BlockRange, NodeId};
+use ballast_block::{BlockRange, ClusterId, GroupId, NodeId, ReplicaId, VolumeId};
+use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::RollbackAsk;
+use ballast_raft_store::format::PoolGeometry;
+use ballast_raft_store::pool::{FormatOptions, Pool, PoolExpectation, ReplicaDescriptor};
 use ballast_sim::ballast::{Exports, POOL, PageKind, Sizes, agree, pages_of, shows_no_less};
-use ballast_sim::machine::Crash;
+use ballast_sim::machine::{Crash, MachineOptions};
 use ballast_sim::oracle::Outcome;
 use ballast_sim::scene::{Scene, ScriptHost, fails, play};
+use ballast_sim::world::run;
+use ballast_volume::offline::replay_log;
 
 use crate::away::{purge_logs, replace_disk};
 use crate::snapshots::{sizes, write_blocks};
@@ -376,4 +381,37 @@ fn the_collector_spares_what_only_the_log_holds() {
     play(0, sizes(), None, blocks_are_collected_beside_a_write);
     let bug = PlantedBug::CollectorSkipsLog;
     fails(sizes(), bug, "blocks in use were freed", blocks_are_collected_beside_a_write);
+}
+
+/// As after damage to the header of its first entry, or a kill just after a pool was replaced.
+#[test]
+fn the_export_of_a_replica_without_entries_is_missing_and_not_zeroes() {
+    run(1, |world| async move {
+        world.add_machine(N1, MachineOptions::default());
+        let machine = world.machine(N1).unwrap();
+        machine.start(|env| async move {
+            let (env, path) = (Env::boxed(env), Path::new(POOL));
+            let (cluster, create) = (ClusterId::default(), Some(PoolGeometry::BYTES_MIN));
+            let options = FormatOptions { cluster, node: N1, create, overwrite_foreign: false };
+            Pool::format(&env, path, options).await.unwrap();
+            let expected = PoolExpectation { cluster, node: N1, pool: None };
+            let (pool, _) = Pool::open(env, path, expected).await.unwrap();
+            let descriptor = ReplicaDescriptor {
+                replica: ReplicaId(7),
+                group_id: GroupId(7),
+                volume: VolumeId::default(),
+                // A `FoundingV1`: the name "db", and a size of 1 MiB.
+                bytes: b"\x0a\x02db\x10\x80\x80\x40"[..].into(),
+                base: None,
+            };
+            let replica = pool.create_replica(descriptor).await.unwrap();
+            let volume = replay_log(&replica).await.unwrap();
+            let parts = volume.salvage(&replica, None, page(0)).await;
+            assert_eq!((parts.len(), parts[0].count), (1, 256));
+            assert!(parts[0].content.is_none() && parts[0].problem.is_some());
+        });
+        while !machine.has_exited() {
+            world.sleep_ms(1).await;
+        }
+    });
 }

@@ -292,3 +292,15 @@ fn help_has_examples() {
     assert!(help.contains("ballastctl volume create db --size 100GiB"), "{help}");
     assert!(help.contains("BALLAST_ENDPOINT"), "{help}");
 }
+
+#[test]
+fn an_empty_endpoint_variable_counts_as_unset() {
+    let node = Node::start();
+    let config = format!("{}/empty-endpoint.toml", env!("CARGO_TARGET_TMPDIR"));
+    let address = node.url().replace("http://", "");
+    std::fs::write(&config, format!("[listen]\ngrpc = \"{address}\"\n")).unwrap();
+    let mut command = Command::new(env!("CARGO_BIN_EXE_ballastctl"));
+    command.args(["node", "list"]).env("BALLAST_ENDPOINT", "").env("BALLAST_CONFIG", config);
+    let run = command.output().unwrap();
+    assert!(run.status.success(), "{run:?}");
+}
