@@ -25,7 +25,7 @@ impl Replica {
     }
 
     /// Notes that the head, and snapshots from that sequence on, have all their blocks here and
-    /// read no base. Call it once the map has that sequence. Calling it late is safe: those views
+    /// read no base. Call it once the map has that sequence. Calling it late is safe: they
     /// show the same through the base, and fail without it.
     pub fn set_flattened(&self, from: Option<Sequence>) {
         self.inner.flattened.set(from);

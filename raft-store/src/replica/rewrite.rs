@@ -102,7 +102,7 @@ fn next_no_longer_inherited(replica: &ReplicaInner, from: u64, since: Sequence) 
     next_in_base(replica, Some(since), start)
 }
 
-/// The first block from `from` on for which the bases of the view at `at` may have data.
+/// The first block from `from` on for which the bases, as of `at`, may have data.
 fn next_in_base(replica: &ReplicaInner, at: Option<Sequence>, from: u64) -> Option<u64> {
     let end = replica.base_blocks_at(at);
     if from >= end {

@@ -22,7 +22,7 @@ use super::Groups;
 use super::agenda::{Agenda, Due};
 use super::rewrite_cost::{COUNT_MAX, check_room_beside, running_beside};
 
-/// Time between two looks at all clones.
+/// Time between two polls of all clones.
 const ROUND: Duration = Duration::from_secs(1);
 
 /// A clone's blocks are counted again after this many times as long as the last count took.

@@ -21,7 +21,7 @@ use crate::record::Volume;
 use crate::render::Answer;
 use crate::run::{Failure, show};
 
-/// The first pause between two looks at the volume, and the longest.
+/// The first pause between two polls of the volume, and the longest.
 const POLL_MIN: Duration = Duration::from_millis(10);
 const POLL_MAX: Duration = Duration::from_millis(200);
 

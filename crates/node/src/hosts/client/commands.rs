@@ -1,4 +1,5 @@
 //! Cuts a host's command into operations that each fit one log entry, and joins their replies.
+//! Step 2 of a write.
 //!
 //! Reads and writes come from `crates/node/src/hosts/nbd_target.rs` and
 //! `crates/node/src/hosts/nvme/io_queue.rs`. Each operation continues in
