@@ -45,6 +45,7 @@ fn an_older_cluster_refuses_snapshots_and_clones_until_its_level_rises() {
 
     assert_eq!(raise_with(&mut cluster, "# No limit."), 6);
     ctl(&cluster, "volume flatten c --wait");
+    ctl(&cluster, "snapshot detach s --host reader");
     ctl(&cluster, "snapshot delete s --yes");
     assert_eq!(cluster.sum_of("c"), before);
 }
