@@ -10,7 +10,7 @@ use ballast_block::show::show_size;
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::groups::Cover;
 use ballast_node::node::Node;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::access::Access;
 use super::change::Change;
@@ -112,6 +112,20 @@ impl Service {
     /// A volume with its health, without a report on all the others.
     async fn shown(&self, volume: &Volume) -> Result<api::Volume, Status> {
         Ok(self.status_report_of(Cover::Group(volume.group_id)).await?.volume(volume))
+    }
+
+    /// Replaces "unavailable" by the cause, if no node could verify that piece either.
+    async fn explained<T>(
+        &self,
+        volume: &Volume,
+        verified: Result<T, Status>,
+    ) -> Result<T, Status> {
+        match verified {
+            Err(error) if error.code() == Code::Unavailable => {
+                Err(verify::lost_everywhere(&self.status_report().await?, volume).unwrap_or(error))
+            }
+            verified => verified,
+        }
     }
 
     async fn status_report_of(&self, cover: Cover) -> Result<StatusReport, Status> {
@@ -450,8 +464,9 @@ impl Admin for Service {
     ) -> Result<Response<api::VerifyVolumeResponse>, Status> {
         let request = request.into_inner();
         let (volume, shard) = self.any_volume_at(&request.volume).await?;
-        let verified = shard.ask(move |node| verify::of_volume(node, volume, request)).await;
-        verified.map_err(unavailable)?.map(Response::new)
+        let asked = volume.clone();
+        let verified = shard.ask(move |node| verify::of_volume(node, asked, request)).await;
+        self.explained(&volume, verified.map_err(unavailable)?).await.map(Response::new)
     }
 
     async fn verify_snapshot(
@@ -464,7 +479,7 @@ impl Admin for Service {
         let (_, shard) = self.any_volume_at(&volume.id.to_string()).await?;
         let from_bytes = request.get_ref().from_bytes;
         let verified = shard.ask(move |node| verify::of_snapshot(node, snapshot, from_bytes)).await;
-        verified.map_err(unavailable)?.map(Response::new)
+        self.explained(&volume, verified.map_err(unavailable)?).await.map(Response::new)
     }
 
     async fn list_replicas(

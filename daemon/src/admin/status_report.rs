@@ -177,12 +177,38 @@ impl StatusReport {
         leader.is_some_and(|(_, leader)| leader.says_in_sync(live))
     }
 
+    /// Whether a replica answers, is behind, and gets no further.
+    pub fn is_stalled(&self, replica: &Replica) -> bool {
+        let live = self.report(replica).filter(|_| !self.in_sync(replica));
+        live.is_some_and(|live| {
+            live.cramped
+                || self.standing_still.contains_key(&replica.id)
+                || self.rebuild(replica).is_some_and(|rebuild| rebuild.stall.is_some())
+        })
+    }
+
+    /// Whether the voters that answer are a majority only with a stalled one. That one keeps the
+    /// leader in office, but takes no entry, so nothing commits.
+    pub fn needs_stalled_voter(&self, volume: &Volume) -> bool {
+        let Some((_, leader)) = self.leader(volume.group_id) else { return false };
+        let answers = |it: &&Replica| leader.voters.contains(&it.id.0) && self.report(it).is_some();
+        let (stalled, working): (Vec<&Replica>, Vec<&Replica>) =
+            (self.state.replicas_of(volume.group_id))
+                .filter(answers)
+                .partition(|it| self.is_stalled(it));
+        // In a change of members the voters are those of both sets, and so more.
+        let voters = leader.voters.len();
+        voters == volume.replica_count as usize
+            && !stalled.is_empty()
+            && working.len() * 2 <= voters
+    }
+
     /// A volume's health.
     pub fn health(&self, volume: &Volume) -> api::VolumeHealth {
         if volume.phase != VolumePhase::Ready || !self.reports.contains_key(&volume.shard) {
             return api::VolumeHealth::Unspecified;
         }
-        if self.leader(volume.group_id).is_none() {
+        if self.leader(volume.group_id).is_none() || self.needs_stalled_voter(volume) {
             return api::VolumeHealth::Unavailable;
         }
         let replicas = self.state.replicas_of(volume.group_id);

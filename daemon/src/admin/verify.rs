@@ -7,7 +7,10 @@ use ballast_node::node::Node;
 use ballast_node::repair::{Difference, Side, Verified};
 use tonic::Status;
 
+use super::ancestry::label;
 use super::errors;
+use super::status::all_maps_are_damaged;
+use super::status_report::StatusReport;
 
 /// Reads and compares a piece, on the volume's shard.
 ///
@@ -41,6 +44,18 @@ pub async fn of_snapshot(
     let (id, from) = (snapshot.id.to_string(), from_bytes / BLOCK_SIZE_U64);
     let found = node.admin().verify_snapshot(&id, from).await.map_err(errors::status)?;
     Ok(piece(found, snapshot.size_bytes))
+}
+
+/// The error for a piece that no replica could read, if all have damaged maps.
+pub fn lost_everywhere(status_report: &StatusReport, volume: &Volume) -> Option<Status> {
+    all_maps_are_damaged(status_report, volume).then(|| {
+        Status::failed_precondition(format!(
+            "every replica of volume {} has lost a part of its extent map, or of its source's, so \
+             the check ends there: `ballast-inspect export` names the lost blocks \
+             (docs/guide/last-copy.md), and `ballastctl status` says what to do",
+            label(volume)
+        ))
+    })
 }
 
 fn piece(found: Verified, size_bytes: u64) -> api::VerifyVolumeResponse {

@@ -19,6 +19,7 @@ use super::status_report::{StatusReport, count};
 pub use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
 pub use standstills::Standstills;
+pub use volumes::all_maps_are_damaged;
 
 /// The answer to `GetStatus`.
 pub fn status(status_report: &StatusReport) -> api::GetStatusResponse {

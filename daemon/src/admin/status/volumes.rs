@@ -8,6 +8,7 @@ use ballast_block::show::show_seconds;
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
 use ballast_node::groups::ReplicaReportV1;
 
+use super::pools::too_small;
 use super::reason;
 use crate::admin::ancestry::handle;
 use crate::admin::status_report::{StatusReport, count};
@@ -110,6 +111,13 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let away = all.iter().filter(|it| status_report.report(it).is_none());
     let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
     let (answer, all) = (all.len() - away.len(), all.len());
+    if status_report.needs_stalled_voter(volume) {
+        let start = away.iter().map(|node| format!("start {node}, or ")).collect::<String>();
+        return format!(
+            "volume {name} has a majority only with a stalled replica, and hosts wait: {start}do what \
+             `rebuild-stalled` says"
+        );
+    }
     if let Some(why) = lacks_voters(status_report, volume).filter(|_| away.is_empty()) {
         return format!(
             "volume {name} can't elect a leader, and hosts wait: {why}. Recover it from what is left with \
@@ -158,7 +166,7 @@ fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'stati
 
 /// Why a replica that is behind gets no further, and what to do.
 fn stall(status_report: &StatusReport, replica: &Replica) -> Option<String> {
-    let live = status_report.report(replica).filter(|_| !status_report.in_sync(replica))?;
+    let live = status_report.report(replica).filter(|_| status_report.is_stalled(replica))?;
     let stall = status_report.rebuild(replica).and_then(|rebuild| rebuild.stall);
     let still = status_report.standing_still.get(&replica.id);
     let still = still.map(|lasts| format!("no progress for {}", show_seconds(lasts.as_secs())));
@@ -201,6 +209,17 @@ pub fn rests_on_damaged_map(status_report: &StatusReport, clone: &Volume, node: 
     here.any(|replica| status_report.report(replica).is_some_and(|live| live.map_lost))
 }
 
+/// Whether each replica of a volume has lost a part of its extent map, or rests on one that has.
+pub fn all_maps_are_damaged(status_report: &StatusReport, volume: &Volume) -> bool {
+    let replicas = status_report.state.replicas_of(volume.group_id);
+    let mut kept = replicas.filter(|it| it.state != ReplicaState::Lost).peekable();
+    let is_damaged = |it: &Replica| {
+        status_report.report(it).is_some_and(|live| live.map_lost)
+            || rests_on_damaged_map(status_report, volume, it.node)
+    };
+    kept.peek().is_some() && kept.all(is_damaged)
+}
+
 /// Reports the replicas whose extent maps have lost blocks.
 fn map_damaged(
     status_report: &StatusReport,
@@ -217,8 +236,8 @@ fn map_damaged(
     let nodes = |replicas: &[&Replica]| {
         replicas.iter().map(|it| status_report.name_of(it.node)).collect::<Vec<_>>().join(" and ")
     };
-    let lost = "write them anew, or restore the volume; `ballast-inspect export` names them and \
-                saves the rest (docs/guide/last-copy.md)";
+    let lost = "write them anew and delete the snapshots from before, or restore the volume; \
+                `ballast-inspect export` names them and saves the rest (docs/guide/last-copy.md)";
     let remedy = if others.iter().any(|it| status_report.in_sync(it)) {
         "they are fetched from another replica; check the disk".to_owned()
     } else if !others.is_empty() {
@@ -243,9 +262,22 @@ fn waiting(status_report: &StatusReport, volume: &Volume, reasons: &mut Vec<api:
         return;
     }
     let (name, waits) = (&handle(volume), waits.as_secs());
+    let mut replicas = status_report.state.replicas_of(volume.group_id);
+    let is_too_small = |it: &&Replica| {
+        let pool = status_report.state.pool(it.pool).filter(|_| it.state != ReplicaState::Lost);
+        pool.is_some_and(|pool| too_small(status_report, pool).is_some())
+    };
+    // A stopped node holds no write back, provided that the others are a majority.
+    let can_be_missed = |it: &&Replica| {
+        status_report.in_sync_without(volume, it.pool) * 2 > volume.replica_count as usize
+    };
+    let remedy = match replicas.find(is_too_small).filter(can_be_missed) {
+        Some(it) => format!("stop {}, whose pool is too small", status_report.name_of(it.node)),
+        None => "delete or trim (`ballastctl pool list` says where)".to_owned(),
+    };
     let message = format!(
         "writes of volume {name} have been waiting for space in a pool for {waits} s (pods wait on, other \
-         clients may be refused in the end): delete or trim (`ballastctl pool list` says where)"
+         clients may be refused in the end): {remedy}"
     );
     reasons.push(reason(api::ClusterHealth::Degraded, "writes-wait", name, message));
 }

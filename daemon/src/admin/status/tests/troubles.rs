@@ -228,3 +228,23 @@ fn a_low_level_a_pool_in_memory_and_a_grown_disk_are_notes() {
     assert_eq!(status(&report).health(), api::ClusterHealth::Ok);
     assert_says(&status_report(with_snapshots(1, 0)), &[], &["level-behind"]);
 }
+
+#[test]
+fn a_volume_whose_majority_needs_a_stalled_replica_is_unavailable() {
+    let mut report = well(3);
+    fall_behind(&mut report);
+    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(2));
+    assert_says(&report, &["volume-degraded"], &["volume-unavailable"]);
+    replica(&mut report, 3).cramped = true;
+    assert_says(&report, &["volume-unavailable", "hosts wait: start n2"], &["volume-degraded"]);
+}
+
+#[test]
+fn writes_that_wait_for_a_pool_that_is_too_small_name_its_node() {
+    let mut report = well(3);
+    replica(&mut report, 1).waits_ms = 9_000;
+    assert_says(&report, &["in the end): delete or trim"], &["stop n3"]);
+    replica(&mut report, 3).cramped = true;
+    replica(&mut report, 1).used_bytes = Some(100 * MIB);
+    assert_says(&report, &["stop n3, whose pool is too small"], &["in the end): delete"]);
+}
