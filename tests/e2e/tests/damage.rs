@@ -352,15 +352,15 @@ mod long {
     use super::*;
 
     #[test]
-    fn verify_names_the_cause_when_the_only_copy_has_lost_a_map_page() {
+    fn verify_names_the_cause_when_the_only_copy_has_lost_its_map() {
         let mut cluster = Cluster::with("damage-map", &Options { nodes: 1, ..Options::volume(8) });
         run("qemu-io", &["-f", "raw", "-c", "write -P 7 0 8M", &cluster.uri(1)]);
         cluster.ballastctl(1, &["snapshot", "create", "s", "--volume", "demo"]);
         stop(&mut cluster, 1);
         let places = places(&inspect(&cluster, 1, &["--places"]).1);
-        // One that is no directory.
-        let page = places.iter().rfind(|it| it["kind"] == "map-page" && it["detail"] == "");
-        damage(&cluster, 1, page.expect("the map has pages"));
+        for page in places.iter().filter(|it| it["kind"] == "map-page" && it["family"] == DEMO.1) {
+            damage(&cluster, 1, page);
+        }
         cluster.restart(1);
         let program = scratch::program("ballastctl").display().to_string();
         for [kind, name] in [["volume", "demo"], ["snapshot", "s"]] {
