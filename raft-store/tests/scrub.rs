@@ -10,7 +10,7 @@ use ballast_env::clock::Clock;
 use ballast_raft_store::pool::Pool;
 use ballast_raft_store::replica::Scrubbed;
 use ballast_raft_store::types::log_id;
-use futures_util::join;
+use futures_util::{FutureExt, join};
 use openraft::storage::RaftLogReader;
 
 const PATIENCE: Duration = Duration::from_secs(1);
@@ -112,5 +112,41 @@ fn damage_in_a_version_that_was_overwritten_since_is_over() {
         append(&machine.replica, vec![anew.clone()]).await.unwrap();
         machine.apply_one(anew);
         assert!(!machine.replica.is_still_damaged(damaged).await);
+    });
+}
+
+/// The checkpoint counts the new copy as live, and its map does not have it yet.
+#[test]
+fn a_crash_after_a_checkpoint_during_a_repair_leaks_nothing() {
+    run(async {
+        let (env, pool, machine) = unread(10).await;
+        let place = place_of(&env, 2);
+        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
+        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
+        let whole = blocks(6, 5).slice(2 * BLOCK_SIZE..3 * BLOCK_SIZE);
+        let crashed = async {
+            pool.checkpoint().await.unwrap();
+            env.image(&path())
+        };
+        let (repaired, image) = join!(machine.replica.repair(damaged, whole), crashed);
+        repaired.unwrap();
+        let env = MemoryEnv::with_image(&path(), image);
+        let (pool, _) = store::open(&env, &path()).await.unwrap();
+        env.sleep(Duration::from_secs(5)).await;
+        assert_eq!(pool.count_live().await.unwrap(), Some((6, 6)));
+    });
+}
+
+#[test]
+fn a_cancelled_repair_leaks_nothing() {
+    run(async {
+        let (env, pool, machine) = unread(10).await;
+        let place = place_of(&env, 2);
+        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
+        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
+        let whole = blocks(6, 5).slice(2 * BLOCK_SIZE..3 * BLOCK_SIZE);
+        assert!(machine.replica.repair(damaged, whole).now_or_never().is_none());
+        env.sleep(Duration::from_secs(5)).await;
+        assert_eq!(pool.count_live().await.unwrap(), Some((6, 6)));
     });
 }

@@ -94,8 +94,9 @@ impl Shared {
             self.dropped.shorten();
         }
         // The unused maps that a checkpoint leaves are pinned, and a restart would lose track of
-        // them.
-        let may_leak = self.leaks.may_exist() || self.unused_maps.exist();
+        // them, as of the blocks that repairs have written and not mapped yet.
+        let may_leak =
+            self.leaks.may_exist() || self.unused_maps.exist() || self.leaks.has_repairs();
         PoolV1 {
             replicas: Vec::new(),
             dropped: self.dropped.listed().into_iter().map(|id| id.0).collect(),

@@ -2,9 +2,10 @@
 //! on the path of a write.
 //!
 //! Blocks leak when a page of a map can't be read, and when the process ends before an unused map
-//! is wiped. Whoever may have caused that calls [`Leaks::suspect`]. A pass then notes what is live,
-//! strikes off all that a log, a repair or a map holds, and frees the rest. It reads the maps only,
-//! so it needs no batch header, and works in open segments and on an idle pool.
+//! is wiped or a repaired block is mapped. Whoever may have caused that calls [`Leaks::suspect`]. A
+//! pass then notes what is live, strikes off all that a log, a repair or a map holds, and frees the
+//! rest. It reads the maps only, so it needs no batch header, and works in open segments and on an
+//! idle pool.
 //!
 //! The pool goes on meanwhile. What is appended later is not among the noted blocks. Those can pass
 //! only from a log or a repair into a map, and from a resync's map into the replica's, so they are
@@ -42,12 +43,21 @@ pub(crate) struct Leaks {
     repairs: RefCell<BTreeSet<Place>>,
 }
 
-/// Keeps the collector from a block until it is dropped.
+/// Keeps the collector from a block. If it is dropped before [`Held::end`], the block has leaked.
 pub(crate) struct Held<'a>(&'a Leaks, Place);
+
+impl Held<'_> {
+    /// The caller maps or frees the block before its next await.
+    pub fn end(self) {
+        self.0.repairs.borrow_mut().remove(&self.1);
+    }
+}
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
-        self.0.repairs.borrow_mut().remove(&self.1);
+        if self.0.repairs.borrow_mut().remove(&self.1) {
+            self.0.suspect();
+        }
     }
 }
 
@@ -60,6 +70,11 @@ impl Leaks {
 
     pub fn may_exist(&self) -> bool {
         self.suspicions.get() > self.cleared.get()
+    }
+
+    /// Whether a block is live that only a running repair knows of.
+    pub fn has_repairs(&self) -> bool {
+        !self.repairs.borrow().is_empty()
     }
 
     pub fn hold(&self, place: Place) -> Held<'_> {

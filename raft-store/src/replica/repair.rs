@@ -58,11 +58,13 @@ impl ReplicaInner {
         let body = body.encode_to_vec();
         let (to, at) =
             self.append_cold(SpaceClass::Cleaner, &body, payload, &[damaged.crc]).await?;
-        let _held = self.shared.leaks.hold(to);
+        let held = self.shared.leaks.hold(to);
         let durable = self.shared.streams.durable(StreamId::Cold, at).await;
         durable.map_err(PoolFailure::from)?;
         let segments = self.shared.streams.segments();
-        let from = self.place_of(&damaged).await.inspect_err(|_| segments.mark_dead(to, 1))?;
+        let from = self.place_of(&damaged).await;
+        held.end();
+        let from = from.inspect_err(|_| segments.mark_dead(to, 1))?;
         match from.filter(|from| segments.is_live(*from)) {
             Some(from) => {
                 let DamagedBlock { block, sequence, .. } = damaged;
