@@ -5,10 +5,10 @@ use std::time::Duration;
 use crate::store::{self, Machine, append, blocks, write};
 use crate::support::pool::path;
 use crate::support::{self, MemoryEnv, run};
-use ballast_block::{BLOCK_SIZE, ReplicaId};
+use ballast_block::{BLOCK_SIZE, Payload, ReplicaId};
 use ballast_env::clock::Clock;
 use ballast_raft_store::pool::Pool;
-use ballast_raft_store::replica::Scrubbed;
+use ballast_raft_store::replica::{DamagedBlock, Scrubbed};
 use ballast_raft_store::types::log_id;
 use futures_util::{FutureExt, join};
 use openraft::storage::RaftLogReader;
@@ -44,6 +44,14 @@ fn place_of(env: &MemoryEnv, nth: usize) -> u64 {
 
 async fn scrub(machine: &Machine, patience: Duration) -> Scrubbed {
     machine.replica.scrub(0, u64::MAX, patience).await.unwrap()
+}
+
+/// Damages block 102. Returns it as a scrub finds it, and its right bytes.
+async fn damage_a_block(env: &MemoryEnv, machine: &Machine) -> (DamagedBlock, Payload) {
+    let place = place_of(env, 2);
+    env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
+    let whole = blocks(6, 5).slice(2 * BLOCK_SIZE..3 * BLOCK_SIZE);
+    (scrub(machine, PATIENCE).await.damaged[0], whole)
 }
 
 #[test]
@@ -104,9 +112,7 @@ fn a_scrub_yields_to_host_io_for_a_limited_time() {
 fn damage_in_a_version_that_was_overwritten_since_is_over() {
     run(async {
         let (env, _pool, machine) = unread(1).await;
-        let place = place_of(&env, 2);
-        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
-        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
+        let (damaged, _) = damage_a_block(&env, &machine).await;
         assert!(machine.replica.is_still_damaged(damaged).await);
         let anew = write(1, 102, blocks(1, 9));
         append(&machine.replica, vec![anew.clone()]).await.unwrap();
@@ -120,10 +126,7 @@ fn damage_in_a_version_that_was_overwritten_since_is_over() {
 fn a_crash_after_a_checkpoint_during_a_repair_leaks_nothing() {
     run(async {
         let (env, pool, machine) = unread(10).await;
-        let place = place_of(&env, 2);
-        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
-        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
-        let whole = blocks(6, 5).slice(2 * BLOCK_SIZE..3 * BLOCK_SIZE);
+        let (damaged, whole) = damage_a_block(&env, &machine).await;
         let crashed = async {
             pool.checkpoint().await.unwrap();
             env.image(&path())
@@ -141,10 +144,7 @@ fn a_crash_after_a_checkpoint_during_a_repair_leaks_nothing() {
 fn a_cancelled_repair_leaks_nothing() {
     run(async {
         let (env, pool, machine) = unread(10).await;
-        let place = place_of(&env, 2);
-        env.disk.borrow_mut().images.get_mut(&path()).unwrap().rot(place, 77);
-        let damaged = scrub(&machine, PATIENCE).await.damaged[0];
-        let whole = blocks(6, 5).slice(2 * BLOCK_SIZE..3 * BLOCK_SIZE);
+        let (damaged, whole) = damage_a_block(&env, &machine).await;
         assert!(machine.replica.repair(damaged, whole).now_or_never().is_none());
         env.sleep(Duration::from_secs(5)).await;
         assert_eq!(pool.count_live().await.unwrap(), Some((6, 6)));
