@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Tries what scripts/package.sh made, as docs/guide/install.md says, in a network of its own. Needs root.
+# Tries what scripts/package.sh made, with the commands that docs/guide prints, in a network of its own. Needs root.
 #
 #   package.sh FILE.tar.gz    its programs run in a root file system that has nothing else, not even a C library
 #   package.sh FILE.deb       installed, started by systemd, updated and removed in a new Debian
@@ -39,23 +39,74 @@ await() {
     done
 }
 
+# section PAGE HEADING: the guide's text from there to the next heading.
+section() { awk -v heading="## $2" '/^#/ { on = $0 == heading; next } on' "docs/guide/$1.md"; }
+
+# inline PAGE HEADING WORDS: the first command within a sentence that begins with these words.
+inline() {
+    section "$1" "$2" | tr '\n' ' ' |
+        awk -v RS='`' -v words="$3" 'NR % 2 == 0 && index($0, words) == 1 && !found++; END { exit !found }' ||
+        fail "$1.md has no \`$3\` under \"$2\""
+}
+
+# Fills `guide` with the printed commands. Only the machine's architecture and the pool's size are put in.
+declare -A guide
+read_guide() {
+    local hosts='Hosts without Kubernetes' lines create
+    mapfile -t lines < <(section install "$hosts" |
+        sed -n "s/amd64/$(dpkg --print-architecture)/; s/x86_64/$(uname -m)/; s/^    //p")
+    ((${#lines[@]} == 6)) || fail "install.md has ${#lines[@]} commands under \"$hosts\", and this script knows 6"
+    [[ ${lines[0]} == scripts/package.sh ]] || fail "the packages are not built by ${lines[0]}"
+    create=$(inline install "$hosts" --create)
+    guide=(
+        [install]=${lines[1]%%#*} [unpack]=${lines[1]#*# or: } [check]=${lines[2]}
+        [format]="${lines[3]} ${create/SIZE/256MiB}" [enable]=${lines[4]} [status]=${lines[5]}
+    )
+    guide[example]=$(inline install "$hosts" /usr/share)
+    guide[health]=$(inline install Update 'ballastctl status')
+    guide[restart]=$(inline install Update systemctl)
+    guide[remove]=$(inline install Uninstall apt)
+    guide[disable]=$(inline last-copy '1. Stop the node that has the disk' systemctl)
+}
+
+# follow STEP RUNNER...: runs a command of `guide`. It is split at spaces, because the tarball's root has no shell.
+follow() {
+    local words
+    read -ra words <<<"${guide[$1]}"
+    "${@:2}" "${words[@]}"
+}
+
+# format_pool RUNNER...
+format_pool() {
+    local said
+    if said=$(follow check "$@" 2>&1) || [[ $said != *'wrong  /pool: '* ]]; then
+        fail "the missing pool is not reported: $said"
+    fi
+    follow format "$@"
+    follow check "$@"
+}
+
 # The packaged example, for a single node.
 configure() {
     mkdir -p "$root/etc/ballast"
     echo '127.0.0.1 storage.test' >>"$root/etc/hosts"
     sed -e '/^peer/ { s/10.0.0.1/'"${BALLAST_PEER:-storage.test}"'/; q }' -e 's/10.0.0.1/127.0.0.1/; s/-000000000000"/-000000000001"/' \
         -e 's|/dev/disk/by-id/CHANGE-ME|/pool|; /^\[listen\]/a peer = "127.0.0.1:7430"' \
-        "$root/usr/share/doc/ballast/ballastd.toml" >"$root$config"
+        "$root${guide[example]}" >"$root$config"
 }
 
 make_volume() {
-    await inside ballastctl status --exit-code
+    await follow health inside
+    follow status inside
     inside ballastctl volume create first --size 64MiB --replicas 1 --wait
 }
 
 try_tarball() {
     local program
-    tar -xzf "$file" -C "$root"
+    # Any other form might unpack into this machine's own root.
+    [[ ${guide[unpack]} == tar\ *' -C /' ]] || fail "\`${guide[unpack]}\` does not end with -C /"
+    guide[unpack]=${guide[unpack]%/}.
+    follow unpack env --chdir "$root"
     for program in "$root"/usr/bin/ballast*; do
         chroot "$root" "${program#"$root"}" --version || fail "${program##*/} is not static"
     done
@@ -63,8 +114,7 @@ try_tarball() {
     # A module, which a static program must not ask for.
     echo 'hosts: myhostname' >"$root/etc/nsswitch.conf"
     local alone=(unshare --net sh -c 'ip link set lo up && exec chroot "$@"' - "$root")
-    "${alone[@]}" ballastd format --config "$config" --create 256MiB
-    "${alone[@]}" ballastd check --config "$config"
+    format_pool "${alone[@]}"
     "${alone[@]}" ballastd run --config "$config" &
     first=$!
     await test "/proc/$first/root" -ef "$root"
@@ -86,6 +136,8 @@ boot_debian() {
         mv "$debian.new" "$debian"
     fi
     cp -a "$debian/." "$root"
+    # There is no network in there, so apt must not know where recommended packages are.
+    rm -rf "$root"/var/lib/apt/lists/*
     # This machine need not run a systemd that would make them.
     for tree in /sys/fs/cgroup{,/systemd,/unified}; do
         [[ ! -e $tree/cgroup.procs ]] || groups+=("$tree/ballast-package-$$")
@@ -106,8 +158,7 @@ boot_debian() {
 try_deb() {
     local node
     boot_debian
-    cp "$file" "$root/ballast.deb"
-    inside dpkg -i /ballast.deb
+    follow install inside <<<y
     inside systemd-analyze verify --man=no ballastd.service
     inside systemctl start ballastd
     unit_is ActiveState inactive || fail "it starts without a configuration"
@@ -116,23 +167,30 @@ try_deb() {
     # A wrong one is not tried again and again.
     await unit_is ActiveState failed
     configure
-    inside ballastd format --config "$config" --create 256MiB
-    inside ballastd check --config "$config"
-    inside systemctl enable --now ballastd
+    format_pool inside
+    follow enable inside
+    unit_is UnitFileState enabled || fail "it would not start at boot"
     make_volume
 
     inside systemctl kill --kill-who=main --signal=KILL ballastd
     await unit_is NRestarts 1
     await inside ballastctl volume show first
     node=$(unit MainPID)
-    inside dpkg -i /ballast.deb
+    # apt would skip a version that is installed.
+    inside dpkg -i "/target/package/${file##*/}"
     unit_is MainPID "$node" || fail "an update restarts the node"
+    follow restart inside
+    ! unit_is MainPID "$node" || fail "the old program still runs"
+    await follow health inside
     inside systemctl stop ballastd
     unit_is Result success || fail "ballastd did not stop in order"
     inside systemctl start ballastd
+    follow disable inside
+    unit_is MainPID 0 && unit_is UnitFileState disabled || fail "the node is not stopped for good"
+    follow enable inside
     node=$(unit MainPID)
 
-    inside dpkg --remove ballast
+    follow remove inside <<<y
     inside test ! -e "/proc/$node" || fail "the node outlives its package"
     unit_is LoadState not-found || fail "systemd still has the unit"
     inside dpkg --purge ballast
@@ -140,6 +198,9 @@ try_deb() {
     [[ -s $root/pool && -s $root$config ]] || fail "pool or configuration went with the package"
 }
 
+read_guide
+# Under its own name, so that a wrong version in the guide fails.
+install -D -m 644 -t "$root/target/package" "$file"
 case $file in
 *.tar.gz) try_tarball ;;
 *.deb) try_deb ;;
