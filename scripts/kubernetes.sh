@@ -7,6 +7,7 @@
 #
 # Needs root. Leaves FOLDER/bin and FOLDER/images; PROGRAMS is the folder with ballastd and the others.
 # `conformance` adds Kubernetes' own storage tests, and stand-ins for the images that their pods name.
+# A second run on the same FOLDER waits for the first.
 set -euo pipefail
 shopt -s inherit_errexit
 export PATH=$PATH:/usr/sbin:/sbin:/usr/local/go/bin
@@ -24,6 +25,14 @@ packages=(containerd runc containernetworking-plugins debootstrap tini openssl j
 own=(ballastd ballastctl ballast-inspect ballast-csi)
 
 log() { printf 'kubernetes: %s\n' "$*" >&2; }
+
+# Held until this script and all that it started have ended.
+lock_folder() {
+    exec 9>"$folder/lock"
+    flock --nonblock 9 && return
+    log "waiting for another run in $folder"
+    flock 9
+}
 
 install_packages() {
     dpkg -s "${packages[@]}" >/dev/null 2>&1 && return
@@ -101,7 +110,9 @@ image() {
     }' --args "${sums[@]}" >"$work/config.json"
     jq -n --arg name "$name" --argjson layers "${#sums[@]}" \
         '[{Config: "config.json", RepoTags: ($name / "\n"), Layers: [range($layers) | "\(.).tar"]}]' >"$work/manifest.json"
-    tar -C "$work" -cf "$file" manifest.json config.json $(seq -f '%g.tar' 0 $((${#sums[@]} - 1)))
+    tar -C "$work" -cf "$work/image" manifest.json config.json $(seq -f '%g.tar' 0 $((${#sums[@]} - 1)))
+    # A cluster that is starting may be reading the old one.
+    mv "$work/image" "$file"
     rm -rf "$work"
 }
 
@@ -124,14 +135,14 @@ make_images() {
     done < <(grep '^registry' deploy/check/sidecars.txt)
 }
 
-# Our own image: the layer with Debian's packages, and one with today's programs.
+# Our own image: the layer with Debian's packages, and one with today's programs. Tests update to its second tag.
 make_own_image() {
     local root=$folder/own
     mkdir -p "$root/usr/local/bin"
     (cd "$programs" && cp "${own[@]}" "$root/usr/local/bin/")
     strip "$root"/usr/local/bin/*
     tar -C "$root" --numeric-owner -cf "$folder/layers/own.tar" .
-    image "$folder/images/ballast.tar" registry.example/ballast:0.2.0 "" \
+    image "$folder/images/ballast.tar" $'registry.example/ballast:0.2.0\nregistry.example/ballast:next' "" \
         "$folder/layers/ballast.tar" "$folder/layers/own.tar"
     rm -rf "$root"
 }
@@ -181,7 +192,9 @@ when_changed() {
     echo "$sum" >"$folder/$1.sum"
 }
 
+lock_folder
 install_packages
+scripts/helm.sh "$folder"
 when_changed make_cluster tests/e2e/kubernetes/{kube,sidecars,postgres.sh} deploy/Containerfile deploy/check/sidecars.txt
 if [[ ${3:-} == conformance ]]; then
     when_changed make_suite tests/e2e/kubernetes/conformance/{go.mod,suite_test.go,agnhost}
