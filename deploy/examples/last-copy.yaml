@@ -10,6 +10,8 @@ spec:
   nodeName: node-c
   restartPolicy: Never
   automountServiceAccountToken: false
+  # As a container's first process, `sleep` ignores SIGTERM.
+  terminationGracePeriodSeconds: 1
   containers:
     - name: shell
       # kustomize does not process this file, so give the image's full name.

@@ -10,7 +10,7 @@ slices=(
 # slices_for PATH: the slices that a change of this file calls for.
 slices_for() {
     case $1 in
-        docs/guide/*) echo processes faults csi sources packages ;;
+        docs/guide/*) echo processes faults csi sources packages kubernetes kubernetes-faults ;;
         *.md) ;;
         Cargo.toml | Cargo.lock | rust-toolchain.toml | deny.toml) echo sources release packages simulator ;;
         crates/attach/* | csi-shim/*) echo csi guest kubernetes kubernetes-faults conformance conformance-multi ;;
@@ -27,6 +27,8 @@ slices_for() {
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes kubernetes-faults conformance conformance-multi ;;
+        scripts/helm.sh) echo kubernetes-faults ;;
+        tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;
         tests/e2e/tests/*chart* | tests/e2e/tests/deploy.rs) echo sources ;;

@@ -17,7 +17,7 @@ const EXAMPLE_LEASE: &str = "lease=41";
 /// The text below one heading of a page, up to the next heading.
 ///
 /// Dropping it fails the test if a displayed command was not taken, so that a command which is
-/// added to the guide is added to its test too. Commands for Kubernetes are left out.
+/// added to the guide is added to its test too.
 pub struct Section {
     name: String,
     prose: String,
@@ -25,9 +25,20 @@ pub struct Section {
 }
 
 impl Section {
-    /// Reads the section `heading` of `docs/guide/PAGE.md`.
+    /// Reads the section `heading` of `docs/guide/PAGE.md`, without the commands for Kubernetes.
     #[track_caller]
     pub fn of(page: &str, heading: &str) -> Section {
+        Section::read(page, heading, |command| !is_for_kubernetes(command))
+    }
+
+    /// Reads a section, with only the commands for Kubernetes.
+    #[track_caller]
+    pub fn for_kubernetes(page: &str, heading: &str) -> Section {
+        Section::read(page, heading, is_for_kubernetes)
+    }
+
+    #[track_caller]
+    fn read(page: &str, heading: &str, is_wanted: fn(&str) -> bool) -> Section {
         let path = crate::repository().join(format!("docs/guide/{page}.md"));
         let text = fs::read_to_string(&path).expect("the page is there");
         let name = format!("{page}.md, {heading:?}");
@@ -39,7 +50,7 @@ impl Section {
         let (displayed, prose): (Vec<&str>, Vec<&str>) =
             lines.take_while(|line| !is_heading(line)).partition(|line| line.starts_with("    "));
         let displayed = displayed.into_iter().map(|line| line.trim().to_owned());
-        let displayed = displayed.filter(|line| !line.starts_with("kubectl ")).collect();
+        let displayed = displayed.filter(|line| is_wanted(line)).collect();
         let prose = prose.into_iter().map(str::trim).collect::<Vec<_>>().join(" ");
         Section { name, prose, displayed }
     }
@@ -48,6 +59,12 @@ impl Section {
     #[track_caller]
     pub fn take(&mut self) -> String {
         self.displayed.pop_front().unwrap_or_else(|| panic!("{} has no more commands", self.name))
+    }
+
+    /// Takes all displayed commands, of which there must be `N`.
+    #[track_caller]
+    pub fn all<const N: usize>(mut self) -> [String; N] {
+        std::array::from_fn(|_| self.take())
     }
 
     /// The first command within a sentence that begins with these words.
@@ -66,20 +83,36 @@ impl Drop for Section {
     }
 }
 
+fn is_for_kubernetes(command: &str) -> bool {
+    command.starts_with("kubectl ") || command.starts_with("helm ")
+}
+
 /// The reader's shell, in a test's folder. Variables last from one command to the next.
 pub struct Shell {
     folder: PathBuf,
+    /// The words before `bash` on its command line.
+    launcher: Vec<String>,
     replacements: Vec<(String, String)>,
 }
 
 impl Shell {
     /// A shell that finds our programs, and whose `ballastctl` asks `endpoints`.
     pub fn new(scratch: &Scratch, endpoints: &str) -> Shell {
-        let mut shell = Shell { folder: scratch.path().to_owned(), replacements: Vec::new() };
-        fs::write(shell.folder.join("variables"), "").expect("a file can be written");
+        let mut shell = Shell::launched_by(Vec::new(), scratch.path().to_owned());
         let programs = scratch::binaries().display().to_string();
         shell.run(&format!("PATH='{programs}':$PATH BALLAST_ENDPOINT={endpoints}"));
         shell
+    }
+
+    /// A shell that another command starts, such as one that enters a network namespace.
+    pub(crate) fn launched_by(launcher: Vec<String>, folder: PathBuf) -> Shell {
+        fs::write(folder.join("variables"), "").expect("a file can be written");
+        Shell { folder, launcher, replacements: Vec::new() }
+    }
+
+    /// Writes a file in the shell's folder, as the reader's editor would.
+    pub fn write(&self, name: &str, text: &str) {
+        fs::write(self.folder.join(name), text).expect("a file can be written");
     }
 
     /// A shell in which the guide's addresses are those of this cluster.
@@ -107,11 +140,19 @@ impl Shell {
     /// Runs a command that must succeed, and returns what it printed.
     #[track_caller]
     pub fn run(&mut self, command: &str) -> String {
-        let printed = process::run("bash", &["-c", &self.script(command)]);
+        let printed = process::run("env", &self.bash(&[&self.script(command)]));
         if let Some(epoch) = number_after(&printed, "lease=") {
             self.replace(EXAMPLE_LEASE, &format!("lease={epoch}"));
         }
         printed
+    }
+
+    /// Runs a command that must fail, and returns its error message.
+    #[track_caller]
+    pub fn run_failing(&self, command: &str) -> String {
+        let output = process::output("env", &self.bash(&[&self.script(command)]));
+        assert!(!output.status.success(), "`{command}` did not fail: {output:?}");
+        String::from_utf8_lossy(&output.stderr).into_owned()
     }
 
     /// Runs the section's next `count` commands, and returns what they printed.
@@ -124,14 +165,19 @@ impl Shell {
     #[track_caller]
     pub fn run_typing(&self, command: &str, answer: &str) -> String {
         let typing = "echo \"$0\" | SHELL=$BASH script --quiet --return --command \"$1\" /dev/null";
-        process::run("bash", &["-c", typing, answer, &self.script(command)])
+        process::run("env", &self.bash(&[typing, answer, &self.script(command)]))
     }
 
     /// Starts a command that keeps running, with its output in the file `log`.
     #[track_caller]
     pub fn start(&self, command: &str, log: &str) -> Running {
         let script = self.script(&format!("exec {command}"));
-        Running::start(&self.folder.join(log), &["bash", "-c", &script], false)
+        Running::start(&self.folder.join(log), &self.bash(&[&script]), false)
+    }
+
+    fn bash<'a>(&'a self, arguments: &[&'a str]) -> Vec<&'a str> {
+        let launcher = self.launcher.iter().map(String::as_str);
+        launcher.chain(["bash", "-c"]).chain(arguments.iter().copied()).collect()
     }
 
     fn script(&self, command: &str) -> String {

@@ -3,7 +3,7 @@
 //! There is a control plane and three nodes, each with its own network, mounts and processes, a
 //! kubelet, containerd, and a loop device for its pool. `scripts/kubernetes.sh` builds the binaries
 //! and images. All nodes share this machine's kernel: `/dev`, loop devices and memory. Tests drive
-//! the cluster only through `kubectl`, and inject faults by killing processes.
+//! the cluster only through `kubectl` and `helm`, and inject faults by killing processes.
 
 pub mod conformance;
 mod control;
@@ -19,6 +19,7 @@ use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
 
+use crate::guide::Shell;
 use crate::repository;
 use crate::scratch::{self, Scratch};
 use control::Control;
@@ -136,9 +137,13 @@ impl Cluster {
 
     /// The shell command that runs kubectl on this cluster, for manual inspection.
     pub fn kubectl_line(&self) -> String {
-        let command = self.control.kubectl(&[]);
-        let words = [command.get_program()].into_iter().chain(command.get_args());
-        words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
+        words(&self.control.kubectl(&[])).join(" ")
+    }
+
+    /// A shell for the guide's commands, in which this namespace is kubectl's default. Its `deploy`
+    /// is the cluster's own copy.
+    pub fn shell(&self, namespace: &str) -> Shell {
+        self.control.shell(namespace)
     }
 
     /// Runs kubectl and returns its output, even if it fails.
@@ -189,6 +194,11 @@ impl Cluster {
             self.try_kubectl(&["ballast", "status", "--exit-code"]).status.success()
         });
     }
+}
+
+fn words(command: &Command) -> Vec<String> {
+    let words = [command.get_program()].into_iter().chain(command.get_args());
+    words.map(|word| word.to_string_lossy().into_owned()).collect()
 }
 
 fn make(folder: &Path, parts: &[&str]) {

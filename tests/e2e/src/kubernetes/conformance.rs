@@ -7,8 +7,8 @@ use std::fs::{self, File};
 
 use serde_json::Value;
 
+use super::Cluster;
 use super::install::{path, read};
-use super::{Cluster, SYSTEM};
 use crate::scratch::Scratch;
 
 const FOLDER: &str = "tests/e2e/kubernetes/conformance";
@@ -58,9 +58,6 @@ pub fn start(scratch: &Scratch) -> Cluster {
     cluster.install();
     cluster.raise_level();
     cluster.install_snapshots();
-    let controller = "deployment/ballast-csi-controller";
-    cluster.kubectl(&["-n", SYSTEM, "rollout", "restart", controller]);
-    cluster.kubectl(&["-n", SYSTEM, "rollout", "status", controller, "--timeout=300s"]);
     cluster.kubectl(&["apply", "-f", &path(&format!("{FOLDER}/xfs.yaml"))]);
     cluster
 }

@@ -4,10 +4,12 @@
 use std::path::PathBuf;
 use std::process::Command;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use serde_json::{Value, json};
 
-use super::{NODES, Place, repository, until_true};
+use super::{NODES, Place, repository, until_true, words};
+use crate::guide::Shell;
 use crate::process::{Running, run};
 
 /// In the subnet of the nodes in `deploy/kubernetes/config.yaml`.
@@ -93,6 +95,22 @@ impl Control {
             format!("KUBECACHEDIR={}", self.file("kubectl")),
         ]);
         command
+    }
+
+    /// Each shell has a folder of its own, because tests run side by side.
+    pub(super) fn shell(&self, namespace: &str) -> Shell {
+        static COUNT: AtomicUsize = AtomicUsize::new(0);
+        let folder = self.file(&format!("shells/{}", COUNT.fetch_add(1, Ordering::Relaxed)));
+        std::fs::create_dir_all(&folder).expect("a folder can be made");
+        std::os::unix::fs::symlink(self.file("deploy"), format!("{folder}/deploy"))
+            .expect("a link can be made");
+        let mut launcher = self.as_administrator();
+        launcher.args([format!("KUBECONFIG={folder}/kubeconfig"), format!("HOME={folder}")]);
+        let shell = Shell::launched_by(words(&launcher), folder.into());
+        let mut access = self.access("admin");
+        access["contexts"][0]["context"]["namespace"] = namespace.into();
+        shell.write("kubeconfig", &access.to_string());
+        shell
     }
 
     pub(super) fn file(&self, name: &str) -> String {

@@ -1,10 +1,13 @@
-//! Installs and uninstalls Ballast as `docs/guide/install.md` describes.
+//! Installs, updates and uninstalls Ballast with the commands of `docs/guide/install.md`.
+//!
+//! Where the guide has its reader edit a file, this edits the cluster's copy of `deploy`.
 
 use std::fs;
 
 use serde_json::json;
 
 use super::{Cluster, NODES, repository, until_true};
+use crate::guide::{Section, Shell};
 use crate::process::{output, run};
 use crate::scratch;
 
@@ -18,7 +21,37 @@ const PODS: usize = 2 * NODES.len() + 2;
 const INSTALL: u64 = 400;
 
 const STORAGE: &str = "--selector=app.kubernetes.io/name=ballastd";
-const OVERLAY: &str = "tests/e2e/kubernetes/overlay";
+
+/// The second tag that `scripts/kubernetes.sh` gives our image.
+const NEW_TAG: &str = "next";
+
+fn section(heading: &str) -> Section {
+    Section::for_kubernetes("install", heading)
+}
+
+/// The commands of "The cluster", of which no single installation runs all.
+struct Steps {
+    label: String,
+    kustomize: String,
+    helm: [String; 3],
+    format: [String; 4],
+    skip_backoff: String,
+    checks: [String; 3],
+}
+
+impl Steps {
+    fn read() -> Steps {
+        let mut guide = section("The cluster");
+        Steps {
+            label: guide.take(),
+            kustomize: guide.take(),
+            helm: std::array::from_fn(|_| guide.take()),
+            format: std::array::from_fn(|_| guide.take()),
+            skip_backoff: guide.take(),
+            checks: guide.all(),
+        }
+    }
+}
 
 impl Cluster {
     /// The first installation, on empty disks.
@@ -26,71 +59,138 @@ impl Cluster {
     /// # Panics
     /// When a pod does not get ready.
     pub fn install(&self) {
-        let label = ["ballast.storage/storage-node=true"];
-        self.kubectl(&[&["label", "node"], &NODES[..], &label].concat());
+        self.copy_deploy();
+        self.label_nodes();
         self.apply_manifests();
         until_true("a storage node that asks for its pool", INSTALL, || {
             let logs = self.try_kubectl(&["-n", SYSTEM, "logs", STORAGE]);
             String::from_utf8_lossy(&logs.stdout).contains("never formatted")
         });
-        let example = read("deploy/examples/format-pool.yaml");
+        let (steps, example) = (Steps::read(), "deploy/examples/format-pool.yaml");
         for name in NODES {
-            let file = self.write(&format!("format-{name}.yaml"), &example.replace("node-a", name));
-            self.kubectl(&["apply", "-f", &file]);
+            self.write(example, &read(example).replace("node-a", name));
+            let mut shell = self.shell("default");
+            shell.replace("node-a", name);
+            for command in &steps.format {
+                shell.run(command);
+            }
         }
-        for name in NODES {
-            let pod = format!("pod/ballast-format-{name}");
-            let done = "--for=jsonpath={.status.phase}=Succeeded";
-            self.kubectl(&["-n", SYSTEM, "wait", done, &pod, "--timeout=120s"]);
-            self.kubectl(&["-n", SYSTEM, "delete", &pod]);
-        }
-        // Pods that started before their pool existed are in restart backoff.
-        self.kubectl(&["-n", SYSTEM, "delete", "pod", STORAGE]);
+        let mut shell = self.shell("default");
+        let deleted = shell.run(&steps.skip_backoff);
+        assert_eq!(deleted.lines().count(), NODES.len(), "{deleted}");
         self.await_installed();
+        let [pods, ..] = steps.checks.map(|command| shell.run(&command));
+        assert_eq!(pods.matches("Running").count(), PODS, "{pods}");
     }
 
-    /// The installation restarts the storage pods, after which the level may wait a day to rise.
+    /// Copies `deploy`, and patches the node driver's manifest, which the chart reads too.
+    fn copy_deploy(&self) {
+        run("cp", &["-a", &path("deploy"), &self.control.file("deploy")]);
+        let (driver, patch) =
+            ("deploy/kubernetes/csi-node.yaml", read("tests/e2e/kubernetes/csi-node.yaml"));
+        let both = json!({"resources": [driver], "patches": [{"patch": patch}]});
+        self.write("kustomization.yaml", &both.to_string());
+        self.write(driver, &self.kubectl(&["kustomize", &self.control.file("")]));
+    }
+
+    /// Makes all nodes storage nodes.
+    pub fn label_nodes(&self) {
+        self.shell("default").run(&Steps::read().label);
+    }
+
+    /// Raises the feature level now, unless it has risen by itself.
     pub fn raise_level(&self) {
-        self.kubectl(&["ballast", "cluster", "level", "--raise"]);
+        self.shell("default").follow(&mut section("Feature level"), 2);
     }
 
     /// The snapshot API, its controller, and the driver's part of it.
+    ///
+    /// # Panics
+    /// When the cluster has that API already.
     pub fn install_snapshots(&self) {
-        let definitions = path("deploy/snapshot-controller/crds.yaml");
-        self.kubectl(&["create", "-f", &definitions]);
-        self.kubectl(&["wait", "--for=condition=Established", "-f", &definitions]);
-        self.kubectl(&["apply", "-f", &path("deploy/snapshot-controller/controller.yaml")]);
-        self.kubectl(&["apply", "-k", &path("deploy/snapshots")]);
+        let (mut guide, mut shell) = (section("Snapshots"), self.shell("default"));
+        let (look, define) = (guide.take(), guide.take());
+        let missing = shell.run_failing(&look);
+        assert!(missing.contains("NotFound"), "{missing}");
+        shell.run(&define);
+        shell.follow(&mut guide, 5);
+        shell.run(&look);
+        let again = shell.run_failing(&define);
+        assert!(again.contains("AlreadyExists"), "definitions that exist are left alone: {again}");
     }
 
-    /// `kubectl apply -k`.
+    /// Removes the driver's part of snapshots. The API stays.
+    pub fn delete_snapshotter(&self) {
+        self.uninstall("kubectl delete -k deploy/snapshots");
+    }
+
+    /// Installs with kustomize.
     pub fn apply_manifests(&self) {
-        self.kubectl(&["apply", "-k", &path(OVERLAY)]);
+        self.shell("default").run(&Steps::read().kustomize);
     }
 
-    /// `kubectl delete -k`, until the namespace is gone.
+    /// Updates to another tag with kustomize, and waits for the rollout.
+    ///
+    /// # Panics
+    /// When a storage pod keeps the old image.
+    pub fn update_manifests(&self) {
+        let file = "deploy/kubernetes/kustomization.yaml";
+        let old = concat!("newTag: ", env!("CARGO_PKG_VERSION"));
+        self.write(file, &read(file).replace(old, &format!("newTag: {NEW_TAG}")));
+        let [apply, wait, _helm] = section("Update").all();
+        let mut shell = self.shell("default");
+        shell.run(&apply);
+        shell.run(&wait);
+        assert!(self.is_updated(), "the rollout has left an old storage pod");
+    }
+
+    /// Uninstalls with kustomize, until the namespace is gone.
     pub fn delete_manifests(&self) {
-        self.kubectl(&["delete", "-k", &path(OVERLAY), "--timeout=180s"]);
+        self.uninstall("kubectl delete -k");
     }
 
-    /// Renders the Helm chart with these extra values, patches it like the manifests, and applies
-    /// it.
-    pub fn apply_chart(&self, values: &str) {
-        let values =
-            self.write("values.yaml", &(read("tests/e2e/kubernetes/values.yaml") + values));
-        let helm = build_check("./chart", "chart");
-        self.write("chart.yaml", &run(&helm, &[&path("deploy/helm"), &values]));
-        let patch = read(&format!("{OVERLAY}/csi-node.yaml"));
-        let both = json!({"resources": ["chart.yaml"], "patches": [{"patch": patch}]});
-        self.write("kustomization.yaml", &both.to_string());
-        self.kubectl(&["create", "namespace", SYSTEM]);
-        self.kubectl(&[
-            "label",
-            "namespace",
-            SYSTEM,
-            "pod-security.kubernetes.io/enforce=privileged",
-        ]);
-        self.kubectl(&["apply", "-k", &self.control.file("")]);
+    /// Installs with Helm.
+    pub fn install_chart(&self) {
+        let mut shell = self.shell_with_values("");
+        for command in Steps::read().helm {
+            shell.run(&command);
+        }
+    }
+
+    /// Updates to another tag and these extra values with Helm, until all storage pods are new.
+    pub fn upgrade_chart(&self, values: &str) {
+        let [_apply, _wait, upgrade] = section("Update").all();
+        self.shell_with_values(&format!("image: {{tag: {NEW_TAG}}}\n{values}")).run(&upgrade);
+        until_true("storage pods with the new image", INSTALL, || self.is_updated());
+    }
+
+    /// Uninstalls with Helm, until the namespace is gone.
+    ///
+    /// # Panics
+    /// When Helm leaves the driver or its pods' controllers.
+    pub fn uninstall_chart(&self) {
+        self.uninstall("helm uninstall");
+        let kinds = "csidrivers,daemonsets,deployments";
+        assert_eq!(self.kubectl(&["-n", SYSTEM, "get", kinds, "-o", "name"]), "");
+        self.uninstall("kubectl delete namespace");
+    }
+
+    fn shell_with_values(&self, more: &str) -> Shell {
+        let (shell, nodes) = (self.shell("default"), read("tests/e2e/kubernetes/values.yaml"));
+        shell.write("my-cluster.yaml", &format!("{nodes}nvme: true\n{more}"));
+        shell
+    }
+
+    /// Runs the command of "Uninstall" that begins with these words. Nothing may block it.
+    fn uninstall(&self, words: &str) {
+        let command = section("Uninstall").inline(words);
+        self.shell("default").run(&format!("timeout 180 {command}"));
+    }
+
+    fn is_updated(&self) -> bool {
+        let images = "jsonpath={.items[*].spec.containers[0].image}";
+        let images = self.kubectl(&["-n", SYSTEM, "get", "pods", STORAGE, "-o", images]);
+        images.matches(&format!(":{NEW_TAG}")).count() == NODES.len()
     }
 
     /// Waits until all of Ballast's pods are ready and the cluster is healthy.

@@ -14,6 +14,11 @@ impl<'a> Database<'a> {
     /// Starts the database and inserts a thousand rows.
     pub fn start(space: &'a Space<'a>) -> Database<'a> {
         space.kubectl(&["apply", "-f", &example("postgresql.yaml")]);
+        Database::fill(space)
+    }
+
+    /// Inserts a thousand rows into a database whose manifest is applied.
+    pub fn fill(space: &'a Space<'a>) -> Database<'a> {
         let database = Database(space);
         database.await_answer(READY);
         database.ask("create table rows as select generate_series(1, 1000)");

@@ -1,5 +1,6 @@
 //! Node failures and pod replacements while volumes are in use.
 
+use ballast_e2e::guide::Section;
 use ballast_e2e::kubernetes::{NODES, SYSTEM, until_true};
 
 use crate::database::{Database, POD};
@@ -73,14 +74,15 @@ pub fn kubelet_gone(space: &Space) {
     commits.await_more();
     let has_client = || node.output(&["pidof", "psql"]).status.success();
     assert!(has_client());
-    let taint = "node.kubernetes.io/out-of-service";
-    space.kubectl(&["taint", "node", &name, &format!("{taint}=nodeshutdown:NoExecute")]);
+    let [taint, untaint] = Section::for_kubernetes("node-failure", "The pod's node dies").all();
+    let mut reader = space.reader();
+    reader.replace("node-a", &name).run(&taint);
     database.await_rows(READY);
     assert_ne!(database.node(), name);
     until_true("a commit that the old server fails", READY, || !has_client());
     database.assert_has(&commits);
     node.start_kubelet();
-    space.kubectl(&["taint", "node", &name, &format!("{taint}-")]);
+    reader.run(&untaint);
     await_readiness(space, &name, "True");
     until_true("an old node without the volume", READY, || node.volume_devices().is_empty());
 }
@@ -123,8 +125,39 @@ pub fn storage_pods_replaced(space: &Space) {
 pub fn rolling_update(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce"), on("node-b", writer("writes"))]);
     space.ready("writes");
-    let rollout = ["-n", SYSTEM, "rollout"];
-    space.cluster.kubectl(&[&rollout[..], &["restart", "ds/ballastd"]].concat());
-    space.cluster.kubectl(&[&rollout[..], &["status", "ds/ballastd", "--timeout=800s"]].concat());
+    space.cluster.update_manifests();
     assert_unbroken(space, "writes");
+}
+
+/// The rescue pod exports a volume, and shows the plan of a recovery. No disk is lost here, so the
+/// plan is not carried out: `tests/e2e/tests/recover.rs` does that.
+pub fn rescue(space: &Space) {
+    let (cluster, mut reader) = (space.cluster, space.reader());
+    cluster.await_health();
+    cluster.ballast(&["volume", "create", "db", "--size", "64MiB", "--wait"]);
+    cluster.await_health();
+    let mut type_in_pod = |mut guide: Section, typed: &str| {
+        reader.follow(&mut guide, 4);
+        reader.run(&format!("{} <<'END'\n{typed}\nEND", guide.take()))
+    };
+    let [export, _merge] = Section::of("last-copy", "3. Export the volume").all();
+    let stop = Section::for_kubernetes("last-copy", "1. Stop the node that has the disk");
+    type_in_pod(stop, &export);
+    let file = cluster.node("node-c").var_lib().join("rescue/db.raw");
+    assert_eq!(file.metadata().expect("the export is on the node").len(), 64 << 20);
+    cluster.kubectl(&["-n", SYSTEM, "delete", "pod", "ballast-last-copy-node-c"]);
+
+    let [review] = Section::of("recover", "2. Review the plan").all();
+    let plan =
+        type_in_pod(Section::for_kubernetes("recover", "1. Stop all storage nodes"), &review);
+    assert!(plan.contains("recovered from 1 of 3 replicas"), "{plan}");
+    reader.follow(&mut Section::for_kubernetes("recover", "4. Start the surviving nodes"), 2);
+    let (storage, nodes) =
+        ("app.kubernetes.io/name=ballastd", "jsonpath={.items[*].spec.nodeName}");
+    until_true("a storage pod on the survivor alone", READY, || {
+        cluster.kubectl(&["-n", SYSTEM, "get", "pods", "-l", storage, "-o", nodes]) == "node-c"
+    });
+    cluster.label_nodes();
+    cluster.await_installed();
+    cluster.kubectl(&["ballast", "volume", "delete", "db", "--yes"]);
 }

@@ -85,8 +85,8 @@ fn bytes(quantity: &Value) -> u64 {
     units.find_map(read).expect(text)
 }
 
-/// A volume survives reinstalling Ballast: first from the manifests, then from the chart with an
-/// overcommit limit.
+/// A volume survives reinstalling Ballast: first with Helm, which then updates it and sets an
+/// overcommit limit, and again from the manifests.
 pub fn installed_again(space: &Space) {
     let cluster = space.cluster;
     let visit = |node: &str| {
@@ -100,17 +100,30 @@ pub fn installed_again(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce")]);
     visit("node-a");
     cluster.delete_manifests();
-    cluster.apply_manifests();
+    cluster.install_chart();
+    cluster.await_installed();
+    assert_nvme_is_offered(cluster);
+    cluster.upgrade_chart("settings: {tables: \"[volumes]\\novercommit_percent = 300\"}\n");
     cluster.await_installed();
     assert_eq!(visit("node-b"), "node-a\nnode-b");
-    cluster.delete_manifests();
-    cluster.apply_chart("settings: {tables: \"[volumes]\\novercommit_percent = 300\"}\n");
+    assert_growth_is_limited(space);
+    cluster.uninstall_chart();
+    cluster.apply_manifests();
     cluster.await_installed();
     assert_eq!(visit("node-c"), "node-a\nnode-b\nnode-c");
-    space.resize("data", "900Gi");
+}
+
+/// Uses a claim of its own, which would grow as soon as the limit is gone.
+fn assert_growth_is_limited(space: &Space) {
+    space.apply(&[claim("limited", "1Gi", "ReadWriteOnce"), pod("binds", "limited")]);
+    space.ready("binds");
+    space.delete("pod/binds");
+    space.resize("limited", "900Gi");
     space.told("overcommit_percent is 300");
-    let volume = format!("pv/{}", space.volume_of("data"));
+    let volume = format!("pv/{}", space.volume_of("limited"));
     assert_eq!(space.field(&volume, ".spec.capacity.storage"), "1Gi");
+    space.delete("pvc/limited");
+    space.gone(&volume);
 }
 
 /// Deleting the earlier tests' namespaces left nothing behind.

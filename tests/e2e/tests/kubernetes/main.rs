@@ -1,4 +1,4 @@
-//! Ballast on a real Kubernetes, used by `kubectl` only.
+//! Ballast on a real Kubernetes, used by `kubectl` and `helm` only.
 //!
 //!     cargo test -p ballast-e2e --test kubernetes [NAME...] [--skip=NAME...]
 //!
@@ -56,6 +56,7 @@ const ALONE: &[Test] = &[
     ("power-loss", faults::power_loss),
     ("storage-pods-replaced", faults::storage_pods_replaced),
     ("rolling-update", faults::rolling_update),
+    ("rescue", faults::rescue),
     ("nothing-left", installation::nothing_left),
 ];
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use ballast_e2e::guide::Section;
 use ballast_e2e::kubernetes::{Cluster, SYSTEM, until_true};
 use serde_json::json;
 
@@ -23,7 +24,7 @@ pub fn clone(space: &Space) {
     assert_eq!(space.shell("first", "cat /data/file"), "first");
     let source = space.volume_of("first");
     space.kubectl(&["delete", "-f", &example("first-volume.yaml"), "--timeout=120s"]);
-    await_gone(space, &format!("pv/{source}"));
+    space.gone(&format!("pv/{source}"));
     space.delete("pod/copy");
     space.detached(&space.volume_of("copy"));
     space.apply(&[pod("later", "copy")]);
@@ -36,14 +37,15 @@ pub fn clone(space: &Space) {
 pub fn restore(space: &Space) {
     space.cluster.raise_level();
     let _installed = Installed::new(space.cluster);
-    Database::start(space);
+    let (mut guide, mut reader) =
+        (Section::for_kubernetes("snapshots", "Kubernetes"), space.reader());
+    reader.follow(&mut guide, 2);
+    Database::fill(space);
     space.shell(POD, "pgbench -U postgres -q --initialize --scale=1 2>&1");
     ask(space, POD, "alter table pgbench_history add number bigserial");
     space.shell(POD, "pgbench -U postgres -n --client=4 --time=3600 >/dev/null 2>&1 &");
     let before = await_transactions(space, 500);
-    space.kubectl(&["apply", "-f", &example("snapshot.yaml")]);
-    let ready = "--for=jsonpath={.status.readyToUse}=true";
-    space.kubectl(&["wait", ready, SNAPSHOT, &format!("--timeout={READY}s")]);
+    reader.follow(&mut guide, 2);
     assert_eq!(space.field(SNAPSHOT, ".status.restoreSize"), "20Gi");
     // Some of these began after the snapshot was ready, so pgbench ran through it.
     let after = await_transactions(space, transactions(space, POD).len() + 100);
@@ -53,7 +55,7 @@ pub fn restore(space: &Space) {
         "select pg_terminate_backend(pid) from pg_stat_activity where application_name = $$pgbench$$",
     );
 
-    space.kubectl(&["apply", "-f", &example("restore.yaml")]);
+    reader.follow(&mut guide, 1);
     let restored = await_restored(space);
     let missing: Vec<_> = before.difference(&restored).collect();
     assert!(missing.is_empty(), "committed before the request, and not restored: {missing:?}");
@@ -66,7 +68,7 @@ pub fn restore(space: &Space) {
     let source = space.volume_of("data-postgresql-0");
     space.delete("statefulset/postgresql");
     space.delete("pvc/data-postgresql-0");
-    await_gone(space, &format!("pv/{source}"));
+    space.gone(&format!("pv/{source}"));
     let mut late = claim("late", "20Gi", "ReadWriteOnce");
     late["spec"]["dataSource"] = json!({"apiGroup": "snapshot.storage.k8s.io", "kind": "VolumeSnapshot", "name": "postgresql"});
     space.apply(&[late, pod("late", "late")]);
@@ -75,9 +77,10 @@ pub fn restore(space: &Space) {
 
     let content = space.field(SNAPSHOT, ".status.boundVolumeSnapshotContentName");
     space.delete(SNAPSHOT);
-    await_gone(space, &format!("volumesnapshotcontent/{content}"));
+    space.gone(&format!("volumesnapshotcontent/{content}"));
     space.delete(&format!("pod/{RESTORED}"));
     assert_eq!(await_restored(space), restored);
+    space.cluster.delete_snapshotter();
 }
 
 /// The snapshot API and the driver's part of it, installed as `docs/guide/install.md` says. They go
@@ -87,10 +90,7 @@ struct Installed<'a>(&'a Cluster);
 impl Installed<'_> {
     fn new(cluster: &Cluster) -> Installed<'_> {
         let installed = Installed(cluster);
-        let definitions = deploy("snapshot-controller/crds.yaml");
         cluster.install_snapshots();
-        let again = cluster.try_kubectl(&["create", "-f", &definitions]);
-        assert!(!again.status.success(), "definitions that exist are left alone");
         installed
     }
 }
@@ -99,13 +99,12 @@ impl Drop for Installed<'_> {
     fn drop(&mut self) {
         // First whatever a failed test left, while there is a controller to remove its finalizers.
         self.0.try_kubectl(&["delete", "volumesnapshots", "--all", "-A", "--timeout=60s"]);
-        for (kind, path) in [
-            ("-k", "snapshots"),
-            ("-f", "snapshot-controller/controller.yaml"),
-            ("-f", "snapshot-controller/crds.yaml"),
-        ] {
+        if std::thread::panicking() {
+            self.0.try_kubectl(&["delete", "-k", &deploy("snapshots"), "--timeout=120s"]);
+        }
+        for path in ["snapshot-controller/controller.yaml", "snapshot-controller/crds.yaml"] {
             let path = deploy(path);
-            let delete = ["delete", kind, &path, "--cascade=foreground", "--timeout=120s"];
+            let delete = ["delete", "-f", &path, "--cascade=foreground", "--timeout=120s"];
             let ended = self.0.try_kubectl(&delete);
             assert!(ended.status.success() || std::thread::panicking(), "{ended:?}");
         }
@@ -155,10 +154,6 @@ fn await_restored(space: &Space) -> BTreeSet<u64> {
     let sums = ask(space, RESTORED, sums);
     assert_eq!(sums.lines().count(), 1, "the books do not balance: {sums}");
     transactions(space, RESTORED)
-}
-
-fn await_gone(space: &Space, object: &str) {
-    space.kubectl(&["wait", "--for=delete", object, &format!("--timeout={READY}s")]);
 }
 
 fn assert_rights_suffice(cluster: &Cluster) {

@@ -1,5 +1,6 @@
 //! A namespace of a test, and the objects that most tests make.
 
+use ballast_e2e::guide::Shell;
 use ballast_e2e::kubernetes::{Cluster, until_true};
 use serde_json::{Value, json};
 
@@ -41,6 +42,17 @@ impl<'a> Space<'a> {
     #[track_caller]
     pub fn apply(&self, objects: &[Value]) {
         self.cluster.apply(&self.name, objects);
+    }
+
+    /// The shell of somebody who follows the guide in this namespace.
+    pub fn reader(&self) -> Shell {
+        self.cluster.shell(&self.name)
+    }
+
+    /// Waits until an object is deleted.
+    #[track_caller]
+    pub fn gone(&self, object: &str) {
+        self.kubectl(&["wait", "--for=delete", object, &format!("--timeout={READY}s")]);
     }
 
     /// Waits for a pod.

@@ -1,15 +1,17 @@
 //! What users do with volumes.
 
-use ballast_e2e::kubernetes::{Cluster, loop_devices_below, until_true};
+use ballast_e2e::guide::Section;
+use ballast_e2e::kubernetes::{loop_devices_below, until_true};
 use serde_json::{Value, json};
 
-use crate::space::{READY, Space, claim, example, of_class, of_volume, on, pod};
+use crate::space::{READY, Space, claim, of_class, of_volume, on, pod};
 
 /// Follows `docs/guide/first-volume.md` to the letter.
 pub fn first_volume(space: &Space) {
-    space.kubectl(&["apply", "-f", &example("first-volume.yaml")]);
-    space.ready("first");
-    space.shell("first", "echo hello >/data/hello && sync");
+    let mut guide = Section::for_kubernetes("first-volume", "With Kubernetes [k8s]");
+    let mut reader = space.reader();
+    let printed = reader.follow(&mut guide, 4);
+    assert!(printed.contains("Bound"), "{printed}");
     assert_eq!(space.shell("first", "cat /data/hello"), "hello");
     let node = space.field("pod/first", ".spec.nodeName");
     let bytes = statistic(space, &node, "capacity_bytes");
@@ -17,8 +19,14 @@ pub fn first_volume(space: &Space) {
     assert!((1..bytes).contains(&statistic(space, &node, "used_bytes")));
     let inodes = space.shell("first", "stat -f -c %c /data");
     assert_eq!(statistic(space, &node, "inodes").to_string(), inodes);
+    reader.follow(&mut guide, 1);
+    let volume = format!("pv/{}", space.volume_of("first"));
+    until_true("a volume that has grown", READY, || {
+        space.field(&volume, ".spec.capacity.storage") == "20Gi"
+    });
     // Shorter than the 30 s grace period, so a pod that ignores SIGTERM fails the test.
-    space.kubectl(&["delete", "-f", &example("first-volume.yaml"), "--timeout=25s"]);
+    reader.run(&format!("timeout 25 {}", guide.take()));
+    space.gone(&volume);
 }
 
 /// Waits for a kubelet metric of the namespace's only volume, and returns it.
@@ -171,21 +179,36 @@ pub fn shared_device(space: &Space) {
     assert_passed_on(space, "node-c", "node-a");
 }
 
-/// Deletes a retained volume's claim and makes the volume available to the next claim.
-fn release(space: &Space, claim: &str) -> String {
+/// The guide's commands for this retained volume.
+fn commands_for(volume: &str) -> [String; 3] {
+    let guide = Section::for_kubernetes("first-volume", "Bind a retained volume again [k8s]");
+    guide.all().map(|command| command.replace("NAME", volume))
+}
+
+/// Deletes a retained volume's claim, and returns the volume once it is released.
+fn delete_claim(space: &Space, claim: &str) -> String {
     let volume = space.volume_of(claim);
     space.delete(&format!("pvc/{claim}"));
-    space.detached(&volume);
+    let ([attachments, _, _], mut reader) = (commands_for(&volume), space.reader());
+    until_true("a volume that no node has any more", READY, || {
+        !reader.run(&attachments).contains(&volume)
+    });
     space.kubectl(&["wait", "--for=jsonpath={.status.phase}=Released", &format!("pv/{volume}")]);
-    let free = json!([{"op": "remove", "path": "/spec/claimRef"}]).to_string();
-    space.kubectl(&["patch", "pv", &volume, "--type=json", "-p", &free]);
     volume
 }
 
-/// Makes Kubernetes delete the volume together with its claim.
-fn let_go(cluster: &Cluster, volume: &str) {
-    let delete = json!({"spec": {"persistentVolumeReclaimPolicy": "Delete"}}).to_string();
-    cluster.kubectl(&["patch", "pv", volume, "-p", &delete]);
+/// Deletes a retained volume's claim and makes the volume available to the next claim.
+fn release(space: &Space, claim: &str) -> String {
+    let volume = delete_claim(space, claim);
+    let [_, free, _] = commands_for(&volume);
+    space.reader().run(&free);
+    volume
+}
+
+/// Makes Kubernetes delete the volume once it has no claim.
+fn let_go(space: &Space, volume: &str) {
+    let [_, _, delete] = commands_for(volume);
+    space.reader().run(&delete);
 }
 
 /// Filled by one pod, then read on two nodes at once.
@@ -215,7 +238,7 @@ pub fn readers(space: &Space) {
         let written = space.shell(name, "echo x 2>&1 >/data/x || true");
         assert!(written.contains("Read-only file system"), "{written}");
     }
-    let_go(space.cluster, &volume);
+    let_go(space, &volume);
 }
 
 pub fn retained(space: &Space) {
@@ -229,7 +252,11 @@ pub fn retained(space: &Space) {
     space.apply(&[of_volume(&volume, again), pod("second", "again")]);
     space.ready("second");
     assert_eq!(space.shell("second", "cat /data/text"), "kept");
-    let_go(space.cluster, &volume);
+    let [attachments, _, _] = commands_for(&volume);
+    assert!(space.reader().run(&attachments).contains(&volume), "a volume in use is listed");
+    space.delete("pod/second");
+    let_go(space, &delete_claim(space, "again"));
+    space.gone(&format!("pv/{volume}"));
 }
 
 pub fn without_root(space: &Space) {

@@ -1,9 +1,12 @@
+# The tests' only patch of the manifests and the chart: this machine's kernel may have no NBD client.
 apiVersion: apps/v1
 kind: DaemonSet
 metadata:
   name: ballast-csi-node
   namespace: ballast-system
 spec:
+  # Devices over FUSE end with the pod that made them, so an update must leave it running.
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
   template:
     spec:
       # There may be no module to load.
