@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use ballast_block::ShardId;
 use ballast_env::linux::CountingAllocator;
+use ballast_node::cluster::health::Provisioning;
 use metrics::{
     Counter, Gauge, Histogram, Key, KeyName, Label, Metadata, Recorder, SharedString, Unit,
     counter, describe_counter, describe_gauge, gauge,
@@ -18,7 +19,7 @@ use metrics_exporter_prometheus::{
 };
 use metrics_util::MetricKindMask;
 
-use crate::admin::{Access, Provisioning};
+use crate::admin::Access;
 use crate::process::Usage;
 use crate::settings::Settings;
 use crate::shard::{Condition, Shard};

@@ -1,7 +1,7 @@
 //! Whether a pool may be abandoned: acknowledged writes must remain on a majority without it.
 //!
 //! Checks only the cluster's own records. They don't show whether the other replicas are in sync,
-//! so the proposer checks that first (`daemon/src/admin/pools.rs`).
+//! so the proposer checks that first (`crates/cluster/src/health/guards.rs`).
 
 use ballast_block::ShardId;
 

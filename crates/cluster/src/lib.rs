@@ -16,6 +16,7 @@ mod codec;
 mod command;
 mod command_codec;
 mod error;
+pub mod health;
 mod leases;
 mod level;
 pub mod limits;

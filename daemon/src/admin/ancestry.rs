@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use ballast_api::v1 as api;
 use ballast_block::SnapshotId;
+pub use ballast_node::cluster::health::handle;
 use ballast_node::cluster::{
     ClusterState, RollbackPhase, Snapshot, SnapshotLease, SnapshotPhase, Source, Volume,
     VolumePhase,
@@ -66,11 +67,6 @@ impl Clones {
             replicas: volume.replica_count,
         }
     }
-}
-
-/// What users call a volume: its name, or its id once it is deleted and the name is free.
-pub fn handle(volume: &Volume) -> String {
-    if volume.headless { volume.id.to_string() } else { volume.name.clone() }
 }
 
 /// A volume's name in a message. A deleted one's may be another's by now.

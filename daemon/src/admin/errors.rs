@@ -4,6 +4,7 @@ use std::task::{Context, Poll};
 
 use ballast_node::admin::AdminError;
 use ballast_node::cluster::RefusalCode;
+use ballast_node::cluster::health::{Objection, Overcommitted};
 use ballast_node::groups::LeaseError;
 use futures_util::TryFutureExt;
 use futures_util::future::MapOk;
@@ -29,6 +30,11 @@ pub fn snapshot_unknown(snapshot: &str) -> Status {
     status(AdminError::SnapshotUnknown(snapshot.to_owned()))
 }
 
+/// A volume would exceed the limit on provisioned size.
+pub fn overcommitted(error: Overcommitted) -> Status {
+    Status::resource_exhausted(error.to_string())
+}
+
 /// The status of a refusal.
 pub fn status(error: AdminError) -> Status {
     let code = match &error {
@@ -46,9 +52,12 @@ pub fn status(error: AdminError) -> Status {
         AdminError::NotTaken(LeaseError::VolumeUnknown(volume)) => {
             return volume_unknown(&volume.to_string());
         }
-        AdminError::SnapshotUnknown(_) => Code::NotFound,
+        AdminError::SnapshotUnknown(_) | AdminError::PoolKept(Objection::PoolUnknown(_)) => {
+            Code::NotFound
+        }
         AdminError::StateFull { .. } => Code::ResourceExhausted,
         AdminError::NoQuorum(_)
+        | AdminError::PoolKept(Objection::ShardUnseen(_))
         | AdminError::NotReady(_)
         | AdminError::SnapshotNotReady(_)
         | AdminError::CloneNotCut(_)
@@ -58,6 +67,7 @@ pub fn status(error: AdminError) -> Status {
         AdminError::LevelHeld { .. }
         | AdminError::LevelTooLow { .. }
         | AdminError::CantMove { .. }
+        | AdminError::PoolKept(_)
         | AdminError::InUse { .. }
         | AdminError::LeaseGone { .. }
         | AdminError::NotTaken(LeaseError::NotLeased { .. }) => Code::FailedPrecondition,

@@ -9,7 +9,6 @@ mod change;
 mod errors;
 mod leases;
 mod pools;
-mod provisioning;
 mod service;
 mod snapshots;
 mod status;
@@ -25,7 +24,6 @@ use ballast_api::v1::admin_server::AdminServer;
 
 pub use access::Access;
 pub use change::CHANGES;
-pub use provisioning::Provisioning;
 use service::Service;
 
 use crate::gate::Gate;

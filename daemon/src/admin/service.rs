@@ -538,7 +538,9 @@ impl Admin for Service {
         let change = Change::asked(&request, what, format!("{pool} of {node}").trim());
         let change = change.because(reason);
         let replaced = match asked {
-            Ok(asked) => self.ask(|node| pools::replace(node, asked)).await.and_then(|it| it),
+            Ok(asked) => {
+                self.ask(|node| pools::replace(node, status_report.seen, asked)).await.flatten()
+            }
             Err(refused) => Err(refused),
         };
         change.came_to(replaced).map(Response::new)

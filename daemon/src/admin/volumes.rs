@@ -6,13 +6,13 @@ use ballast_api::v1 as api;
 use ballast_api::v1::volume_source::Source;
 use ballast_block::{NodeId, VolumeId};
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX, RollbackAsk};
+use ballast_node::cluster::health::{check_growth, check_new};
 use ballast_node::cluster::{ClusterState, Volume};
 use ballast_node::node::Node;
 use tonic::Status;
 
 use super::ancestry::{Clones, api_rollback, listed};
-use super::errors::{node_unknown, snapshot_unknown, status, volume_unknown};
-use super::provisioning;
+use super::errors::{node_unknown, overcommitted, snapshot_unknown, status, volume_unknown};
 use super::status_report::{StatusReport, count};
 
 /// Replicas of a volume when the request names no number.
@@ -51,7 +51,7 @@ pub async fn create(
             Some(source) => measure(state, source)?,
         };
         let provisioned = (size_bytes.unwrap_or(default.0), replicas.unwrap_or(default.1));
-        provisioning::check_new(state, overcommit_percent, name, provisioned)
+        check_new(state, overcommit_percent, name, provisioned).map_err(overcommitted)
     };
     surely(&node, may).await?;
     let created = match source {
@@ -166,8 +166,9 @@ pub async fn resize(
     overcommit_percent: Option<u64>,
 ) -> Result<Volume, Status> {
     let (volume, bytes) = (&request.volume, request.size_bytes);
-    let may =
-        |state: &ClusterState| provisioning::check_growth(state, overcommit_percent, volume, bytes);
+    let may = |state: &ClusterState| {
+        check_growth(state, overcommit_percent, volume, bytes).map_err(overcommitted)
+    };
     surely(&node, may).await?;
     node.admin().resize_volume(&request.volume, request.size_bytes).await.map_err(status)
 }
@@ -270,6 +271,7 @@ pub(super) mod tests {
     use std::collections::BTreeMap;
 
     use ballast_block::{ClusterId, Level, PoolId, ShardId, SnapshotId};
+    use ballast_node::cluster::health::{Observation, Provisioning};
     use ballast_node::cluster::{
         AcquireLease, Command, CreateSnapshot, CreateVolume, LeaseMode, NodeBooted, PoolSpace,
         PoolStart, RegisterNode, Reply,
@@ -361,15 +363,30 @@ pub(super) mod tests {
 
     pub fn status_report(state: ClusterState) -> StatusReport {
         StatusReport {
-            own: NodeId(1),
+            seen: Observation::new(NodeId(1), 0, state),
             configured: Vec::new(),
             overcommit_percent: None,
-            state,
             refused: BTreeMap::new(),
-            ended: BTreeMap::new(),
-            reports: BTreeMap::new(),
-            standing_still: BTreeMap::new(),
         }
+    }
+
+    #[test]
+    fn no_more_is_provisioned_than_the_limit_allows() {
+        // Ten volumes of 1 MiB on a pool of 1 TiB.
+        let state = leased(10, 0);
+        assert_eq!(
+            Provisioning::of(&state),
+            Provisioning { provisioned: 10 << 20, capacity: 1 << 40 }
+        );
+        let new = |percent, bytes| check_new(&state, percent, "new", (bytes, 2)).is_ok();
+        let half = (1 << 39) - (5 << 20);
+        assert!(new(Some(100), half) && !new(Some(100), half + 1));
+        assert!(new(Some(200), half + 1) && new(None, u64::MAX));
+        assert!(check_new(&state, Some(100), "v-001", (1 << 50, 1)).is_ok(), "it is there");
+        let grown = |bytes| check_growth(&state, Some(100), "v-001", bytes).is_ok();
+        assert!(grown(0) && grown(1 << 30) && !grown(1 << 40));
+        let refused = check_new(&state, Some(100), "new", (1 << 41, 1)).unwrap_err();
+        assert!(refused.to_string().contains("overcommit_percent is 100"), "{refused}");
     }
 
     #[test]

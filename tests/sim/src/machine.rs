@@ -260,6 +260,11 @@ impl Machine {
         }
     }
 
+    /// Whether its process is stopped or paused.
+    pub fn is_stopped(&self) -> bool {
+        self.0.process.borrow().as_ref().is_some_and(|process| process.stopped.get())
+    }
+
     /// Pauses the whole machine, like a virtual machine being migrated or copied: as
     /// [`Machine::stop`], but its clocks also freeze until [`Machine::resume`].
     pub fn pause(&self) {

@@ -14,7 +14,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{NodeId, PoolId, ReplicaId, ShardId};
 use ballast_env::planted::PlantedBug;
-use ballast_node::admin::Replacement;
+use ballast_node::admin::{AdminError, Replacement};
 use ballast_node::node::Node;
 use ballast_node::offline::recover::{Plan, RecoverError};
 use ballast_volume::volume_group::VolumeGroup;
@@ -37,6 +37,9 @@ const HOSTS: u32 = 1_000;
 
 /// Default timeout in virtual milliseconds: covers failovers, detours and reconnections together.
 const PATIENCE_MS: u64 = 60_000;
+
+/// How long a replacement waits for the groups that its pool has led, in milliseconds.
+const ELECTIONS_MS: u64 = 10_000;
 
 /// Longer than any script, in milliseconds.
 const FOR_EVER_MS: u64 = 1_000_000_000;
@@ -287,9 +290,18 @@ impl Scene {
     pub async fn abandon_pool(&self, id: NodeId, shard: ShardId, pool: PoolId, force: bool) {
         let other = self.nodes().into_iter().find(|other| self.is_ready(*other));
         let other = other.expect("a node that serves");
-        let asked =
-            move |node: Node| async move { node.admin().replace_pool(id, pool, force).await };
-        let member = match self.ask(other, asked).await.expect("a lost pool is replaced") {
+        let end = self.world.now_ms() + ELECTIONS_MS;
+        let replaced = loop {
+            let seen = self.ballast.observation(&self.world, other).expect("it serves");
+            let asked = async move |node: Node| node.admin().replace_pool(&seen, pool, force).await;
+            match self.ask(other, asked).await {
+                Err(AdminError::PoolKept(_)) if self.world.now_ms() < end => {
+                    self.world.sleep_ms(50).await;
+                }
+                replaced => break replaced,
+            }
+        };
+        let member = match replaced.expect("a lost pool is replaced") {
             Replacement::Member(member) => Some(member),
             Replacement::NoMember => None,
             Replacement::Serves => panic!("{pool} was replaced before"),

@@ -7,6 +7,7 @@ use std::rc::Rc;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{BlockRange, Epoch, GroupId, NodeId};
 use ballast_cluster::LeaseMode;
+use ballast_cluster::health::Role;
 use ballast_node::admin::LeaseAsk;
 use ballast_sim::ballast::{Sizes, VolumeInfo, volume_name};
 use ballast_sim::machine::Crash;
@@ -156,7 +157,7 @@ async fn cluster_leader(scene: &Scene) -> NodeId {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |one: &&NodeId| {
         let mut replicas = reports[*one].replicas.iter();
-        replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && it.role == "leader")
+        replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && it.role() == Role::Leader)
     };
     reports.keys().find(leads).copied().expect("the cluster group has a leader")
 }

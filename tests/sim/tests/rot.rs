@@ -4,6 +4,7 @@
 use std::path::Path;
 
 use ballast_block::{BlockRange, GroupId, NodeId, ReplicaId, ShardId};
+use ballast_cluster::health::Role;
 use ballast_node::node::Node;
 use ballast_raft_store::format::batch::Batch;
 use ballast_raft_store::format::vote_slot::SlotNumber;
@@ -476,7 +477,7 @@ async fn cluster_leader(scene: &Scene) -> Option<NodeId> {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
     let leads = |node: &NodeId| {
         let mut replicas = reports[node].replicas.iter();
-        replicas.any(|one| one.group_id == GroupId::CLUSTER.0 && one.role == "leader")
+        replicas.any(|one| one.group_id == GroupId::CLUSTER.0 && one.role() == Role::Leader)
     };
     reports.keys().copied().find(leads)
 }

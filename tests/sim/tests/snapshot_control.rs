@@ -5,6 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ballast_block::{BlockRange, Level, NodeId, ShardId};
+use ballast_cluster::health::Role;
 use ballast_cluster::{Snapshot, SnapshotPhase, Volume};
 use ballast_node::admin::{AdminError, CloneAsk, CloneSource, READY_MAX};
 use ballast_sim::ballast::{POOL, Sizes, volume_name};
@@ -150,8 +151,9 @@ fn a_volume_without_a_majority_delays_no_other_and_catches_up_by_itself() {
 /// The volume's leader has its majority, but no link to the cluster group's leader.
 async fn leader_is_cut_off(scene: Scene, asks_beside_it: bool) {
     let reports = scene.ask(N1, |node| async move { node.admin().reports().await }).await;
-    let leads =
-        |id: &NodeId| reports[id].replicas.iter().any(|it| it.group_id == 0 && it.role == "leader");
+    let leads = |id: &NodeId| {
+        reports[id].replicas.iter().any(|it| it.group_id == 0 && it.role() == Role::Leader)
+    };
     let head = scene.nodes().into_iter().find(leads).expect("the cluster has a leader");
     let others: Vec<NodeId> = scene.nodes().into_iter().filter(|id| *id != head).collect();
     let (deaf, between) = (others[0], others[1]);

@@ -44,7 +44,7 @@ const ADMIN: Floors = &[
     &["pools", "snapshots"],
     &["leases", "verify", "volumes"],
     &["status"],
-    &["provisioning", "status_report"],
+    &["status_report"],
     &["access", "ancestry", "change", "errors"],
 ];
 

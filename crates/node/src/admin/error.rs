@@ -1,6 +1,7 @@
 //! Why an administrator's request was not carried out.
 
 use ballast_block::{Level, NodeId};
+use ballast_cluster::health::Objection;
 use ballast_cluster::{InTheWay, Refusal};
 use thiserror::Error;
 
@@ -12,6 +13,9 @@ pub enum AdminError {
     /// The cluster refused it.
     #[error(transparent)]
     Refused(#[from] Refusal),
+    /// The nodes' reports speak against abandoning a pool. Nothing was proposed.
+    #[error(transparent)]
+    PoolKept(#[from] Objection),
     /// There is no such volume.
     #[error("there is no volume {0:?}: see the list of volumes")]
     VolumeUnknown(String),

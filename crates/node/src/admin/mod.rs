@@ -16,6 +16,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
+use ballast_cluster::health::Observation;
 use ballast_cluster::{ClusterState, Command, PoolState, Reply};
 use ballast_env::Env;
 use ballast_env::clock::Instant;
@@ -176,16 +177,18 @@ impl Admin {
     }
 
     /// Abandons a node's pool for good, so that a fresh one can replace it. Without `force`,
-    /// refuses if a volume or the cluster group would be left without a majority.
+    /// refuses if a volume or the cluster group would be left without a majority in sync. The
+    /// caller collects `seen`, because each shard gets only the reports of its own number.
     ///
     /// # Errors
     /// [`AdminError`].
     pub async fn replace_pool(
         &self,
-        node: NodeId,
+        seen: &Observation,
         pool: PoolId,
         force: bool,
     ) -> Result<Replacement, AdminError> {
+        let node = seen.check_abandon(pool, force)?.node;
         let replace = Command::ReplacePool { node, pool, guarded: !force };
         match self.cluster.propose(&replace).await? {
             Reply::Replacing { member } => Ok(Replacement::Member(member)),
@@ -194,6 +197,11 @@ impl Admin {
             Reply::Refused(refusal) => Err(refusal.into()),
             reply => unreachable!("replacing a pool was answered {reply:?}"),
         }
+    }
+
+    /// Begins an observation with what this node knows without asking.
+    pub fn observation(&self) -> Observation {
+        Observation::new(self.config.node, self.config.founders.len(), self.cluster_state().clone())
     }
 
     /// The reports of all nodes that respond.
@@ -207,7 +215,7 @@ impl Admin {
     }
 
     /// This shard's own report.
-    pub(crate) fn report(&self, cover: Cover) -> NodeReportV1 {
+    pub fn report(&self, cover: Cover) -> NodeReportV1 {
         let mut report = self.groups.report(cover);
         for replica in report.replicas.iter_mut().filter(|it| it.group_id != GroupId::CLUSTER.0) {
             replica.rebuilds = self.repair.rebuilds_of(GroupId(replica.group_id));

@@ -7,6 +7,7 @@
 use std::time::Duration;
 
 use ballast_block::{Feature, NodeId, SnapshotId, VolumeId};
+use ballast_cluster::health::Role;
 use ballast_cluster::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use ballast_cluster::{
     ClusterState, Command, FlattenVolume, Replica, Reply, RollbackVolume, Volume,
@@ -192,7 +193,7 @@ impl Admin {
         let reports = self.reports_on(Cover::Group(volume.group_id)).await;
         let members = || reports.values().flat_map(|node| &node.replicas);
         let leaders =
-            members().filter(|it| it.group_id == volume.group_id.0 && it.role == "leader");
+            members().filter(|it| it.group_id == volume.group_id.0 && it.role() == Role::Leader);
         let leader = leaders.max_by_key(|it| it.term).filter(|it| it.says_in_sync(it));
         let counts = |replica: &Replica| match leader {
             Some(leader) => {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_block::limits::CLUSTER_STATE_BYTES_MAX;
 use ballast_block::{NodeId, VolumeId};
+use ballast_cluster::health::Role;
 use ballast_cluster::{ClusterState, Command, CreateVolume, Reply, Volume, VolumePhase};
 use ballast_env::clock::Instant;
 
@@ -216,7 +217,7 @@ impl Admin {
         while env.now() < end {
             for (leader, report) in self.reports_on(Cover::Group(volume.group_id)).await {
                 let leads = report.replicas.iter().any(|replica| {
-                    replica.group_id == volume.group_id.0 && replica.role == "leader"
+                    replica.group_id == volume.group_id.0 && replica.role() == Role::Leader
                 });
                 if leads && leader == node {
                     self.hosts.move_paths(volume.group_id, node).await;

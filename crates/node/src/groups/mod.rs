@@ -70,9 +70,10 @@ pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
 pub(crate) use self::quiesce::SleepV1;
 pub(crate) use self::raft_server::serve_append_stream;
+pub use self::report_messages::Cover;
 pub(crate) use self::report_messages::ReportAskV1;
-pub use self::report_messages::{
-    Cover, NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
+pub use ballast_cluster::health::{
+    NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };
 
 /// The groups of one shard.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, NodeId};
 use ballast_cluster::PoolSpace;
+use ballast_cluster::health::{NodeReportV1, ReplicaReportV1, Role, WriterV1};
 use ballast_raft_store::pool::Space;
 use ballast_raft_store::types::StoredMembership;
 use ballast_volume::command::Writer;
@@ -13,7 +14,7 @@ use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
-use super::report_messages::{Cover, NodeReportV1, ReplicaReportV1, ReportAskV1, WriterV1};
+use super::report_messages::{Cover, ReportAskV1, rewrite_report};
 use crate::peers::calls::{Tag, decode};
 use crate::peers::links::Lane;
 use crate::peers::wire::{Frame, Kind};
@@ -21,37 +22,9 @@ use crate::peers::wire::{Frame, Kind};
 /// Longest wait for a peer's report: an administrator waits for it.
 const REPORT_MAX: Duration = Duration::from_secs(1);
 
-/// How many entries a replica may lag and still count as in sync. Used only if the leader's version
-/// does not report which members are caught up.
-const NEAR_ENTRIES: u64 = 256;
-
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;
 const COUNT_AGE_MAX: Duration = Duration::from_secs(1);
-
-impl ReplicaReportV1 {
-    /// Whether both this report, the leader's, and `replica`'s own show that `replica` is in sync
-    /// (`ballast_volume::in_sync`). Neither is enough alone: a sleeping leader does not notice a
-    /// lost node, and a replica does not know what it lacks.
-    pub fn says_in_sync(&self, replica: &Self) -> bool {
-        // A learner does not count, even while it is being promoted: losing another member now
-        // might leave no majority.
-        let votes = self.voters.contains(&replica.replica);
-        if replica.suspect || replica.term != self.term || !votes {
-            return false;
-        }
-        // The replica may have restarted with a shorter log since it last replied to the leader.
-        if self.asleep && replica.last_index < self.last_index {
-            return false;
-        }
-        if self.reports_caught_up {
-            return self.caught_up.contains(&replica.replica);
-        }
-        let matched = self.matched.get(&replica.replica).copied().unwrap_or(0);
-        let near = |index: u64| index > 0 && index + NEAR_ENTRIES >= self.last_index;
-        self.replica == replica.replica || near(matched) && near(replica.applied_index)
-    }
-}
 
 /// A pool's space as reported to users, placement and schedulers: the capacity available to
 /// volumes, and how much of it they use.
@@ -70,7 +43,7 @@ impl Groups {
         };
         let of = |group: &Group| {
             let mut report = replica(group);
-            report.alone = report.role == "leader" && !self.is_followed(group);
+            report.alone = report.role() == Role::Leader && !self.is_followed(group);
             report
         };
         let mut replicas: Vec<_> = self.cluster.group().map(of).into_iter().collect();
@@ -79,7 +52,7 @@ impl Groups {
             let state = member.state();
             report.writer_node = state.writer().map_or(0, |writer| writer.node.0);
             report.size = state.size();
-            report.rewrite = member.progress().map(Into::into);
+            report.rewrite = member.progress().map(rewrite_report);
             let waits =
                 self.space.table().waits(member.group().replica().group_id(), self.env.now());
             report.waits_ms = waits.as_millis() as u64;
@@ -161,11 +134,11 @@ fn replica(group: &Group) -> ReplicaReportV1 {
     let metrics = group.raft().metrics();
     let metrics = metrics.borrow_watched();
     let role = match metrics.state {
-        ServerState::Leader => "leader",
-        ServerState::Follower => "follower",
-        ServerState::Candidate => "candidate",
-        ServerState::Learner => "learner",
-        ServerState::Shutdown => "stopped",
+        ServerState::Leader => Role::Leader,
+        ServerState::Follower => Role::Follower,
+        ServerState::Candidate => Role::Candidate,
+        ServerState::Learner => Role::Learner,
+        ServerState::Shutdown => Role::Stopped,
     };
     let matched: BTreeMap<u64, u64> = metrics
         .replication
@@ -178,7 +151,7 @@ fn replica(group: &Group) -> ReplicaReportV1 {
     ReplicaReportV1 {
         group_id: store.group_id().0,
         replica: store.id().0,
-        role: role.to_owned(),
+        role_name: role.name().to_owned(),
         term: metrics.current_term,
         last_index: metrics.last_log_index.unwrap_or(0),
         purged_index: metrics.purged.map_or(0, |id| id.index),
@@ -227,37 +200,6 @@ mod tests {
     use ballast_raft_store::types::{Member, Membership, log_id};
 
     use super::*;
-
-    #[test]
-    fn leader_and_replica_must_both_say_that_it_is_in_sync() {
-        let leader = ReplicaReportV1 {
-            replica: 1,
-            term: 7,
-            last_index: 9_000,
-            matched: [(2, 8_999), (3, 8_999), (4, 8_999)].into(),
-            voters: vec![1, 2, 3],
-            caught_up: vec![1, 2, 4],
-            reports_caught_up: true,
-            ..ReplicaReportV1::default()
-        };
-        let of = |replica| ReplicaReportV1 {
-            replica,
-            term: 7,
-            applied_index: 8_999,
-            ..ReplicaReportV1::default()
-        };
-        assert!(leader.says_in_sync(&leader) && leader.says_in_sync(&of(2)));
-        assert!(!leader.says_in_sync(&of(3)), "near is not enough");
-        assert!(!leader.says_in_sync(&of(4)), "it does not vote");
-        assert!(!leader.says_in_sync(&ReplicaReportV1 { suspect: true, ..of(2) }));
-        assert!(!leader.says_in_sync(&ReplicaReportV1 { term: 6, ..of(2) }));
-        let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
-        assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
-        assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
-        let older = ReplicaReportV1 { caught_up: Vec::new(), reports_caught_up: false, ..leader };
-        assert!(older.says_in_sync(&of(3)));
-        assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));
-    }
 
     fn in_force(configs: &[&[u64]], index: u64, applied: u64) -> Vec<u64> {
         let nodes = configs.iter().copied().flatten();

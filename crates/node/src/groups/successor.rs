@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
+use ballast_cluster::health::Role;
 use ballast_cluster::{Command, Replica, Reply, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
@@ -18,7 +19,7 @@ use openraft::ChangeMembers;
 use prost::Message;
 
 use super::Groups;
-use super::report_messages::{Cover, ReplicaReportV1};
+use super::{Cover, ReplicaReportV1};
 use crate::peers::calls::{FlagV1, Tag, decode};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
@@ -161,7 +162,7 @@ impl Others {
         let reports = groups.all_reports(cover, groups.report(cover)).await;
         let members = reports.values().flat_map(|node| &node.replicas);
         let members: Vec<_> = members.filter(|it| it.group_id == group_id.0).collect();
-        let leaders = members.iter().filter(|it| it.role == "leader");
+        let leaders = members.iter().filter(|it| it.role() == Role::Leader);
         let Some(leader) = leaders.max_by_key(|it| it.term) else { return Self::default() };
         let node = reports.iter().find(|(_, report)| report.replicas.contains(leader));
         Self { leader: node.map(|(node, _)| *node), ..Self::told_by(leader, &members, replica) }

@@ -13,6 +13,7 @@ use std::time::Duration;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
 use ballast_block::{GroupId, NodeId, Sequence};
+use ballast_cluster::health::Role;
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::Written;
 use futures_util::future::join_all;
@@ -206,7 +207,7 @@ async fn caught_up(repair: &Repair, group_id: GroupId) -> (Vec<Member>, BTreeMap
     let reports = repair.groups.all_reports(cover, repair.groups.report(cover)).await;
     let all = reports.values().flat_map(|node| &node.replicas);
     let all: Vec<_> = all.filter(|it| it.group_id == group_id.0).collect();
-    let leaders = all.iter().filter(|it| it.role == "leader");
+    let leaders = all.iter().filter(|it| it.role() == Role::Leader);
     let leader = leaders.max_by_key(|it| it.term);
     let mut left_out = BTreeMap::new();
     members.retain(|&(node, id)| {

@@ -10,11 +10,11 @@ mod volumes;
 
 use ballast_api::v1 as api;
 use ballast_block::{GroupId, ShardId};
+use ballast_node::cluster::health::{Provisioning, VolumeHealth};
 use ballast_node::cluster::{PoolState, ReplicaState};
 use ballast_node::config::Founder;
 
 use super::ancestry::listed;
-use super::provisioning::Provisioning;
 use super::status_report::{StatusReport, count};
 pub use onsets::Onsets;
 pub use pools::NEARLY_FULL_PERCENT;
@@ -65,18 +65,8 @@ fn reason(
     api::HealthReason { severity: severity.into(), code, object, message, since_ms: 0, node: 0 }
 }
 
-/// How many nodes answer, and how many the cluster group needs.
-pub fn answering_and_needed(status_report: &StatusReport) -> (usize, usize) {
-    let answering = status_report.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
-    let leader = status_report.leader(GroupId::CLUSTER);
-    // After a recovery, some nodes have no member in the cluster group.
-    let voters = leader.map_or(0, |(_, report)| report.voters.len());
-    let members = if voters == 0 { status_report.configured.len() } else { voters };
-    (answering, members / 2 + 1)
-}
-
 fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, wanted) = answering_and_needed(status_report);
+    let (answering, wanted) = status_report.answering_and_needed();
     if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
@@ -118,14 +108,13 @@ fn counts(status_report: &StatusReport) -> api::Counts {
     let state = &status_report.state;
     let shown = state.volumes().filter(|volume| !volume.headless).count();
     let living = || state.volumes().filter(|volume| volume.is_live());
-    let health = |wanted: api::VolumeHealth| {
+    let health = |wanted: VolumeHealth| {
         count(living().filter(|volume| status_report.health(volume) == wanted).count())
     };
     let is_missing = |founder: &&Founder| state.node(founder.node).is_none();
     let missing = status_report.configured.iter().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
-    let working =
-        || state.pools().filter(|pool| status_report.pool_state(pool) == api::PoolState::Ok);
+    let working = || state.pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
     let known = state.pools().filter(|pool| pool.state != PoolState::Lost).count();
     api::Counts {
@@ -136,9 +125,9 @@ fn counts(status_report: &StatusReport) -> api::Counts {
             working().filter(|it| status_report.node_report(it.node).is_some()).count(),
         ),
         volumes: count(shown),
-        volumes_ok: health(api::VolumeHealth::Ok),
-        volumes_degraded: health(api::VolumeHealth::Degraded),
-        volumes_unavailable: health(api::VolumeHealth::Unavailable),
+        volumes_ok: health(VolumeHealth::Ok),
+        volumes_degraded: health(VolumeHealth::Degraded),
+        volumes_unavailable: health(VolumeHealth::Unavailable),
         volumes_deleting: count(shown - living().count()),
         replicas: count(kept.count()),
         capacity_bytes: working().map(|pool| pool.space.capacity_bytes).sum(),

@@ -6,7 +6,7 @@ use ballast_api::v1 as api;
 use ballast_block::{NodeId, ShardId};
 use ballast_node::cluster::Volume;
 
-use super::{answering_and_needed, reason};
+use super::reason;
 use crate::admin::status_report::StatusReport;
 
 /// Reports the shards that this node does not serve: refused, ended or absent.
@@ -111,7 +111,7 @@ fn refusal(status_report: &StatusReport, node: NodeId) -> Option<&str> {
 
 /// Reports nodes that have joined but are now down or refused.
 pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
-    let (answering, needed) = answering_and_needed(status_report);
+    let (answering, needed) = status_report.answering_and_needed();
     for node in status_report.state.nodes() {
         let (name, address) = (&node.name, &node.peer_address);
         let is_configured = status_report.configured.iter().any(|it| it.node == node.id);

@@ -3,9 +3,9 @@
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
+use ballast_node::cluster::health::Provisioning;
 
 use super::reason;
-use crate::admin::provisioning::Provisioning;
 use crate::admin::status_report::StatusReport;
 
 /// Clock skew above this gets a note. It is far more than a report's transit time.

@@ -3,12 +3,12 @@
 use ballast_api::v1 as api;
 use ballast_block::ShardId;
 use ballast_block::show::show_size;
+use ballast_node::cluster::health::{Provisioning, Role};
 use ballast_node::cluster::{Pool, PoolState, Replica, ReplicaState};
 
 use ballast_node::offline::format::disk_for;
 
 use super::reason;
-use crate::admin::provisioning::Provisioning;
 use crate::admin::status_report::StatusReport;
 
 /// A pool with less free space than this percentage is nearly full. Matches the alert rule.
@@ -74,7 +74,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
         reasons.push(api::HealthReason { node: pool.node.0, ..reason });
     };
     match status_report.pool_state(pool) {
-        api::PoolState::Lost => {
+        PoolState::Lost => {
             let lost = |r: &&Replica| r.pool == pool.id && r.state == ReplicaState::Lost;
             let serves = |other: &Pool| other.state != PoolState::Lost;
             let remedy = match status_report.state.pools_of(pool.node, pool.shard).any(serves) {
@@ -87,7 +87,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
             add("pool-lost", text);
             return;
         }
-        api::PoolState::Failed => {
+        PoolState::Failed => {
             let text = match status_report.is_silent(pool) && pool.state == PoolState::Ok {
                 true => format!(
                     "pool {id} ({shard}) of {on} does not answer, and its node does: it is being \
@@ -136,7 +136,7 @@ pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
     let mut replicas = status_report.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
     let is_unfilled = |it: &Replica| {
         let Some(live) = status_report.report(it) else { return false };
-        live.cramped || live.role == "learner" || status_report.rebuild(it).is_some()
+        live.cramped || live.role() == Role::Learner || status_report.rebuild(it).is_some()
     };
     let (holds, needs) = (pool.space.capacity_bytes, status_report.needed_bytes(pool));
     (needs > holds && replicas.any(is_unfilled)).then(|| {

@@ -248,8 +248,9 @@ mod tests {
         assert!(notes.iter().any(|note| note.code == "rolling-back" && note.object == "v-000"));
         let stuck = |rewrite: RewriteReportV1, code| {
             let rewrite = Some(RewriteReportV1 { number: volume.snapshot_revision, ..rewrite });
-            let (group_id, role) = (volume.group_id.0, "leader".to_owned());
-            let replicas = vec![ReplicaReportV1 { group_id, role, rewrite, ..Default::default() }];
+            let (group_id, role_name) = (volume.group_id.0, "leader".to_owned());
+            let replicas =
+                vec![ReplicaReportV1 { group_id, role_name, rewrite, ..Default::default() }];
             said(&state, NodeReportV1 { replicas, ..Default::default() }, code).unwrap().message
         };
         let damaged = RewriteReportV1 { damaged_offset: Some(8192), ..Default::default() };
@@ -297,7 +298,7 @@ mod tests {
         let of = |volume: &Volume| ReplicaReportV1 {
             group_id: volume.group_id.0,
             replica: volume.replicas[0].0,
-            role: "leader".to_owned(),
+            role_name: "leader".to_owned(),
             ..Default::default()
         };
         let replicas = vec![

@@ -5,6 +5,7 @@ use std::time::Duration;
 use ballast_api::v1 as api;
 use ballast_block::NodeId;
 use ballast_block::show::show_seconds;
+use ballast_node::cluster::health::{Role, VolumeHealth};
 use ballast_node::cluster::{Replica, ReplicaState, Volume};
 use ballast_node::groups::ReplicaReportV1;
 
@@ -21,19 +22,19 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     for volume in status_report.state.volumes() {
         let (name, first) = (&handle(volume), reasons.len());
         match status_report.health(volume) {
-            api::VolumeHealth::Unavailable => reasons.push(reason(
+            VolumeHealth::Unavailable => reasons.push(reason(
                 api::ClusterHealth::Unavailable,
                 "volume-unavailable",
                 name,
                 unavailable(status_report, volume),
             )),
-            api::VolumeHealth::Degraded => reasons.push(reason(
+            VolumeHealth::Degraded => reasons.push(reason(
                 api::ClusterHealth::Degraded,
                 "volume-degraded",
                 name,
                 degraded(status_report, volume),
             )),
-            api::VolumeHealth::Ok | api::VolumeHealth::Unspecified => {}
+            VolumeHealth::Ok | VolumeHealth::Unknown => {}
         }
         stalled(status_report, volume, reasons);
         map_damaged(status_report, volume, reasons);
@@ -53,7 +54,6 @@ pub fn all(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 /// Describes a volume's missing or lagging replicas and their progress.
 fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
-    let is_well = |it: &Replica| it.state == ReplicaState::Ready && status_report.in_sync(it);
     let describe = |replica: &Replica| {
         let how = match (status_report.rebuild(replica), status_report.node_report(replica.node)) {
             _ if stall(status_report, replica).is_some() => "is behind, and gets no further".to_owned(),
@@ -75,9 +75,9 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
         };
         format!("its replica on {} {how}", status_report.name_of(replica.node))
     };
-    let lacking = status_report.state.replicas_of(volume.group_id).filter(|it| !is_well(it));
+    let lacking = status_report.counted(volume).filter(|it| !status_report.is_good(it));
     let mut parts: Vec<String> = lacking.map(describe).collect();
-    let (has, wanted) = (count(volume.replicas.len()), volume.replica_count);
+    let (has, wanted) = (count(status_report.counted(volume).count()), volume.replica_count);
     if has < wanted {
         parts.push(format!(
             "it has {has} of {wanted} replicas, and gets the others when nodes with a lost pool have a new one"
@@ -88,7 +88,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
 
 /// What keeps a volume from being used.
 fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
-    let all: Vec<&Replica> = status_report.state.replicas_of(volume.group_id).collect();
+    let all: Vec<&Replica> = status_report.counted(volume).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
     let name = &handle(volume);
     if lost == all.len() {
@@ -106,7 +106,7 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
         );
     }
     let is_filling =
-        |it: &&&Replica| status_report.report(it).is_some_and(|it| it.role == "learner");
+        |it: &&&Replica| status_report.report(it).is_some_and(|it| it.role() == Role::Learner);
     let filling = all.iter().filter(is_filling).count();
     let away = all.iter().filter(|it| status_report.report(it).is_none());
     let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
@@ -151,7 +151,7 @@ fn lacks_voters(status_report: &StatusReport, volume: &Volume) -> Option<&'stati
     let newest = live.iter().max_by_key(|it| it.last_index)?;
     let is_left = |id: &&u64| live.iter().any(|it| it.replica == **id);
     let (voters, left) = (newest.voters.len(), newest.voters.iter().filter(is_left).count());
-    let filled = live.iter().filter(|it| it.role != "learner").count();
+    let filled = live.iter().filter(|it| it.role() != Role::Learner).count();
     // In a change of members the voters are those of both sets, which tell nothing of a majority.
     let are_gone = voters == volume.replica_count as usize && left * 2 <= voters;
     if are_gone || newest.last_index > 0 && filled * 2 <= live.len() && left < voters {

@@ -1,12 +1,31 @@
-//! Sets the coverage marks that show in the nodes' counters and reports.
+//! Reads the nodes' counters and reports, for coverage marks and for health. Sends no message, so
+//! it never changes a run.
 
-use ballast_block::NodeId;
+use ballast_block::{NodeId, ShardId};
+use ballast_cluster::health::Observation;
+use ballast_node::groups::Cover;
 
 use super::Ballast;
 use crate::coverage::Mark;
 use crate::world::World;
 
 impl Ballast {
+    /// What an administrator would learn through a node if reports took no time. `None` if that
+    /// node does not answer.
+    pub fn observation(&self, world: &World, through: NodeId) -> Option<Observation> {
+        let answering = |id, shard| {
+            world.machine(id).filter(|it| it.is_running() && !it.is_stopped())?;
+            self.shard(id, shard)
+        };
+        let mut seen = answering(through, ShardId(0))?.admin().observation();
+        for own in self.shards().filter_map(|shard| answering(through, shard)) {
+            let report = |id| Some((id, answering(id, own.shard())?.admin().report(Cover::All)));
+            let linked = self.nodes().filter(|id| own.admin().is_linked(*id));
+            seen.add(own.shard(), linked.filter_map(report).collect());
+        }
+        Some(seen)
+    }
+
     /// Polls the nodes that run.
     pub fn observe(&self, world: &World) {
         let is_up = |id: &NodeId| world.machine(*id).is_some_and(|it| it.is_running());

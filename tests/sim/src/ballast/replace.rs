@@ -10,6 +10,9 @@ use crate::world::World;
 /// Pause between the administrator's attempts, in milliseconds.
 const AGAIN_MS: u64 = 500;
 
+/// How often the administrator asks again after an objection: for longer than elections take.
+const OBJECTIONS_MAX: u32 = 20;
+
 impl Ballast {
     /// Powers a node off, asks the cluster to replace its `nth` pool, and restarts the node with an
     /// empty disk (or the old one, if the cluster refuses). Retries until it gets a definite reply,
@@ -21,19 +24,33 @@ impl Ballast {
         machine.set_gone(true);
         let others: Vec<NodeId> = self.nodes().filter(|other| *other != id).collect();
         let mut is_replaced = false;
+        let (mut objections, mut in_doubt) = (0, None);
         for &through in others.iter().cycle() {
+            // A request that may have been proposed is repeated as it was: an objection to a new
+            // one would not tell what became of it.
+            let Some(seen) = in_doubt.take().or_else(|| self.observation(world, through)) else {
+                world.sleep_ms(AGAIN_MS).await;
+                continue;
+            };
+            let sent = seen.clone();
             let asked = self.call(world, through, ShardId(0), move |node| async move {
-                node.admin().replace_pool(id, pool, false).await
+                node.admin().replace_pool(&sent, pool, false).await
             });
             let member = match asked.await {
                 Some(Ok(Replacement::Member(member))) => Some(member),
                 Some(Ok(Replacement::NoMember)) => None,
                 Some(Ok(Replacement::Serves)) => unreachable!("{pool} has no successor yet"),
-                Some(Err(AdminError::Refused(refusal))) => {
+                Some(Err(AdminError::PoolKept(_))) if objections < OBJECTIONS_MAX => {
+                    objections += 1;
+                    world.sleep_ms(AGAIN_MS).await;
+                    continue;
+                }
+                Some(Err(refusal @ (AdminError::Refused(_) | AdminError::PoolKept(_)))) => {
                     world.note(format!("{id} keeps {pool}: {refusal}"));
                     break;
                 }
                 Some(Err(_)) | None => {
+                    in_doubt = Some(seen);
                     world.sleep_ms(AGAIN_MS).await;
                     continue;
                 }

@@ -71,7 +71,7 @@ fn well(replicas: u32) -> StatusReport {
     let member = |node: NodeId, group_id, replica, voters: Vec<u64>| ReplicaReportV1 {
         group_id,
         replica,
-        role: if node.0 == 1 { "leader" } else { "follower" }.to_owned(),
+        role_name: if node.0 == 1 { "leader" } else { "follower" }.to_owned(),
         last_index: 100,
         caught_up: voters.clone(),
         reports_caught_up: true,
@@ -87,7 +87,8 @@ fn well(replicas: u32) -> StatusReport {
         (node, NodeReportV1 { replicas, links, pool_free: 40 * MIB, ..Default::default() })
     };
     let reports = [(ShardId(0), (1..=3).map(NodeId).map(report).collect())].into();
-    let well = StatusReport { configured: founders(), reports, ..status_report(state) };
+    let mut well = status_report(state);
+    (well.configured, well.nodes, well.reports) = (founders(), 3, reports);
     assert_eq!(status(&well).reasons, []);
     well
 }
@@ -182,13 +183,13 @@ fn a_damaged_map_has_its_own_reason_and_an_only_copy_is_not_said_to_catch_up() {
 #[test]
 fn a_volume_whose_voters_were_replaced_needs_recovery_and_an_election_does_not() {
     let mut report = well(3);
-    replica(&mut report, 1).role = "candidate".to_owned();
+    replica(&mut report, 1).role_name = "candidate".to_owned();
     assert_says(&report, &["one is being chosen"], &["ballastd recover"]);
     let survivor = replica(&mut report, 1);
     survivor.voters = vec![survivor.replica, 9001, 9002];
     for id in [2, 3] {
         let new = replica(&mut report, id);
-        (new.role, new.last_index, new.voters) = ("learner".to_owned(), 0, Vec::new());
+        (new.role_name, new.last_index, new.voters) = ("learner".to_owned(), 0, Vec::new());
     }
     assert_says(&report, &["ballastd recover"], &["being chosen"]);
 }
@@ -196,7 +197,7 @@ fn a_volume_whose_voters_were_replaced_needs_recovery_and_an_election_does_not()
 #[test]
 fn a_new_cluster_waits_for_its_first_node_and_needs_no_recovery() {
     let mut report = status_report(ClusterState::new(ClusterId::from_bytes([1; 16])));
-    (report.own, report.configured) = (NodeId(2), founders());
+    (report.own, report.configured, report.nodes) = (NodeId(2), founders(), 3);
     report
         .reports
         .insert(ShardId(0), [2, 3].map(|id| (NodeId(id), NodeReportV1::default())).into());

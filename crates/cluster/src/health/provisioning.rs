@@ -1,8 +1,22 @@
 //! Provisioned volume size against pool capacity. Volumes are thin, so pools can be overcommitted.
 
 use ballast_block::show::show_size;
-use ballast_node::cluster::{ClusterState, PoolState};
-use tonic::Status;
+use thiserror::Error;
+
+use crate::{ClusterState, PoolState};
+
+/// A request would provision more than the limit allows.
+#[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
+#[error(
+    "volumes would be provisioned with {} on pools of {}, and volumes.overcommit_percent is \
+     {percent}: delete volumes, add pools, or raise it",
+    show_size(then.provisioned),
+    show_size(then.capacity)
+)]
+pub struct Overcommitted {
+    then: Provisioning,
+    percent: u64,
+}
 
 /// Provisioned bytes and capacity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,13 +52,13 @@ fn times(bytes: u64, replicas: u32) -> u64 {
 /// Checks that a new volume fits the limit. An existing name passes, since nothing is created.
 ///
 /// # Errors
-/// `RESOURCE_EXHAUSTED` beyond the limit.
+/// [`Overcommitted`].
 pub fn check_new(
     state: &ClusterState,
     percent: Option<u64>,
     name: &str,
     (bytes, replicas): (u64, u32),
-) -> Result<(), Status> {
+) -> Result<(), Overcommitted> {
     match state.volume_by_name(name) {
         Some(_) => Ok(()),
         None => check(state, percent, times(bytes, replicas)),
@@ -54,13 +68,13 @@ pub fn check_new(
 /// Whether a volume may grow to that size.
 ///
 /// # Errors
-/// `RESOURCE_EXHAUSTED` beyond the limit.
+/// [`Overcommitted`].
 pub fn check_growth(
     state: &ClusterState,
     percent: Option<u64>,
     volume: &str,
     bytes: u64,
-) -> Result<(), Status> {
+) -> Result<(), Overcommitted> {
     let Some(volume) = state.find_volume(volume) else { return Ok(()) };
     match bytes.saturating_sub(volume.size_bytes) {
         0 => Ok(()),
@@ -68,41 +82,11 @@ pub fn check_growth(
     }
 }
 
-fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), Status> {
+fn check(state: &ClusterState, percent: Option<u64>, more: u64) -> Result<(), Overcommitted> {
     let now = Provisioning::of(state);
     let then = Provisioning { provisioned: now.provisioned.saturating_add(more), ..now };
     match percent.filter(|&percent| then.is_beyond(percent)) {
         None => Ok(()),
-        Some(percent) => Err(Status::resource_exhausted(format!(
-            "volumes would be provisioned with {} on pools of {}, and volumes.overcommit_percent is {percent}: delete \
-             volumes, add pools, or raise it",
-            show_size(then.provisioned),
-            show_size(then.capacity)
-        ))),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::admin::volumes::tests::leased;
-
-    #[test]
-    fn no_more_is_provisioned_than_the_limit_allows() {
-        // Ten volumes of 1 MiB on a pool of 1 TiB.
-        let state = leased(10, 0);
-        assert_eq!(
-            Provisioning::of(&state),
-            Provisioning { provisioned: 10 << 20, capacity: 1 << 40 }
-        );
-        let new = |percent, bytes| check_new(&state, percent, "new", (bytes, 2)).is_ok();
-        let half = (1 << 39) - (5 << 20);
-        assert!(new(Some(100), half) && !new(Some(100), half + 1));
-        assert!(new(Some(200), half + 1) && new(None, u64::MAX));
-        assert!(check_new(&state, Some(100), "v-001", (1 << 50, 1)).is_ok(), "it is there");
-        let grown = |bytes| check_growth(&state, Some(100), "v-001", bytes).is_ok();
-        assert!(grown(0) && grown(1 << 30) && !grown(1 << 40));
-        let refused = check_new(&state, Some(100), "new", (1 << 41, 1)).unwrap_err();
-        assert!(refused.message().contains("overcommit_percent is 100"), "{refused}");
+        Some(percent) => Err(Overcommitted { then, percent }),
     }
 }

@@ -1,0 +1,141 @@
+//! Which replicas count and are in sync, and what follows for their volume or the cluster group.
+
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+
+use super::{NodeReportV1, Observation, ReplicaReportV1, Role, StallV1, of_group};
+use crate::{Replica, ReplicaState, Volume, VolumePhase};
+
+/// How a volume is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum VolumeHealth {
+    /// It is being created or deleted, or the observing node does not serve its shard.
+    Unknown,
+    /// As many replicas as it is to have are in sync.
+    Ok,
+    /// It serves, with fewer.
+    Degraded,
+    /// Its hosts wait.
+    Unavailable,
+}
+
+impl Observation {
+    /// The replicas of which a volume needs a majority, lost ones included. Only this function and
+    /// [`Self::is_good`] decide which replicas count.
+    pub fn counted(&self, volume: &Volume) -> impl Iterator<Item = &Replica> {
+        self.state.replicas_of(volume.group_id)
+    }
+
+    /// Whether one of the [`Self::counted`] replicas is a copy that its volume can rely on.
+    pub fn is_good(&self, replica: &Replica) -> bool {
+        replica.state == ReplicaState::Ready && self.in_sync(replica)
+    }
+
+    /// Whether a replica and its leader both say that it is in sync.
+    pub fn in_sync(&self, replica: &Replica) -> bool {
+        self.report(replica).is_some_and(|live| self.says_in_sync(live))
+    }
+
+    /// Counts a volume's in-sync replicas outside `pool`.
+    pub fn in_sync_without(&self, volume: &Volume, pool: PoolId) -> usize {
+        let others = self.counted(volume).filter(|it| it.pool != pool);
+        others.filter(|it| self.is_good(it)).count()
+    }
+
+    /// Counts the in-sync members of the cluster group on nodes other than `without`.
+    pub fn members_in_sync_without(&self, without: NodeId) -> usize {
+        let all = self.reports.get(&ShardId(0)).into_iter().flatten();
+        let others = all.filter(|(node, _)| **node != without);
+        let is_in_sync = |report: &NodeReportV1| {
+            let mut replicas = report.replicas.iter();
+            replicas.any(|it| it.group_id == GroupId::CLUSTER.0 && self.says_in_sync(it))
+        };
+        others.filter(|(_, report)| is_in_sync(report)).count()
+    }
+
+    /// Counts a group's replicas outside a node that are in sync, or may turn out to be once an
+    /// election is over.
+    pub fn undecided_without(&self, group_id: GroupId, without: NodeId) -> usize {
+        let leader = self.leader(group_id).map(|(_, leader)| leader);
+        let others = self.reports.values().flatten().filter(|(node, _)| **node != without);
+        let may_be = |it: &&ReplicaReportV1| {
+            // A leader that has only just begun has heard from nobody.
+            let is_near = |leader: &ReplicaReportV1| it.last_index + 1 >= leader.last_index;
+            let is_well = !it.suspect && it.role() != Role::Learner && leader.is_none_or(is_near);
+            is_well || self.says_in_sync(it)
+        };
+        others.filter_map(|(_, report)| of_group(report, group_id)).filter(may_be).count()
+    }
+
+    fn says_in_sync(&self, live: &ReplicaReportV1) -> bool {
+        let leader = self.leader(GroupId(live.group_id));
+        leader.is_some_and(|(_, leader)| leader.says_in_sync(live))
+    }
+
+    /// What its leader says about a replica that answers, and whose resync gets nowhere.
+    pub fn stall(&self, replica: &Replica) -> Option<&StallV1> {
+        let (_, leader) = self.leader(replica.group_id)?;
+        let lags = self.report(replica).is_some() && !self.in_sync(replica);
+        leader.stalls.iter().find(|it| lags && it.replica == replica.id.0)
+    }
+
+    /// Whether a replica answers, is behind, and gets no further.
+    pub fn is_stalled(&self, replica: &Replica) -> bool {
+        let live = self.report(replica).filter(|_| !self.in_sync(replica));
+        live.is_some_and(|live| {
+            live.cramped
+                || self.standing_still.contains_key(&replica.id)
+                || self.stall(replica).is_some()
+        })
+    }
+
+    /// Whether the voters that answer are a majority only with a stalled one. That one keeps the
+    /// leader in office, but takes no entry, so nothing commits.
+    pub fn needs_stalled_voter(&self, volume: &Volume) -> bool {
+        let Some((_, leader)) = self.leader(volume.group_id) else { return false };
+        let answers = |it: &&Replica| leader.voters.contains(&it.id.0) && self.report(it).is_some();
+        let (stalled, working): (Vec<&Replica>, Vec<&Replica>) =
+            self.counted(volume).filter(answers).partition(|it| self.is_stalled(it));
+        // In a change of members the voters are those of both sets, and so more.
+        let voters = leader.voters.len();
+        voters == volume.replica_count as usize
+            && !stalled.is_empty()
+            && working.len() * 2 <= voters
+    }
+
+    /// A volume's health.
+    pub fn health(&self, volume: &Volume) -> VolumeHealth {
+        if volume.phase != VolumePhase::Ready || !self.reports.contains_key(&volume.shard) {
+            return VolumeHealth::Unknown;
+        }
+        if self.leader(volume.group_id).is_none() || self.needs_stalled_voter(volume) {
+            return VolumeHealth::Unavailable;
+        }
+        let replicas = self.counted(volume);
+        let good = replicas.filter(|it| self.is_good(it));
+        match good.count() >= volume.replica_count as usize {
+            true => VolumeHealth::Ok,
+            false => VolumeHealth::Degraded,
+        }
+    }
+
+    /// How many nodes answer, and how many the cluster group needs.
+    pub fn answering_and_needed(&self) -> (usize, usize) {
+        let answering = self.reports.get(&ShardId(0)).map_or(0, |reports| reports.len());
+        let leader = self.leader(GroupId::CLUSTER);
+        // After a recovery, some nodes have no member in the cluster group.
+        let voters = leader.map_or(0, |(_, report)| report.voters.len());
+        let members = if voters == 0 { self.nodes } else { voters };
+        (answering, members / 2 + 1)
+    }
+
+    /// The report with a volume's space: its leader's, or else that of the replica that has applied
+    /// the most.
+    pub fn measured_by(&self, volume: &Volume) -> Option<&ReplicaReportV1> {
+        let has_counted = |report: &&ReplicaReportV1| report.used_bytes.is_some();
+        let leader = self.leader(volume.group_id).map(|(_, leader)| leader);
+        leader.filter(has_counted).or_else(|| {
+            let reports = self.state.replicas_of(volume.group_id).filter_map(|it| self.report(it));
+            reports.filter(has_counted).max_by_key(|it| (it.applied_index, it.used_bytes))
+        })
+    }
+}

@@ -1,0 +1,178 @@
+//! Whether the cluster can do without a pool.
+//!
+//! The pool must not be serving, and without it a majority of each volume's replicas, and of the
+//! cluster group, must be in sync. The cluster's records show only which replicas exist. They are
+//! checked when the command is applied (`crates/cluster/src/abandon.rs`), so only one of two
+//! concurrent commands passes.
+
+use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+use thiserror::Error;
+
+use super::Observation;
+use crate::{Pool, PoolState, Volume, VolumePhase};
+
+/// Why a pool must not be abandoned now.
+#[derive(Clone, Debug, Error, PartialEq, Eq)]
+pub enum Objection {
+    /// The observing node has no record of it.
+    #[error("there is no pool {0}: see `ballastctl pool list`")]
+    PoolUnknown(PoolId),
+    /// Only nodes with a pool on a shard can see which of that shard's pools are serving.
+    #[error("this node has no pool on {0}: ask a node that has")]
+    ShardUnseen(ShardId),
+    /// The cluster group could not commit it.
+    #[error(
+        "no pool can be abandoned, not even by force, while the cluster has no majority: \
+         {answering} of the {needed} nodes that it needs answer. Start the others; if their disks \
+         are gone for good, format nothing and use `ballastd recover` (docs/guide/recover.md)"
+    )]
+    NoQuorum {
+        /// How many nodes answer.
+        answering: usize,
+        /// How many are a majority.
+        needed: usize,
+    },
+    /// It serves. A node number is easy to mistype, and replacement is irreversible.
+    #[error(
+        "pool {pool} of {node} serves: stop the node first, if it is to be abandoned (see \
+         `ballastctl pool list` for the pool that you mean)"
+    )]
+    Serves {
+        /// The pool.
+        pool: PoolId,
+        /// Its node.
+        node: NodeId,
+    },
+    /// It serves a volume's only good replica. Even with force that must be a mistake.
+    #[error(
+        "pool {pool} of {node} serves, and no other replica of volume {volume:?} is known to have \
+         its data: it is not given up before its node is stopped"
+    )]
+    LastCopy {
+        /// The pool.
+        pool: PoolId,
+        /// Its node's name.
+        node: String,
+        /// The volume's [`handle`].
+        volume: String,
+    },
+    /// Enough replicas of a group look well, but only a leader can tell that they are.
+    #[error(
+        "pool {pool} can't be abandoned yet: which replicas of {group} are in sync is not known \
+         until they follow a leader; try again in a moment, and see `ballastctl status`"
+    )]
+    NotKnown {
+        /// The pool.
+        pool: PoolId,
+        /// The group, in words.
+        group: String,
+    },
+    /// A volume has no majority in sync without it.
+    #[error(
+        "pool {pool} can't be abandoned: without it {left} of the {all} replicas of volume \
+         {volume:?} are in sync, which is no majority; wait until the others are (`ballastctl \
+         volume show {volume}`), or take its loss with --force and --reason"
+    )]
+    VolumeNeedsIt {
+        /// The pool.
+        pool: PoolId,
+        /// The volume's [`handle`].
+        volume: String,
+        /// How many are in sync without the pool.
+        left: usize,
+        /// How many replicas count.
+        all: usize,
+    },
+    /// The cluster group has no majority in sync without it.
+    #[error(
+        "pool {pool} can't be abandoned: without it {left} of the {all} nodes are in sync in the \
+         cluster group, which is no majority; bring the others back first, or take its loss with \
+         --force and --reason"
+    )]
+    ClusterNeedsIt {
+        /// The pool.
+        pool: PoolId,
+        /// How many are in sync without the pool.
+        left: usize,
+        /// How many nodes there are.
+        all: usize,
+    },
+}
+
+/// What users call a volume: its name, or its id once it is deleted and the name is free.
+pub fn handle(volume: &Volume) -> String {
+    if volume.headless { volume.id.to_string() } else { volume.name.clone() }
+}
+
+impl Observation {
+    /// Checks that a pool may be abandoned, and returns its record. `force` accepts the loss of a
+    /// majority. A pool that is lost already passes.
+    ///
+    /// # Errors
+    /// [`Objection`].
+    pub fn check_abandon(&self, id: PoolId, force: bool) -> Result<&Pool, Objection> {
+        let pool = self.state.pool(id).ok_or(Objection::PoolUnknown(id))?;
+        if pool.state == PoolState::Lost {
+            return Ok(pool);
+        }
+        let (answering, needed) = self.answering_and_needed();
+        if answering < needed {
+            return Err(Objection::NoQuorum { answering, needed });
+        }
+        let reports = self.reports.get(&pool.shard);
+        let is_unseen = reports.is_none() && pool.state == PoolState::Ok;
+        if is_unseen && (!force || self.node_report(pool.node).is_some()) {
+            return Err(Objection::ShardUnseen(pool.shard));
+        }
+        let report = reports.and_then(|reports| reports.get(&pool.node));
+        let serves = report.is_some_and(|it| it.pool_failure.is_empty());
+        match (serves, force) {
+            (true, false) => return Err(Objection::Serves { pool: id, node: pool.node }),
+            (true, true) => self.check_is_no_last_copy(pool)?,
+            (false, false) => self.check_can_be_missed(pool)?,
+            (false, true) => {}
+        }
+        Ok(pool)
+    }
+
+    /// Checks that every group on a pool has a majority in sync without it, whether or not the pool
+    /// serves.
+    ///
+    /// # Errors
+    /// [`Objection`]; [`Objection::NotKnown`] only if no group is known to need the pool.
+    pub fn check_can_be_missed(&self, pool: &Pool) -> Result<(), Objection> {
+        let &Pool { id: pool, node, shard, .. } = pool;
+        let mut not_known = None;
+        for volume in self.volumes_on(pool) {
+            let (left, all) = (self.in_sync_without(volume, pool), self.counted(volume).count());
+            if left * 2 > all {
+                continue;
+            }
+            if self.undecided_without(volume.group_id, node) * 2 <= all {
+                return Err(Objection::VolumeNeedsIt { pool, volume: handle(volume), left, all });
+            }
+            not_known = Some(format!("volume {:?}", handle(volume)));
+        }
+        let (left, all) = (self.members_in_sync_without(node), self.nodes);
+        if shard == ShardId(0) && left * 2 <= all {
+            if self.undecided_without(GroupId::CLUSTER, node) * 2 <= all {
+                return Err(Objection::ClusterNeedsIt { pool, left, all });
+            }
+            not_known = Some("the cluster group".to_owned());
+        }
+        not_known.map_or(Ok(()), |group| Err(Objection::NotKnown { pool, group }))
+    }
+
+    fn check_is_no_last_copy(&self, pool: &Pool) -> Result<(), Objection> {
+        let last = self.volumes_on(pool.id).find(|it| self.in_sync_without(it, pool.id) == 0);
+        let Some(volume) = last.map(handle) else { return Ok(()) };
+        let node = self.state.node(pool.node).map_or(pool.node.to_string(), |it| it.name.clone());
+        Err(Objection::LastCopy { pool: pool.id, node, volume })
+    }
+
+    /// The ready volumes with a replica on `pool` that counts.
+    fn volumes_on(&self, pool: PoolId) -> impl Iterator<Item = &Volume> {
+        let ready = self.state.volumes().filter(|it| it.phase == VolumePhase::Ready);
+        ready.filter(move |volume| self.counted(volume).any(|it| it.pool == pool))
+    }
+}

@@ -1,0 +1,62 @@
+//! The state and the space of pools, by their nodes' reports or else by the cluster's records.
+
+use super::{NodeReportV1, Observation};
+use crate::{Pool, PoolState, ReplicaState};
+
+impl Observation {
+    /// A pool's state, from its node's live report or else as last recorded.
+    pub fn pool_state(&self, pool: &Pool) -> PoolState {
+        let failed = self.live_pool(pool).is_some_and(|report| !report.pool_failure.is_empty());
+        let failed = failed || self.is_silent(pool);
+        match pool.state {
+            PoolState::Lost => PoolState::Lost,
+            PoolState::Failed => PoolState::Failed,
+            PoolState::Ok if failed => PoolState::Failed,
+            PoolState::Ok => PoolState::Ok,
+        }
+    }
+
+    /// Bytes used, from the node's live report or else as last recorded.
+    pub fn used_bytes(&self, pool: &Pool) -> u64 {
+        self.live_pool(pool).map_or(pool.space.used_bytes, |report| report.pool_used)
+    }
+
+    /// Bytes that the volumes with a replica on a pool hold, with their snapshots.
+    pub fn needed_bytes(&self, pool: &Pool) -> u64 {
+        let on_pool = self.state.replicas_on(pool.node).filter(|replica| replica.pool == pool.id);
+        let kept = on_pool.filter(|replica| replica.state != ReplicaState::Removed);
+        let volumes = kept.filter_map(|replica| self.state.volume_of_group(replica.group_id));
+        let counted = volumes.filter_map(|volume| self.measured_by(volume));
+        counted.map(|it| it.used_bytes.unwrap_or(0) + it.history_bytes).sum()
+    }
+
+    /// Bytes that volumes can still take.
+    pub fn free_bytes(&self, pool: &Pool) -> u64 {
+        self.live_pool(pool).map_or(pool.space.free_bytes(), |report| report.pool_free)
+    }
+
+    /// Bytes of a pool that only snapshots need; 0 if its node does not answer.
+    pub fn snapshot_bytes(&self, pool: &Pool) -> u64 {
+        let replicas = self.live_pool(pool).into_iter().flat_map(|report| &report.replicas);
+        replicas.map(|replica| replica.history_bytes).sum()
+    }
+
+    /// Whether a pool's node answers, and its shard does not.
+    pub fn is_silent(&self, pool: &Pool) -> bool {
+        if pool.node == self.own && self.ended.contains_key(&pool.shard) {
+            return true;
+        }
+        let reports = self.reports.get(&pool.shard);
+        let is_silent = reports.is_some_and(|reports| !reports.contains_key(&pool.node));
+        is_silent && self.node_report(pool.node).is_some()
+    }
+
+    /// The live report for a pool. A shard's report describes its one serving pool.
+    pub fn live_pool(&self, pool: &Pool) -> Option<&NodeReportV1> {
+        let serves = |other: &&Pool| other.state != PoolState::Lost;
+        let of_shard = self.state.pools_of(pool.node, pool.shard);
+        let only = of_shard.filter(serves).count() == 1;
+        let report = self.reports.get(&pool.shard)?.get(&pool.node);
+        report.filter(|_| only && serves(&pool))
+    }
+}

@@ -1,0 +1,336 @@
+//! The wire format of a node's report on itself and its replicas.
+//! `crates/node/src/groups/report.rs` fills it in.
+
+use prost::Message;
+
+/// How many entries a replica may lag and still count as in sync. Used only if the leader's version
+/// does not report which members are caught up.
+const NEAR_ENTRIES: u64 = 256;
+
+/// A replica's part in its Raft group.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Role {
+    /// It takes itself for the leader. A majority may not follow it.
+    Leader,
+    /// It votes, and takes entries.
+    Follower,
+    /// It asks for votes.
+    Candidate,
+    /// It takes entries, and has no vote.
+    Learner,
+    /// Its member has ended.
+    Stopped,
+    /// A role of a newer version.
+    Unknown,
+}
+
+impl Role {
+    /// Its name on the wire.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Leader => "leader",
+            Self::Follower => "follower",
+            Self::Candidate => "candidate",
+            Self::Learner => "learner",
+            Self::Stopped => "stopped",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+/// What a node knows of one of its replicas.
+#[derive(Clone, PartialEq, Message)]
+pub struct ReplicaReportV1 {
+    /// The Raft group.
+    #[prost(uint64, tag = "1")]
+    pub group_id: u64,
+    /// The replica.
+    #[prost(uint64, tag = "2")]
+    pub replica: u64,
+    /// A [`Role::name`]. [`Self::role`] decodes it.
+    #[prost(string, tag = "3")]
+    pub role_name: String,
+    /// Its term.
+    #[prost(uint64, tag = "4")]
+    pub term: u64,
+    /// Last log index.
+    #[prost(uint64, tag = "5")]
+    pub last_index: u64,
+    /// Last applied index.
+    #[prost(uint64, tag = "6")]
+    pub applied_index: u64,
+    /// Retained log in bytes.
+    #[prost(uint64, tag = "7")]
+    pub retained_bytes: u64,
+    /// Whether it may have lost something that it acknowledged, or can't read all of it now.
+    #[prost(bool, tag = "8")]
+    pub suspect: bool,
+    /// On the leader: (replica, matched index) of every member.
+    #[prost(btree_map = "uint64, uint64", tag = "9")]
+    pub matched: std::collections::BTreeMap<u64, u64>,
+    /// The writer's node, 0 = none.
+    #[prost(uint32, tag = "10")]
+    pub writer_node: u32,
+    /// The volume's size, in bytes, as applied here.
+    #[prost(uint64, tag = "11")]
+    pub size: u64,
+    /// Last purged index.
+    #[prost(uint64, tag = "12")]
+    pub purged_index: u64,
+    /// On the leader: the replicas that count as voters under any next leader. During a membership
+    /// change, those in both configurations; empty while the change's final entry is not yet
+    /// applied.
+    #[prost(uint64, repeated, tag = "13")]
+    pub voters: Vec<u64>,
+    /// The attachments that may write, as applied here.
+    #[prost(message, repeated, tag = "14")]
+    pub writers: Vec<WriterV1>,
+    /// On the leader: the members that are caught up (`ballast_volume::in_sync`).
+    #[prost(uint64, repeated, tag = "15")]
+    pub caught_up: Vec<u64>,
+    /// Whether `caught_up` is filled in; older versions leave it empty.
+    #[prost(bool, tag = "16")]
+    pub reports_caught_up: bool,
+    /// Blocks that a scrub found to differ on another replica.
+    #[prost(uint64, tag = "17")]
+    pub differing: u64,
+    /// Damaged blocks that a scrub could not repair from any other replica.
+    #[prost(uint64, tag = "18")]
+    pub unrepaired: u64,
+    /// How long the oldest write has been waiting here for space in a pool, in milliseconds.
+    #[prost(uint64, tag = "19")]
+    pub waits_ms: u64,
+    /// The replica leads, but no majority follows it, so its hosts are stalled.
+    #[prost(bool, tag = "20")]
+    pub alone: bool,
+    /// The group sleeps, so the data on other members dates from when it fell asleep.
+    #[prost(bool, tag = "21")]
+    pub asleep: bool,
+    /// Bytes of the volume that are written and not trimmed. Older versions omit it.
+    #[prost(uint64, optional, tag = "22")]
+    pub used_bytes: Option<u64>,
+    /// On the leader: the members that are resyncing from it.
+    #[prost(message, repeated, tag = "23")]
+    pub rebuilds: Vec<RebuildV1>,
+    /// On the leader: the members whose resync gets nowhere.
+    #[prost(message, repeated, tag = "40")]
+    pub stalls: Vec<StallV1>,
+    /// Its last resync ran out of space in its pool.
+    #[prost(bool, tag = "41")]
+    pub cramped: bool,
+    /// Its extent map has lost blocks. `suspect` is set as well.
+    #[prost(bool, tag = "42")]
+    pub map_lost: bool,
+    /// Bytes that only the volume's snapshots need.
+    #[prost(uint64, tag = "24")]
+    pub history_bytes: u64,
+    /// It is a clone's replica, and its pool does not have the base now. `suspect` is set as well.
+    #[prost(bool, tag = "25")]
+    pub base_missing: bool,
+    /// On the leader: how far it has come with a rollback or a flatten.
+    #[prost(message, optional, tag = "26")]
+    pub rewrite: Option<RewriteReportV1>,
+}
+
+impl ReplicaReportV1 {
+    /// Its part in its group.
+    pub fn role(&self) -> Role {
+        let known = [Role::Leader, Role::Follower, Role::Candidate, Role::Learner, Role::Stopped];
+        known.into_iter().find(|role| role.name() == self.role_name).unwrap_or(Role::Unknown)
+    }
+
+    /// Whether it leads, and a majority follows it.
+    pub fn is_followed(&self) -> bool {
+        self.role() == Role::Leader && !self.alone
+    }
+
+    /// Whether both this report, the leader's, and `replica`'s own show that `replica` is in sync
+    /// (`ballast_volume::in_sync`). Neither is enough alone: a sleeping leader does not notice a
+    /// lost node, and a replica does not know what it lacks.
+    pub fn says_in_sync(&self, replica: &Self) -> bool {
+        // A learner does not count, even while it is being promoted: losing another member now
+        // might leave no majority.
+        let votes = self.voters.contains(&replica.replica);
+        if replica.suspect || replica.term != self.term || !votes {
+            return false;
+        }
+        // The replica may have restarted with a shorter log since it last replied to the leader.
+        if self.asleep && replica.last_index < self.last_index {
+            return false;
+        }
+        if self.reports_caught_up {
+            return self.caught_up.contains(&replica.replica);
+        }
+        let matched = self.matched.get(&replica.replica).copied().unwrap_or(0);
+        let near = |index: u64| index > 0 && index + NEAR_ENTRIES >= self.last_index;
+        self.replica == replica.replica || near(matched) && near(replica.applied_index)
+    }
+}
+
+/// The progress of a rollback or a flatten.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RewriteReportV1 {
+    /// The snapshot revision that asked for it.
+    #[prost(uint64, tag = "1")]
+    pub number: u64,
+    /// The share of the ranges that may need work, and are done.
+    #[prost(uint32, tag = "2")]
+    pub percent: u32,
+    /// Bytes that this leader has written.
+    #[prost(uint64, tag = "3")]
+    pub written_bytes: u64,
+    /// Where the first block is that no replica could read, in bytes.
+    #[prost(uint64, optional, tag = "4")]
+    pub damaged_offset: Option<u64>,
+    /// A pool has no space for its writes.
+    #[prost(bool, tag = "5")]
+    pub waits_for_space: bool,
+}
+
+/// The progress of one replica's resync.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct RebuildV1 {
+    /// The replica.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// Payload that it has pulled.
+    #[prost(uint64, tag = "2")]
+    pub done_bytes: u64,
+    /// Payload that it has yet to pull: an estimate.
+    #[prost(uint64, tag = "3")]
+    pub left_bytes: u64,
+    /// The mean rate so far.
+    #[prost(uint64, tag = "4")]
+    pub bytes_per_second: u64,
+}
+
+/// A resync that gets nowhere.
+#[derive(Clone, PartialEq, Message)]
+pub struct StallV1 {
+    /// The replica.
+    #[prost(uint64, tag = "1")]
+    pub replica: u64,
+    /// Seconds since an attempt got further than all before it.
+    #[prost(uint64, tag = "2")]
+    pub seconds: u64,
+    /// The attempts that have failed in that time.
+    #[prost(uint32, tag = "3")]
+    pub failures: u32,
+    /// Why the last one failed; empty if none has.
+    #[prost(string, tag = "4")]
+    pub last_error: String,
+}
+
+/// What a node knows of itself.
+#[derive(Clone, PartialEq, Message)]
+pub struct NodeReportV1 {
+    /// Its replicas.
+    #[prost(message, repeated, tag = "1")]
+    pub replicas: Vec<ReplicaReportV1>,
+    /// Pool size in bytes.
+    #[prost(uint64, tag = "2")]
+    pub pool_total: u64,
+    /// Pool bytes used.
+    #[prost(uint64, tag = "3")]
+    pub pool_used: u64,
+    /// Pool bytes free.
+    #[prost(uint64, tag = "4")]
+    pub pool_free: u64,
+    /// Why the pool stopped; empty = it runs.
+    #[prost(string, tag = "5")]
+    pub pool_failure: String,
+    /// The nodes that this one has a link to.
+    #[prost(uint32, repeated, tag = "6")]
+    pub links: Vec<u32>,
+    /// The pool's disk or file. Older versions leave this and the following fields empty.
+    #[prost(string, tag = "7")]
+    pub pool_path: String,
+    /// The pool is a file in memory, and is gone after the machine's next start.
+    #[prost(bool, tag = "40")]
+    pub pool_in_memory: bool,
+    /// Bytes by which the disk has outgrown the pool.
+    #[prost(uint64, tag = "41")]
+    pub pool_unused: u64,
+    /// Its software version.
+    #[prost(string, tag = "8")]
+    pub version: String,
+    /// Its wall clock, in milliseconds since 1970.
+    #[prost(uint64, tag = "9")]
+    pub wall_ms: u64,
+    /// For each reachable peer whose handshake fails, the reason.
+    #[prost(btree_map = "uint32, string", tag = "10")]
+    pub refusals: std::collections::BTreeMap<u32, String>,
+    /// Why the cluster group does not accept this start.
+    #[prost(string, tag = "11")]
+    pub not_accepted: String,
+    /// Of shard 0: where the node listens for NBD clients.
+    #[prost(string, repeated, tag = "12")]
+    pub nbd_addresses: Vec<String>,
+    /// In a report without volumes: how many are led here, and followed by a majority.
+    #[prost(uint64, optional, tag = "13")]
+    pub leaders: Option<u64>,
+    /// Of shard 0: where the node listens for NVMe/TCP hosts; empty if it does not.
+    #[prost(string, tag = "14")]
+    pub nvme_address: String,
+}
+
+/// An attachment that may write.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub struct WriterV1 {
+    /// The node that serves it.
+    #[prost(uint32, tag = "1")]
+    pub node: u32,
+    /// The lease that it was made under; 0 = none.
+    #[prost(uint64, tag = "2")]
+    pub epoch: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn leader_and_replica_must_both_say_that_it_is_in_sync() {
+        let leader = ReplicaReportV1 {
+            replica: 1,
+            term: 7,
+            last_index: 9_000,
+            matched: [(2, 8_999), (3, 8_999), (4, 8_999)].into(),
+            voters: vec![1, 2, 3],
+            caught_up: vec![1, 2, 4],
+            reports_caught_up: true,
+            ..ReplicaReportV1::default()
+        };
+        let of = |replica| ReplicaReportV1 {
+            replica,
+            term: 7,
+            applied_index: 8_999,
+            ..ReplicaReportV1::default()
+        };
+        assert!(leader.says_in_sync(&leader) && leader.says_in_sync(&of(2)));
+        assert!(!leader.says_in_sync(&of(3)), "near is not enough");
+        assert!(!leader.says_in_sync(&of(4)), "it does not vote");
+        assert!(!leader.says_in_sync(&ReplicaReportV1 { suspect: true, ..of(2) }));
+        assert!(!leader.says_in_sync(&ReplicaReportV1 { term: 6, ..of(2) }));
+        let asleep = ReplicaReportV1 { asleep: true, ..leader.clone() };
+        assert!(asleep.says_in_sync(&ReplicaReportV1 { last_index: 9_000, ..of(2) }));
+        assert!(!asleep.says_in_sync(&ReplicaReportV1 { last_index: 8_999, ..of(2) }));
+        let older = ReplicaReportV1 { caught_up: Vec::new(), reports_caught_up: false, ..leader };
+        assert!(older.says_in_sync(&of(3)));
+        assert!(!older.says_in_sync(&ReplicaReportV1 { applied_index: 5_000, ..of(3) }));
+    }
+
+    #[test]
+    fn roles_keep_their_names_on_the_wire() {
+        let role = |name: &str| {
+            let bytes = [&[0x1a, name.len() as u8], name.as_bytes()].concat();
+            ReplicaReportV1::decode(&*bytes).unwrap().role()
+        };
+        assert_eq!(role("leader"), Role::Leader);
+        assert_eq!(role("follower"), Role::Follower);
+        assert_eq!(role("candidate"), Role::Candidate);
+        assert_eq!(role("learner"), Role::Learner);
+        assert_eq!(role("stopped"), Role::Stopped);
+        assert_eq!(role("witness"), Role::Unknown);
+    }
+}
