@@ -77,6 +77,10 @@ pub enum PlantedBug {
     OpensOptimized,
     /// Sleeping volumes that lose their leader all wait equally long (hazard **election-storm**).
     WakeTogether,
+    /// A leader counts itself as in sync whatever its disk has flushed.
+    LeaderTrustsItsDisk,
+    /// A follower counts as in sync if it lacks few entries, however old they are.
+    NearIsInSync,
 }
 
 /// What the simulator changes in the product. Only it overrides these.

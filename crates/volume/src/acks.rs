@@ -139,13 +139,18 @@ impl Acks {
         }
     }
 
+    /// The index that a caught-up member must have: what was committed [`LEVEL_WITHIN`] ago.
+    pub fn due(&self, now: Instant) -> u64 {
+        let commits = self.commits.borrow();
+        let then = commits.iter().rev().find(|(at, _)| now.since(*at) >= LEVEL_WITHIN);
+        then.or(commits.front()).map_or(0, |&(_, index)| index)
+    }
+
     /// Whether `member` is caught up: it answered a request that the leader of `term` sent at
     /// `since` or later, reports no lost data, and has acknowledged in that term everything that
     /// was committed [`LEVEL_WITHIN`] ago.
     pub fn is_caught_up(&self, member: ReplicaId, term: u64, since: Instant, now: Instant) -> bool {
-        let commits = self.commits.borrow();
-        let then = commits.iter().rev().find(|(at, _)| now.since(*at) >= LEVEL_WITHIN);
-        let wanted = then.or(commits.front()).map_or(0, |&(_, index)| index);
+        let wanted = self.due(now);
         let members = self.members.borrow();
         let answer = members.get(&member.0).filter(|answer| answer.term == term);
         answer.is_some_and(|answer| {

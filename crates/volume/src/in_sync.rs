@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use ballast_block::{NodeId, ReplicaId};
 use ballast_env::clock::Instant;
+use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Condition;
 use openraft::async_runtime::WatchReceiver;
 
@@ -82,8 +83,12 @@ impl Group {
             let matched = replication.and_then(|all| all.get(&member.0).copied().flatten());
             matched.is_some_and(|id| id.index + NEAR_ENTRIES >= last)
         };
+        // The followers commit without the leader, so its own disk can fall behind like theirs.
+        let has_flushed = self.replica().durable().map_or(0, |id| id.index) >= self.acks().due(now)
+            || self.env().is_planted(PlantedBug::LeaderTrustsItsDisk);
         let is_caught_up = |member: &ReplicaId| match *member == own {
-            true => self.is_whole(),
+            true => self.is_whole() && has_flushed,
+            false if self.env().is_planted(PlantedBug::NearIsInSync) => is_near(member),
             false => self.acks().is_caught_up(*member, term, since, now) && is_near(member),
         };
         let members = metrics.membership_config.membership().nodes();

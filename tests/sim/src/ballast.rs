@@ -14,6 +14,7 @@ mod replace;
 mod replicas;
 mod salvage;
 mod standing;
+mod told_true;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -38,6 +39,7 @@ use futures_util::FutureExt;
 use tokio::sync::oneshot;
 
 use crate::claim::Claim;
+use crate::cluster::Failure;
 use crate::env::SimEnv;
 use crate::history::History;
 use crate::host::islands::Layout;
@@ -318,10 +320,20 @@ impl Ballast {
         }
     }
 
-    /// Watches the nodes for violations of guarantee **never-forgets** that hosts cannot see, and
-    /// returns the first.
-    pub async fn watch(&self, world: &World) -> String {
-        never_forgets::watch(self, world).await
+    /// Watches the nodes for violations of the guarantees **never-forgets** and **told-true** that
+    /// hosts cannot see, and returns the first.
+    pub async fn watch(&self, world: &World) -> Failure {
+        let mut never_forgets = never_forgets::Watcher::default();
+        let mut told_true = told_true::ToldTrue::default();
+        loop {
+            if let Some(broken) = told_true.check(self, world) {
+                return Failure::Untrue(broken);
+            }
+            match never_forgets.poll(self, world) {
+                Ok(pause_ms) => world.sleep_ms(pause_ms).await,
+                Err(broken) => return Failure::Forgets(broken),
+            }
+        }
     }
 
     /// Whether a maximum-size write is atomic at any sector offset.

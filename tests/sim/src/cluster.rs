@@ -69,7 +69,7 @@ pub fn simulate(ballast: Ballast, seed: u64, plan: Plan, reach: &[Mark], verbose
         let failure = tokio::select! {
             biased;
             ended = cluster.phases(reach) => ended.err(),
-            broken = cluster.ballast.watch(&world) => Some(Failure::Forgets(broken)),
+            broken = cluster.ballast.watch(&world) => Some(broken),
         };
         if let Some(failure) = &failure {
             world.note(format!("FAILURE {failure}"));

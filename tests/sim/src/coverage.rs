@@ -44,6 +44,8 @@ pub enum Mark {
     PoolFull,
     /// A write was held for lack of space until the node refused it.
     WriteHeld,
+    /// A replica that answered, and had a leader, was reported as not in sync.
+    ToldBehind,
 }
 
 /// How often each mark was reached.

@@ -73,6 +73,11 @@ fn never_forgets() {
 }
 
 #[test]
+fn told_true() {
+    holds(1026, "stall-disk,slow-link,cut-one-way", "told-behind");
+}
+
+#[test]
 fn one_writer() {
     holds(1016, "isolate,cut-one-way,stop --claims=2", "fenced-write");
 }

@@ -15,6 +15,7 @@ mod forming;
 mod guarantees;
 mod halts;
 mod hazards;
+mod health;
 mod last_copy;
 mod last_write;
 mod leases;

@@ -38,35 +38,32 @@ struct Seen {
 }
 
 #[derive(Default)]
-struct Watcher {
+pub(super) struct Watcher {
     groups: BTreeMap<GroupId, Committed>,
     replicas: BTreeMap<ReplicaId, Seen>,
 }
 
-/// Polls until the guarantee is violated, and returns a description.
-pub(super) async fn watch(ballast: &Ballast, world: &World) -> String {
-    let mut watcher = Watcher::default();
-    loop {
+impl Watcher {
+    /// Polls once. Returns the milliseconds until the next poll, or describes a violation.
+    pub(super) fn poll(&mut self, ballast: &Ballast, world: &World) -> Result<u64, String> {
         let up = ballast.nodes().filter(|id| world.machine(*id).is_some_and(|it| it.is_running()));
         let nodes: Vec<_> = up.flat_map(|id| ballast.running_shards(id)).collect();
         let mut pause_ms = POLL_MS;
         for replica in nodes.iter().flat_map(|node| node.pool().replicas()) {
-            watcher.note_applied(&replica);
+            self.note_applied(&replica);
             if replica.health() != Health::Good {
                 pause_ms = SUSPECT_POLL_MS;
             }
         }
         for node in nodes {
-            let freed = watcher.freed_early(&node, ballast.0.sizes.volumes, world.coverage());
-            if let Some(broken) = freed.or_else(|| watcher.cleared_early(&node, world.coverage())) {
-                return broken;
+            let freed = self.freed_early(&node, ballast.0.sizes.volumes, world.coverage());
+            if let Some(broken) = freed.or_else(|| self.cleared_early(&node, world.coverage())) {
+                return Err(broken);
             }
         }
-        world.sleep_ms(pause_ms).await;
+        Ok(pause_ms)
     }
-}
 
-impl Watcher {
     fn note_applied(&mut self, replica: &Replica) {
         let group = self.groups.entry(replica.group_id()).or_default();
         if replica.applied() > group.entry {

@@ -136,6 +136,8 @@ const PLANTS: &[(&str, Plant)] = &[
     ("nobody-polls", Plant::Bug(PlantedBug::NobodyPolls)),
     ("opens-optimized", Plant::Bug(PlantedBug::OpensOptimized)),
     ("wake-together", Plant::Bug(PlantedBug::WakeTogether)),
+    ("leader-trusts-its-disk", Plant::Bug(PlantedBug::LeaderTrustsItsDisk)),
+    ("near-is-in-sync", Plant::Bug(PlantedBug::NearIsInSync)),
     ("hidden-moves", Plant::HiddenMoves),
     ("trusted-clock", Plant::TrustedClock),
 ];

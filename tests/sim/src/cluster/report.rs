@@ -36,6 +36,9 @@ pub enum Failure {
     /// Guarantee **never-forgets** was violated inside a node, before any host could notice.
     #[error("never-forgets: {0}")]
     Forgets(String),
+    /// Guarantee **told-true** was violated: health promised more than the pools hold.
+    #[error("told-true: {0}")]
+    Untrue(String),
     /// The replicas' snapshots or clones differ, or the count of live blocks is wrong.
     #[error("snapshots and clones: {0}")]
     History(String),
