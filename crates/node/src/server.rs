@@ -9,17 +9,19 @@ use ballast_block::{Level, NodeId};
 use ballast_cluster::Pool;
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use futures_util::{FutureExt, TryFutureExt};
 use openraft::raft::VoteResponse;
 use prost::Message;
 use tokio::sync::mpsc;
 
-use crate::cluster_group::ClusterCallV1;
 use crate::groups::{
-    AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SleepV1,
-    answer_about_log, lost_everywhere, rewrite_cost, serve_append_stream,
+    AttachReplyV1, CommitLeasesReplyV1, ContentReplyV1, MovedV1, ReportAskV1, SnapshotBytesAskV1,
+    TakeLeadV1, answer_forgotten, answer_log_end, answer_sleep, lost_everywhere, rewrite_cost,
+    serve_append_stream,
 };
+use crate::hosts::{OpenPathsV1, PortalAskV1};
 use crate::modules::Modules;
-use crate::peers::calls::{CallReply, FlagV1, Tag, decode, refused};
+use crate::peers::calls::{Call, CallReply, Tag, decode, refused};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::identity::{Identity, Refusal};
 use crate::peers::links::Handler;
@@ -42,8 +44,46 @@ impl Server {
     }
 }
 
-fn message(message: &impl Message) -> CallReply {
-    Ok((message.encode_to_vec().into(), Vec::new()))
+/// A call that has arrived. The type of its request decides that of its reply.
+struct Asked {
+    tag: Tag,
+    body: Bytes,
+}
+
+impl Asked {
+    fn by(frame: &Frame) -> Result<Self, PeerError> {
+        let tag = frame.body.first().copied().and_then(Tag::from_byte);
+        let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
+        Ok(Self { tag, body: frame.body.slice(1..) })
+    }
+
+    async fn answer<C: Call>(&self, by: impl AsyncFnOnce(C) -> C::Reply) -> CallReply {
+        self.reply::<C>(&by(self.request()?).await, Vec::new())
+    }
+
+    async fn try_answer<C: Call>(
+        &self,
+        by: impl AsyncFnOnce(C) -> Result<C::Reply, PeerError>,
+    ) -> CallReply {
+        self.reply::<C>(&by(self.request()?).await?, Vec::new())
+    }
+
+    async fn with_payload<C: Call>(
+        &self,
+        by: impl AsyncFnOnce(C) -> Result<(C::Reply, Vec<Bytes>), PeerError>,
+    ) -> CallReply {
+        let (reply, payload) = by(self.request()?).await?;
+        self.reply::<C>(&reply, payload)
+    }
+
+    fn request<M: Message + Default>(&self) -> Result<M, PeerError> {
+        decode(self.body.clone())
+    }
+
+    fn reply<C: Call>(&self, reply: &C::Reply, payload: Vec<Bytes>) -> CallReply {
+        assert_eq!(self.tag, C::TAG, "a call is answered as another one");
+        Ok((reply.encode_to_vec().into(), payload))
+    }
 }
 
 impl Handler for Server {
@@ -107,69 +147,63 @@ impl Handler for Server {
 
 async fn dispatch(modules: Rc<Modules>, peer: Identity, frame: Frame) -> CallReply {
     let Modules { admin, hosts, repair, groups, space, cluster, context, .. } = &*modules;
-    let tag = frame.body.first().copied().and_then(Tag::from_byte);
-    let tag = tag.ok_or_else(|| refused(format!("{UNKNOWN_CALL}: upgrade this node")))?;
-    let (id, body) = (frame.group_id, frame.body.slice(1..));
+    let (id, call) = (frame.group_id, Asked::by(&frame)?);
     let group = || groups.addressed_by(&frame);
-    match tag {
-        Tag::NodeReport => message(&admin.report(decode::<ReportAskV1>(body)?.cover())),
-        Tag::Level => message(&admin.answer_level(decode(body)?).await),
-
-        Tag::Operate => hosts.answer_operation(&frame, decode(body)?).await,
-        Tag::OpenPaths => message(&hosts.open_paths_here(id).await),
-        Tag::Portal => message(&hosts.nvme_portal()),
-
+    match call.tag {
+        Tag::NodeReport => call.answer(async |it: ReportAskV1| admin.report(it.cover())).await,
+        Tag::Level => call.answer(|it| admin.answer_level(it)).await,
+        Tag::Operate => call.with_payload(|it| hosts.answer_operation(&frame, it)).await,
+        Tag::OpenPaths => call.answer(|OpenPathsV1 {}| hosts.open_paths_here(id)).await,
+        Tag::Portal => call.answer(async |PortalAskV1 {}| hosts.nvme_portal()).await,
         Tag::Offer => {
-            let vote = repair.accept_offer(group()?, peer.node, &frame, decode(body)?).await?;
+            let vote = repair.accept_offer(group()?, peer.node, &frame, call.request()?).await?;
             Ok((codec::encode_vote_reply(&VoteResponse::new(vote, None, true)).into(), Vec::new()))
         }
         Tag::ResyncPage => {
-            let (page, payload) = encode_page(repair.answer_page(&frame, decode(body)?).await?);
-            Ok((page.encode_to_vec().into(), payload))
+            call.with_payload(|it| repair.answer_page(&frame, it).map_ok(encode_page)).await
         }
-        Tag::Pin => message(&repair.lend_pin(&group()?, frame.from, decode(body)?).await?),
-        Tag::Stretch => message(&repair.answer_stretch(&group()?, decode(body)?).await?),
-
+        Tag::Pin => {
+            call.try_answer(async |it| repair.lend_pin(&group()?, frame.from, it).await).await
+        }
+        Tag::Stretch => {
+            call.try_answer(async |it| repair.answer_stretch(&group()?, it).await).await
+        }
         Tag::Vote | Tag::PreVote | Tag::Transfer | Tag::Append => {
-            groups.answer_raft(tag, &frame, &body).await
+            groups.answer_raft(call.tag, &frame, &call.body).await
         }
-        Tag::Block => groups.answer_block(&frame, decode(body)?).await,
-        Tag::HasLost => message(&lost_everywhere::answer(groups, &frame, decode(body)?).await?),
-        Tag::Entry => groups.answer_entry(&frame, decode(body)?).await,
+        Tag::Block => {
+            call.with_payload(async |it| Ok(((), groups.answer_block(&frame, it).await?))).await
+        }
+        Tag::HasLost => call.try_answer(|it| lost_everywhere::answer(groups, &frame, it)).await,
+        Tag::Entry => call.with_payload(|it| groups.answer_entry(&frame, it)).await,
         Tag::Attach => {
-            message(&AttachReplyV1::of_attach(groups.attach_here(id, decode(body)?).await))
+            call.answer(|it| groups.attach_here(id, it).map(AttachReplyV1::of_attach)).await
         }
         Tag::Detach => {
-            message(&AttachReplyV1::of_detach(groups.detach_here(id, decode(body)?).await))
+            call.answer(|it| groups.detach_here(id, it).map(AttachReplyV1::of_detach)).await
         }
-        Tag::AttachmentAlive => message(&groups.answer_attachment_alive(&decode(body)?)),
+        Tag::AttachmentAlive => call.answer(async |it| groups.answer_attachment_alive(it)).await,
         Tag::CommitLeases => {
-            message(&CommitLeasesReplyV1::of(groups.commit_leases_here(id, decode(body)?).await))
+            call.answer(|it| groups.commit_leases_here(id, it).map(CommitLeasesReplyV1::of)).await
         }
-        Tag::Content => message(&ContentReplyV1::of(groups.content_here(id, decode(body)?).await)),
+        Tag::Content => call.answer(|it| groups.content_here(id, it).map(ContentReplyV1::of)).await,
         Tag::MoveLeader => {
-            message(&MovedV1::of(groups.answer_move_leader(id, decode(body)?).await))
+            call.answer(|it| groups.answer_move_leader(id, it).map(MovedV1::of)).await
         }
-        Tag::TakeLead => message(&MovedV1::of(groups.take_lead_here(id).await)),
-        Tag::Retire => message(&groups.retire_here(id, decode(body)?).await),
-        Tag::SnapshotBytes => message(&groups.snapshot_bytes_here(id)?),
-        Tag::RewriteCost => message(&rewrite_cost::answer(groups, id, decode(body)?).await),
-        Tag::Forgotten | Tag::LogEnd => {
-            message(&answer_about_log(&group()?, tag, decode(body)?).await?)
+        Tag::TakeLead => {
+            call.answer(|TakeLeadV1 {}| groups.take_lead_here(id).map(MovedV1::of)).await
         }
-        Tag::Sleep => {
-            let ask: SleepV1 = decode(body)?;
-            message(&FlagV1 { flag: group()?.sleep_under(ask.term, ask.last) })
+        Tag::Retire => call.answer(|it| groups.retire_here(id, it)).await,
+        Tag::SnapshotBytes => {
+            call.try_answer(async |SnapshotBytesAskV1 {}| groups.snapshot_bytes_here(id)).await
         }
-
-        Tag::Propose => {
-            let call: ClusterCallV1 = decode(body)?;
-            let member = cluster.member().ok_or(PeerError::ReplicaNotHere)?;
-            message(&member.propose_here(call.bytes).await)
-        }
+        Tag::RewriteCost => call.answer(|it| rewrite_cost::answer(groups, id, it)).await,
+        Tag::Forgotten => call.try_answer(async |it| answer_forgotten(&group()?, it).await).await,
+        Tag::LogEnd => call.try_answer(async |it| answer_log_end(&group()?, it).await).await,
+        Tag::Sleep => call.try_answer(async |it| Ok(answer_sleep(&group()?, it))).await,
+        Tag::Propose => call.try_answer(|it| cluster.answer_proposal(it)).await,
         Tag::SpaceReport => {
-            space.table().note(peer.node, decode(body)?, context.env.now());
-            Ok((Bytes::new(), Vec::new()))
+            call.answer(async |it| space.table().note(peer.node, it, context.env.now())).await
         }
     }
 }

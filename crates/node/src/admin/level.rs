@@ -22,10 +22,9 @@ use prost::Message;
 use super::Admin;
 use super::error::AdminError;
 use crate::cluster_group::ClusterFoundingV1;
-use crate::peers::calls::{Tag, decode};
+use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 use crate::shards::SharedLevels;
 
 /// How many times per `level_after` the leader checks whether the level can rise.
@@ -43,6 +42,12 @@ pub(crate) struct LevelAskV1 {
     /// The level to raise the pools to; 0 = only report.
     #[prost(uint32, tag = "1")]
     pools: u32,
+}
+
+impl Call for LevelAskV1 {
+    const TAG: Tag = Tag::Level;
+    const LANE: Lane = Lane::Control;
+    type Reply = LevelReportV1;
 }
 
 /// A node's report of its feature levels.
@@ -99,9 +104,7 @@ async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLev
         if !peer.known.has(Feature::RaisedLevel) {
             return (node, Some(NodeLevel::of_old_program()));
         }
-        let frame = Frame::plain(Kind::Call, 0, Tag::Level.message(&ask));
-        let answer = admin.links.call(node, Lane::Control, frame, CALL_MAX).await;
-        let said = answer.and_then(|reply| decode(reply.body)).and_then(understand);
+        let said = admin.links.ask(Callee::node(node), &ask, CALL_MAX).await.and_then(understand);
         (node, said.ok())
     });
     futures_util::future::join_all(asks).await.into_iter().collect()

@@ -18,13 +18,12 @@ use thiserror::Error;
 
 use super::machine::ClusterMachine;
 use crate::context::{ShardContext, checkpoint_of};
-use crate::peers::calls::{Tag, decode};
+use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
 use crate::peers::links::{Lane, Links};
 use crate::peers::raft_net::RaftNet;
 use crate::peers::redirect::{DONE, Redirect};
 use crate::peers::transfers::Transfers;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a cluster command before its caller is told that there is no quorum.
 pub const PROPOSE_MAX: Duration = Duration::from_secs(10);
@@ -58,6 +57,12 @@ pub struct ClusterCallV1 {
     /// The log index at which it was applied.
     #[prost(uint64, tag = "4")]
     pub index: u64,
+}
+
+impl Call for ClusterCallV1 {
+    const TAG: Tag = Tag::Propose;
+    const LANE: Lane = Lane::Control;
+    type Reply = Self;
 }
 
 /// The replica id of the cluster group's member on a founding node. The replica ids of volumes
@@ -177,8 +182,7 @@ impl ClusterMember {
             self.propose_here(bytes).await
         } else {
             let call = ClusterCallV1 { bytes, ..ClusterCallV1::default() };
-            let frame = Frame::plain(Kind::Call, 0, Tag::Propose.message(&call));
-            decode(self.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)?
+            self.links.ask(Callee::node(target), &call, ATTEMPT_MAX).await?
         };
         Redirect::check(reply.code, reply.hint).map(|()| reply)
     }

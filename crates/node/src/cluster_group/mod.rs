@@ -20,6 +20,7 @@ pub(crate) use self::copy::ClusterCopy;
 pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
+use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
 pub(crate) enum ClusterGroup {
@@ -100,6 +101,14 @@ impl ClusterGroup {
             () = env.sleep(limit) => {}
         }
         such(&self.state())
+    }
+
+    /// Proposes a peer's command, if the member here leads.
+    pub(crate) async fn answer_proposal(
+        &self,
+        call: ClusterCallV1,
+    ) -> Result<ClusterCallV1, PeerError> {
+        Ok(self.member().ok_or(PeerError::ReplicaNotHere)?.propose_here(call.bytes).await)
     }
 
     /// Gets `command` applied by the group, whichever node leads, and waits until it is known here

@@ -4,17 +4,13 @@ use std::time::Duration;
 
 use ballast_block::{Epoch, GroupId, NodeId, VolumeId};
 use ballast_cluster::Volume;
-use bytes::Bytes;
-use prost::Message;
 use thiserror::Error;
 
 use super::Groups;
-use crate::peers::calls::decode;
+use crate::peers::calls::{Call, Callee};
 use crate::peers::connection::PeerError;
 use crate::peers::leader_search::{Backoff, Candidates, LeaderSearch};
-use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest that an administrator waits for a volume's group to commit leases or content: an
 /// election plus a margin.
@@ -68,14 +64,13 @@ pub(super) async fn at_leader<T>(
 }
 
 /// One attempt on another node.
-pub(super) async fn call<M: Message + Default>(
+pub(super) async fn call<C: Call>(
     groups: &Groups,
     target: NodeId,
     group_id: GroupId,
-    body: Bytes,
-) -> Result<M, PeerError> {
-    let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, body) };
-    decode(groups.links.call(target, Lane::Control, frame, ATTEMPT_MAX).await?.body)
+    ask: &C,
+) -> Result<C::Reply, PeerError> {
+    groups.links.ask(Callee::group(target, group_id), ask, ATTEMPT_MAX).await
 }
 
 impl Groups {

@@ -11,13 +11,11 @@ use ballast_block::{AttachmentId, Epoch, Generation, GroupId, NodeId};
 use ballast_volume::command::{self, Refusal, VolumeCommand, Writer};
 use ballast_volume::volume_group::VolumeGroup;
 
-use super::attach_messages::{AttachOutcome, AttachV1, AttachmentV1};
+use super::attach_messages::{AliveAskV1, AttachOutcome, AttachV1, AttachmentV1};
 use super::leadership::hand_over;
 use super::{Groups, leases};
-use crate::peers::calls::{FlagV1, Tag, decode};
-use crate::peers::links::Lane;
+use crate::peers::calls::{Callee, FlagV1};
 use crate::peers::redirect::Redirect;
-use crate::peers::wire::{Frame, Kind};
 
 /// How long the leader waits for a node to confirm that its attachment is alive. Timing out is
 /// safe, because the new attachment fences the old one.
@@ -46,7 +44,7 @@ impl Groups {
     }
 
     /// Answers a leader that wants to replace that attachment.
-    pub(crate) fn answer_attachment_alive(&self, ask: &AttachmentV1) -> FlagV1 {
+    pub(crate) fn answer_attachment_alive(&self, ask: AliveAskV1) -> FlagV1 {
         FlagV1 { flag: self.holds_attachment(ask.attachment) }
     }
 
@@ -72,10 +70,8 @@ impl Groups {
         if writer.node == self.config.node {
             return self.holds_attachment(writer.attachment.0);
         }
-        let ask = AttachmentV1 { attachment: writer.attachment.0, generation: writer.generation.0 };
-        let frame = Frame::plain(Kind::Call, 0, Tag::AttachmentAlive.message(&ask));
-        let answer = self.links.call(writer.node, Lane::Control, frame, ALIVE_MAX).await;
-        let answer = answer.and_then(|reply| decode::<FlagV1>(reply.body));
+        let ask = AliveAskV1 { attachment: writer.attachment.0, generation: writer.generation.0 };
+        let answer = self.links.ask(Callee::node(writer.node), &ask, ALIVE_MAX).await;
         answer.is_ok_and(|message| message.flag)
     }
 

@@ -3,6 +3,8 @@
 use ballast_block::{Generation, NodeId};
 use prost::Message;
 
+use crate::peers::calls::{Call, FlagV1, Tag};
+use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
 const HELD: u32 = 3;
@@ -46,6 +48,12 @@ pub struct AttachV1 {
     pub spares_living: bool,
 }
 
+impl Call for AttachV1 {
+    const TAG: Tag = Tag::Attach;
+    const LANE: Lane = Lane::Control;
+    type Reply = AttachReplyV1;
+}
+
 /// Names an attachment.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct AttachmentV1 {
@@ -55,6 +63,29 @@ pub struct AttachmentV1 {
     /// Its generation (0 where it does not matter).
     #[prost(uint64, tag = "2")]
     pub generation: u64,
+}
+
+impl Call for AttachmentV1 {
+    const TAG: Tag = Tag::Detach;
+    const LANE: Lane = Lane::Control;
+    type Reply = AttachReplyV1;
+}
+
+/// Asks whether an attachment is alive on the node that serves it.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct AliveAskV1 {
+    /// The attachment.
+    #[prost(uint64, tag = "1")]
+    pub attachment: u64,
+    /// Its generation (0 where it does not matter).
+    #[prost(uint64, tag = "2")]
+    pub generation: u64,
+}
+
+impl Call for AliveAskV1 {
+    const TAG: Tag = Tag::AttachmentAlive;
+    const LANE: Lane = Lane::Control;
+    type Reply = FlagV1;
 }
 
 /// The answer to attach and detach.

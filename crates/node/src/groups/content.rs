@@ -12,7 +12,8 @@ use prost::Message;
 
 use super::ask_leader::{LeaseError, at_leader, call};
 use super::{Groups, leases};
-use crate::peers::calls::Tag;
+use crate::peers::calls::{Call, Tag};
+use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
 /// A volume's content record, after a request to read or set it.
@@ -38,6 +39,12 @@ pub struct ContentAskV1 {
     /// The author's lease; 0 = the author is an administrator.
     #[prost(uint64, tag = "3")]
     epoch: u64,
+}
+
+impl Call for ContentAskV1 {
+    const TAG: Tag = Tag::Content;
+    const LANE: Lane = Lane::Control;
+    type Reply = ContentReplyV1;
 }
 
 /// The answer to a [`ContentAskV1`].
@@ -111,9 +118,7 @@ impl Groups {
             if target == self.config.node {
                 return self.content_here(known.group_id, ask.clone()).await;
             }
-            ContentReplyV1::outcome(
-                call(self, target, known.group_id, Tag::Content.message(&ask)).await?,
-            )
+            ContentReplyV1::outcome(call(self, target, known.group_id, &ask).await?)
         };
         let outcome = at_leader(self, &known, attempt).await?;
         match by.lease().filter(|_| outcome.not_leased) {

@@ -14,10 +14,10 @@ use prost::Message;
 
 use super::Groups;
 use super::unserved::Unserved;
-use crate::peers::calls::{CallReply, Tag, decode, refused};
+use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
+use crate::peers::wire::Frame;
 
 /// Longest wait for a peer's copy of a damaged block.
 pub(super) const FETCH_MAX: Duration = Duration::from_secs(5);
@@ -39,6 +39,12 @@ pub struct BlockV1 {
     pub crc: u32,
 }
 
+impl Call for BlockV1 {
+    const TAG: Tag = Tag::Block;
+    const LANE: Lane = Lane::Data;
+    type Reply = ();
+}
+
 /// Names a log entry.
 #[derive(Clone, Copy, PartialEq, Message)]
 pub struct EntryV1 {
@@ -50,9 +56,15 @@ pub struct EntryV1 {
     pub index: u64,
 }
 
+impl Call for EntryV1 {
+    const TAG: Tag = Tag::Entry;
+    const LANE: Lane = Lane::Data;
+    type Reply = EntryReplyV1;
+}
+
 /// The reply of a member that can't supply an entry's payload.
 #[derive(Clone, Copy, PartialEq, Message)]
-struct EntryReplyV1 {
+pub(crate) struct EntryReplyV1 {
     /// The entry at that index is committed, and is not known to differ from the requested one.
     #[prost(bool, tag = "1")]
     committed: bool,
@@ -111,11 +123,10 @@ impl Groups {
         };
         let mut why = NoCopy::Anywhere;
         for Peer { node, id: to, state, .. } in peers {
-            let plain = Frame::plain(Kind::Call, 0, Tag::Block.message(&ask));
-            let frame = Frame { group_id, to, ..plain };
-            match self.links.call(node, Lane::Data, frame, FETCH_MAX).await {
-                Ok(reply) => {
-                    if let Some(payload) = reply.payload.into_iter().next() {
+            let callee = Callee::replica(node, group_id, to);
+            match self.links.ask_with_payload(callee, &ask, Vec::new(), FETCH_MAX).await {
+                Ok(((), payload)) => {
+                    if let Some(payload) = payload.into_iter().next() {
                         return Ok(payload);
                     }
                 }
@@ -132,7 +143,11 @@ impl Groups {
     }
 
     /// Answers a peer that asks for a block.
-    pub(crate) async fn answer_block(&self, frame: &Frame, ask: BlockV1) -> CallReply {
+    pub(crate) async fn answer_block(
+        &self,
+        frame: &Frame,
+        ask: BlockV1,
+    ) -> Result<Vec<Bytes>, PeerError> {
         let group = self.addressed_by(frame)?;
         if ask.branch != ONLY_BRANCH {
             return Err(refused(format!("branch {} is not supported", ask.branch)));
@@ -147,7 +162,7 @@ impl Groups {
         copies.retain(|it| it.group_id() == frame.group_id && it.id() <= group.replica().id());
         for replica in copies.iter().rev() {
             match replica.read_record(wanted).await {
-                Ok(Some(payload)) => return Ok((Bytes::new(), vec![payload])),
+                Ok(Some(payload)) => return Ok(vec![payload]),
                 Ok(None) | Err(ReadError::Damaged { .. } | ReadError::MapLost(_)) => {}
                 // A refusal says that the block may be here after all.
                 Err(error) => return Err(refused(error)),
@@ -157,7 +172,7 @@ impl Groups {
         let may_be_in_log = own.applied_sequence() < wanted.sequence && own.last() > own.applied();
         match may_be_in_log || own.is_draining() {
             true => Err(refused("has not applied that write yet")),
-            false => Ok((Bytes::new(), Vec::new())),
+            false => Ok(Vec::new()),
         }
     }
 
@@ -170,17 +185,17 @@ impl Groups {
         longest: Duration,
     ) -> Result<Told, PeerError> {
         let ask = EntryV1 { term: term_of(&id), index: id.index };
-        let plain = Frame::plain(Kind::Call, 0, Tag::Entry.message(&ask));
-        let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..plain };
-        let reply = match self.links.call(node, Lane::Data, frame, longest).await {
+        let callee = Callee::replica(node, replica.group_id(), to).asked_by(replica.id());
+        let asked = self.links.ask_with_payload(callee, &ask, Vec::new(), longest);
+        let (reply, payload) = match asked.await {
             // The peer's pool was replaced, or the peer never had the replica.
             Err(PeerError::ReplicaNotHere) => return Ok(Told::Nothing),
             reply => reply?,
         };
-        if let Some(payload) = reply.payload.into_iter().next() {
+        if let Some(payload) = payload.into_iter().next() {
             return Ok(Told::Payload(payload));
         }
-        match decode::<EntryReplyV1>(reply.body)?.committed {
+        match reply.committed {
             true => Ok(Told::Committed),
             false => Ok(Told::Nothing),
         }
@@ -192,18 +207,18 @@ impl Groups {
         &self,
         frame: &Frame,
         ask: EntryV1,
-    ) -> Result<(Bytes, Vec<Bytes>), PeerError> {
+    ) -> Result<(EntryReplyV1, Vec<Bytes>), PeerError> {
         let replica = self.pool.replica(frame.to).filter(|one| one.group_id() == frame.group_id);
         let replica = replica.ok_or(PeerError::ReplicaNotHere)?;
         let unreadable = |error: std::io::Error| PeerError::Refused(error.to_string());
         if let Some(payload) = entry_payload(&replica, ask).await.map_err(unreadable)? {
-            return Ok((Bytes::new(), vec![payload]));
+            return Ok((EntryReplyV1::default(), vec![payload]));
         }
         let held = replica.log().try_get_log_entries(ask.index..=ask.index).await;
         let held = held.map_err(unreadable)?.first().map(|entry| entry.log_id);
         let passed = replica.applied().is_some_and(|applied| applied.index >= ask.index);
         let committed = passed && held.is_none_or(|held| held == log_id(ask.term, ask.index));
-        Ok((EntryReplyV1 { committed }.encode_to_vec().into(), Vec::new()))
+        Ok((EntryReplyV1 { committed }, Vec::new()))
     }
 }
 

@@ -10,32 +10,22 @@
 
 use std::collections::BTreeSet;
 
-use ballast_block::ReplicaId;
+use ballast_block::{NodeId, ReplicaId};
 use ballast_raft_store::types::{log_id, term_of};
 use ballast_volume::group::Group;
 use futures_util::future::join_all;
 
 use super::Groups;
-use crate::peers::calls::{FlagV1, Tag, decode};
+use crate::peers::calls::{Call, Callee, FlagV1, decode};
 use crate::peers::connection::{Connection, PeerError, UNKNOWN_CALL};
-use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1};
-use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
-
-/// Handles a leader's `LogEnd` or `Forgotten` call.
-pub(crate) async fn answer_about_log(
-    group: &Group,
-    tag: Tag,
-    message: ForgottenV1,
-) -> Result<FlagV1, PeerError> {
-    match tag {
-        Tag::LogEnd => told_end(group, message).await,
-        _ => told(group, message).await,
-    }
-}
+use crate::peers::forgotten::{ANSWER_MAX, ForgottenV1, LogEndV1};
+use crate::peers::wire::Frame;
 
 /// Marks this replica suspect if it really lacks the entry that it acknowledged.
-async fn told(group: &Group, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+pub(crate) async fn answer_forgotten(
+    group: &Group,
+    message: ForgottenV1,
+) -> Result<FlagV1, PeerError> {
     let entry = log_id(message.entry_term, message.entry_index);
     let found = group.has_forgotten(message.term, entry).await;
     let flag = found.map_err(|error| PeerError::Refused(error.to_string()))?;
@@ -55,11 +45,11 @@ async fn told(group: &Group, message: ForgottenV1) -> Result<FlagV1, PeerError> 
 pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId) -> bool {
     // Address only the processes that run now. One that starts later may have lost entries
     // acknowledged in the meantime.
-    let connection = |node| groups.links.connection(node, Lane::Control).ok();
-    let members: Vec<(ReplicaId, Connection)> = groups
+    let connection = |node| groups.links.connection(node, LogEndV1::LANE).ok();
+    let members: Vec<(NodeId, ReplicaId, Connection)> = groups
         .other_members(group)
         .into_iter()
-        .filter_map(|(node, id)| Some((id, connection(node)?)))
+        .filter_map(|(node, id)| Some((node, id, connection(node)?)))
         .collect();
     let (Some(term), Ok(Some(last))) = (group.leading_term(), group.last_log_id().await) else {
         return false;
@@ -69,10 +59,9 @@ pub(crate) async fn tell_end(groups: &Groups, group: &Group, suspect: ReplicaId)
     if group.replica().settle_log().await.is_err() {
         return false;
     }
-    let message = ForgottenV1 { term, entry_term: term_of(&last), entry_index: last.index };
-    let told = members.iter().map(async |(to, connection)| {
-        let plain = Frame::plain(Kind::Call, 0, Tag::LogEnd.message(&message));
-        let frame = Frame { group_id: group.replica().group_id(), to: *to, ..plain };
+    let message = LogEndV1 { term, entry_term: term_of(&last), entry_index: last.index };
+    let told = members.iter().map(async |(node, to, connection)| {
+        let frame = message.frame(Callee::replica(*node, group.replica().group_id(), *to));
         let answer = connection.call(&groups.env, frame, ANSWER_MAX).await;
         let votes = votes(*to, &answer);
         (to.0, votes || answer.is_ok(), votes)
@@ -103,7 +92,7 @@ fn votes(member: ReplicaId, answer: &Result<Frame, PeerError>) -> bool {
 }
 
 /// Records the end of the leader's log, and replies whether this member will vote.
-async fn told_end(group: &Group, message: ForgottenV1) -> Result<FlagV1, PeerError> {
+pub(crate) async fn answer_log_end(group: &Group, message: LogEndV1) -> Result<FlagV1, PeerError> {
     let last = log_id(message.entry_term, message.entry_index);
     let votes = group.replica().learn_end(message.term, last).await;
     let flag = votes.map_err(|error| PeerError::Refused(error.to_string()))?;

@@ -9,10 +9,9 @@ use openraft::async_runtime::WatchReceiver;
 use prost::Message;
 
 use super::{Groups, forgotten};
-use crate::peers::calls::{Tag, decode};
+use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a leader that is asked to hand over.
 const MOVE_MAX: Duration = Duration::from_millis(1500);
@@ -27,6 +26,22 @@ pub struct MoveLeaderV1 {
     /// = none.
     #[prost(uint64, tag = "2")]
     suspect: u64,
+}
+
+impl Call for MoveLeaderV1 {
+    const TAG: Tag = Tag::MoveLeader;
+    const LANE: Lane = Lane::Control;
+    type Reply = MovedV1;
+}
+
+/// Asks a member to take the lead, because the caller can't reach the leader.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct TakeLeadV1 {}
+
+impl Call for TakeLeadV1 {
+    const TAG: Tag = Tag::TakeLead;
+    const LANE: Lane = Lane::Control;
+    type Reply = MovedV1;
 }
 
 impl MoveLeaderV1 {
@@ -113,10 +128,7 @@ impl Groups {
         ask: MoveLeaderV1,
         limit: Duration,
     ) -> Result<Moved, Redirect> {
-        let frame =
-            Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::MoveLeader.message(&ask)) };
-        decode::<MovedV1>(self.links.call(leader, Lane::Control, frame, limit).await?.body)?
-            .outcome()
+        self.links.ask(Callee::group(leader, group_id), &ask, limit).await?.outcome()
     }
 
     /// Hands the lead of a group to `node`, if this node leads it now.

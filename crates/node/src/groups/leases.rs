@@ -16,7 +16,8 @@ use prost::Message;
 
 use super::Groups;
 use super::ask_leader::{LeaseError, at_leader, call};
-use crate::peers::calls::Tag;
+use crate::peers::calls::{Call, Tag};
+use crate::peers::links::Lane;
 use crate::peers::redirect::{DONE, Redirect};
 
 /// How much later than another node this one may know what the cluster group has decided.
@@ -37,6 +38,12 @@ pub struct CommitLeasesV1 {
     /// The revision of the cluster state that the leader must have reached; 0 = any.
     #[prost(uint64, tag = "4")]
     cluster_revision: u64,
+}
+
+impl Call for CommitLeasesV1 {
+    const TAG: Tag = Tag::CommitLeases;
+    const LANE: Lane = Lane::Control;
+    type Reply = CommitLeasesReplyV1;
 }
 
 /// The answer to a [`CommitLeasesV1`].
@@ -119,9 +126,7 @@ impl Groups {
         if target == self.config.node {
             return self.commit_leases_here(group_id, ask).await;
         }
-        CommitLeasesReplyV1::outcome(
-            call(self, target, group_id, Tag::CommitLeases.message(&ask)).await?,
-        )
+        CommitLeasesReplyV1::outcome(call(self, target, group_id, &ask).await?)
     }
 
     /// The leader's side of [`Self::commit_leases`], [`Self::probe_leader`] and

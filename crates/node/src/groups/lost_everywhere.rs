@@ -11,10 +11,10 @@ use prost::Message;
 
 use super::fetch::FETCH_MAX;
 use super::{Groups, catch_up};
-use crate::peers::calls::{FlagV1, Tag, decode, refused};
+use crate::peers::calls::{Call, Callee, FlagV1, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
+use crate::peers::wire::Frame;
 
 /// Asks whether the receiver's map has lost a block.
 #[derive(Clone, PartialEq, Message)]
@@ -30,6 +30,12 @@ pub(crate) struct HasLostV1 {
     sequence: u64,
 }
 
+impl Call for HasLostV1 {
+    const TAG: Tag = Tag::HasLost;
+    const LANE: Lane = Lane::Data;
+    type Reply = FlagV1;
+}
+
 /// Whether every other replica says that it has lost the block too. One that does not answer may
 /// have it.
 pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> bool {
@@ -41,10 +47,8 @@ pub(super) async fn is_lost_everywhere(groups: &Groups, lost: &LostBlock) -> boo
         sequence: if lost.snapshot.is_some() { 0 } else { lost.replica.applied_sequence().0 },
     };
     for (node, to) in others {
-        let plain = Frame::plain(Kind::Call, 0, Tag::HasLost.message(&ask));
-        let frame = Frame { group_id, to, ..plain };
-        let reply = groups.links.call(node, Lane::Data, frame, FETCH_MAX).await;
-        if !reply.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|it| it.flag) {
+        let reply = groups.links.ask(Callee::replica(node, group_id, to), &ask, FETCH_MAX).await;
+        if !reply.is_ok_and(|it| it.flag) {
             return false;
         }
     }

@@ -65,13 +65,14 @@ pub use self::content::ContentReply;
 pub(crate) use self::content::ContentReplyV1;
 pub(crate) use self::fetch::{NoCopy, Told};
 pub(crate) use self::flattening::run_flattening;
-pub(crate) use self::forgotten::answer_about_log;
-pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1};
+pub(crate) use self::forgotten::{answer_forgotten, answer_log_end};
+pub(crate) use self::leadership::{MoveLeaderV1, Moved, MovedV1, TakeLeadV1};
 pub(crate) use self::leases::{COPY_LAG_MAX, CommitLeasesReplyV1};
-pub(crate) use self::quiesce::SleepV1;
+pub(crate) use self::quiesce::answer_sleep;
 pub(crate) use self::raft_server::serve_append_stream;
 pub use self::report_messages::Cover;
 pub(crate) use self::report_messages::ReportAskV1;
+pub(crate) use self::snapshot_bytes::SnapshotBytesAskV1;
 pub use ballast_cluster::health::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, StallV1, WriterV1,
 };

@@ -13,9 +13,8 @@ use prost::Message;
 
 use super::Groups;
 use crate::limits::GROUPS_AWAKE_MAX;
-use crate::peers::calls::{FlagV1, Tag, decode};
+use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// How many times per `sleep_after` the groups are checked for idleness.
 const ROUNDS: u32 = 5;
@@ -32,6 +31,12 @@ pub(crate) struct SleepV1 {
     /// The last index that every member has.
     #[prost(uint64, tag = "2")]
     pub(crate) last: u64,
+}
+
+impl Call for SleepV1 {
+    const TAG: Tag = Tag::Sleep;
+    const LANE: Lane = Lane::Control;
+    type Reply = FlagV1;
 }
 
 impl Groups {
@@ -72,6 +77,11 @@ impl Groups {
     }
 }
 
+/// A follower's side of [`put_to_sleep`]: whether it agrees.
+pub(crate) fn answer_sleep(group: &Group, ask: SleepV1) -> FlagV1 {
+    FlagV1 { flag: group.sleep_under(ask.term, ask.last) }
+}
+
 fn nanos(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX)
 }
@@ -101,10 +111,9 @@ pub(super) async fn put_to_sleep(groups: &Groups, group: &Group, since: Instant)
     // The leader is silent meanwhile, and its lease must outlast that.
     let patience = election_min.saturating_sub(heartbeat);
     let ask = async |&(node, to): &(NodeId, ReplicaId)| {
-        let plain = Frame::plain(Kind::Call, 0, Tag::Sleep.message(&SleepV1 { term, last }));
-        let frame = Frame { group_id: group.replica().group_id(), from: own, to, ..plain };
-        let answer = groups.links.call(node, Lane::Control, frame, patience).await;
-        if !answer.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|agreed| agreed.flag) {
+        let callee = Callee::replica(node, group.replica().group_id(), to).asked_by(own);
+        let answer = groups.links.ask(callee, &SleepV1 { term, last }, patience).await;
+        if !answer.is_ok_and(|agreed| agreed.flag) {
             group.wake();
         }
     };

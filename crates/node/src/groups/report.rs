@@ -15,9 +15,7 @@ use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
 use super::report_messages::{Cover, ReportAskV1, rewrite_report};
-use crate::peers::calls::{Tag, decode};
-use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
+use crate::peers::calls::Callee;
 
 /// Longest wait for a peer's report: an administrator waits for it.
 const REPORT_MAX: Duration = Duration::from_secs(1);
@@ -119,10 +117,8 @@ impl Groups {
         let peers = self.config.founders.iter().filter(|founder| founder.node != self.config.node);
         let asks = peers.map(|founder| async {
             let node = founder.node;
-            let ask = Tag::NodeReport.message(&ReportAskV1::from(cover));
-            let frame = Frame::plain(Kind::Call, 0, ask);
-            let reply = self.links.call(node, Lane::Control, frame, REPORT_MAX).await.ok()?;
-            Some((node, decode(reply.body).ok()?))
+            let ask = ReportAskV1::from(cover);
+            Some((node, self.links.ask(Callee::node(node), &ask, REPORT_MAX).await.ok()?))
         });
         let answers = futures_util::future::join_all(asks).await;
         answers.into_iter().flatten().chain([(self.config.node, own)]).collect()

@@ -3,9 +3,12 @@
 
 use ballast_block::GroupId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
-use ballast_cluster::health::RewriteReportV1;
+use ballast_cluster::health::{NodeReportV1, RewriteReportV1};
 use ballast_volume::rewrite::Progress;
 use prost::Message;
+
+use crate::peers::calls::{Call, Tag};
+use crate::peers::links::Lane;
 
 /// Which replicas a report is to cover.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,6 +30,12 @@ pub(crate) struct ReportAskV1 {
     /// The one group whose replica is wanted; none = all.
     #[prost(uint64, optional, tag = "1")]
     only_group: Option<u64>,
+}
+
+impl Call for ReportAskV1 {
+    const TAG: Tag = Tag::NodeReport;
+    const LANE: Lane = Lane::Control;
+    type Reply = NodeReportV1;
 }
 
 impl From<Cover> for ReportAskV1 {

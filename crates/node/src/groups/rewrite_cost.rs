@@ -12,7 +12,8 @@ use prost::Message;
 
 use super::Groups;
 use super::ask_leader::{LeaseError, at_leader, call};
-use crate::peers::calls::Tag;
+use crate::peers::calls::{Call, Tag};
+use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
 
 /// How long the leader counts before it answers: well within the time-out of a call.
@@ -27,6 +28,12 @@ pub(crate) struct CostAskV1 {
     /// The block to count from. Without it, the question is only who writes to the volume.
     #[prost(uint64, optional, tag = "2")]
     from: Option<u64>,
+}
+
+impl Call for CostAskV1 {
+    const TAG: Tag = Tag::RewriteCost;
+    const LANE: Lane = Lane::Control;
+    type Reply = CostV1;
 }
 
 /// The answer to a [`CostAskV1`].
@@ -135,7 +142,7 @@ async fn ask(groups: &Groups, volume: &Volume, ask: CostAskV1) -> Result<CostV1,
     at_leader(groups, volume, async |target| {
         let reply = match target == groups.config.node {
             true => answer(groups, volume.group_id, ask.clone()).await,
-            false => call(groups, target, volume.group_id, Tag::RewriteCost.message(&ask)).await?,
+            false => call(groups, target, volume.group_id, &ask).await?,
         };
         Redirect::check(reply.code, reply.node).map(|()| reply)
     })

@@ -8,8 +8,9 @@ use prost::Message;
 
 use super::Groups;
 use super::ask_leader::call;
-use crate::peers::calls::{Tag, refused};
+use crate::peers::calls::{Call, Tag, refused};
 use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
 
 /// The bytes that a replica charges to each of its snapshots.
 #[derive(Clone, PartialEq, Message)]
@@ -24,6 +25,16 @@ struct ChargeV1 {
     snapshot: Vec<u8>,
     #[prost(uint64, tag = "2")]
     bytes: u64,
+}
+
+/// Asks what a volume's snapshots take on a node's replica.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct SnapshotBytesAskV1 {}
+
+impl Call for SnapshotBytesAskV1 {
+    const TAG: Tag = Tag::SnapshotBytes;
+    const LANE: Lane = Lane::Control;
+    type Reply = SnapshotBytesV1;
 }
 
 impl Groups {
@@ -53,7 +64,7 @@ impl Groups {
     ) -> Result<BTreeMap<SnapshotId, u64>, PeerError> {
         let SnapshotBytesV1 { charges } = match node == self.config.node {
             true => self.snapshot_bytes_here(group_id)?,
-            false => call(self, node, group_id, Tag::SnapshotBytes.message(&())).await?,
+            false => call(self, node, group_id, &SnapshotBytesAskV1 {}).await?,
         };
         let entry = |ChargeV1 { snapshot, bytes }| {
             let id = snapshot.try_into().map_err(|_| refused("a snapshot's id is damaged"))?;

@@ -20,10 +20,9 @@ use prost::Message;
 
 use super::Groups;
 use super::{Cover, ReplicaReportV1};
-use crate::peers::calls::{FlagV1, Tag, decode};
+use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest that a leader waits for its membership change; the next round asks again.
 const RETIRE_MAX: Duration = Duration::from_secs(3);
@@ -38,6 +37,12 @@ pub(crate) struct RetireV1 {
     /// committed.
     #[prost(bool, tag = "2")]
     remove: bool,
+}
+
+impl Call for RetireV1 {
+    const TAG: Tag = Tag::Retire;
+    const LANE: Lane = Lane::Control;
+    type Reply = FlagV1;
 }
 
 impl Groups {
@@ -68,11 +73,10 @@ impl Groups {
 
 async fn retire(groups: &Groups, group_id: GroupId, others: &Others, ask: RetireV1) -> bool {
     let Some(leader) = others.leader else { return false };
-    let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, Tag::Retire.message(&ask)) };
-    match groups.links.call(leader, Lane::Control, frame, 2 * RETIRE_MAX).await {
+    match groups.links.ask(Callee::group(leader, group_id), &ask, 2 * RETIRE_MAX).await {
         // An older version lacks this call, so rely on its report alone.
         Err(PeerError::Refused(why)) if why.contains(UNKNOWN_CALL) => !ask.remove,
-        reply => reply.and_then(|reply| decode::<FlagV1>(reply.body)).is_ok_and(|it| it.flag),
+        reply => reply.is_ok_and(|it| it.flag),
     }
 }
 

@@ -27,15 +27,14 @@ use thiserror::Error;
 use self::snapshot::OpenSnapshot;
 use super::Hosts;
 use super::meters::VolumeMeter;
-use super::operate::{self, OperateReplyV1, OperateV1};
+use super::operate::{self, OperateV1};
 use crate::counter;
-use crate::groups::{AttachOutcome, AttachReplyV1, AttachV1, AttachmentV1, MovedV1};
-use crate::peers::calls::{Tag, decode};
+use crate::groups::{AttachOutcome, AttachV1, AttachmentV1, TakeLeadV1};
+use crate::peers::calls::{Call, Callee};
 use crate::peers::connection::PeerError;
 use crate::peers::leader_search::{Backoff, LeaderSearch, PAUSE_MAX};
 use crate::peers::links::Lane;
 use crate::peers::redirect::Redirect;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest that an operation is retried before its host is told that the outcome is unknown. Hosts
 /// prefer a long stall to an error: file systems turn read-only at the first one.
@@ -221,20 +220,18 @@ impl VolumeClient {
         if target == self.hosts.config.node {
             return self.hosts.groups.attach_here(self.group_id, ask).await;
         }
-        self.call(target, Tag::Attach.message(&ask)).await?.attached()
+        self.call(target, &ask).await?.attached()
     }
 
     async fn detach_at(&self, target: NodeId, ask: AttachmentV1) -> Result<(), Redirect> {
         if target == self.hosts.config.node {
             return self.hosts.groups.detach_here(self.group_id, ask).await;
         }
-        self.call(target, Tag::Detach.message(&ask)).await?.detached()
+        self.call(target, &ask).await?.detached()
     }
 
-    async fn call(&self, target: NodeId, body: Bytes) -> Result<AttachReplyV1, PeerError> {
-        decode(
-            self.hosts.links.call(target, Lane::Control, self.frame(body), ATTEMPT_MAX).await?.body,
-        )
+    async fn call<C: Call>(&self, target: NodeId, ask: &C) -> Result<C::Reply, PeerError> {
+        self.hosts.links.ask(self.callee(target), ask, ATTEMPT_MAX).await
     }
 
     /// Stops vouching for the attachment, whose host is gone. Another attachment may then take over
@@ -325,9 +322,7 @@ impl VolumeClient {
             _ => return self.unreachable.set(Some((leader, now))),
         }
         self.unreachable.set(Some((leader, now)));
-        let frame = self.frame(Bytes::from(vec![Tag::TakeLead as u8]));
-        let asked = self.hosts.links.call(via, Lane::Control, frame, TAKE_LEAD_MAX).await;
-        let moved = asked.and_then(|reply| decode::<MovedV1>(reply.body));
+        let moved = self.hosts.links.ask(self.callee(via), &TakeLeadV1 {}, TAKE_LEAD_MAX).await;
         tracing::warn!(family = %self.group_id, %leader, %via, ?moved,
             "no link to the leader: asked another replica to take the lead");
     }
@@ -407,17 +402,16 @@ impl VolumeClient {
         message: &OperateV1,
         payload: Vec<Bytes>,
     ) -> Result<OperationReply, ExecuteError> {
-        let frame = Frame { payload, ..self.frame(Tag::Operate.message(message)) };
-        let reply = self.hosts.links.call(target, Lane::Data, frame, ATTEMPT_MAX).await;
-        let reply = reply.map_err(|_| ExecuteError::Stopped)?;
-        let message: OperateReplyV1 = decode(reply.body).map_err(|_| ExecuteError::Stopped)?;
-        let reply = operate::decode_reply(operation, message, &reply.payload)?;
+        let asked =
+            self.hosts.links.ask_with_payload(self.callee(target), message, payload, ATTEMPT_MAX);
+        let (message, payload) = asked.await.map_err(|_| ExecuteError::Stopped)?;
+        let reply = operate::decode_reply(operation, message, &payload)?;
         counter::add(&self.answered_elsewhere, 1);
         Ok(reply)
     }
 
-    fn frame(&self, body: Bytes) -> Frame {
-        Frame { group_id: self.group_id, ..Frame::plain(Kind::Call, 0, body) }
+    fn callee(&self, node: NodeId) -> Callee {
+        Callee::group(node, self.group_id)
     }
 }
 

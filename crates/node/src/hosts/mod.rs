@@ -30,14 +30,13 @@ use ballast_session::RequestMemory;
 use ballast_volume::split::Operation;
 use ballast_volume::volume_group::{ExecuteError, OperationReply, VolumeGroup};
 use futures_util::{Stream, StreamExt};
-use prost::Message;
 use tokio::sync::{Notify, watch};
 
 use crate::cluster_group::ClusterGroup;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::groups::Groups;
-use crate::peers::calls::CallReply;
+use crate::peers::connection::PeerError;
 use crate::peers::links::Links;
 use crate::peers::wire::Frame;
 use crate::shards::ShardChannels;
@@ -46,6 +45,7 @@ pub(crate) use self::meters::KINDS;
 use self::meters::Meters;
 use self::nbd_sessions::Sessions;
 use self::nbd_sizes::SizesTold;
+pub(crate) use self::nvme::{OpenPathsV1, PortalAskV1};
 use self::operate::{OperateV1, SnapshotQuery};
 use self::repeats::Repeats;
 use self::socket::CLOSING_MAX;
@@ -157,7 +157,11 @@ impl Hosts {
 
     /// Runs an operation that another node routed here, if this node leads the volume or has the
     /// snapshot.
-    pub(crate) async fn answer_operation(&self, frame: &Frame, ask: OperateV1) -> CallReply {
+    pub(crate) async fn answer_operation(
+        &self,
+        frame: &Frame,
+        ask: OperateV1,
+    ) -> Result<(operate::OperateReplyV1, Vec<bytes::Bytes>), PeerError> {
         let result = if let Some((snapshot, query)) = operate::decode_query(&ask)? {
             self.query_here(frame.group_id, snapshot, query).await
         } else {
@@ -167,8 +171,7 @@ impl Hosts {
                 None => Err(ExecuteError::Stopped),
             }
         };
-        let (reply, payload) = operate::encode_reply(result);
-        Ok((reply.encode_to_vec().into(), payload))
+        Ok(operate::encode_reply(result))
     }
 
     async fn execute_forwarded(

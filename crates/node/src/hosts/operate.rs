@@ -18,7 +18,9 @@ use ballast_volume::volume_group::{ExecuteError, OperationReply};
 use bytes::Bytes;
 use prost::Message;
 
+use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
 
 const READ: u32 = 1;
 const WRITE: u32 = 2;
@@ -81,6 +83,12 @@ pub struct OperateV1 {
     /// The snapshot's id, for operations 6 and 7.
     #[prost(bytes = "vec", tag = "11")]
     pub snapshot: Vec<u8>,
+}
+
+impl Call for OperateV1 {
+    const TAG: Tag = Tag::Operate;
+    const LANE: Lane = Lane::Data;
+    type Reply = OperateReplyV1;
 }
 
 /// What a host asks of a snapshot.

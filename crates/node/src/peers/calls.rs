@@ -3,10 +3,59 @@
 //!
 //! Fields are only ever added. An unknown tag is refused as an "unknown call".
 
+use ballast_block::{GroupId, NodeId, ReplicaId};
 use bytes::{BufMut, Bytes};
 use prost::Message;
 
 use super::connection::PeerError;
+use super::links::Lane;
+use super::wire::{Frame, Kind};
+
+/// The request of a call. Raft's own calls are not protobuf, and stay in `super::raft_net`.
+pub(crate) trait Call: Message + Default {
+    /// Its first byte on the wire.
+    const TAG: Tag;
+    /// The connection that it takes.
+    const LANE: Lane;
+    /// What answers it.
+    type Reply: Message + Default;
+
+    /// Its frame, without a payload.
+    fn frame(&self, Callee { group_id, from, to, .. }: Callee) -> Frame {
+        Frame { group_id, from, to, ..Frame::plain(Kind::Call, 0, Self::TAG.message(self)) }
+    }
+}
+
+/// Whom a call is for. As in a frame, 0 stands for what the call does not name.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Callee {
+    pub(crate) node: NodeId,
+    pub(super) group_id: GroupId,
+    from: ReplicaId,
+    pub(super) to: ReplicaId,
+}
+
+impl Callee {
+    /// A node as a whole.
+    pub(crate) fn node(node: NodeId) -> Self {
+        Self::group(node, GroupId(0))
+    }
+
+    /// Whichever member of a group runs on `node`.
+    pub(crate) fn group(node: NodeId, group_id: GroupId) -> Self {
+        Self::replica(node, group_id, ReplicaId(0))
+    }
+
+    /// Exactly that replica.
+    pub(crate) fn replica(node: NodeId, group_id: GroupId, to: ReplicaId) -> Self {
+        Self { node, group_id, from: ReplicaId(0), to }
+    }
+
+    /// Names the replica that asks, too.
+    pub(crate) fn asked_by(self, from: ReplicaId) -> Self {
+        Self { from, ..self }
+    }
+}
 
 /// What a call asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,7 +169,7 @@ impl Tag {
     }
 
     /// The body of a call.
-    pub fn body(self, message: &[u8]) -> Bytes {
+    pub(super) fn body(self, message: &[u8]) -> Bytes {
         let mut body = Vec::with_capacity(1 + message.len());
         body.put_u8(self as u8);
         body.put_slice(message);
@@ -128,7 +177,7 @@ impl Tag {
     }
 
     /// The body of a call with a protobuf message.
-    pub fn message(self, message: &impl Message) -> Bytes {
+    pub(super) fn message(self, message: &impl Message) -> Bytes {
         self.body(&message.encode_to_vec())
     }
 }

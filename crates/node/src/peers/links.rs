@@ -21,6 +21,7 @@ use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 
+use super::calls::{Call, Callee, decode};
 use super::connection::{Connection, PeerError};
 use super::dial::Dialler;
 use super::identity::{Identity, Refusal};
@@ -172,11 +173,31 @@ impl Links {
         all.map(|connection| connection.queued_bytes()).max().unwrap_or(0)
     }
 
-    /// Calls a peer.
-    ///
-    /// # Errors
-    /// [`PeerError`].
-    pub async fn call(
+    /// Calls a peer, and waits at most `limit` for its reply.
+    pub(crate) async fn ask<C: Call>(
+        &self,
+        callee: Callee,
+        call: &C,
+        limit: Duration,
+    ) -> Result<C::Reply, PeerError> {
+        decode(self.call(callee.node, C::LANE, call.frame(callee), limit).await?.body)
+    }
+
+    /// Like [`Self::ask`], with blocks beside the request or the reply.
+    pub(crate) async fn ask_with_payload<C: Call>(
+        &self,
+        callee: Callee,
+        call: &C,
+        payload: Vec<Bytes>,
+        limit: Duration,
+    ) -> Result<(C::Reply, Vec<Bytes>), PeerError> {
+        let frame = Frame { payload, ..call.frame(callee) };
+        let reply = self.call(callee.node, C::LANE, frame, limit).await?;
+        Ok((decode(reply.body)?, reply.payload))
+    }
+
+    /// Sends a frame, and waits for the one that answers it.
+    pub(super) async fn call(
         &self,
         node: NodeId,
         lane: Lane,

@@ -29,7 +29,7 @@ use openraft::type_config::alias::SnapshotOf;
 
 use super::append_sender::waits_for;
 use super::append_stream::OpenStream;
-use super::calls::Tag;
+use super::calls::{Callee, Tag};
 use super::connection::PeerError;
 use super::links::{Lane, Links};
 use super::transfers::{OfferV1, Transfers};
@@ -170,10 +170,10 @@ impl RaftClient {
             }
             (&Err(StreamAppendError::Conflict(missing)), Some(entry)) if missing <= entry => {
                 if self.acks.note_forgotten(self.to, term, self.env.now()) {
-                    let (links, node) = (self.links.clone(), self.node);
-                    let frame = self.frame(Kind::Call, 0, Bytes::new());
+                    let member = Callee::replica(self.node, self.replica.group_id(), self.to);
+                    let (links, member) = (self.links.clone(), member.asked_by(self.replica.id()));
                     self.env.spawn(async move {
-                        forgotten::tell(&links, node, frame, (term, entry)).await;
+                        forgotten::tell(&links, member, (term, entry)).await;
                     });
                 }
                 return Err(unreachable(&PeerError::HasForgotten));

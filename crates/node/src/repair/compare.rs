@@ -24,10 +24,9 @@ use super::messages::ChangeV1;
 use super::{Repair, scrub};
 use crate::groups::catch_up;
 use crate::limits::SCRUB_FINDINGS_MAX;
-use crate::peers::calls::{Tag, decode, refused};
+use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a reply: the peer may have to catch up with the caller, read a MiB from a busy
 /// disk, and repair it.
@@ -54,6 +53,12 @@ pub(crate) struct StretchAskV1 {
     /// Whether the replica must also read the range from disk and repair any damage.
     #[prost(bool, tag = "4")]
     pub(crate) reads: bool,
+}
+
+impl Call for StretchAskV1 {
+    const TAG: Tag = Tag::Stretch;
+    const LANE: Lane = Lane::Data;
+    type Reply = StretchV1;
 }
 
 /// A replica's block versions in a range, and the result of reading them.
@@ -175,9 +180,7 @@ pub(crate) async fn ask(
         if !peer.known.has(Feature::RaisedLevel) {
             return Err(CompareError::OlderProgram);
         }
-        let plain = Frame::plain(Kind::Call, 0, Tag::Stretch.message(&ask));
-        let frame = Frame { group_id, to, ..plain };
-        decode(repair.links.call(node, Lane::Data, frame, ANSWER_MAX).await?.body)?
+        repair.links.ask(Callee::replica(node, group_id, to), &ask, ANSWER_MAX).await?
     };
     let is_block = |it: &ChangeV1| it.branch == ONLY_BRANCH && it.start < BLOCKS_MAX;
     if said.next <= ask.from || !said.written.iter().all(is_block) {

@@ -8,7 +8,9 @@ use ballast_raft_store::replica::{
 use bytes::Bytes;
 use prost::Message;
 
+use crate::peers::calls::{Call, Tag};
 use crate::peers::connection::PeerError;
+use crate::peers::links::Lane;
 
 /// Asks for one page of a resync.
 #[derive(Clone, Copy, PartialEq, Message)]
@@ -32,6 +34,12 @@ pub struct ResyncPageAskV1 {
     /// The asker has the versions of `from_block` up to this sequence.
     #[prost(uint64, optional, tag = "6")]
     pub partly: Option<u64>,
+}
+
+impl Call for ResyncPageAskV1 {
+    const TAG: Tag = Tag::ResyncPage;
+    const LANE: Lane = Lane::Data;
+    type Reply = ResyncPageV1;
 }
 
 impl ResyncPageAskV1 {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::limits::VOLUME_BYTES_MAX;
-use ballast_block::{NodeId, ReplicaId, Sequence};
+use ballast_block::{ReplicaId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::replica::{
@@ -27,10 +27,9 @@ use super::pages::PIN_DROPPED;
 use super::resync::Source;
 use crate::groups::catch_up;
 use crate::limits::{PIN_KEPT_SECONDS, PIN_WAIT_MS_MAX, REFILL_REFUSALS_MAX};
-use crate::peers::calls::{Tag, decode, refused};
+use crate::peers::calls::{Call, Callee, Tag, refused};
 use crate::peers::connection::PeerError;
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// Longest wait for a pin: the peer may first have to catch up with the caller.
 const PIN_MAX: Duration = Duration::from_millis(2 * PIN_WAIT_MS_MAX);
@@ -53,6 +52,12 @@ pub struct PinAskV1 {
     /// The log index that the lender must have applied.
     #[prost(uint64, tag = "1")]
     pub index: u64,
+}
+
+impl Call for PinAskV1 {
+    const TAG: Tag = Tag::Pin;
+    const LANE: Lane = Lane::Control;
+    type Reply = PinV1;
 }
 
 /// A pin that is lent.
@@ -204,9 +209,8 @@ async fn refill(repair: &Repair, group: &Group) -> Result<(), ResyncError> {
         let Some(lost) = replica.lost() else { break };
         let (runs, first) = (lost.runs().count(), lost.runs().next().map(|(blocks, _)| blocks));
         tracing::warn!(replica = %replica.id(), runs, ?first, %peer, "the extent map has lost blocks: fetching them from peers");
-        let frame = Frame::plain(Kind::Call, 0, Tag::Pin.message(&PinAskV1 { index }));
-        let frame = Frame { group_id: replica.group_id(), from: replica.id(), to, ..frame };
-        match fill(repair, group, &resync, peer, frame).await {
+        let callee = Callee::replica(peer, replica.group_id(), to).asked_by(replica.id());
+        match fill(repair, group, &resync, callee, PinAskV1 { index }).await {
             Ok(()) => {}
             Err(Stopped::Peer(error)) => {
                 tracing::warn!(replica = %replica.id(), %peer, %error, "the peer did not supply all blocks that the extent map has lost");
@@ -230,12 +234,11 @@ async fn fill(
     repair: &Repair,
     group: &Group,
     resync: &Resync,
-    peer: NodeId,
-    ask: Frame,
+    callee: Callee,
+    ask: PinAskV1,
 ) -> Result<(), Stopped> {
-    let source = Source::behind(repair, peer, &ask);
-    let reply = repair.links.call(peer, Lane::Control, ask, PIN_MAX).await;
-    let reply = reply.and_then(|reply| decode::<PinV1>(reply.body));
+    let source = Source { repair, callee };
+    let reply = repair.links.ask(callee, &ask, PIN_MAX).await;
     let PinV1 { transfer, sequence, snapshots, hidden } = reply.map_err(Stopped::Peer)?;
     let sequence = Sequence(sequence);
     if sequence < resync.since() {

@@ -10,7 +10,7 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use ballast_block::{Feature, GroupId, NodeId, ReplicaId, Sequence};
+use ballast_block::{Feature, NodeId, Sequence};
 use ballast_env::clock::Instant;
 use ballast_raft_store::replica::{
     DiffChange, DiffCursor, DiffPage, Hidden, HiddenV1, Replica, Resync, ResyncBase, ResyncError,
@@ -28,12 +28,11 @@ use super::messages::{ResyncPageAskV1, decode_page, decode_snapshots};
 use super::pages::{PIN_DROPPED, page_bytes};
 use super::reach::Reach;
 use crate::counter;
-use crate::peers::calls::{Tag, decode, refused};
+use crate::peers::calls::{Callee, refused};
 use crate::peers::connection::PeerError;
-use crate::peers::links::Lane;
 use crate::peers::raft_codec;
 use crate::peers::transfers::OfferV1;
-use crate::peers::wire::{Frame, Kind};
+use crate::peers::wire::Frame;
 
 /// Longest wait for a page: the leader reads it from disk.
 const PAGE_MAX: Duration = Duration::from_secs(30);
@@ -69,13 +68,8 @@ impl Repair {
         };
         let bytes = Cell::new(0);
         let transfer = offer.transfer;
-        let source = Source {
-            repair: self,
-            node: from,
-            group_id: frame.group_id,
-            from: frame.to,
-            to: frame.from,
-        };
+        let callee = Callee::replica(from, frame.group_id, frame.from).asked_by(frame.to);
+        let source = Source { repair: self, callee };
         let pulling = Pulling {
             repair: self,
             source,
@@ -262,7 +256,7 @@ impl Pulling<'_> {
     /// Pulls until `replica` has all of the pin. Falls back to replacing in place when the pool is
     /// full, and to a full copy when the sender no longer knows what changed.
     async fn complete(&self, replica: &Replica) -> Result<Resync, PeerError> {
-        let (repair, from, sequence) = (self.repair, self.source.node, self.sequence);
+        let (repair, from, sequence) = (self.repair, self.source.callee.node, self.sequence);
         let kept = go_on(repair, replica, sequence);
         let mut goes_on = kept.is_some();
         let mut incoming = match kept {
@@ -366,25 +360,14 @@ impl Pulling<'_> {
 
 /// Where the pages of a pin come from.
 pub(crate) struct Source<'a> {
-    repair: &'a Repair,
-    node: NodeId,
-    group_id: GroupId,
-    from: ReplicaId,
-    to: ReplicaId,
+    pub(super) repair: &'a Repair,
+    pub(super) callee: Callee,
 }
 
-impl<'a> Source<'a> {
-    /// The replica that `call` goes to, on `node`.
-    pub(crate) fn behind(repair: &'a Repair, node: NodeId, call: &Frame) -> Self {
-        let &Frame { group_id, from, to, .. } = call;
-        Self { repair, node, group_id, from, to }
-    }
-
+impl Source<'_> {
     pub(crate) async fn pull(&self, ask: ResyncPageAskV1) -> Result<DiffPage, PeerError> {
-        let &Self { repair, node, group_id, from, to } = self;
-        let plain = Frame::plain(Kind::Call, 0, Tag::ResyncPage.message(&ask));
-        let call = Frame { group_id, from, to, ..plain };
-        let reply = repair.links.call(node, Lane::Data, call, PAGE_MAX).await?;
-        decode_page(decode(reply.body)?, &reply.payload)
+        let asked = self.repair.links.ask_with_payload(self.callee, &ask, Vec::new(), PAGE_MAX);
+        let (page, payload) = asked.await?;
+        decode_page(page, &payload)
     }
 }

@@ -20,9 +20,8 @@ use ballast_volume::volume_group::Reservation;
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::limits::SPACE_ATTEMPT_MS_MAX;
-use crate::peers::calls::Tag;
-use crate::peers::links::{Lane, Links};
-use crate::peers::wire::{Frame, Kind};
+use crate::peers::calls::{Call, Callee};
+use crate::peers::links::Links;
 
 pub(crate) use self::queue::SpaceClaim;
 use self::queue::Waiter;
@@ -133,8 +132,8 @@ impl Space {
             }
             let own = self.config.node;
             for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
-                let frame = Frame::plain(Kind::Call, 0, Tag::SpaceReport.message(&report));
-                if let Ok(connection) = self.links.connection(founder.node, Lane::Control) {
+                let frame = report.frame(Callee::node(founder.node));
+                if let Ok(connection) = self.links.connection(founder.node, SpaceReportV1::LANE) {
                     // Ignore failure and reply: the next report supersedes this one.
                     let _ = connection.send(frame);
                 }

@@ -26,6 +26,8 @@ use prost::Message;
 
 use super::queue::{SpaceClaim, SpaceQueue, Waiter};
 use crate::limits::{NO_SPACE_SECONDS_MAX, SPACE_AHEAD_MS, SPACE_SPREAD_MS, SPACE_WAIT_MS_MAX};
+use crate::peers::calls::{Call, Tag};
+use crate::peers::links::Lane;
 
 /// Older reports are ignored: the node lags or is gone.
 const FRESH_MAX: Duration = Duration::from_secs(2);
@@ -315,6 +317,12 @@ pub struct SpaceReportV1 {
     /// omit it.
     #[prost(uint64, optional, tag = "4")]
     pub rest: Option<u64>,
+}
+
+impl Call for SpaceReportV1 {
+    const TAG: Tag = Tag::SpaceReport;
+    const LANE: Lane = Lane::Control;
+    type Reply = ();
 }
 
 impl From<ballast_raft_store::pool::SpaceReport> for SpaceReportV1 {

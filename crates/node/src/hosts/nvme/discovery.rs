@@ -10,7 +10,6 @@ use ballast_env::network::Address;
 use ballast_nvme_tcp::discovery::Entry;
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
 use ballast_nvme_tcp::{Answer, Connect, Controller, Event, Identity, Step};
-use bytes::Bytes;
 use futures_util::future::join_all;
 use prost::Message;
 
@@ -18,9 +17,8 @@ use super::admission::serving_nodes;
 use super::connection::Connection;
 use crate::config::Founder;
 use crate::hosts::Hosts;
-use crate::peers::calls::{Tag, decode};
+use crate::peers::calls::{Call, Callee, Tag};
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// How long a host without keep-alives may be silent: what the specification suggests.
 const SILENCE_MAX: Duration = Duration::from_secs(120);
@@ -34,6 +32,16 @@ pub(crate) struct PortalV1 {
     /// `IP:PORT`; empty if it does not listen.
     #[prost(string, tag = "1")]
     pub(crate) address: String,
+}
+
+/// Asks where a node listens for NVMe/TCP hosts.
+#[derive(Clone, Copy, PartialEq, Message)]
+pub(crate) struct PortalAskV1 {}
+
+impl Call for PortalAskV1 {
+    const TAG: Tag = Tag::Portal;
+    const LANE: Lane = Lane::Control;
+    type Reply = PortalV1;
 }
 
 impl Hosts {
@@ -96,8 +104,7 @@ async fn portal_of(hosts: &Hosts, node: &Founder) -> Option<SocketAddr> {
     let portal = if node.node == hosts.config.node {
         hosts.nvme_portal()
     } else {
-        let frame = Frame::plain(Kind::Call, 0, Bytes::from(vec![Tag::Portal as u8]));
-        decode(hosts.links.call(node.node, Lane::Control, frame, ASK_MAX).await.ok()?.body).ok()?
+        hosts.links.ask(Callee::node(node.node), &PortalAskV1 {}, ASK_MAX).await.ok()?
     };
     let listener: SocketAddr = portal.address.parse().ok()?;
     if !listener.ip().is_unspecified() {

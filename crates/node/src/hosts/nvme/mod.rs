@@ -25,16 +25,15 @@ use std::time::Duration;
 use ballast_block::{GroupId, NodeId};
 use ballast_env::clock::timeout;
 use ballast_env::network::Address;
-use bytes::Bytes;
 use futures_util::future::join_all;
 use tokio::sync::{Notify, Semaphore};
 
 use self::association::Association;
+pub(crate) use self::discovery::PortalAskV1;
 use super::Hosts;
 use crate::limits::NVME_PATHS_OPENING_MAX;
-use crate::peers::calls::{FlagV1, Tag};
+use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::links::Lane;
-use crate::peers::wire::{Frame, Kind};
 
 /// How long an administrator's move waits for a standby to open.
 const MOVE_MAX: Duration = Duration::from_secs(1);
@@ -95,6 +94,16 @@ pub(crate) struct NvmeCounts {
     pub(crate) timed_out: u64,
 }
 
+/// Asks a node to open its standby paths to a volume.
+#[derive(Clone, Copy, PartialEq, prost::Message)]
+pub(crate) struct OpenPathsV1 {}
+
+impl Call for OpenPathsV1 {
+    const TAG: Tag = Tag::OpenPaths;
+    const LANE: Lane = Lane::Control;
+    type Reply = FlagV1;
+}
+
 impl Hosts {
     pub(crate) fn nvme_counts(&self) -> NvmeCounts {
         let living = self.nvme.living.borrow();
@@ -113,10 +122,9 @@ impl Hosts {
         if node == self.config.node {
             self.open_paths_here(group_id).await;
         } else if self.config.nvme_listen.is_some() {
-            let body = Bytes::from(vec![Tag::OpenPaths as u8]);
-            let frame = Frame { group_id, ..Frame::plain(Kind::Call, 0, body) };
             // The path that stays open then forwards to the new leader.
-            let _ = self.links.call(node, Lane::Control, frame, 2 * MOVE_MAX).await;
+            let _ =
+                self.links.ask(Callee::group(node, group_id), &OpenPathsV1 {}, 2 * MOVE_MAX).await;
         }
     }
 
