@@ -117,19 +117,13 @@ async fn run_node(settings: Settings, shares: Shares, metrics: Metrics) -> Resul
     let grpc = listen("administration (listen.grpc)", settings.grpc.as_ref()).await?;
     let http = listen("metrics (listen.metrics)", settings.metrics.as_ref()).await?;
     let node = settings.first().node;
-    let configured = settings.first().founders.clone().into();
     let overcommit_percent = settings.overcommit_percent;
     let pools: Vec<_> = settings.shards.iter().map(|shard| shard.pool.clone()).collect();
     let shards = start_shards(settings, &metrics)?;
     let first = shards.first().expect("a node has a shard").clone();
     let (stopping, is_stopping) = watch::channel(false);
-    let access = Access {
-        shards: shards.clone().into(),
-        node,
-        configured,
-        overcommit_percent,
-        stopping: is_stopping,
-    };
+    let access =
+        Access { shards: shards.clone().into(), node, overcommit_percent, stopping: is_stopping };
     metrics.keep_up();
     if let Some(listener) = http {
         tokio::spawn(http::serve(listener, access.clone(), metrics));

@@ -8,7 +8,7 @@ use ballast_env::Env;
 use ballast_raft_store::pool::Pool;
 
 use crate::admin::Admin;
-use crate::cluster_group::{ClusterCopy, ClusterGroup, ClusterMember};
+use crate::cluster_group::{ClusterCopy, ClusterGroup, ClusterMember, Members};
 use crate::config::NodeConfig;
 use crate::context::{ShardContext, cluster_member, marks_of, member_on};
 use crate::error::StartNodeError;
@@ -57,7 +57,9 @@ impl Modules {
                 )
             }
             ShardRole::Further { copy, proposals } => {
-                let copy = ClusterCopy::open(env.clone(), copy.clone(), proposals.clone()).await;
+                let members = Members::of(config);
+                let copy =
+                    ClusterCopy::open(env.clone(), members, copy.clone(), proposals.clone()).await;
                 ClusterGroup::Copy(copy.ok_or(StartNodeError::FirstShardEnded(*shard))?)
             }
         });

@@ -92,14 +92,14 @@ impl Node {
         own: &Founder,
         hand_overs: mpsc::Receiver<HandOver>,
     ) -> Result<(), StartNodeError> {
-        let Modules { cluster, links, context, .. } = &*self.modules;
+        let Modules { cluster, links, .. } = &*self.modules;
         let handler = Server::of(&self.modules);
         if cluster.member().is_some() {
             self.listen(own, &handler).await?;
         }
         self.spawn(adopt_connections(self.modules.clone(), hand_overs, handler.clone()));
-        for founder in context.config.founders.iter().filter(|founder| founder.node != own.node) {
-            links.dial(own, founder, &handler);
+        for peer in cluster.members().peers() {
+            links.dial(own, peer, &handler);
         }
         Ok(())
     }
@@ -129,7 +129,9 @@ impl Node {
         self.spawn(groups.clone().run_reconcile());
         self.spawn(groups.clone().run_snapshots());
         self.spawn(crate::groups::run_flattening(groups.clone()));
-        self.spawn(space.clone().run_reports());
+        let known = cluster.clone();
+        let peers = move || known.members().peers().map(|it| it.node).collect();
+        self.spawn(space.clone().run_reports(peers));
         self.spawn(repair.clone().run_retention());
         self.spawn(groups.clone().run_quiesce());
         self.spawn(repair.clone().run_replica_repair());

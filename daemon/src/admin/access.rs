@@ -3,7 +3,6 @@
 use std::sync::Arc;
 
 use ballast_block::NodeId;
-use ballast_node::config::Founder;
 use ballast_node::node::Node;
 use tokio::sync::watch;
 
@@ -16,8 +15,6 @@ pub struct Access {
     pub shards: Arc<[Shard]>,
     /// The node's id.
     pub node: NodeId,
-    /// All nodes of its configuration.
-    pub configured: Arc<[Founder]>,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Whether the node was asked to stop.

@@ -11,7 +11,7 @@ use ballast_node::cluster::health::{Observation, Role, VolumeHealth};
 use ballast_node::cluster::{
     Lease, LeaseMode, Node, NodeState, Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase,
 };
-use ballast_node::config::Founder;
+use ballast_node::cluster_group::Members;
 use ballast_node::groups::{Cover, NodeReportV1, ReplicaReportV1};
 use ballast_node::node;
 use tonic::Status;
@@ -28,8 +28,8 @@ const FURTHER_MAX: Duration = Duration::from_secs(3);
 pub struct StatusReport {
     /// What health is judged by.
     pub seen: Observation,
-    /// All nodes in this node's configuration.
-    pub configured: Vec<Founder>,
+    /// The cluster's nodes.
+    pub members: Members,
     /// The limit on provisioned volume size, in percent of pool capacity; `None` for no limit.
     pub overcommit_percent: Option<u64>,
     /// Why the cluster permanently refuses pools of this node, by shard.
@@ -62,7 +62,7 @@ impl StatusReport {
         };
         let of_first = first.ask(async move |node: node::Node| {
             let (refused, reports) = heard(node.clone()).await;
-            (node.admin().observation(), refused, reports)
+            (node.admin().observation(), node.admin().members().clone(), refused, reports)
         });
         let others = further.iter().map(async |shard| {
             let asked = tokio::time::timeout(FURTHER_MAX, shard.ask(heard)).await;
@@ -70,10 +70,10 @@ impl StatusReport {
         });
         let others = futures_util::future::join_all(others);
         let (of_first, others) = futures_util::future::join(of_first, others).await;
-        let (seen, refused, reports) = of_first?;
+        let (seen, members, refused, reports) = of_first?;
         let mut status_report = Self {
             seen,
-            configured: access.configured.to_vec(),
+            members,
             overcommit_percent: access.overcommit_percent,
             refused: BTreeMap::new(),
         };
@@ -95,7 +95,7 @@ impl StatusReport {
 
     /// A node's name in the configuration.
     pub fn name_of(&self, id: NodeId) -> &str {
-        let configured = self.configured.iter().find(|it| it.node == id).map(|it| &it.name);
+        let configured = self.members.get(id).map(|it| &it.name);
         let name = self.state.node(id).map(|it| &it.name).or(configured);
         name.map_or("a node that is not known", |name| name)
     }

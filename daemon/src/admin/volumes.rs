@@ -276,6 +276,7 @@ pub(super) mod tests {
         AcquireLease, Command, CreateSnapshot, CreateVolume, LeaseMode, NodeBooted, PoolSpace,
         PoolStart, RegisterNode, Reply,
     };
+    use ballast_node::cluster_group::Members;
 
     use super::*;
 
@@ -364,7 +365,7 @@ pub(super) mod tests {
     pub fn status_report(state: ClusterState) -> StatusReport {
         StatusReport {
             seen: Observation::new(NodeId(1), 0, state),
-            configured: Vec::new(),
+            members: Members::new(NodeId(1), &[]),
             overcommit_percent: None,
             refused: BTreeMap::new(),
         }

@@ -95,8 +95,8 @@ fn understand(report: LevelReportV1) -> Result<NodeLevel, PeerError> {
 /// predates feature levels are not asked.
 async fn ask_all(admin: &Admin, pools: Level) -> BTreeMap<NodeId, Option<NodeLevel>> {
     let ask = LevelAskV1 { pools: pools.number() };
-    let asks = admin.config.founders.iter().map(|founder| async {
-        let node = founder.node;
+    let asks = admin.cluster.members().all().map(|member| async {
+        let node = member.node;
         if node == admin.config.node {
             return (node, understand(admin.answer_level(ask).await).ok());
         }
@@ -246,10 +246,10 @@ impl Admin {
         while may_rise && is_new && self.cluster_state().level() == Level::FIRST {
             changes.seen();
             let is_complete = self
-                .config
-                .founders
-                .iter()
-                .all(|founder| self.cluster_state().pools_on(founder.node).next().is_some());
+                .cluster
+                .members()
+                .all()
+                .all(|member| self.cluster_state().pools_on(member.node).next().is_some());
             if is_complete && self.leads_cluster() {
                 let said = ask_all(self, Level::FIRST).await;
                 let founding = self.cluster_state().founding(&said);

@@ -227,8 +227,8 @@ fn snapshots(admin: &Admin, members: &[VolumeGroup]) {
 }
 
 fn peer_name(admin: &Admin, node: NodeId) -> String {
-    let founder = admin.config.founders.iter().find(|founder| founder.node == node);
-    founder.map_or_else(|| node.to_string(), |founder| founder.name.clone())
+    let peer = admin.members().get(node);
+    peer.map_or_else(|| node.to_string(), |peer| peer.name.clone())
 }
 
 /// Sets a volume's size and usage, and the progress of resyncs to its other replicas.
@@ -373,16 +373,14 @@ fn clients(admin: &Admin) {
 }
 
 fn peers(admin: &Admin) {
-    for founder in &admin.config.founders {
-        if founder.node != admin.config.node {
-            let up = admin.links.peer(founder.node).is_some();
-            gauge!("ballast_peer_link_up", "peer" => founder.name.clone()).set(flag(up));
-            for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
-                let connection = admin.links.connection(founder.node, lane);
-                let queued = connection.map_or(0, |connection| connection.queued_bytes());
-                let labels = [("peer", founder.name.clone()), ("lane", name.to_owned())];
-                gauge!("ballast_peer_queue_bytes", &labels).set(queued as f64);
-            }
+    for peer in admin.members().peers() {
+        let up = admin.links.peer(peer.node).is_some();
+        gauge!("ballast_peer_link_up", "peer" => peer.name.clone()).set(flag(up));
+        for (lane, name) in [(Lane::Data, "data"), (Lane::Control, "control")] {
+            let connection = admin.links.connection(peer.node, lane);
+            let queued = connection.map_or(0, |connection| connection.queued_bytes());
+            let labels = [("peer", peer.name.clone()), ("lane", name.to_owned())];
+            gauge!("ballast_peer_queue_bytes", &labels).set(queued as f64);
         }
     }
 }

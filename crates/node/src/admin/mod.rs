@@ -23,7 +23,7 @@ use ballast_env::clock::Instant;
 use ballast_raft_store::pool::{Pool, RecoveryReport};
 use tokio::sync::watch;
 
-use crate::cluster_group::ClusterGroup;
+use crate::cluster_group::{ClusterGroup, Members};
 use crate::config::NodeConfig;
 use crate::context::ShardContext;
 use crate::groups::{Cover, Groups, NodeReportV1};
@@ -121,6 +121,11 @@ impl Admin {
         self.cluster.state()
     }
 
+    /// The cluster's nodes.
+    pub fn members(&self) -> &Members {
+        self.cluster.members()
+    }
+
     /// Whether this node serves: its pool is open and the cluster has accepted it.
     pub fn is_ready(&self) -> bool {
         self.groups.is_accepted() && self.pool.failure().borrow().is_none()
@@ -201,7 +206,7 @@ impl Admin {
 
     /// Begins an observation with what this node knows without asking.
     pub fn observation(&self) -> Observation {
-        Observation::new(self.config.node, self.config.founders.len(), self.cluster_state().clone())
+        Observation::new(self.config.node, self.members().count(), self.cluster_state().clone())
     }
 
     /// The reports of all nodes that respond.

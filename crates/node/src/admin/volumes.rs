@@ -98,7 +98,7 @@ impl Admin {
     /// The nodes that this one has no link to, including those no longer in its configuration.
     pub(super) fn absent(&self) -> Vec<NodeId> {
         let mut all: BTreeSet<NodeId> = self.cluster_state().nodes().map(|node| node.id).collect();
-        all.extend(self.config.founders.iter().map(|founder| founder.node));
+        all.extend(self.cluster.members().ids());
         let others = all.into_iter().filter(|&node| node != self.config.node);
         others.filter(|&node| self.links.peer(node).is_none()).collect()
     }

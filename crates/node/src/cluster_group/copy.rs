@@ -11,12 +11,14 @@ use ballast_cluster::{ClusterState, Command, Reply};
 use ballast_env::Env;
 use tokio::sync::{mpsc, oneshot, watch};
 
+use super::Members;
 use super::member::{PROPOSE_MAX, ProposeClusterError};
 use crate::shards::Proposal;
 
 /// The handle on the cluster group of a shard other than 0.
 pub(crate) struct ClusterCopy {
     env: Env,
+    pub(super) members: Members,
     held: RefCell<Held>,
     proposals: mpsc::Sender<Proposal>,
 }
@@ -30,12 +32,13 @@ impl ClusterCopy {
     /// Waits until shard 0 has published the state from its pool; `None` if shard 0 stops first.
     pub(crate) async fn open(
         env: Env,
+        members: Members,
         mut published: watch::Receiver<Arc<ClusterState>>,
         proposals: mpsc::Sender<Proposal>,
     ) -> Option<Self> {
         published.changed().await.ok()?;
         let state = published.borrow_and_update().clone();
-        Some(Self { env, held: RefCell::new(Held { published, state }), proposals })
+        Some(Self { env, members, held: RefCell::new(Held { published, state }), proposals })
     }
 
     /// The newest state that was published.

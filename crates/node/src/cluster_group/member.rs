@@ -16,6 +16,7 @@ use bytes::Bytes;
 use prost::Message;
 use thiserror::Error;
 
+use super::Members;
 use super::machine::ClusterMachine;
 use crate::context::{ShardContext, checkpoint_of};
 use crate::peers::calls::{Call, Callee, Tag};
@@ -87,7 +88,7 @@ pub struct ClusterMember {
     links: Rc<Links>,
     group: Group,
     machine: Rc<RefCell<ClusterMachine>>,
-    nodes: Vec<NodeId>,
+    pub(super) members: Members,
 }
 
 impl ClusterMember {
@@ -105,8 +106,8 @@ impl ClusterMember {
         let group =
             Group::start(env.clone(), replica, machine.clone(), net, config.raft, checkpoint)
                 .await?;
-        let nodes = config.founders.iter().map(|founder| founder.node).collect();
-        Ok(Self { env: env.clone(), links: links.clone(), group, machine, nodes })
+        let members = Members::of(config);
+        Ok(Self { env: env.clone(), links: links.clone(), group, machine, members })
     }
 
     /// The Raft group.
@@ -124,8 +125,8 @@ impl ClusterMember {
     /// # Errors
     /// [`ProposeError`].
     pub async fn form(&self) -> Result<(), ProposeError> {
-        let member = |&node: &NodeId| (cluster_replica(node).0, Member { node });
-        let members: BTreeMap<u64, Member> = self.nodes.iter().map(member).collect();
+        let member = |node| (cluster_replica(node).0, Member { node });
+        let members: BTreeMap<u64, Member> = self.members.ids().map(member).collect();
         self.group.initialize(members).await
     }
 
@@ -140,8 +141,10 @@ impl ClusterMember {
         let bytes: Bytes = command.encode().into();
         let attempts = async {
             let (search, mut backoff) = (LeaderSearch::default(), Backoff::new());
-            let candidates =
-                || Candidates { believed: self.group.leader_node(), members: self.nodes.clone() };
+            let candidates = || Candidates {
+                believed: self.group.leader_node(),
+                members: self.members.ids().collect(),
+            };
             loop {
                 let target = search.next(candidates).expect("this node is a member");
                 match self.propose_at(target, bytes.clone()).await {

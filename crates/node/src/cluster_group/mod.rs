@@ -4,6 +4,7 @@
 mod copy;
 mod machine;
 mod member;
+mod members;
 mod publish;
 
 use std::cell::Ref;
@@ -20,6 +21,7 @@ pub(crate) use self::copy::ClusterCopy;
 pub(crate) use self::machine::ClusterMachine;
 pub use self::member::ProposeClusterError;
 pub(crate) use self::member::{ClusterCallV1, ClusterFoundingV1, ClusterMember, cluster_replica};
+pub use self::members::Members;
 use crate::peers::connection::PeerError;
 
 /// One shard's handle on the cluster group.
@@ -73,6 +75,14 @@ impl ClusterGroup {
         match self {
             Self::Member(member) => member.state(),
             Self::Copy(copy) => copy.state(),
+        }
+    }
+
+    /// The cluster's nodes.
+    pub(crate) fn members(&self) -> &Members {
+        match self {
+            Self::Member(member) => &member.members,
+            Self::Copy(copy) => &copy.members,
         }
     }
 

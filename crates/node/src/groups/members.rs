@@ -128,7 +128,7 @@ fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
         let replacing = state.node(node).is_some_and(|it| it.replacing);
         replacing && !known.values().any(|member| member.node == node)
     };
-    let founders = groups.config.founders.iter().filter(|it| !is_taken_out(it.node));
+    let founders = groups.cluster.members().all().filter(|it| !is_taken_out(it.node));
     let founders = founders.map(|founder| {
         let own = ReplicaId(u64::from(founder.node.0));
         // A node that waits for a new pool keeps its current member, which may be newer than its

@@ -230,7 +230,7 @@ impl Groups {
     /// few, or none, so the cluster's records or the configuration add to it.
     pub(crate) fn other_nodes(&self, group: &Group) -> Vec<NodeId> {
         let recorded: Vec<NodeId> = match group.replica().group_id() {
-            GroupId::CLUSTER => self.config.founders.iter().map(|it| it.node).collect(),
+            GroupId::CLUSTER => self.cluster.members().ids().collect(),
             group_id => self.cluster.state().replicas_of(group_id).map(|it| it.node).collect(),
         };
         let named = self.other_members(group).into_iter().map(|(node, _)| node);

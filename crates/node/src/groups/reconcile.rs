@@ -116,7 +116,7 @@ async fn start_existing(groups: &Rc<Groups>) {
 
 async fn form_cluster(groups: &Rc<Groups>) {
     let Some(cluster) = groups.cluster.member() else { return };
-    let lowest = groups.config.founders.iter().map(|founder| founder.node).min();
+    let lowest = groups.cluster.members().first().map(|it| it.node);
     let own = cluster.group().replica().id();
     // A replacement joins the existing group instead.
     if lowest == Some(groups.config.node) && own == cluster_replica(groups.config.node) {

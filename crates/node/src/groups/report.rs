@@ -58,7 +58,7 @@ impl Groups {
             report.writers = state.writers().map(writer).collect();
             replicas.push(report);
         }
-        let links = self.config.founders.iter().map(|founder| founder.node);
+        let links = self.cluster.members().ids();
         let links = links.filter(|&node| self.links.peer(node).is_some()).map(|node| node.0);
         let failure = self.pool.failure().borrow().as_ref().map(ToString::to_string);
         NodeReportV1 {
@@ -93,7 +93,7 @@ impl Groups {
 
     /// Sleeping groups are not asked one by one, unless a link is down.
     fn count_led_volumes(&self) -> u64 {
-        let mut nodes = self.config.founders.iter().map(|founder| founder.node);
+        let mut nodes = self.cluster.members().ids();
         let are_linked =
             nodes.all(|node| node == self.config.node || self.links.peer(node).is_some());
         let is_led = |group: &Group| match group.is_asleep() {
@@ -114,9 +114,9 @@ impl Groups {
         cover: Cover,
         own: NodeReportV1,
     ) -> BTreeMap<NodeId, NodeReportV1> {
-        let peers = self.config.founders.iter().filter(|founder| founder.node != self.config.node);
-        let asks = peers.map(|founder| async {
-            let node = founder.node;
+        let peers = self.cluster.members().peers();
+        let asks = peers.map(|peer| async {
+            let node = peer.node;
             let ask = ReportAskV1::from(cover);
             Some((node, self.links.ask(Callee::node(node), &ask, REPORT_MAX).await.ok()?))
         });

@@ -32,7 +32,7 @@ pub(super) enum Standing {
 
 /// Registers this node, and this start of its pool, with the cluster.
 pub(super) async fn announce(groups: &Rc<Groups>) {
-    let Some(own) = groups.config.own() else { return };
+    let Some(own) = groups.cluster.members().get(groups.config.node) else { return };
     if groups.pool.level() < groups.cluster.state().level() {
         // The pool is still being raised, and the cluster accepts no new pool below its own level.
         return groups.env.sleep(RETRY_PAUSE).await;

@@ -110,7 +110,7 @@ impl Space {
     }
 
     /// Periodically sends this node's space report to its peers, and logs when the pool is full.
-    pub(crate) async fn run_reports(self: Rc<Self>) {
+    pub(crate) async fn run_reports(self: Rc<Self>, peers: impl Fn() -> Vec<NodeId>) {
         let (mut was_full, mut held) = (false, false);
         loop {
             let env = &self.env;
@@ -130,10 +130,9 @@ impl Space {
                 (true, false) => tracing::info!("the pool has space again: writes continue"),
                 _ => {}
             }
-            let own = self.config.node;
-            for founder in self.config.founders.iter().filter(|founder| founder.node != own) {
-                let frame = report.frame(Callee::node(founder.node));
-                if let Ok(connection) = self.links.connection(founder.node, SpaceReportV1::LANE) {
+            for node in peers() {
+                let frame = report.frame(Callee::node(node));
+                if let Ok(connection) = self.links.connection(node, SpaceReportV1::LANE) {
                     // Ignore failure and reply: the next report supersedes this one.
                     let _ = connection.send(frame);
                 }

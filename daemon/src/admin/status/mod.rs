@@ -70,7 +70,7 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     if answering >= wanted && status_report.leader(GroupId::CLUSTER).is_some() {
         return;
     }
-    let all = status_report.configured.len();
+    let all = status_report.members.count();
     let message = if status_report.state.nodes().next().is_none() {
         not_joined(status_report, wanted)
     } else if answering >= wanted {
@@ -91,8 +91,7 @@ fn quorum(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
 
 /// What a node waits for that has never heard from its cluster.
 fn not_joined(status_report: &StatusReport, wanted: usize) -> String {
-    // Only the node with the lowest id founds a cluster.
-    let founder = status_report.configured.iter().min_by_key(|it| it.node);
+    let founder = status_report.members.first();
     match founder.filter(|it| status_report.node_report(it.node).is_none()) {
         Some(Founder { name, .. }) => format!(
             "this node has not joined a cluster yet, and a new cluster waits for {name}, the node with the \
@@ -112,7 +111,7 @@ fn counts(status_report: &StatusReport) -> api::Counts {
         count(living().filter(|volume| status_report.health(volume) == wanted).count())
     };
     let is_missing = |founder: &&Founder| state.node(founder.node).is_none();
-    let missing = status_report.configured.iter().filter(is_missing).count();
+    let missing = status_report.members.all().filter(is_missing).count();
     let up = state.nodes().filter(|node| status_report.node_report(node.id).is_some()).count();
     let working = || state.pools().filter(|pool| status_report.pool_state(pool) == PoolState::Ok);
     let kept = state.replicas().filter(|replica| replica.state != ReplicaState::Removed);
@@ -144,6 +143,7 @@ mod tests {
     use ballast_block::{NodeId, PoolId};
     use ballast_env::network::Address;
     use ballast_node::cluster::{Command, PoolSpace, RegisterNode};
+    use ballast_node::cluster_group::Members;
     use ballast_node::groups::{NodeReportV1, ReplicaReportV1};
 
     use super::*;
@@ -241,8 +241,8 @@ mod tests {
             name: name.to_owned(),
             peer_address: "127.0.0.1:7430".parse().map(Address::Tcp).expect("an address"),
         };
-        let mut said = |configured| {
-            status_report.configured = configured;
+        let mut said = |all: Vec<Founder>| {
+            status_report.members = Members::new(known.id, &all);
             let status = status(&status_report);
             let codes = status.reasons.into_iter().map(|reason| reason.code);
             let codes: Vec<_> = codes.filter(|code| code.starts_with("node-")).collect();

@@ -54,14 +54,13 @@ pub fn own_shards(status_report: &StatusReport, reasons: &mut Vec<api::HealthRea
 pub fn configured(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>) {
     // Until it has joined, this node knows nothing about the others.
     let has_joined = status_report.state.node(status_report.own).is_some();
-    let known =
-        status_report.configured.iter().filter(|it| has_joined || it.node == status_report.own);
+    let known = status_report.members.all().filter(|it| has_joined || it.node == status_report.own);
     for founder in known {
         let (name, id) = (&founder.name, founder.node);
         let (code, message) = match status_report.state.node(id) {
             None if id == status_report.own => {
                 let why =
-                    status_report.configured.iter().find_map(|it| refusal(status_report, it.node));
+                    status_report.members.all().find_map(|it| refusal(status_report, it.node));
                 let why = why.unwrap_or("if that lasts, its log says why");
                 ("node-missing", format!("this node, {name}, has not joined yet: {why}"))
             }
@@ -114,7 +113,7 @@ pub fn absent(status_report: &StatusReport, reasons: &mut Vec<api::HealthReason>
     let (answering, needed) = status_report.answering_and_needed();
     for node in status_report.state.nodes() {
         let (name, address) = (&node.name, &node.peer_address);
-        let is_configured = status_report.configured.iter().any(|it| it.node == node.id);
+        let is_configured = status_report.members.get(node.id).is_some();
         let (code, problem) = match (
             status_report.node_report(node.id),
             refusal(status_report, node.id),

@@ -84,7 +84,7 @@ async fn paths_of(hosts: &Hosts, host: &str) -> Vec<Entry> {
     let ask = async |node: &Founder| {
         Some((node.node, timeout(&hosts.env, ASK_MAX, portal_of(hosts, node)).await??))
     };
-    let portals = join_all(hosts.config.founders.iter().map(ask)).await;
+    let portals = join_all(hosts.cluster.members().all().map(ask)).await;
     let portals: BTreeMap<NodeId, SocketAddr> = portals.into_iter().flatten().collect();
     let state = hosts.cluster.state();
     let mut entries = Vec::new();

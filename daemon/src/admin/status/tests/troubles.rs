@@ -8,6 +8,7 @@ use ballast_env::network::Address;
 use ballast_node::cluster::{
     ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply,
 };
+use ballast_node::cluster_group::Members;
 use ballast_node::config::Founder;
 use ballast_node::groups::{NodeReportV1, RebuildV1, ReplicaReportV1, StallV1};
 
@@ -88,7 +89,7 @@ fn well(replicas: u32) -> StatusReport {
     };
     let reports = [(ShardId(0), (1..=3).map(NodeId).map(report).collect())].into();
     let mut well = status_report(state);
-    (well.configured, well.nodes, well.reports) = (founders(), 3, reports);
+    (well.members, well.nodes, well.reports) = (Members::new(well.own, &founders()), 3, reports);
     assert_eq!(status(&well).reasons, []);
     well
 }
@@ -197,7 +198,8 @@ fn a_volume_whose_voters_were_replaced_needs_recovery_and_an_election_does_not()
 #[test]
 fn a_new_cluster_waits_for_its_first_node_and_needs_no_recovery() {
     let mut report = status_report(ClusterState::new(ClusterId::from_bytes([1; 16])));
-    (report.own, report.configured, report.nodes) = (NodeId(2), founders(), 3);
+    (report.own, report.members, report.nodes) =
+        (NodeId(2), Members::new(NodeId(2), &founders()), 3);
     report
         .reports
         .insert(ShardId(0), [2, 3].map(|id| (NodeId(id), NodeReportV1::default())).into());
