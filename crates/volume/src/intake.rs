@@ -4,7 +4,7 @@
 //! pool, admitting more would only delay each request and fill the log with writes that their hosts
 //! have abandoned.
 //!
-//! Step 3 of a write. Before and after: `crates/volume/src/write.rs`.
+//! Step 3 of a write. Before and after: `crates/volume/src/admission.rs`.
 
 use std::cell::Cell;
 use std::time::Duration;

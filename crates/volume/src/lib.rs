@@ -5,6 +5,7 @@
 //! or peers: the node supplies the network.
 
 pub mod acks;
+mod admission;
 mod batching;
 pub mod command;
 pub mod content;

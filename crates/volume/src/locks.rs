@@ -2,7 +2,7 @@
 //!
 //! Whole-block writes take shared locks. A partial-block write (a merge) holds an exclusive lock
 //! from before its read until it is applied. Locks are granted in arrival order, so no write
-//! starves. Before and after: `crates/volume/src/write.rs`.
+//! starves. Before and after: `crates/volume/src/admission.rs`.
 
 use std::cell::RefCell;
 use std::rc::Rc;

@@ -11,7 +11,7 @@ use std::rc::Rc;
 
 use ballast_block::buffer::BufferPool;
 use ballast_block::command::ReadPart;
-use ballast_block::{AttachmentId, GroupId, IoError, NodeId, Payload, ReplicaId};
+use ballast_block::{AttachmentId, ByteRange, GroupId, IoError, NodeId, Payload, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
 use ballast_raft_store::entry::{Command, Origin};
@@ -24,6 +24,7 @@ use prost::Message;
 use thiserror::Error;
 
 use crate::acks::NotesAcks;
+use crate::admission::Patch;
 use crate::batching::{self, WriteBatcher};
 use crate::command::{ControlReply, VolumeCommand};
 use crate::group::{Group, ProposeError, RaftSettings, StartGroupError};
@@ -249,8 +250,11 @@ impl VolumeGroup {
         match operation {
             Operation::Read(range) => self.read(&origin, range).await,
             Operation::Status(range) => self.status(&origin, range).await,
-            Operation::Write { offset, data, crcs } => self.write(origin, offset, data, crcs).await,
-            Operation::Zero(range) => self.zero(origin, range).await,
+            Operation::Write { offset, data, crcs } => {
+                let range = ByteRange::new(offset, data.len() as u64);
+                self.write(origin, range, Patch::Data(data, crcs)).await
+            }
+            Operation::Zero(range) => self.write(origin, range, Patch::Zeroes).await,
             Operation::Trim { start, count } => self.trim(origin, start, count).await,
         }
     }

@@ -1,7 +1,7 @@
 //! Space in the pools of this node and its peers: reports to the peers, and reservations for
 //! writes.
 //!
-//! Step 3 of a write: `crates/volume/src/write.rs` calls in through
+//! Step 3 of a write: `crates/volume/src/admission.rs` calls in through
 //! `crates/node/src/groups/volume_groups.rs`. The rules follow in [`table`]; this file connects
 //! them with clock, pool and links.
 

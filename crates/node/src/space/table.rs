@@ -1,5 +1,5 @@
 //! Reserves space in the pools of this node and its peers (hazard **full-follower**). A write comes
-//! here from `crates/node/src/space/mod.rs`, and continues in `crates/volume/src/write.rs`.
+//! here from `crates/node/src/space/mod.rs`, and continues in `crates/volume/src/admission.rs`.
 //!
 //! Every node reports its credit to its peers a few times a second. Before a leader proposes a
 //! write, it reserves space on each of the volume's nodes that has a recent report, so an admitted
