@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use ballast_block::{BlockRange, ClusterId, GroupId, NodeId, ReplicaId, VolumeId};
+use ballast_block::{BlockRange, ClusterId, GroupId, NodeId, ReplicaId, ShardId, VolumeId};
 use ballast_env::Env;
 use ballast_env::planted::PlantedBug;
 use ballast_node::admin::RollbackAsk;
@@ -15,7 +15,7 @@ use ballast_sim::scene::{Scene, ScriptHost, fails, play};
 use ballast_sim::world::run;
 use ballast_volume::offline::replay_log;
 
-use crate::away::{purge_logs, replace_disk};
+use crate::away::purge_logs;
 use crate::snapshots::{sizes, write_blocks};
 
 const N1: NodeId = NodeId(1);
@@ -316,7 +316,10 @@ fn a_replacement_that_cannot_be_filled_keeps_no_reader_waiting() {
     play(0, sizes(), None, async |scene: Scene| {
         written(&scene).await;
         lose_one_page_everywhere(&scene).await;
-        replace_disk(&scene, N3).await;
+        let pool = scene.node(N3).pool().id();
+        scene.machine(N3).crash(Crash::PowerLoss);
+        // No replica is in sync, so it takes force.
+        scene.abandon_pool(N3, ShardId(0), pool, true).await;
         scene.start_node(N3);
         scene.until("it has a member", || scene.ballast.member(N3, 0).is_some()).await;
         let host = scene.host();
