@@ -18,7 +18,7 @@ packages=(
     prometheus                                     # promtool, checks /metrics
     qemu-system-x86 busybox-static cpio kmod       # a stock kernel as a client
     shellcheck python3-pip                         # scripts/lint.sh
-    git ca-certificates xz-utils dash socat binutils
+    git ca-certificates xz-utils dash socat binutils curl
     nvme-cli nbd-client cryptsetup-bin dmsetup uuid-runtime
 )
 bench_packages=(ceph-mon ceph-mgr ceph-osd ceph-common nbd-server linux-perf python3)

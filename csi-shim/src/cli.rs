@@ -31,6 +31,10 @@ pub struct Cli {
     /// A topology segment of this host; may be repeated.
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_segment)]
     pub topology: Vec<(String, String)>,
+    /// Read the allowedTopologies of classes, and this host's zone, from Kubernetes' API. Only in a
+    /// pod.
+    #[arg(long, env = "BALLAST_KUBERNETES")]
+    pub kubernetes: bool,
     /// The most volumes that this host may have; 0 = as many as the orchestrator likes.
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub max_volumes: u32,

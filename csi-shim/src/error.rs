@@ -12,6 +12,7 @@ use ballast_block::Feature;
 use thiserror::Error;
 use tonic::{Code, Status};
 
+use crate::kubernetes::KubernetesError;
 use crate::limits::{FIELD_BYTES_MAX, NODE_ID_BYTES_MAX};
 
 /// Why a call is refused.
@@ -224,6 +225,9 @@ pub enum Refusal {
     /// An operation on the host failed.
     #[error(transparent)]
     Host(Box<HostError>),
+    /// Whether the class has `allowedTopologies` is not known yet.
+    #[error("the claim's StorageClass can't be read: {0}")]
+    ClassUnread(#[source] KubernetesError),
     /// A bug of ours.
     #[error("{0} ended without an answer: report this bug; try again")]
     CallBroken(&'static str),
@@ -344,6 +348,7 @@ impl Refusal {
             | Refusal::ContentUnusable { .. } => Code::FailedPrecondition,
             Refusal::DeviceHeld { .. }
             | Refusal::DeviceStacked { .. }
+            | Refusal::ClassUnread(_)
             | Refusal::SnapshotUndecided { .. } => Code::Unavailable,
             Refusal::TokenInvalid(_)
             | Refusal::CallRunning(_)

@@ -13,6 +13,7 @@ pub mod context;
 pub mod controller;
 pub mod error;
 pub mod identity;
+pub mod kubernetes;
 pub mod limits;
 pub mod locks;
 pub mod modes;

@@ -95,6 +95,12 @@ fn is_word(text: &str, inner: &str) -> bool {
         && text.chars().all(|c| plain(c) || inner.contains(c))
 }
 
+/// A node's place in an order that differs from volume to volume.
+pub fn lot(node: &str, volume: &str) -> u128 {
+    // Hashed twice: FNV's high bits hardly depend on the last bytes.
+    fnv(&fnv(format!("{node} {volume}").as_bytes()).to_le_bytes())
+}
+
 fn is_mapped(name: &str) -> bool {
     let hash = name.rfind(MARK).map(|at| &name[at + MARK.len()..]);
     hash.is_some_and(|hash| {

@@ -20,12 +20,14 @@ pub const FS_TYPE: &str = "fsType";
 /// Kubernetes' key for the file system type. Its provisioner strips the key; others may not.
 const KUBERNETES_FS_TYPE: &str = "csi.storage.k8s.io/fstype";
 
-/// Claim metadata that the external-provisioner can be configured to add. Accepted and ignored.
-const ABOUT_THE_CLAIM: [&str; 3] = [
-    "csi.storage.k8s.io/pvc/name",
-    "csi.storage.k8s.io/pvc/namespace",
-    "csi.storage.k8s.io/pv/name",
-];
+/// The key of the claim's name.
+pub const CLAIM_NAME: &str = "csi.storage.k8s.io/pvc/name";
+
+/// The key of the claim's namespace.
+pub const CLAIM_NAMESPACE: &str = "csi.storage.k8s.io/pvc/namespace";
+
+/// Claim metadata that the external-provisioner can be configured to add.
+const ABOUT_THE_CLAIM: [&str; 3] = [CLAIM_NAME, CLAIM_NAMESPACE, "csi.storage.k8s.io/pv/name"];
 
 /// The same for external-snapshotter.
 const ABOUT_THE_SNAPSHOT: [&str; 3] = [

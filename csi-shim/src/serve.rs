@@ -20,6 +20,7 @@ use tonic::transport::Server;
 use crate::cli::{Cli, HostRule, Nvme};
 use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
+use crate::kubernetes::Kubernetes;
 use crate::limits::{LAST_CALLS, LAST_WORK};
 use crate::node::{Host, NodeService};
 use crate::v1::controller_server::ControllerServer;
@@ -35,6 +36,9 @@ pub enum ServeError {
     /// A wrong name.
     #[error("--node-id {0:?} is not valid: use 1 to 253 letters, digits, '-', '.' and '_'")]
     NodeIdInvalid(String),
+    /// Nothing says where Kubernetes' API is.
+    #[error("--kubernetes needs KUBERNETES_SERVICE_HOST and _PORT: use it only in a pod")]
+    NotInPod,
     /// A wrong address.
     #[error("--ballast: {0}")]
     Endpoint(#[from] EndpointError),
@@ -65,7 +69,10 @@ impl ServeError {
     /// 2 for wrong usage, else 1.
     pub fn exit_code(&self) -> u8 {
         match self {
-            ServeError::NodeIdMissing | ServeError::NodeIdInvalid(_) | ServeError::Endpoint(_) => 2,
+            ServeError::NodeIdMissing
+            | ServeError::NodeIdInvalid(_)
+            | ServeError::NotInPod
+            | ServeError::Endpoint(_) => 2,
             _ => 1,
         }
     }
@@ -86,13 +93,15 @@ pub fn run(cli: Cli) -> Result<(), ServeError> {
 async fn serve(cli: Cli) -> Result<(), ServeError> {
     let node_id = check_node_id(&cli)?;
     let cluster = Cluster::new(&cli.ballast)?;
+    let kubernetes = kubernetes(&cli)?;
     let identity = IdentityService::new(cluster.clone(), cli.mode.controller());
     let controller = cli.mode.controller().then(|| {
         let hosts = match cli.hosts {
             HostRule::Any => Hosts::Any,
             HostRule::Known => Hosts::Known(node_id.iter().cloned().collect::<BTreeSet<_>>()),
         };
-        ControllerServer::new(ControllerService::new(cluster.clone(), hosts, cli.nbd_port))
+        let service = ControllerService::new(cluster.clone(), hosts, cli.nbd_port);
+        ControllerServer::new(service.with_kubernetes(kubernetes))
     });
     let node = match node_id {
         Some(node_id) if cli.mode.node() => Some(node_service(&cli, node_id, cluster)?),
@@ -140,8 +149,13 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
         segments: cli.segments(),
         max_volumes: cli.max_volumes,
         addresses: cli.nbd_address.clone(),
+        kubernetes: kubernetes(cli)?,
     };
     Ok(NodeService::new(host, cluster, attachers, &folder)?)
+}
+
+fn kubernetes(cli: &Cli) -> Result<Option<Kubernetes>, ServeError> {
+    cli.kubernetes.then(|| Kubernetes::of_this_pod().ok_or(ServeError::NotInPod)).transpose()
 }
 
 fn check_node_id(cli: &Cli) -> Result<Option<String>, ServeError> {

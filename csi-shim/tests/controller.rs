@@ -3,6 +3,7 @@
 
 mod fake;
 mod snapshots;
+mod topology;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

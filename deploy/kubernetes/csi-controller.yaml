@@ -56,6 +56,8 @@ spec:
           env:
             - name: BALLAST_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: ballast, key: endpoints}}
+            # Reads the allowedTopologies of a claim's class, with the provisioner's permissions.
+            - {name: BALLAST_KUBERNETES, value: "true"}
           # Answered by the liveness-probe container, which asks over the socket.
           livenessProbe: &alive
             httpGet: {path: /healthz, port: 9808}
@@ -75,6 +77,8 @@ spec:
             - --csi-address=/csi/csi.sock
             - --leader-election
             - --default-fstype=ext4
+            # Names the claim, by which the driver finds its class.
+            - --extra-create-metadata
             # Makes CSIStorageCapacity objects, owned by the Deployment: two levels above this pod.
             - --enable-capacity
             - --capacity-ownerref-level=2

@@ -4,7 +4,7 @@ kind: ServiceAccount
 metadata:
   name: ballast-csi-node
   namespace: ballast-system
-# Neither the driver nor these sidecars use Kubernetes' API.
+# Only for a pod that asks for it.
 automountServiceAccountToken: false
 ---
 apiVersion: apps/v1
@@ -26,7 +26,8 @@ spec:
       labels: {app.kubernetes.io/name: ballast-csi-node}
     spec:
       serviceAccountName: ballast-csi-node
-      automountServiceAccountToken: false
+      # The driver reads its node's zone.
+      automountServiceAccountToken: true
       # The host's network: the kernel's NBD is configured over netlink, which it answers in the
       # host's network namespace only; and the connections that the driver opens for the kernel must
       # outlive this pod.
@@ -78,6 +79,8 @@ spec:
               valueFrom: {fieldRef: {fieldPath: spec.nodeName}}
             - name: BALLAST_ENDPOINTS
               valueFrom: {configMapKeyRef: {name: ballast, key: endpoints}}
+            # Reads the node's zone from its label.
+            - {name: BALLAST_KUBERNETES, value: "true"}
           livenessProbe:
             # The host's loopback, where the liveness-probe container listens: nobody else can reach
             # it.

@@ -1,6 +1,6 @@
 # The API permissions of the controller's sidecars. They share a pod and so a ServiceAccount, but
-# each has its own role, which can be removed with it. ballastd, ballast-csi and the node plugin's
-# sidecars need none.
+# each has its own role, which can be removed with it. The controller's ballast-csi reads claims,
+# classes and nodes by the provisioner's role. The node plugin's role comes last; ballastd has none.
 apiVersion: rbac.authorization.k8s.io/v1
 kind: ClusterRole
 metadata:
@@ -154,3 +154,26 @@ roleRef:
   apiGroup: rbac.authorization.k8s.io
   kind: Role
   name: ballast-csi-controller
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRole
+metadata:
+  name: ballast-csi-node
+rules:
+  # The driver reports the zone in its node's label.
+  - apiGroups: [""]
+    resources: [nodes]
+    verbs: [get]
+---
+apiVersion: rbac.authorization.k8s.io/v1
+kind: ClusterRoleBinding
+metadata:
+  name: ballast-csi-node
+subjects:
+  - kind: ServiceAccount
+    name: ballast-csi-node
+    namespace: ballast-system
+roleRef:
+  apiGroup: rbac.authorization.k8s.io
+  kind: ClusterRole
+  name: ballast-csi-node

@@ -8,10 +8,10 @@ use super::ControllerService;
 use super::source::Source;
 use crate::error::{Refusal, required};
 use crate::modes;
-use crate::names::{self, NODE_TOPOLOGY_KEY};
-use crate::parameters::{self, Parameters, Placement};
+use crate::names;
+use crate::parameters::{self, Parameters};
 use crate::size::{Wanted, to_wire};
-use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, TopologyRequirement, Volume};
+use crate::v1::{CreateVolumeRequest, CreateVolumeResponse, Volume};
 
 impl ControllerService {
     /// Finds the volume, or has the cluster make it and waits until it can be used.
@@ -27,15 +27,12 @@ impl ControllerService {
         let source = request.volume_content_source.as_ref().map(Source::parse).transpose()?;
         let wanted = Wanted::parse(request.capacity_range.as_ref())?;
         let _held = self.locks.hold(&name)?;
+        let restriction = self.restriction(request).await?;
         let volume = match self.existing(asking, &name).await? {
             Some(volume) => same(volume, &wanted, &parameters, source.as_ref())?,
             None => {
-                let preferred = match parameters.placement {
-                    Placement::Spread => None,
-                    Placement::Local => {
-                        preferred_node(asking, request.accessibility_requirements.as_ref()).await?
-                    }
-                };
+                let preferred_nodes =
+                    restriction.preferred_nodes(asking, request, parameters.placement).await?;
                 let least = parameters.bytes_min(&uses);
                 let size_bytes = match &source {
                     None => wanted.at_least(least).size()?,
@@ -45,7 +42,7 @@ impl ControllerService {
                     name,
                     size_bytes,
                     replicas: parameters.replicas,
-                    preferred_nodes: preferred.into_iter().collect(),
+                    preferred_nodes,
                     source: source.map(Source::into_api),
                 };
                 let create = |client: Client| {
@@ -58,7 +55,11 @@ impl ControllerService {
             }
         };
         let volume = asking.ready(volume).await?;
-        let volume = Volume { volume_context: parameters.volume_context(), ..to_csi(&volume) };
+        let volume = Volume {
+            volume_context: parameters.volume_context(),
+            accessible_topology: restriction.terms,
+            ..to_csi(&volume)
+        };
         Ok(CreateVolumeResponse { volume: Some(volume) })
     }
 
@@ -96,7 +97,7 @@ fn is_stranded(volume: &api::Volume, replicas: &[api::Replica]) -> bool {
     is_empty && volume.phase() == api::VolumePhase::Creating && replicas.iter().any(is_lost)
 }
 
-/// A volume as the orchestrator sees it. Every host reaches it, so it names no topology.
+/// A volume as the orchestrator sees it. The cluster keeps no topology for it.
 pub(super) fn to_csi(volume: &api::Volume) -> Volume {
     Volume {
         capacity_bytes: to_wire(volume.size_bytes),
@@ -124,19 +125,4 @@ fn same(
         None => Ok(volume),
         Some(difference) => Err(Refusal::VolumeDiffers { name: volume.name, difference }),
     }
-}
-
-/// The storage node named like the first preferred host. The provisioner lists all other hosts
-/// after it alphabetically; following that list would put every volume on the same nodes. A host
-/// without storage yields no preference: `placement` is a locality hint and never fails a volume.
-async fn preferred_node(
-    asking: &Asking,
-    requirement: Option<&TopologyRequirement>,
-) -> Result<Option<String>, Refusal> {
-    let first = requirement.and_then(|requirement| requirement.preferred.first());
-    let Some(segment) = first.and_then(|it| it.segments.get(NODE_TOPOLOGY_KEY)) else {
-        return Ok(None);
-    };
-    let names = asking.nodes().await?.into_iter().map(|node| node.name);
-    Ok(names.into_iter().find(|name| names::topology_value(name) == *segment))
 }

@@ -10,6 +10,7 @@ mod list;
 mod publish;
 mod snapshots;
 mod source;
+mod topology;
 
 use std::collections::BTreeSet;
 
@@ -19,6 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
 use crate::error::{Refusal, required};
+use crate::kubernetes::Kubernetes;
 use crate::locks::Locks;
 use crate::v1::controller_server::Controller;
 use crate::v1::controller_service_capability::{Rpc, Type, rpc};
@@ -59,13 +61,19 @@ pub struct ControllerService {
     nbd_port: u16,
     locks: Locks,
     surveys: capacity::Surveys,
+    kubernetes: Option<Kubernetes>,
 }
 
 impl ControllerService {
     /// For this cluster, whose nodes serve NBD on this port.
     pub fn new(cluster: Cluster, hosts: Hosts, nbd_port: u16) -> ControllerService {
         let (locks, surveys) = Default::default();
-        ControllerService { cluster, hosts, nbd_port, locks, surveys }
+        ControllerService { cluster, hosts, nbd_port, locks, surveys, kubernetes: None }
+    }
+
+    /// With this API to ask, the service honours the `allowedTopologies` of classes.
+    pub fn with_kubernetes(self, kubernetes: Option<Kubernetes>) -> ControllerService {
+        ControllerService { kubernetes, ..self }
     }
 
     /// Runs a call to completion even if its caller has gone. Otherwise a lease request still in

@@ -32,6 +32,7 @@ use tonic::{Request, Response, Status};
 
 use crate::answer::answer;
 use crate::error::{Refusal, required};
+use crate::kubernetes::{Kubernetes, ZONE_KEY};
 use crate::locks::{Held, Locks};
 use crate::names::{self, NODE_TOPOLOGY_KEY};
 use crate::v1::node_server::Node;
@@ -58,6 +59,26 @@ pub struct Host {
     pub max_volumes: u32,
     /// NBD addresses to try first.
     pub addresses: Vec<Address>,
+    /// Who knows its zone.
+    pub kubernetes: Option<Kubernetes>,
+}
+
+impl Host {
+    /// Reads the zone anew each time: the kubelet rejects a driver whose segment differs from the
+    /// node's label. A host without its zone still serves volumes, so that is no error.
+    async fn topology(&self) -> Topology {
+        let mut segments = self.segments.clone();
+        segments.insert(NODE_TOPOLOGY_KEY.to_owned(), names::topology_value(&self.node_id));
+        if let Some(kubernetes) = &self.kubernetes
+            && !segments.contains_key(ZONE_KEY)
+        {
+            match kubernetes.zone(&self.node_id).await {
+                Ok(zone) => segments.extend(zone.map(|zone| (ZONE_KEY.to_owned(), zone))),
+                Err(error) => tracing::warn!(%error, "no zone is reported until this pod restarts"),
+            }
+        }
+        Topology { segments }
+    }
 }
 
 /// The service.
@@ -234,13 +255,10 @@ impl Node for NodeService {
         &self,
         _: Request<NodeGetInfoRequest>,
     ) -> Result<Response<NodeGetInfoResponse>, Status> {
-        let mut segments = self.worker.host.segments.clone();
-        segments
-            .insert(NODE_TOPOLOGY_KEY.to_owned(), names::topology_value(&self.worker.host.node_id));
         Ok(Response::new(NodeGetInfoResponse {
             node_id: self.worker.host.node_id.clone(),
             max_volumes_per_node: i64::from(self.worker.host.max_volumes),
-            accessible_topology: Some(Topology { segments }),
+            accessible_topology: Some(self.worker.host.topology().await),
         }))
     }
 }

@@ -70,6 +70,7 @@ const DRIVER: Floors = &[
     &["parameters", "replay"],
     &["answer", "context", "locks", "modes", "size"],
     &["error", "names"],
+    &["kubernetes"],
     &["limits", "v1"],
 ];
 

@@ -10,6 +10,7 @@ mod faults;
 mod installation;
 mod snapshots;
 mod space;
+mod topology;
 mod uses;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -48,6 +49,7 @@ const TOGETHER: &[Test] = &[
 /// thread that started it.
 const ALONE: &[Test] = &[
     ("at-rest", installation::at_rest),
+    ("zones", topology::zones),
     ("restore", snapshots::restore),
     ("drain", faults::drain),
     ("kubelet-gone", faults::kubelet_gone),

@@ -56,7 +56,7 @@ pub fn one_pod(space: &Space) {
 }
 
 /// A class of ours with one parameter.
-fn class(name: &str, parameter: &str, value: &str) -> Value {
+pub fn class(name: &str, parameter: &str, value: &str) -> Value {
     json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
