@@ -51,7 +51,7 @@ filePools: false
 # removes that API.
 snapshots: false
 
-# Replaces ballastd's resources in manifests/ballastd.yaml: 1 CPU and 3Gi of memory. Add 768Mi for
+# Replaces ballastd's resources as a whole, which are 1 CPU and 3Gi of memory. Add 768Mi for
 # each further pool (docs/guide/memory.md).
 resources: {}
 

@@ -27,7 +27,7 @@ slices_for() {
         tests/fuzz/*) echo fuzz ;;
         tests/e2e/*conformance*) echo conformance conformance-multi ;;
         tests/e2e/*kubernetes* | scripts/kubernetes.sh) echo kubernetes kubernetes-faults conformance conformance-multi ;;
-        scripts/helm.sh) echo kubernetes-faults ;;
+        scripts/helm.sh | scripts/chart.sh) echo kubernetes-faults ;;
         tests/e2e/src/guide.rs) echo processes faults csi kubernetes kubernetes-faults ;;
         tests/e2e/*vm* | tests/e2e/*guest* | scripts/kernel-guest.sh) echo guest ;;
         tests/e2e/tests/*csi*) echo csi ;;

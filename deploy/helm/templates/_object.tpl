@@ -28,7 +28,7 @@
 {{- $container := first $pod.containers -}}
 {{- with .root.Values.resources }}{{ $_ := set $container "resources" . }}{{ end -}}
 {{- if .root.Values.filePools -}}
-{{- $patch := (fromYaml (.root.Files.Get "file-pools/ballastd.yaml")).spec.template.spec -}}
+{{- $patch := (fromYaml (.root.Files.Get "copies/file-pools/ballastd.yaml")).spec.template.spec -}}
 {{- $changed := first $patch.containers -}}
 {{- $_ := mergeOverwrite $container.securityContext $changed.securityContext -}}
 {{- $mounts := dict "all" $container.volumeMounts "patch" $changed.volumeMounts "key" "mountPath" -}}

@@ -1,4 +1,4 @@
-{{- /* What manifests/config.yaml is without Helm, from the list of nodes. */ -}}
+{{- /* What deploy/kubernetes/config.yaml is without Helm, from the list of nodes. */ -}}
 {{- if not (has (len .Values.nodes) (list 1 3 5)) }}
 {{- fail (printf "nodes: a cluster has 1, 3 or 5 storage nodes, not %d" (len .Values.nodes)) }}
 {{- end }}

@@ -1,13 +1,13 @@
 {{- /* The objects of the manifests, which describe them for both ways to install. */ -}}
 {{- $files := list }}
 {{- range list "rbac" "ballastd" "csidriver" "csi-controller" "csi-node" "storageclasses" }}
-{{- $files = append $files (printf "manifests/%s.yaml" .) }}
+{{- $files = append $files (printf "kubernetes/%s.yaml" .) }}
 {{- end }}
 {{- if .Values.snapshots }}
 {{- $files = concat $files (list "snapshots/rbac.yaml" "snapshots/csi-snapshotter.yaml" "snapshots/snapshotclass.yaml") }}
 {{- end }}
 {{- range $file := $files }}
-{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get $file) -1 }}
+{{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get (print "copies/" $file)) -1 }}
 {{- $object := fromYaml $text }}
 {{- include "ballast.adapt" (dict "object" $object "root" $) }}
 ---

@@ -2,7 +2,9 @@
 //!
 //! Looks at lines, not at YAML: `tests/e2e/tests/deploy.rs` has it read by Kubernetes' own types.
 
-use ballast_tidy::files;
+use std::process::Command;
+
+use ballast_tidy::{files, root};
 
 /// What is a right, or gives one away, wherever it stands in a line.
 const RIGHTS: [&str; 14] = [
@@ -63,4 +65,12 @@ fn a_right_without_a_reason_is_found() {
     assert_eq!(unexplained("# why\n- name: dev\n  x: 1\n  hostPath: {path: /dev}\n"), [4]);
     assert_eq!(unexplained("capabilities: {add: [SYS_ADMIN]}\n"), [1]);
     assert_eq!(unexplained("privileged: true  # why\n"), [0; 0]);
+}
+
+#[test]
+fn the_chart_has_current_copies_of_the_manifests_and_no_links() {
+    let checked = Command::new(root().join("scripts/chart.sh")).arg("check").output().unwrap();
+    assert!(checked.status.success(), "{}", String::from_utf8_lossy(&checked.stderr));
+    let links = Command::new("find").arg(root().join("deploy/helm")).args(["-type", "l"]).output();
+    assert_eq!(String::from_utf8_lossy(&links.unwrap().stdout), "", "Flux drops symbolic links");
 }

@@ -83,14 +83,16 @@ impl Cluster {
         assert_eq!(pods.matches("Running").count(), PODS, "{pods}");
     }
 
-    /// Copies `deploy`, and patches the node driver's manifest, which the chart reads too.
+    /// Copies `deploy`, and patches the node driver's manifest and the chart's copy of it.
     fn copy_deploy(&self) {
         run("cp", &["-a", &path("deploy"), &self.control.file("deploy")]);
         let (driver, patch) =
             ("deploy/kubernetes/csi-node.yaml", read("tests/e2e/kubernetes/csi-node.yaml"));
         let both = json!({"resources": [driver], "patches": [{"patch": patch}]});
         self.write("kustomization.yaml", &both.to_string());
-        self.write(driver, &self.kubectl(&["kustomize", &self.control.file("")]));
+        let patched = self.kubectl(&["kustomize", &self.control.file("")]);
+        self.write(driver, &patched);
+        self.write("deploy/helm/copies/kubernetes/csi-node.yaml", &patched);
     }
 
     /// Makes all nodes storage nodes.
@@ -147,6 +149,14 @@ impl Cluster {
     /// Uninstalls with kustomize, until the namespace is gone.
     pub fn delete_manifests(&self) {
         self.uninstall("kubectl delete -k");
+    }
+
+    /// Packages the chart with its script, and has Helm render that package.
+    pub fn render_package(&self) -> String {
+        let mut shell = self.shell_with_values("");
+        shell.run(&format!("{} package .", path("scripts/chart.sh")));
+        let package = concat!("ballast-", env!("CARGO_PKG_VERSION"), ".tgz");
+        shell.run(&format!("helm template {package} --values my-cluster.yaml"))
     }
 
     /// Installs with Helm.

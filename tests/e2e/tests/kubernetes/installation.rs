@@ -100,6 +100,7 @@ pub fn installed_again(space: &Space) {
     space.apply(&[claim("data", "1Gi", "ReadWriteOnce")]);
     visit("node-a");
     cluster.delete_manifests();
+    assert!(cluster.render_package().contains("kind: CSIDriver"));
     cluster.install_chart();
     cluster.await_installed();
     assert_nvme_is_offered(cluster);

@@ -1,0 +1,10 @@
+# Made by scripts/chart.sh. Edit deploy/snapshots/snapshotclass.yaml instead.
+# Snapshots have no parameters, and the driver rejects any.
+apiVersion: snapshot.storage.k8s.io/v1
+kind: VolumeSnapshotClass
+metadata:
+  name: ballast
+  # Each driver has a default of its own, so this one applies to Ballast's claims only.
+  annotations: {snapshot.storage.kubernetes.io/is-default-class: "true"}
+driver: csi.ballast.storage
+deletionPolicy: Delete
