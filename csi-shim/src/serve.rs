@@ -22,6 +22,7 @@ use crate::controller::{ControllerService, Hosts};
 use crate::identity::IdentityService;
 use crate::kubernetes::Kubernetes;
 use crate::limits::{LAST_CALLS, LAST_WORK};
+use crate::node::no_nbd::NoNbd;
 use crate::node::{Host, NodeService};
 use crate::v1::controller_server::ControllerServer;
 use crate::v1::identity_server::IdentityServer;
@@ -140,7 +141,10 @@ fn node_service(cli: &Cli, node_id: String, cluster: Cluster) -> Result<NodeServ
     let program = std::env::current_exe().map_err(state)?;
     let is_deleted = cluster.clone().is_deleted();
     let (connections, socket) = (cli.nbd_connections, cli.nbd_socket.clone());
-    let nbd = cli.nbd.attacher(connections, socket, &folder, &program, is_deleted)?;
+    let nbd = match cli.nbd.attacher(connections, socket, &folder, &program, is_deleted) {
+        Err(_) if cli.nvme == Nvme::Auto && NoNbd::suits_this_host() => Box::new(NoNbd),
+        nbd => nbd?,
+    };
     tracing::info!(attacher = nbd.name(), "volumes become block devices");
     let nvme = NvmeAttacher::new(&node_id, cli.nvme_address.iter().cloned().collect());
     let attachers = Attachers::new(nbd, nvme, cli.nvme == Nvme::Auto && cli.nbd != Nbd::Fuse);

@@ -57,3 +57,7 @@ resources: {}
 
 # The StorageClass for claims that name none: ballast or ballast-retain. If empty, neither.
 defaultStorageClass: ""
+
+# Whether the node plugin loads the kernel's nbd and nvme-tcp. Set false where no container may, as
+# on Talos, and have the machine load at least one of them.
+loadModules: true

@@ -10,6 +10,7 @@ mod dead;
 mod expand;
 mod fill;
 mod journal;
+pub(crate) mod no_nbd;
 mod options;
 mod publish;
 mod record;

@@ -20,6 +20,7 @@
 {{- if and (eq $object.kind "DaemonSet") (eq $object.metadata.name "ballastd") -}}
 {{- include "ballast.storage" . -}}
 {{- end -}}
+{{- include "ballast.modules" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -48,4 +49,13 @@
 {{- end -}}
 {{- range .all }}{{ if not (has (get . $key) $gone) }}{{ $left = append $left . }}{{ end }}{{ end -}}
 {{- toYaml $left -}}
+{{- end -}}
+
+{{- /* Leaves out what loads modules. After `--reuse-values`, newer values have no default, hence `dig`. */ -}}
+{{- define "ballast.modules" -}}
+{{- if and (eq .object.kind "DaemonSet") (eq .object.metadata.name "ballast-csi-node") (not (dig "loadModules" true .root.Values.AsMap)) -}}
+{{- $pod := unset .object.spec.template.spec "initContainers" -}}
+{{- $volumes := dict "all" $pod.volumes "patch" (list (dict "name" "modules" "$patch" "delete")) "key" "name" -}}
+{{- $_ := set $pod "volumes" (include "ballast.patched" $volumes | fromYamlArray) -}}
+{{- end -}}
 {{- end -}}

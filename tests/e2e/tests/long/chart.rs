@@ -8,7 +8,7 @@ use std::sync::OnceLock;
 use ballast_e2e::process::output;
 use ballast_e2e::repository;
 use ballast_e2e::scratch::{self, Scratch};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::deploy::{build_alone, objects_of, text, whole_objects};
 
@@ -122,7 +122,7 @@ fn the_chart_applies_its_values() {
     assert_eq!(container["image"], "another.example:5000/ballast:next");
     assert_eq!(container["securityContext"]["privileged"], false);
     assert_eq!(container["securityContext"]["readOnlyRootFilesystem"], true);
-    assert_eq!(container["resources"], serde_json::json!({"limits": {"memory": "4Gi"}}));
+    assert_eq!(container["resources"], json!({"limits": {"memory": "4Gi"}}));
     assert_eq!(pod["imagePullSecrets"][0]["name"], "registry");
     let all = pod.to_string();
     assert!(all.contains("/var/lib/ballast") && !all.contains("\"/dev\""), "{all}");
@@ -168,4 +168,24 @@ fn wrong_values_are_refused_with_their_reason() {
         let message = String::from_utf8_lossy(&refused.stderr);
         assert!(!refused.status.success() && message.contains(reason), "{reason}: {message}");
     }
+}
+
+/// The objects of the example cluster with further values.
+fn made_with(test: &str, values: &str) -> Objects {
+    made(&Scratch::new(test), &format!("{EXAMPLE}\n{values}"))
+}
+
+fn find<'a>(objects: &'a Objects, kind: &str, name: &str) -> &'a Value {
+    &objects[&(kind.to_owned(), name.to_owned())]
+}
+
+fn pod_of<'a>(objects: &'a Objects, kind: &str, name: &str) -> &'a Value {
+    &find(objects, kind, name)["spec"]["template"]["spec"]
+}
+
+#[test]
+fn loading_modules_is_optional() {
+    let objects = made_with("chart-modules", "loadModules: false");
+    let pod = pod_of(&objects, "DaemonSet", "ballast-csi-node").to_string();
+    assert!(!pod.to_lowercase().contains("module") && pod.contains("hostPath"), "{pod}");
 }

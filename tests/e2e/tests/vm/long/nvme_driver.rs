@@ -199,3 +199,21 @@ fn a_file_system_for_small_sectors_and_a_host_without_the_module_get_nbd() {
     [foreign, plain].iter().for_each(|used| host.finish(used));
     host.end();
 }
+
+#[test]
+fn a_host_without_an_nbd_client_serves_volumes_by_nvme() {
+    let host = by_nvme("vm-nvme-only");
+    host.kill_node();
+    // The kernel would load it again as soon as the driver asks for it.
+    host.run("rmmod nbd && echo /bin/false >/proc/sys/kernel/modprobe");
+    host.start_node();
+    let used = host.create("only", 16, mounted(Mode::SingleNodeWriter, "ext4"));
+    host.run("rmmod nvme-tcp");
+    let refused = host.stage(&used).expect_err("neither client is there");
+    assert!(refused.message().contains("has no NBD client"), "{refused}");
+    host.run("modprobe nvme-tcp");
+    host.stage(&used).expect("it is staged");
+    assert_eq!(protocol(&host, &used), "nvme");
+    host.finish(&used);
+    host.end();
+}
