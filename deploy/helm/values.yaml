@@ -61,3 +61,6 @@ defaultStorageClass: ""
 # Whether the node plugin loads the kernel's nbd and nvme-tcp. Set false where no container may, as
 # on Talos, and have the machine load at least one of them.
 loadModules: true
+
+# The kubelet's folder on the nodes (its --root-dir).
+kubeletDir: /var/lib/kubelet

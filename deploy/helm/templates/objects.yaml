@@ -8,7 +8,7 @@
 {{- end }}
 {{- range $file := $files }}
 {{- range $text := regexSplit "(?m)^---\\n" ($.Files.Get (print "copies/" $file)) -1 }}
-{{- $object := fromYaml $text }}
+{{- $object := replace "/var/lib/kubelet" ($.Values.kubeletDir | default "/var/lib/kubelet" | clean) $text | fromYaml }}
 {{- include "ballast.adapt" (dict "object" $object "root" $) }}
 ---
 {{ toYaml $object }}

@@ -189,3 +189,11 @@ fn loading_modules_is_optional() {
     let pod = pod_of(&objects, "DaemonSet", "ballast-csi-node").to_string();
     assert!(!pod.to_lowercase().contains("module") && pod.contains("hostPath"), "{pod}");
 }
+
+#[test]
+fn the_kubelets_folder_changes_everywhere() {
+    let objects = made_with("chart-kubelet", "kubeletDir: /var/lib/k0s/kubelet/");
+    let pod = pod_of(&objects, "DaemonSet", "ballast-csi-node").to_string();
+    assert!(pod.contains("path=/var/lib/k0s/kubelet/plugins/"), "{pod}");
+    assert!(!pod.contains("/var/lib/kubelet"), "{pod}");
+}
