@@ -68,6 +68,7 @@ var types = map[string]func() any{
 	"rbac.authorization.k8s.io/v1 RoleBinding":         func() any { return new(rbac.RoleBinding) },
 	"kustomize.config.k8s.io/v1beta1 Kustomization":    func() any { return new(kustomization) },
 	"apiextensions.k8s.io/v1 CustomResourceDefinition": func() any { return new(extensions.CustomResourceDefinition) },
+	"v1 ResourceQuota":                                 func() any { return new(core.ResourceQuota) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshot":        func() any { return new(snapshot.VolumeSnapshot) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotClass":   func() any { return new(snapshot.VolumeSnapshotClass) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotContent": func() any { return new(snapshot.VolumeSnapshotContent) },

@@ -52,7 +52,7 @@ filePools: false
 snapshots: false
 
 # Replaces ballastd's resources as a whole, which are 1 CPU and 3Gi of memory. Add 768Mi for
-# each further pool (docs/guide/memory.md).
+# each further pool (docs/guide/memory.md). To change only one, use pods.storage.resources.
 resources: {}
 
 # The StorageClass for claims that name none: ballast or ballast-retain. If empty, neither.
@@ -64,3 +64,16 @@ loadModules: true
 
 # The kubelet's folder on the nodes (its --root-dir).
 kubeletDir: /var/lib/kubelet
+
+# Changes to the pods of storage, nodePlugin, controller and snapshotter. For example:
+#   controller:
+#     nodeSelector: {pool: system}        # added to the manifest's
+#     affinity: {nodeAffinity: ...}       # the same
+#     tolerations: [{operator: Exists}]   # instead of the manifest's
+#     priorityClassName: storage          # the same; "" for none
+#     resources: {requests: {cpu: 250m}}  # of Ballast's own container
+# A resource that is named gets only the request and limit given here. The others keep theirs.
+pods: {}
+
+# Whether to make the ResourceQuota without which GKE refuses the system priority classes.
+priorityQuota: false

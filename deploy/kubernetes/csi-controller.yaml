@@ -24,6 +24,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: ballast-csi-controller}
     spec:
+      nodeSelector: {kubernetes.io/os: linux}
       serviceAccountName: ballast-csi-controller
       # Without the controller, no volume can move away from a dead node.
       priorityClassName: system-cluster-critical

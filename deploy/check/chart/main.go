@@ -44,7 +44,7 @@ func render(folder, file string) error {
 	}
 	var names []string
 	for name := range rendered {
-		if filepath.Ext(name) == ".yaml" {
+		if filepath.Ext(name) == ".yaml" && strings.TrimSpace(rendered[name]) != "" {
 			names = append(names, name)
 		}
 	}

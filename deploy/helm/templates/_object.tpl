@@ -21,6 +21,7 @@
 {{- include "ballast.storage" . -}}
 {{- end -}}
 {{- include "ballast.modules" . -}}
+{{- include "ballast.pod" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -57,5 +58,23 @@
 {{- $pod := unset .object.spec.template.spec "initContainers" -}}
 {{- $volumes := dict "all" $pod.volumes "patch" (list (dict "name" "modules" "$patch" "delete")) "key" "name" -}}
 {{- $_ := set $pod "volumes" (include "ballast.patched" $volumes | fromYamlArray) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Applies `pods`. */ -}}
+{{- define "ballast.pod" -}}
+{{- $parts := dict "ballastd" "storage" "ballast-csi-node" "nodePlugin" "ballast-csi-controller" "controller" "ballast-csi-snapshotter" "snapshotter" -}}
+{{- $given := dig "pods" (get $parts .object.metadata.name) dict .root.Values.AsMap | deepCopy -}}
+{{- with $pod := dig "spec" "template" "spec" dict .object -}}
+{{- $_ := mergeOverwrite $pod (pick $given "nodeSelector" "affinity") -}}
+{{- range $key, $value := pick $given "tolerations" "priorityClassName" }}{{ $_ := set $pod $key $value }}{{ end -}}
+{{- with $given.resources -}}
+{{- /* A request and its limit go together: ours beside the user's could put the request above the limit. */ -}}
+{{- $resources := (first $pod.containers).resources -}}
+{{- range $name := keys (.requests | default dict) (.limits | default dict) -}}
+{{- range pick $resources "requests" "limits" }}{{ $_ := unset . $name }}{{ end -}}
+{{- end -}}
+{{- $_ := mergeOverwrite $resources . -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -26,6 +26,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: ballast-csi-node}
     spec:
+      nodeSelector: {kubernetes.io/os: linux}
       serviceAccountName: ballast-csi-node
       # The driver reads its node's zone.
       automountServiceAccountToken: true

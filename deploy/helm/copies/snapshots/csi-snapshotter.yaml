@@ -23,6 +23,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: ballast-csi-snapshotter}
     spec:
+      nodeSelector: {kubernetes.io/os: linux}
       serviceAccountName: ballast-csi-snapshotter
       securityContext:
         runAsNonRoot: true

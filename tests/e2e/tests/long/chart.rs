@@ -197,3 +197,37 @@ fn the_kubelets_folder_changes_everywhere() {
     assert!(pod.contains("path=/var/lib/k0s/kubelet/plugins/"), "{pod}");
     assert!(!pod.contains("/var/lib/kubelet"), "{pod}");
 }
+
+#[test]
+fn pods_take_scheduling_and_resources_and_keep_the_rest() {
+    let values = "
+priorityQuota: true
+pods:
+  storage: {nodeSelector: {disk: fast}, resources: {requests: {cpu: 250m}}}
+  nodePlugin: {tolerations: [], priorityClassName: '', resources: {requests: {memory: 1Gi}}}
+  controller:
+    tolerations: [{key: system}]
+    priorityClassName: high
+    affinity: {nodeAffinity: {preferredDuringSchedulingIgnoredDuringExecution: [{weight: 1}]}}
+";
+    let objects = made_with("chart-pods", values);
+    let storage = pod_of(&objects, "DaemonSet", "ballastd");
+    assert_eq!(
+        storage["nodeSelector"],
+        json!({"disk": "fast", "ballast.storage/storage-node": "true"})
+    );
+    let merged = json!({"requests": {"cpu": "250m", "memory": "3Gi"}, "limits": {"memory": "3Gi"}});
+    assert_eq!(storage["containers"][0]["resources"], merged);
+    let node = pod_of(&objects, "DaemonSet", "ballast-csi-node");
+    assert_eq!(node["nodeSelector"], json!({"kubernetes.io/os": "linux"}));
+    assert_eq!((&node["tolerations"], &node["priorityClassName"]), (&json!([]), &json!("")));
+    assert_eq!(node["containers"][0]["resources"]["limits"], json!({}), "ours is below 1Gi");
+    let controller = pod_of(&objects, "Deployment", "ballast-csi-controller");
+    assert_eq!(controller["tolerations"], json!([{"key": "system"}]));
+    assert_eq!(controller["priorityClassName"], "high");
+    for kind in ["nodeAffinity", "podAntiAffinity"] {
+        assert!(controller["affinity"][kind].is_object(), "{kind}");
+    }
+    let quota = find(&objects, "ResourceQuota", "ballast-critical-pods").to_string();
+    assert!(quota.contains(&text(&storage["priorityClassName"])), "{quota}");
+}
