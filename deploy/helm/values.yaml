@@ -77,3 +77,10 @@ pods: {}
 
 # Whether to make the ResourceQuota without which GKE refuses the system priority classes.
 priorityQuota: false
+
+# Replicas of the volumes of both StorageClasses. One storage node needs 1. Kubernetes can't change
+# a class, so delete both before you upgrade to another number. Existing volumes keep theirs.
+replicas: 3
+
+# Pods of the driver's controller, each on another node. A Kubernetes of one node needs 1.
+controllers: 2

@@ -22,6 +22,7 @@
 {{- end -}}
 {{- include "ballast.modules" . -}}
 {{- include "ballast.pod" . -}}
+{{- include "ballast.counts" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -76,5 +77,15 @@
 {{- end -}}
 {{- $_ := mergeOverwrite $resources . -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Applies `replicas` and `controllers`. */ -}}
+{{- define "ballast.counts" -}}
+{{- if and (eq .object.kind "StorageClass") .root.Values.replicas -}}
+{{- $_ := set .object.parameters "replicas" (toString .root.Values.replicas) -}}
+{{- end -}}
+{{- if and (eq .object.kind "Deployment") (eq .object.metadata.name "ballast-csi-controller") .root.Values.controllers -}}
+{{- $_ := set .object.spec "replicas" (int .root.Values.controllers) -}}
 {{- end -}}
 {{- end -}}

@@ -231,3 +231,19 @@ pods:
     let quota = find(&objects, "ResourceQuota", "ballast-critical-pods").to_string();
     assert!(quota.contains(&text(&storage["priorityClassName"])), "{quota}");
 }
+
+#[test]
+fn classes_and_controller_can_fit_one_node() {
+    let scratch = Scratch::new("chart-one");
+    // An upgrade that changed a class unasked would fail.
+    for (values, replicas, pods) in [("", "3", 2), ("replicas: 1\ncontrollers: 1", "1", 1)] {
+        let objects = made(&scratch, &format!("{ANOTHER}{values}"));
+        for class in ["ballast", "ballast-retain"] {
+            assert_eq!(find(&objects, "StorageClass", class)["parameters"]["replicas"], replicas);
+        }
+        assert_eq!(
+            find(&objects, "Deployment", "ballast-csi-controller")["spec"]["replicas"],
+            pods
+        );
+    }
+}
