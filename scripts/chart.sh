@@ -12,6 +12,7 @@ originals=(
     kubernetes/{rbac,ballastd,csidriver,csi-controller,csi-node,storageclasses}.yaml
     snapshots/{rbac,csi-snapshotter,snapshotclass}.yaml
     file-pools/ballastd.yaml
+    prometheus/ballast-alerts.yaml
 )
 
 copy_to() {

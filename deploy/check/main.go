@@ -69,6 +69,8 @@ var types = map[string]func() any{
 	"kustomize.config.k8s.io/v1beta1 Kustomization":    func() any { return new(kustomization) },
 	"apiextensions.k8s.io/v1 CustomResourceDefinition": func() any { return new(extensions.CustomResourceDefinition) },
 	"v1 ResourceQuota":                                 func() any { return new(core.ResourceQuota) },
+	"monitoring.coreos.com/v1 PodMonitor":              func() any { return new(podMonitor) },
+	"monitoring.coreos.com/v1 PrometheusRule":          func() any { return new(prometheusRule) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshot":        func() any { return new(snapshot.VolumeSnapshot) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotClass":   func() any { return new(snapshot.VolumeSnapshotClass) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotContent": func() any { return new(snapshot.VolumeSnapshotContent) },

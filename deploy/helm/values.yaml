@@ -84,3 +84,8 @@ replicas: 3
 
 # Pods of the driver's controller, each on another node. A Kubernetes of one node needs 1.
 controllers: 2
+
+# For the Prometheus Operator, whose definitions the cluster must have: PodMonitors for ballastd and
+# the controller's sidecars, and a PrometheusRule with the alerts. `labels` are those by which your
+# Prometheus selects such objects.
+prometheus: {podMonitor: false, rules: false, labels: {}}

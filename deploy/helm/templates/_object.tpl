@@ -23,6 +23,7 @@
 {{- include "ballast.modules" . -}}
 {{- include "ballast.pod" . -}}
 {{- include "ballast.counts" . -}}
+{{- include "ballast.metrics" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -87,5 +88,18 @@
 {{- end -}}
 {{- if and (eq .object.kind "Deployment") (eq .object.metadata.name "ballast-csi-controller") .root.Values.controllers -}}
 {{- $_ := set .object.spec "replicas" (int .root.Values.controllers) -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Has the sidecars serve metrics, each on a port of its name. */ -}}
+{{- define "ballast.metrics" -}}
+{{- if dig "prometheus" "podMonitor" false .root.Values.AsMap -}}
+{{- $ports := dict "csi-provisioner" 9809 "csi-attacher" 9810 "csi-resizer" 9811 "csi-snapshotter" 9812 -}}
+{{- range $container := dig "spec" "template" "spec" "containers" list .object -}}
+{{- with get $ports $container.name -}}
+{{- $_ := set $container "args" (append $container.args (printf "--http-endpoint=:%d" .)) -}}
+{{- $_ := set $container "ports" (list (dict "name" $container.name "containerPort" .)) -}}
+{{- end -}}
+{{- end -}}
 {{- end -}}
 {{- end -}}

@@ -247,3 +247,27 @@ fn classes_and_controller_can_fit_one_node() {
         );
     }
 }
+
+#[test]
+fn monitors_name_ports_that_exist_and_the_rule_has_all_alerts() {
+    let values = "snapshots: true\nprometheus: {podMonitor: true, rules: true, labels: {team: a}}";
+    let objects = made_with("chart-prometheus", values);
+    for (kind, name) in [
+        ("DaemonSet", "ballastd"),
+        ("Deployment", "ballast-csi-controller"),
+        ("Deployment", "ballast-csi-snapshotter"),
+    ] {
+        let monitor = find(&objects, "PodMonitor", name);
+        assert_eq!(monitor["metadata"]["labels"]["team"], "a");
+        assert_eq!(monitor["spec"]["selector"], find(&objects, kind, name)["spec"]["selector"]);
+        let containers = pod_of(&objects, kind, name)["containers"].as_array().expect("a list");
+        for endpoint in monitor["spec"]["podMetricsEndpoints"].as_array().expect("a list") {
+            let mut ports = containers.iter().filter_map(|it| it["ports"].as_array()).flatten();
+            assert!(ports.any(|port| port["name"] == endpoint["port"]), "{name}: {endpoint}");
+        }
+    }
+    let alerts = include_str!("../../../../deploy/prometheus/ballast-alerts.yaml");
+    let rule = find(&objects, "PrometheusRule", "ballast").to_string();
+    assert_eq!(rule.matches("\"alert\":").count(), alerts.matches("- alert:").count());
+    assert!(rule.contains("{{ $labels.job }}"), "{rule}");
+}

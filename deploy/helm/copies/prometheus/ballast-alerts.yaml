@@ -1,0 +1,161 @@
+# Made by scripts/chart.sh. Edit deploy/prometheus/ballast-alerts.yaml instead.
+# Alert rules for Ballast, worst first. Each `runbook` annotation names the section of the guide
+# with the remedy, as a path in the repository. docs/reference/metrics.md explains the metrics.
+groups:
+  - name: ballast
+    rules:
+      # A dead node's series vanish, so no other rule fires for it. These two recognise Ballast's
+      # targets by the last day's series, and after that by their own alerts.
+      - alert: BallastClusterDown
+        expr: |
+          max by (job) (
+            up and on (job, instance) (last_over_time(ballast_node_ready[1d]) or ALERTS{alertname="BallastNodeDown"})
+          ) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "No storage node of {{ $labels.job }} answers: all hosts wait"
+          description: "The nodes are down, or Prometheus can't reach their port 7432. Start them: the cluster serves as soon as a majority runs."
+          runbook: "docs/guide/trouble.md#no-answer-at-all-ballastclusterdown"
+      - alert: BallastNodeDown
+        expr: up == 0 and on (job, instance) (last_over_time(ballast_node_ready[1d]) or ALERTS{alertname="BallastNodeDown"})
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Storage node {{ $labels.instance }} does not answer"
+          description: "Its volumes have one replica less, and those with no other replica are not served. Start the node."
+          runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+      - alert: BallastVolumeWithoutLeader
+        expr: max by (job, volume) (ballast_raft_leader) == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "Volume {{ $labels.volume }} has no leader that a majority follows: its hosts wait"
+          description: "No majority of its replicas is up and connected. Start their nodes, and check the network between them."
+          runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumewithoutleader"
+      # Fires if the last replica vanished together with its shard; a deleted volume's replica
+      # vanishes earlier. If no node is left, only BallastClusterDown fires.
+      - alert: BallastVolumeGone
+        expr: |
+          count by (job, volume) (
+            topk by (job, volume) (1, max_over_time(timestamp(ballast_raft_leader)[1d:1m]))
+              >= on (job, instance, shard) group_left ()
+                max by (job, instance, shard) (max_over_time(timestamp(ballast_node_ready)[1d:1m]))
+            unless on (job, instance, shard) ballast_node_ready
+          )
+          and on (job) ballast_node_ready
+          unless on (job, volume) ballast_raft_leader
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "No replica of volume {{ $labels.volume }} runs: its hosts wait"
+          description: "Every node or pool with one of its replicas is down. `ballastctl volume show` names them. Start them."
+          runbook: "docs/guide/trouble.md#volume-unavailable-ballastvolumegone"
+      - alert: BallastPoolNotWritable
+        expr: ballast_pool_full == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} is full: writes that add blocks to its volumes wait"
+          description: "Delete volumes or snapshots, or run fstrim, and the writes resume. NVMe hosts, pods and mapped devices wait without a time limit. Other NBD clients get errors after four minutes (volumes.no_space_seconds). Reads continue, and so do overwrites of blocks that no snapshot holds."
+          runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
+      - alert: BallastWritesHeld
+        expr: ballast_writes_held > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Writes that add blocks to volumes led by {{ $labels.instance }} wait for space"
+          description: "A pool of these volumes is full, or they have used their share of its last free space. Find it with `ballastctl pool list`. Delete volumes or snapshots, or run fstrim."
+          runbook: "docs/guide/trouble.md#pool-full-writes-wait-ballastpoolnotwritable-ballastwritesheld"
+      - alert: BallastHostErrors
+        expr: sum by (job, volume) (rate(ballast_volume_errors_total[5m])) > 0
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "Hosts of volume {{ $labels.volume }} get I/O errors"
+          description: "The serving node's log gives the cause."
+          runbook: "docs/guide/trouble.md#ballasthosterrors"
+      - alert: BallastReplicasDiffer
+        expr: ballast_raft_differing_blocks > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "Replicas of {{ $labels.volume }} hold different blocks: {{ $labels.instance }} and another"
+          description: "Ballast can't tell which copy is right, so it repairs nothing. Keep the pools and logs of all the volume's nodes."
+          runbook: "docs/guide/trouble.md#replicas-differ-ballastreplicasdiffer"
+      - alert: BallastBlocksNotMended
+        expr: ballast_scrub_unmended_blocks > 0
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          summary: "Disk {{ $labels.shard }} of {{ $labels.instance }} has damaged blocks that no other replica could supply"
+          description: "Start the nodes that are down, so that the blocks can be repaired. If no node has a good copy, the log lists the blocks."
+          runbook: "docs/guide/trouble.md#blocks-damaged-ballastblocksnotmended"
+      - alert: BallastNodeNotReady
+        expr: ballast_node_ready == 0 or ballast_shard_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ $labels.instance }} does not serve"
+          description: "The cluster has not accepted its pool, the shard hangs, or its pool has failed. The node's log gives the cause."
+          runbook: "docs/guide/trouble.md#a-node-or-pool-is-down"
+      - alert: BallastPeerLinkDown
+        expr: ballast_peer_link_up == 0
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has no link to shard {{ $labels.shard }} of {{ $labels.peer }}"
+          description: "That node or shard is down, or the network between the two has failed. Volumes on both have one replica less."
+          runbook: "docs/guide/trouble.md#node-down-ballastnodedown-ballastpeerlinkdown"
+      - alert: BallastReplicaSuspect
+        expr: ballast_suspect_replicas > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has replicas that may have lost acknowledged writes"
+          description: "They normally catch up by themselves under a leader of a newer term. If not, the node's log says what is missing. A volume's replica is replaced once the others are in sync. A member of the cluster group needs `ballastctl pool replace`, and an only copy needs `ballastd recover`."
+          runbook: "docs/guide/trouble.md#ballastreplicasuspect"
+      - alert: BallastReplicaCramped
+        # Each new attempt may clear the gauge for a moment.
+        expr: max_over_time(ballast_raft_cramped[2m]) > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.volume }} on {{ $labels.instance }} has no space for its rebuild"
+          description: "Delete or trim volumes on its pool, or replace the pool by a larger one."
+          runbook: "docs/guide/trouble.md#rebuild-stalled-ballastreplicacramped"
+      - alert: BallastReplicaLags
+        expr: ballast_raft_follower_lag_entries > 10000
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The replica of {{ $labels.volume }} on {{ $labels.peer }} lags"
+          description: "Its disk or network is too slow, or it is catching up after an outage."
+          runbook: "docs/guide/trouble.md#volume-degraded-ballastreplicalags"
+      - alert: BallastDamagedBlocks
+        expr: increase(ballast_damaged_blocks_total[1h]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Disk {{ $labels.shard }} of {{ $labels.instance }} returned damaged blocks"
+          description: "They are repaired from another replica (ballast_repaired_blocks_total). Check the disk."
+          runbook: "docs/guide/trouble.md#ballastdamagedblocks"
+      - alert: BallastPoolNotScrubbed
+        expr: ballast_scrub_unread_seconds > 1.5 * ballast_scrub_period_seconds and ballast_scrub_period_seconds > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} was not scrubbed within its period"
+          description: "Its disk is too slow or too busy for volumes.scrub_days, or part of a map is unreadable. See the node's log."
+          runbook: "docs/guide/trouble.md#ballastpoolnotscrubbed"
+      - alert: BallastPoolNearlyFull
+        expr: ballast_pool_free_bytes / ballast_pool_capacity_bytes < 0.15
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "Pool {{ $labels.shard }} of {{ $labels.instance }} is nearly full"
+          description: "Once it is full, writes that add blocks wait, and fail for some NBD clients. Delete volumes or snapshots, or run fstrim."
+          runbook: "docs/guide/trouble.md#pool-nearly-full-ballastpoolnearlyfull"
+      - alert: BallastWritesSlow
+        expr: histogram_quantile(0.99, sum by (le, job, instance) (rate(ballast_command_seconds_bucket{operation="write"}[5m]))) > 0.1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "One write in a hundred through {{ $labels.instance }} takes longer than 100 ms"
+          description: "ballast_stage_seconds on the leaders shows which stage is slow."
+          runbook: "docs/guide/trouble.md#ballastwritesslow"

@@ -1,0 +1,33 @@
+{{- $given := .Values.prometheus | default dict }}
+{{- if $given.podMonitor }}
+{{- $ports := dict "ballastd" (list "metrics") "ballast-csi-controller" (list "csi-provisioner" "csi-attacher" "csi-resizer") }}
+{{- if .Values.snapshots }}{{ $_ := set $ports "ballast-csi-snapshotter" (list "csi-snapshotter") }}{{ end }}
+{{- range $name, $names := $ports }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ $name }}
+  namespace: {{ $.Release.Namespace }}
+  labels: {{ $given.labels | default dict | toJson }}
+spec:
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: {{ $name }}
+  podMetricsEndpoints:
+    {{- range $names }}
+    - port: {{ . }}
+    {{- end }}
+{{- end }}
+{{- end }}
+{{- if $given.rules }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+metadata:
+  name: ballast
+  namespace: {{ $.Release.Namespace }}
+  labels: {{ $given.labels | default dict | toJson }}
+spec:
+  {{- .Files.Get "copies/prometheus/ballast-alerts.yaml" | fromYaml | toYaml | nindent 2 }}
+{{- end }}
