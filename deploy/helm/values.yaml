@@ -2,7 +2,7 @@
 # See docs/guide/install.md. `cluster`, `nodes` and the image's name are required, and unknown
 # values are rejected. Changes to `nodes`, `settings`, `metrics`, `nvme` and `logLevel` need a
 # restart: delete the ballastd pods one at a time, and wait for `ballastctl status` to report ok in
-# between.
+# between. Or set `restartOnChange`.
 
 # The cluster's id. Generate it once with uuidgen, and never change it.
 cluster: ""
@@ -89,3 +89,7 @@ controllers: 2
 # the controller's sidecars, and a PrometheusRule with the alerts. `labels` are those by which your
 # Prometheus selects such objects.
 prometheus: {podMonitor: false, rules: false, labels: {}}
+
+# Whether an upgrade that changes the configuration replaces the pods that read it. As with a new
+# image, ballastd's go one at a time, a minute apart, without waiting for replicas to catch up.
+restartOnChange: false

@@ -24,6 +24,7 @@
 {{- include "ballast.pod" . -}}
 {{- include "ballast.counts" . -}}
 {{- include "ballast.metrics" . -}}
+{{- include "ballast.checksum" . -}}
 {{- end -}}
 
 {{- /* The same for the pod of the storage nodes. */ -}}
@@ -101,5 +102,14 @@
 {{- $_ := set $container "ports" (list (dict "name" $container.name "containerPort" .)) -}}
 {{- end -}}
 {{- end -}}
+{{- end -}}
+{{- end -}}
+
+{{- /* Makes a pod depend on what it reads of the ConfigMap. */ -}}
+{{- define "ballast.checksum" -}}
+{{- if and .root.Values.restartOnChange (has .object.kind (list "DaemonSet" "Deployment")) -}}
+{{- $data := (include (print .root.Template.BasePath "/config.yaml") .root | fromYaml).data -}}
+{{- $sum := eq .object.metadata.name "ballastd" | ternary $data $data.endpoints | toJson | sha256sum -}}
+{{- $_ := mergeOverwrite .object.spec.template.metadata (dict "annotations" (dict "ballast.storage/configuration" $sum)) -}}
 {{- end -}}
 {{- end -}}

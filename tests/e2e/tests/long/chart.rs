@@ -271,3 +271,12 @@ fn monitors_name_ports_that_exist_and_the_rule_has_all_alerts() {
     assert_eq!(rule.matches("\"alert\":").count(), alerts.matches("- alert:").count());
     assert!(rule.contains("{{ $labels.job }}"), "{rule}");
 }
+
+#[test]
+fn a_changed_configuration_can_replace_the_pods_that_read_it() {
+    let [old, new] = ["info", "debug"].map(|level| {
+        made_with("chart-restart", &format!("restartOnChange: true\nlogLevel: {level}"))
+    });
+    let changed = old.keys().filter(|key| old[*key] != new[*key]);
+    assert_eq!(changed.map(|(_, name)| name).collect::<Vec<_>>(), ["ballast", "ballastd"]);
+}
