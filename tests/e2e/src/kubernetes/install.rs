@@ -174,6 +174,12 @@ impl Cluster {
         until_true("storage pods with the new image", INSTALL, || self.is_updated());
     }
 
+    /// What Helm says to an upgrade with `--set` of this, which it must refuse.
+    pub fn refused_upgrade(&self, setting: &str) -> String {
+        let [_apply, _wait, upgrade] = section("Update").all();
+        self.shell_with_values("").run_failing(&format!("{upgrade} --set '{setting}'"))
+    }
+
     /// Uninstalls with Helm, until the namespace is gone.
     ///
     /// # Panics

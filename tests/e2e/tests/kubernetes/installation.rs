@@ -104,6 +104,10 @@ pub fn installed_again(space: &Space) {
     cluster.install_chart();
     cluster.await_installed();
     assert_nvme_is_offered(cluster);
+    for setting in ["cluster=11111111-2222-3333-4444-555555555555", "nodes[0].id=9"] {
+        let said = cluster.refused_upgrade(setting);
+        assert!(said.contains("never changes"), "{said}");
+    }
     cluster.upgrade_chart("settings: {tables: \"[volumes]\\novercommit_percent = 300\"}\n");
     cluster.await_installed();
     assert_eq!(visit("node-b"), "node-a\nnode-b");

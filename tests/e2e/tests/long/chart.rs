@@ -156,6 +156,9 @@ fn wrong_values_are_refused_with_their_reason() {
     let two: Vec<&str> = EXAMPLE.lines().filter(|line| !line.contains("node-c")).collect();
     for (values, reason) in [
         (two.join("\n"), "1, 3 or 5 storage nodes, not 2"),
+        (EXAMPLE.replace("id: 2", "id: 1"), "two have the id 1"),
+        (EXAMPLE.replace("node-b", "node-a"), "two have the name node-a"),
+        (EXAMPLE.replace("10.0.0.2", "10.0.0.1"), "two have the address 10.0.0.1"),
         (format!("{EXAMPLE}\nfilePool: true"), "'filePool' not allowed"),
         (EXAMPLE.replace("cluster: 0f", "cluster: f"), "'/cluster'"),
         (EXAMPLE.replace("pool: ", "disk: "), "'disk' not allowed"),
