@@ -20,6 +20,7 @@ import (
 
 	snapshot "github.com/kubernetes-csi/external-snapshotter/client/v8/apis/volumesnapshot/v1"
 	apps "k8s.io/api/apps/v1"
+	batch "k8s.io/api/batch/v1"
 	core "k8s.io/api/core/v1"
 	policy "k8s.io/api/policy/v1"
 	rbac "k8s.io/api/rbac/v1"
@@ -71,6 +72,7 @@ var types = map[string]func() any{
 	"v1 ResourceQuota":                                 func() any { return new(core.ResourceQuota) },
 	"monitoring.coreos.com/v1 PodMonitor":              func() any { return new(podMonitor) },
 	"monitoring.coreos.com/v1 PrometheusRule":          func() any { return new(prometheusRule) },
+	"batch/v1 Job": func() any { return new(batch.Job) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshot":        func() any { return new(snapshot.VolumeSnapshot) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotClass":   func() any { return new(snapshot.VolumeSnapshotClass) },
 	"snapshot.storage.k8s.io/v1 VolumeSnapshotContent": func() any { return new(snapshot.VolumeSnapshotContent) },

@@ -180,6 +180,16 @@ impl Cluster {
         self.shell_with_values("").run_failing(&format!("{upgrade} --set '{setting}'"))
     }
 
+    /// Tries an uninstallation that must be refused, keeps the release, and returns the reason.
+    pub fn refused_uninstall(&self) -> String {
+        let (guide, mut shell) = (section("Uninstall"), self.shell("default"));
+        shell.run_failing(&guide.inline("helm uninstall"));
+        let reason = shell.run(&guide.inline("kubectl -n ballast-system logs"));
+        shell.run(&guide.inline("helm rollback").replace("REVISION", "1"));
+        shell.run(&guide.inline("kubectl -n ballast-system delete job"));
+        reason
+    }
+
     /// Uninstalls with Helm, until the namespace is gone.
     ///
     /// # Panics

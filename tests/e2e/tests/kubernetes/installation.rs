@@ -104,6 +104,7 @@ pub fn installed_again(space: &Space) {
     cluster.install_chart();
     cluster.await_installed();
     assert_nvme_is_offered(cluster);
+    assert_uninstall_is_refused(space);
     for setting in ["cluster=11111111-2222-3333-4444-555555555555", "nodes[0].id=9"] {
         let said = cluster.refused_upgrade(setting);
         assert!(said.contains("never changes"), "{said}");
@@ -116,6 +117,16 @@ pub fn installed_again(space: &Space) {
     cluster.apply_manifests();
     cluster.await_installed();
     assert_eq!(visit("node-c"), "node-a\nnode-b\nnode-c");
+}
+
+fn assert_uninstall_is_refused(space: &Space) {
+    space.apply(&[pod("writer", "data")]);
+    space.ready("writer");
+    let (reason, volume) = (space.cluster.refused_uninstall(), space.volume_of("data"));
+    assert!(reason.contains("still attached") && reason.contains(&volume), "{reason}");
+    space.shell("writer", "echo served >/data/after && sync /data/after");
+    space.delete("pod/writer");
+    space.detached(&volume);
 }
 
 /// Uses a claim of its own, which would grow as soon as the limit is gone.

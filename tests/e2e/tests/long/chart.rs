@@ -87,6 +87,8 @@ fn assert_same(mut made: Objects, folders: &[&str]) {
         is_ours.then(|| serde_json::from_str(&whole).expect("JSON"))
     });
     let mut manifests = by_name(manifests);
+    let hook = made.remove(&("Job".to_owned(), "ballast-uninstall-check".to_owned()));
+    assert_eq!(hook.expect("it is made")["metadata"]["annotations"]["helm.sh/hook"], "pre-delete");
     let config = ("ConfigMap".to_owned(), "ballast".to_owned());
     let (ours, theirs) = (made.remove(&config), manifests.remove(&config));
     let (ours, theirs) = (ours.expect("it is made"), theirs.expect("it is there"));
