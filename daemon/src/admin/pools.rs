@@ -41,7 +41,8 @@ pub struct Asked {
     pub pool: PoolId,
     shard: ShardId,
     force: bool,
-    least_bytes: u64,
+    /// The least size of the new disk or file.
+    pub least_bytes: u64,
 }
 
 /// Finds the pool that the request names and checks that the cluster can do without it.

@@ -56,6 +56,7 @@ fn faults_of_one_file_leave_the_others_alone() {
             assert!(env.world().now_ms() >= begun + 1_000);
         });
         while !machine.has_exited() {
+            assert!(world.now_ms() < 60_000, "its task has panicked or hangs");
             world.sleep_ms(1).await;
         }
         let (disk, good) = (machine.disk(), Path::new("good"));

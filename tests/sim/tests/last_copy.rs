@@ -414,6 +414,7 @@ fn the_export_of_a_replica_without_entries_is_missing_and_not_zeroes() {
             assert!(parts[0].content.is_none() && parts[0].problem.is_some());
         });
         while !machine.has_exited() {
+            assert!(world.now_ms() < 60_000, "its task has panicked or hangs");
             world.sleep_ms(1).await;
         }
     });

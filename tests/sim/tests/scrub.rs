@@ -335,3 +335,33 @@ async fn a_crash_follows_a_repair(scene: Scene) {
 fn a_repair_outlives_a_crash() {
     play(0, Sizes::default(), None, a_crash_follows_a_repair);
 }
+
+/// The only copy rots, and the host writes anew while the scrub waits for its second read.
+async fn damage_is_overwritten_during_a_scrub(scene: Scene) {
+    let writer = scene.host();
+    writer.attach(N1).await;
+    scene.until("the leader follows its writer", || scene.leader() == Some(N1)).await;
+    writer.must_write(BLOCKS).await;
+    let name = volume_name(0);
+    for at in payload_on(&scene, N1) {
+        assert!(scene.world.disk(N1).rot(Path::new(POOL), at));
+    }
+    let verify = scene.ask(N1, |node| async move { node.admin().verify_volume(&name, 0).await });
+    let overwrite = async {
+        scene.world.sleep_ms(500).await;
+        writer.must_write(BLOCKS).await;
+    };
+    let (told, ()) = futures_util::join!(verify, overwrite);
+    let told = told.expect("all nodes answer");
+    assert!(!told.damaged.is_empty(), "the write came before the scrub: {told:?}");
+    assert!(told.unrepaired.is_empty(), "{told:?}");
+    scene.end().await;
+}
+
+#[test]
+fn damage_that_is_overwritten_during_a_scrub_is_not_called_lost() {
+    for seed in seeds(SEEDS) {
+        let sizes = Sizes { replicas: 1, ..Sizes::default() };
+        play(seed, sizes, None, damage_is_overwritten_during_a_scrub);
+    }
+}

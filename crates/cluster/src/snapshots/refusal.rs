@@ -115,8 +115,8 @@ pub enum SnapshotRefusal {
     RollingBack { volume: String, snapshot: String },
     /// See the message.
     #[error(
-        "snapshot {name:?} is not one of volume {volume:?}, but of {}volume {owner:?}: restore it with \
-         `ballastctl volume create NAME --from-snapshot {name}`",
+        "snapshot {name:?} is not one of volume {volume:?}, but of {} volume {owner:?}: restore it \
+         with `ballastctl volume create NAME --from-snapshot {name}`",
         if *is_deleted { "an earlier, deleted" } else { "another" }
     )]
     OfOtherVolume { name: String, volume: String, owner: String, is_deleted: bool },

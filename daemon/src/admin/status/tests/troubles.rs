@@ -251,3 +251,13 @@ fn writes_that_wait_for_a_pool_that_is_too_small_name_its_node() {
     replica(&mut report, 1).used_bytes = Some(100 * MIB);
     assert_says(&report, &["stop n3, whose pool is too small"], &["in the end): delete"]);
 }
+
+#[test]
+fn the_least_size_of_a_replacement_holds_the_data_of_its_volumes() {
+    let mut report = well(3);
+    report.reports.get_mut(&ShardId(0)).unwrap().remove(&NodeId(3));
+    replica(&mut report, 1).used_bytes = Some(1000 * MIB);
+    let request = api::ReplacePoolRequest { node: "n3".to_owned(), ..Default::default() };
+    let least = to_replace(&report, &request).unwrap().least_bytes / MIB;
+    assert!((1200..2000).contains(&least), "{least} MiB");
+}
