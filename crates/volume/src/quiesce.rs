@@ -23,7 +23,7 @@ use crate::read_gate::GateShut;
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Sleep {
     Awake,
-    /// Asleep since its start. A leader's request to sleep may arrive before its first heartbeat.
+    /// Asleep without a leader. A leader's request to sleep may arrive before its first heartbeat.
     Dormant(Option<Agreement>),
     AsLeader,
     AsFollower(Agreement),
@@ -165,14 +165,14 @@ impl Group {
         self.inner.used.get() > since
     }
 
-    /// Puts a member that has just started to sleep. It has heard from no leader; the one that it
+    /// Puts a member to sleep that has just started, or has lost its leader. The leader that it
     /// may name is from its last vote. A message or a request wakes it as usual. Otherwise only
     /// [`Self::seek_leader`] does, so the caller must see to that.
     pub fn lie_dormant(&self) {
         self.sleep(Sleep::Dormant(self.inner.sleep.get().agreement()));
     }
 
-    /// Whether it has slept since its start.
+    /// Whether it has slept since [`Self::lie_dormant`].
     pub fn is_dormant(&self) -> bool {
         matches!(self.inner.sleep.get(), Sleep::Dormant(_))
     }
@@ -199,13 +199,15 @@ impl Group {
         config.tick(false);
     }
 
-    /// Handles the loss of the link to `node`. A sleeping member whose leader is there wakes, but
-    /// campaigns only after a full timeout without contact (hazard **election-on-wake**). Jitter
-    /// spreads the elections of the node's groups (hazard **election-storm**).
-    pub fn lost_node(&self, node: NodeId) {
-        if !self.is_asleep() || self.is_dormant() || self.leader_node() != Some(node) {
-            return;
-        }
+    /// Whether it sleeps and relies on a leader on `node`.
+    pub fn relies_on(&self, node: NodeId) -> bool {
+        self.is_asleep() && !self.is_dormant() && self.leader_node() == Some(node)
+    }
+
+    /// Wakes a member that has lost the link to its leader. It campaigns only after a full timeout
+    /// without contact (hazard **election-on-wake**). Jitter spreads the elections of the node's
+    /// groups (hazard **election-storm**).
+    pub fn wake_without_leader(&self) {
         let inner = self.inner.clone();
         let (min, max) = (inner.settings.election_min, inner.settings.election_max);
         let spread = match inner.env.is_planted(PlantedBug::WakeTogether) {

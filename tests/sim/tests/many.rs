@@ -35,8 +35,8 @@ fn all_are_led(scene: &Scene, nodes: &[NodeId]) -> bool {
     nodes.iter().map(|&id| count(scene, id, leads)).sum::<usize>() == VOLUMES
 }
 
-/// Makes the volumes, writes to the first, and cuts the power of all nodes.
-async fn many_volumes_lose_power(scene: &Scene) {
+/// Makes the volumes, which node 1 leads, and writes to the first.
+async fn many_volumes(scene: &Scene) {
     scene.world.set_knobs([(Knob::GroupsAwake, AWAKE_MAX as u64)].into());
     let create = scene.ask(N1, async |node| {
         for number in 1..VOLUMES {
@@ -53,6 +53,10 @@ async fn many_volumes_lose_power(scene: &Scene) {
     let awake = |id| count(scene, id, |group| !group.is_asleep());
     let few_are_awake = || [N1, N2, N3].into_iter().all(|id| awake(id) <= AWAKE_MAX);
     scene.until_within(5_000, "idle groups sleep early", few_are_awake).await;
+}
+
+async fn many_volumes_lose_power(scene: &Scene) {
+    many_volumes(scene).await;
     for id in scene.nodes() {
         scene.machine(id).crash(Crash::PowerLoss);
     }
@@ -103,4 +107,47 @@ fn a_majority_that_comes_late_wakes_every_group_and_the_last_node_catches_up() {
         scene.until("it follows everywhere", || count(&scene, N1, Group::is_dormant) == 0).await;
         scene.end().await;
     });
+}
+
+/// Gives nodes 2 and 3 a tenth of the time, as if others kept their cores busy.
+async fn starve(scene: &Scene) -> ! {
+    loop {
+        [N2, N3].into_iter().for_each(|id| scene.machine(id).stop());
+        scene.world.sleep_ms(45).await;
+        [N2, N3].into_iter().for_each(|id| scene.machine(id).resume());
+        scene.world.sleep_ms(5).await;
+    }
+}
+
+/// Without node 1 no group can sleep again, so each one that wakes adds to the load for good.
+#[test]
+fn overloaded_nodes_wake_only_the_groups_that_hosts_ask_for() {
+    for have_restarted in [false, true] {
+        play(0, Sizes::default(), None, async |scene| {
+            many_volumes(&scene).await;
+            scene.machine(N1).crash(Crash::PowerLoss);
+            for id in [N2, N3].into_iter().filter(|_| have_restarted) {
+                scene.machine(id).crash(Crash::Kill);
+                scene.start_node(id);
+            }
+            let served = async {
+                scene.world.sleep_ms(20_000).await;
+                let writer = scene.host();
+                writer.attach(N2).await;
+                writer.must_write(BLOCKS).await;
+            };
+            tokio::select! {
+                biased;
+                () = served => {}
+                _ = starve(&scene) => {}
+            }
+            let awake = count(&scene, N2, |group| !group.is_asleep());
+            assert!(awake <= AWAKE_MAX + 1, "{awake} are awake");
+            [N2, N3].into_iter().for_each(|id| scene.machine(id).resume());
+            scene
+                .until_within(15_000, "all have a leader", || all_are_led(&scene, &[N2, N3]))
+                .await;
+            scene.end().await;
+        });
+    }
 }

@@ -70,10 +70,15 @@ impl Groups {
     }
 
     /// Handles a lost link: the groups that `node` led may now have no leader.
-    pub(crate) fn lost_node(&self, node: NodeId) {
-        for member in self.volume_groups.borrow().values() {
-            member.group().lost_node(node);
+    pub(crate) fn lost_node(self: &Rc<Self>, node: NodeId) {
+        let all = self.volume_groups.borrow();
+        let groups = all.values().map(VolumeGroup::group);
+        let led: Vec<Group> = groups.filter(|group| group.relies_on(node)).cloned().collect();
+        if led.len() <= self.awake_max() {
+            return led.iter().for_each(Group::wake_without_leader);
         }
+        led.iter().for_each(Group::lie_dormant);
+        self.env.spawn(self.clone().wake_in_turn(led));
     }
 }
 

@@ -1,9 +1,10 @@
-//! Wakes the groups of a shard that has started with many, a few at a time.
+//! Wakes the groups of a shard a few at a time, when many need a leader: after its start, or after
+//! the loss of a node.
 //!
-//! Thousands of elections at once would delay each other's messages until all time out (hazard
-//! **election-storm**). So such groups start asleep, and the next one campaigns when an earlier one
-//! has its leader and sleeps again: the pace is what the machines bear. A group that a peer or a
-//! host asks for wakes at once.
+//! Thousands of elections at once would delay each other's messages until all time out, and groups
+//! without a leader never sleep, so the overload would last (hazard **election-storm**). Such
+//! groups lie dormant instead, and the next ones campaign only while the shard keeps up with its
+//! work. A group that a peer or a host asks for wakes at once.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -23,6 +24,14 @@ const POLL: Duration = Duration::from_millis(25);
 /// How many election timeouts a group may keep the next one waiting. Its own timer goes on.
 const PATIENCE_ELECTIONS: u32 = 3;
 
+/// Groups that are woken after one [`POLL`]. Few, because the load that they cause shows only
+/// later.
+const WOKEN_PER_POLL: usize = 4;
+
+/// A shard whose timers are later than this has no time for more groups. A call passes the queue of
+/// tasks about ten times, and must be answered well within an election timeout.
+const LATE_MAX: Duration = Duration::from_millis(10);
+
 impl Groups {
     /// Whether the pool has so many replicas that they start asleep.
     pub(super) fn starts_asleep(&self, replicas: usize) -> bool {
@@ -38,8 +47,15 @@ impl Groups {
         let rounds = async {
             while !dormant.is_empty() {
                 self.env.sleep(ROUND).await;
-                let all = futures_util::stream::iter(&dormant);
-                all.for_each_concurrent(self.awake_max().max(1), |group| self.wake_one(group))
+                let due = dormant.iter().filter(|group| self.may_wake(group)).enumerate();
+                let paced = futures_util::stream::iter(due).then(async |(number, group)| {
+                    if number % WOKEN_PER_POLL == 0 {
+                        self.until_on_time().await;
+                    }
+                    group
+                });
+                paced
+                    .for_each_concurrent(self.awake_max().max(1), |group| self.wake_one(group))
                     .await;
                 dormant.retain(|group| group.is_dormant() && self.runs(group));
             }
@@ -51,6 +67,16 @@ impl Groups {
         }
     }
 
+    async fn until_on_time(&self) {
+        loop {
+            let begun = self.env.now();
+            self.env.sleep(POLL).await;
+            if self.env.now().since(begun) <= POLL + LATE_MAX {
+                return;
+            }
+        }
+    }
+
     fn runs(&self, group: &Group) -> bool {
         let running = self.group(group.replica().group_id());
         running.is_some_and(|it| it.replica().id() == group.replica().id())
@@ -58,9 +84,14 @@ impl Groups {
 
     /// Leaves a group asleep that can't win yet. Awake, it would campaign along with all others as
     /// soon as the missing node is back.
+    fn may_wake(&self, group: &Group) -> bool {
+        let is_linked = |node| self.links.peer(node).is_some();
+        group.is_dormant() && group.has_waited_out_lease() && group.has_majority(is_linked)
+    }
+
     async fn wake_one(&self, group: &Group) {
         let is_linked = |node| self.links.peer(node).is_some();
-        if !(group.is_dormant() && group.has_waited_out_lease() && group.has_majority(is_linked)) {
+        if !self.may_wake(group) {
             return;
         }
         let (begun, term) = (self.env.now(), group.followed_term());
