@@ -73,6 +73,7 @@ run_seeds() {
     local simulate=target/sim/simulate
     build_simulator
     test_stage seeds "$simulate" --first "$first_seed" --hours 0.2 --jobs "$(nproc)"
+    test_stage move-seeds "$simulate" --moves --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
     test_stage nvme-seeds "$simulate" --nvme --first "$first_seed" --hours 0.05 --jobs "$(nproc)"
 }
 

@@ -318,6 +318,8 @@ calls! {
     rollback_volume(RollbackVolumeRequest) -> RollbackVolumeResponse;
     /// Begins to flatten a clone.
     flatten_volume(FlattenVolumeRequest) -> FlattenVolumeResponse;
+    /// Begins or cancels a change of a volume's replicas.
+    change_replicas(ChangeReplicasRequest) -> ChangeReplicasResponse;
     /// Takes a snapshot, or returns the one of that name and volume. It is ready.
     create_snapshot(CreateSnapshotRequest) -> CreateSnapshotResponse;
     /// One snapshot.

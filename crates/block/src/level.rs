@@ -40,6 +40,8 @@ pub enum Feature {
     OfferSizes,
     /// Clones that the CSI driver makes for readers of a file system that needs its journal.
     ReplayCopies,
+    /// Moves of replicas, changes of their number, and clones with more than their source.
+    ReplicaChanges,
 }
 
 impl Feature {
@@ -56,7 +58,8 @@ impl Feature {
             | Feature::WideHoles
             | Feature::DroppedFloor
             | Feature::OfferSizes
-            | Feature::ReplayCopies => Level(6),
+            | Feature::ReplayCopies
+            | Feature::ReplicaChanges => Level(6),
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use ballast_block::ShardId;
 
+use crate::changes::ChangeRefusal;
 use crate::error::Refusal;
 use crate::records::{Node, Pool, PoolState, ReplicaState, VolumePhase};
 use crate::snapshots::SnapshotRefusal;
@@ -15,6 +16,12 @@ impl ClusterState {
     /// majority. There would be no way left to know which writes were acknowledged.
     pub(crate) fn check_can_be_abandoned(&self, pool: &Pool) -> Result<(), Refusal> {
         for volume in self.volumes.values() {
+            if volume.is_switching()
+                && self.members_of(volume.group_id).any(|it| it.pool == pool.id)
+            {
+                let volume = volume.name.clone();
+                return Err(ChangeRefusal::PoolIsSwitching { pool: pool.id, volume }.into());
+            }
             let replicas = || volume.replicas.iter().map(|id| &self.replicas[id]);
             if volume.phase != VolumePhase::Ready
                 || !replicas().any(|replica| replica.pool == pool.id)

@@ -11,6 +11,7 @@ use ballast_block::{
 use prost::Message;
 use thiserror::Error;
 
+use crate::changes::wire::ChangesRecord;
 use crate::command::READER_VERSION;
 use crate::leases::are_sound;
 use crate::records::{Lease, Node, Pool, Replica, ReplicaState, Volume, VolumePhase};
@@ -82,7 +83,7 @@ pub enum StateProblem {
     /// Two replicas of one volume are on one node.
     #[error("two replicas of one volume are on one node")]
     SharedNode,
-    /// A replica is being removed and its volume is not being deleted, or the reverse.
+    /// A replica is being removed that is neither dropped nor of a deleted volume, or the reverse.
     #[error("a replica is in a state that its volume's phase rules out")]
     PhaseMismatch,
     /// A volume's leases are incompatible, or one has an epoch that was never issued.
@@ -215,7 +216,7 @@ impl ClusterState {
         if self.pools.values().any(|pool| pool.shard.0 as usize >= NODE_SHARDS_MAX) {
             return Err(StateProblem::ShardInvalid);
         }
-        let listed: usize = self.volumes.values().map(|volume| volume.replicas.len()).sum();
+        let listed: usize = self.volumes.values().map(|it| it.all_replicas().count()).sum();
         if listed != self.replicas.len() {
             return Err(StateProblem::ReplicaMismatch);
         }
@@ -228,11 +229,14 @@ impl ClusterState {
         if !are_sound(volume) || Epoch::encode(volume.last_epoch) > self.revision {
             return Err(StateProblem::LeaseMismatch);
         }
-        if !volume.replicas.is_sorted_by(|a, b| a < b) {
+        let mut leaving = volume.change().into_iter().flat_map(|change| &change.drop);
+        if !volume.replicas.is_sorted_by(|a, b| a < b)
+            || leaving.any(|id| !volume.replicas.contains(id))
+        {
             return Err(StateProblem::ReplicaMismatch);
         }
-        for id in &volume.replicas {
-            let replica = self.replicas.get(id).ok_or(StateProblem::ReplicaMismatch)?;
+        for id in volume.all_replicas() {
+            let replica = self.replicas.get(&id).ok_or(StateProblem::ReplicaMismatch)?;
             if replica.group_id != volume.group_id {
                 return Err(StateProblem::ReplicaMismatch);
             }
@@ -244,7 +248,8 @@ impl ClusterState {
                 return Err(StateProblem::ShardMismatch);
             }
             let removal = matches!(replica.state, ReplicaState::Removing | ReplicaState::Removed);
-            if removal != (volume.phase == VolumePhase::Deleting) {
+            let is_dropped = volume.changes.dropped.contains(&id);
+            if removal != (is_dropped || volume.phase == VolumePhase::Deleting) {
                 return Err(StateProblem::PhaseMismatch);
             }
             nodes.push(replica.node);
@@ -367,6 +372,7 @@ impl From<&Volume> for VolumeRecord {
             headless: volume.headless,
             ancestry: volume.ancestry.as_ref().map(|ancestry| Box::new(ancestry.into())),
             rewrites: rewrites_record(&volume.rewrites),
+            changes: ChangesRecord::of(&volume.changes),
         };
         record.set_phase(volume.phase.into());
         record
@@ -402,6 +408,7 @@ impl TryFrom<VolumeRecord> for Volume {
             headless: record.headless,
             ancestry: record.ancestry.map(|ancestry| (*ancestry).try_into()).transpose()?,
             rewrites: rewrites(*record.rewrites.unwrap_or_default())?,
+            changes: (*record.changes.unwrap_or_default()).try_into()?,
         })
     }
 }

@@ -8,6 +8,7 @@ use ballast_block::{
 use prost::Message;
 use thiserror::Error;
 
+use crate::changes::ChangeReplicas;
 use crate::records::{LeaseMode, PoolSpace, PoolState};
 use crate::snapshots::{
     CloneVolume, CreateSnapshot, FlattenVolume, RollbackVolume, SnapshotsApplied,
@@ -175,6 +176,8 @@ pub enum Command {
     RollbackVolume(RollbackVolume),
     /// Ask a clone's group to copy what it reads from its base. A no-op for any other volume.
     FlattenVolume(FlattenVolume),
+    /// Take one step of a change of a volume's replicas. Returns the volume.
+    ChangeReplicas(ChangeReplicas),
 }
 
 /// See [`Command::RegisterNode`].
@@ -334,6 +337,7 @@ impl Command {
             Command::CloneVolume(_) => "clone-volume",
             Command::RollbackVolume(_) => "rollback-volume",
             Command::FlattenVolume(_) => "flatten-volume",
+            Command::ChangeReplicas(_) => "change-replicas",
         }
     }
 
@@ -354,6 +358,7 @@ impl Command {
             Command::SnapshotsApplied(it) if it.cuts.iter().any(|cut| cut.at_ms.is_some()) => {
                 Feature::CutTimes.since().reader_version()
             }
+            Command::ChangeReplicas(_) => Feature::ReplicaChanges.since().reader_version(),
             Command::CloneVolume(_) => Feature::Clones.since().reader_version(),
             Command::AcquireSnapshotLease { .. } | Command::ReleaseSnapshotLease { .. } => {
                 Feature::Snapshots.since().reader_version()

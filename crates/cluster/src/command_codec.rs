@@ -79,6 +79,7 @@ impl From<&Command> for CommandKind {
             Command::CloneVolume(it) => CommandKind::CloneVolume(it.into()),
             Command::RollbackVolume(it) => CommandKind::RollbackVolume(it.into()),
             Command::FlattenVolume(it) => CommandKind::FlattenVolume(it.into()),
+            Command::ChangeReplicas(it) => CommandKind::ChangeReplicas(it.into()),
         }
     }
 }
@@ -164,27 +165,20 @@ impl TryFrom<CommandKind> for Command {
                 group_id: GroupId(it.group_id),
                 members: it.members.into_iter().map(ReplicaId).collect(),
             },
-            CommandKind::CreateSnapshot(it) => {
-                Command::CreateSnapshot(it.try_into().map_err(bad_id)?)
-            }
+            CommandKind::CreateSnapshot(it) => Command::CreateSnapshot(it.try_into()?),
             CommandKind::DeleteSnapshot(it) => {
                 Command::DeleteSnapshot { snapshot: snapshot_id(&it.snapshot)?, force: it.force }
             }
-            CommandKind::SnapshotsApplied(it) => {
-                Command::SnapshotsApplied(it.try_into().map_err(bad_id)?)
-            }
+            CommandKind::SnapshotsApplied(it) => Command::SnapshotsApplied(it.try_into()?),
             CommandKind::DoubtSnapshots(it) => {
                 Command::DoubtSnapshots { volume: volume_id(&it.volume)? }
             }
             CommandKind::AcquireSnapshotLease(it) => acquire_reader(it)?,
             CommandKind::ReleaseSnapshotLease(it) => release_reader(it)?,
-            CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into().map_err(bad_id)?),
-            CommandKind::RollbackVolume(it) => {
-                Command::RollbackVolume(it.try_into().map_err(bad_id)?)
-            }
-            CommandKind::FlattenVolume(it) => {
-                Command::FlattenVolume(it.try_into().map_err(bad_id)?)
-            }
+            CommandKind::CloneVolume(it) => Command::CloneVolume(it.try_into()?),
+            CommandKind::RollbackVolume(it) => Command::RollbackVolume(it.try_into()?),
+            CommandKind::FlattenVolume(it) => Command::FlattenVolume(it.try_into()?),
+            CommandKind::ChangeReplicas(it) => Command::ChangeReplicas(it.try_into()?),
         })
     }
 }
@@ -352,7 +346,7 @@ impl TryFrom<wire::AcquireLease> for AcquireLease {
 }
 
 fn id_bytes(bytes: &[u8]) -> Result<[u8; 16], CommandError> {
-    crate::codec::id_bytes(bytes).map_err(bad_id)
+    Ok(crate::codec::id_bytes(bytes)?)
 }
 
 fn volume_id(bytes: &[u8]) -> Result<VolumeId, CommandError> {
@@ -363,7 +357,12 @@ fn snapshot_id(bytes: &[u8]) -> Result<SnapshotId, CommandError> {
     id_bytes(bytes).map(SnapshotId::from_bytes)
 }
 
-/// Only an id can be wrong in the parts that commands share with the state.
-fn bad_id(_: StateProblem) -> CommandError {
-    CommandError::Malformed("an id is not 16 bytes")
+/// Only an id or a number can be wrong in the parts that commands share with the state.
+impl From<StateProblem> for CommandError {
+    fn from(problem: StateProblem) -> Self {
+        CommandError::Malformed(match problem {
+            StateProblem::UnknownNumber => "a step or a cause is unknown",
+            _ => "an id is not 16 bytes",
+        })
+    }
 }

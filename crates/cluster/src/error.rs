@@ -11,6 +11,7 @@ use ballast_block::show::UNITS;
 use ballast_block::{BLOCK_SIZE, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, VolumeId};
 use thiserror::Error;
 
+use crate::changes::ChangeRefusal;
 use crate::limits::{
     LABEL_BYTES_MAX, LEASE_REASON_BYTES_MAX, LEASES_PER_VOLUME_MAX, NODE_LABELS_MAX,
     NODE_NAME_BYTES_MAX, NODE_POOLS_MAX,
@@ -278,6 +279,9 @@ pub enum Refusal {
     /// See [`SnapshotRefusal`].
     #[error(transparent)]
     Snapshot(#[from] SnapshotRefusal),
+    /// See [`ChangeRefusal`].
+    #[error(transparent)]
+    Change(#[from] ChangeRefusal),
     /// A refusal that came from the node that leads the cluster group, as it was worded there.
     #[error("{message}")]
     Forwarded { code: RefusalCode, message: String },
@@ -336,6 +340,7 @@ impl Refusal {
             | Refusal::TooManyPools { .. } => Code::ResourceExhausted,
             Refusal::LeasesMovedOn { .. } => Code::Aborted,
             Refusal::Snapshot(refusal) => refusal.code(),
+            Refusal::Change(refusal) => refusal.code(),
             Refusal::Forwarded { code, .. } => *code,
         }
     }

@@ -49,7 +49,7 @@ impl ClusterState {
         if force {
             check_reason(&volume.name, &reason)?;
         }
-        match volume.phase {
+        match volume.phase_for_users() {
             VolumePhase::Creating => return Err(Refusal::VolumeNotReady { name: name() }),
             VolumePhase::Deleting => return Err(Refusal::VolumeBeingDeleted { name: name() }),
             VolumePhase::Ready => {}

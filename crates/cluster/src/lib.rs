@@ -12,6 +12,7 @@
 
 mod abandon;
 mod boots;
+pub mod changes;
 mod codec;
 mod command;
 mod command_codec;

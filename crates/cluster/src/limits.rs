@@ -14,6 +14,14 @@ pub const SNAPSHOT_POOL_PERCENT_MAX: u64 = 85;
 /// covers the error of a pool's report, so that one that is accepted does not wait for space.
 pub const REWRITE_POOL_PERCENT_MAX: u64 = 98;
 
+/// Use of a pool, in percent of its capacity, that a replica may lead to which moves there. A move
+/// must not keep the pool's other volumes from taking snapshots.
+pub const MOVE_POOL_PERCENT_MAX: u64 = SNAPSHOT_POOL_PERCENT_MAX;
+
+/// Clones of one source that follow it at a time: enough to hide the pauses between the steps of
+/// small ones, and few enough to leave the new pool to its hosts.
+pub const CLONES_MOVING_MAX: usize = 4;
+
 /// Nodes of a cluster group that bootstraps statically.
 pub const CLUSTER_NODES_MAX: usize = 5;
 

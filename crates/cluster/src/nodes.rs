@@ -2,6 +2,7 @@
 
 use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
 
+use crate::changes::apply::{note_lost_pool, note_successor};
 use crate::command::RegisterNode;
 use crate::error::Refusal;
 use crate::limits::CLUSTER_NODES_MAX;
@@ -127,28 +128,22 @@ impl ClusterState {
     /// Replaces `old`, which has lost data, by a replica with a new id, provided that the volume
     /// has a majority without it and, if it is a clone, its base on `pool`. Returns whether it did.
     fn give_new_id(&mut self, old: &Replica, pool: PoolId) -> bool {
-        let Some(volume) = self.volume_groups.get(&old.group_id) else { return false };
-        if !self.has_base_on(&self.volumes[volume], pool) {
+        let Some(volume) = self.volume_of_group(old.group_id) else { return false };
+        // An approval names the voters. And the change of a lost replica that joins is cancelled.
+        let is_given_up = old.state == ReplicaState::Lost && volume.joining().contains(&old.id);
+        if volume.is_switching() || is_given_up || !self.has_base_on(volume, pool) {
             return false;
         }
-        let volume = self.volumes.get_mut(volume).expect("groups and volumes agree");
-        let replicas = &self.replicas;
-        let kept = |id: &&ReplicaId| **id != old.id && replicas[id].state == ReplicaState::Ready;
-        let kept = volume.replicas.iter().filter(kept).count();
+        let others = self.replicas_of(old.group_id).filter(|it| it.id != old.id);
+        let kept = others.filter(|it| it.state == ReplicaState::Ready).count();
         // Not while the volume is being created: each replica writes the initial membership to its
         // own log, and all must agree on it (`crates/node/src/groups/forming.rs`).
         if volume.phase != VolumePhase::Ready || kept * 2 <= volume.replicas.len() {
             return false;
         }
-        let id = ReplicaId(self.next_replica);
-        self.next_replica += 1;
-        let Replica { group_id, node, .. } = *old;
-        let state = ReplicaState::Creating;
+        let (volume, id) = (volume.id, self.add_replica(old.group_id, pool));
         self.replicas.remove(&old.id);
-        self.replicas.insert(id, Replica { id, group_id, node, pool, state });
-        volume.replicas.retain(|&replica| replica != old.id);
-        // The new id is the highest, so the list stays sorted.
-        volume.replicas.push(id);
+        note_successor(self.volumes.get_mut(&volume).expect("it was found"), old, id);
         true
     }
 
@@ -202,6 +197,7 @@ impl ClusterState {
         for group_id in removed {
             self.drop_if_removed(group_id);
         }
+        note_lost_pool(self);
         true
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use ballast_block::limits::POOL_REPLICAS_MAX;
 use ballast_block::{NodeId, PoolId, ShardId};
 
+use crate::changes::offers_base;
 use crate::command::CreateVolume;
 use crate::error::Refusal;
 use crate::records::{Pool, PoolState, ReplicaState, Volume};
@@ -65,11 +66,16 @@ pub fn choose(
 /// all its replicas, or no other node has a suitable pool. For a clone, only the pools of its base
 /// are suitable.
 pub fn choose_further(state: &ClusterState, volume: &Volume) -> Option<(NodeId, PoolId)> {
-    if count(volume.replicas.len()) >= volume.replica_count {
+    // An open change may bring what the volume lacks.
+    let is_complete = volume.changes.widening
+        || volume
+            .change()
+            .is_some_and(|it| count(volume.replicas_after().len()) >= it.replica_count);
+    if is_complete || count(volume.replicas.len()) >= volume.replica_count {
         return None;
     }
-    let has_one = |node: &NodeId| state.replicas_of(volume.group_id).any(|it| it.node == *node);
-    let nodes = candidates(state, |pool| state.has_base_on(volume, pool)).remove(&volume.shard)?;
+    let has_one = |node: &NodeId| state.all_replicas_of(volume.group_id).any(|it| it.node == *node);
+    let nodes = candidates(state, |pool| offers_base(state, volume, pool)).remove(&volume.shard)?;
     let free = nodes.into_iter().filter(|(node, _)| !has_one(node));
     let (.., node, pool) = free.filter_map(|(_, best)| best).min()?;
     Some((node, pool))
@@ -124,7 +130,7 @@ fn shortage(shards: &BTreeMap<ShardId, Candidates>, name: &str, wanted: u32) -> 
     Refusal::NoSpaceOnOneShard { name, wanted, usable: spacious_each }
 }
 
-fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
+pub fn rank(pool: &Pool, replicas: usize) -> Option<Rank> {
     let free = pool.space.free_bytes();
     let usable = free > 0 && replicas < POOL_REPLICAS_MAX;
     usable.then(|| (Reverse(free_step(free)), replicas, pool.node, pool.id))

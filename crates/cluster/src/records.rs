@@ -7,6 +7,7 @@ use ballast_block::{
     Epoch, GroupId, NodeId, PoolId, ReplicaId, Sequence, ShardId, SnapshotId, VolumeId,
 };
 
+use crate::changes::Changes;
 use crate::snapshots::{Ancestry, Base, Rewrites, Snapshot, SnapshotPhase, Snapshots, Start};
 
 /// A storage node.
@@ -120,7 +121,7 @@ pub struct Volume {
     pub shard: ShardId,
     /// How many replicas it is to have.
     pub replica_count: u32,
-    /// Its replicas, lost ones included, in rising order.
+    /// The replicas that count, lost ones included, in rising order. `changes` has the others.
     pub replicas: Vec<ReplicaId>,
     /// When its creation was asked for, milliseconds since 1970 by the proposer's wall clock.
     pub created_at_ms: u64,
@@ -130,8 +131,8 @@ pub struct Volume {
     pub leases: Vec<Lease>,
     /// The epoch of its last lease, if it ever had one. Only grows.
     pub last_epoch: Option<Epoch>,
-    /// Raised by every change of `leases`, to tell which of two copies is newer, and by every
-    /// release that names the current revision.
+    /// Raised by every change of `leases`, to tell which of two copies is newer, by every
+    /// release that names the current revision, and by every approval of a switch of replicas.
     pub lease_revision: u64,
     /// Its snapshots.
     pub snapshots: Snapshots,
@@ -147,12 +148,20 @@ pub struct Volume {
     pub ancestry: Option<Ancestry>,
     /// Its rollbacks, and whether it is flattened.
     pub rewrites: Rewrites,
+    /// The changes of its replicas.
+    pub changes: Changes,
 }
 
 impl Volume {
     /// Whether it exists for its users: it is neither headless nor being deleted.
     pub fn is_live(&self) -> bool {
         !self.headless && self.phase != VolumePhase::Deleting
+    }
+
+    /// Its phase as users see it: a clone is not ready before it has all the replicas that were
+    /// asked for.
+    pub fn phase_for_users(&self) -> VolumePhase {
+        if self.changes.widening { VolumePhase::Creating } else { self.phase }
     }
 
     /// Whether hosts have it, and none of them may write.

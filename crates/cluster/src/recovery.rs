@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use ballast_block::{Feature, GroupId, PoolId, ReplicaId, VolumeId};
 
 use crate::placement;
-use crate::records::{Lease, PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::records::{Lease, PoolState, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome};
 
 /// How many ids, epochs and revisions a recovery skips, because the lost tail of the log may have
@@ -89,6 +89,7 @@ impl ClusterState {
     pub fn lacks_replicas(&self, group_id: GroupId, members: &BTreeSet<ReplicaId>) -> bool {
         let Some(volume) = self.volume_of_group(group_id) else { return false };
         volume.phase == VolumePhase::Ready
+            && !volume.is_switching()
             && self.level.has(Feature::RaisedLevel)
             && (self.gone(volume, members).next().is_some()
                 || placement::choose_further(self, volume).is_some())
@@ -111,7 +112,10 @@ impl ClusterState {
         members: &'a BTreeSet<ReplicaId>,
     ) -> impl Iterator<Item = ReplicaId> + 'a {
         let lost = |id: &ReplicaId| self.replicas[id].state == ReplicaState::Lost;
-        volume.replicas.iter().copied().filter(move |id| lost(id) && !members.contains(id))
+        // The open change takes care of those that it drops.
+        let stays = |id: &ReplicaId| volume.change().is_none_or(|it| !it.drop.contains(id));
+        let all = volume.replicas.iter().copied();
+        all.filter(move |id| lost(id) && stays(id) && !members.contains(id))
     }
 
     /// Deletes the lost replicas that have left a volume's group, and places the missing ones.
@@ -123,7 +127,7 @@ impl ClusterState {
         let Some(volume) = self.volume_of_group(group_id) else { return Outcome::done(false) };
         let id = volume.id;
         let has_any = volume.replicas.iter().any(|replica| members.contains(replica));
-        if volume.phase != VolumePhase::Ready || !has_any {
+        if volume.phase != VolumePhase::Ready || volume.is_switching() || !has_any {
             return Outcome::done(false);
         }
         let gone: BTreeSet<ReplicaId> = self.gone(volume, members).collect();
@@ -133,11 +137,8 @@ impl ClusterState {
         }
         let volume = self.volumes.get_mut(&id).expect("it was found");
         volume.replicas.retain(|replica| !gone.contains(replica));
-        while let Some((node, pool)) = placement::choose_further(self, &self.volumes[&id]) {
-            let replica = ReplicaId(self.next_replica);
-            self.next_replica += 1;
-            let state = ReplicaState::Creating;
-            self.replicas.insert(replica, Replica { id: replica, group_id, node, pool, state });
+        while let Some((_, pool)) = placement::choose_further(self, &self.volumes[&id]) {
+            let replica = self.add_replica(group_id, pool);
             self.volumes.get_mut(&id).expect("it was found").replicas.push(replica);
             changed = true;
         }

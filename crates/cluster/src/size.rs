@@ -1,5 +1,6 @@
 //! Whether the encoded state has reached a length, without encoding it.
 
+use crate::changes::Changes;
 use crate::records::{Node, Volume};
 use crate::snapshots::Rewrites;
 use crate::state::ClusterState;
@@ -14,6 +15,7 @@ const VOLUME_BYTES: usize = 144;
 const LEASE_BYTES: usize = 48;
 const ANCESTRY_BYTES: usize = 256;
 const REWRITES_BYTES: usize = 256;
+const CHANGES_BYTES: usize = 128;
 /// With its id in the volume's list.
 const REPLICA_BYTES: usize = 64;
 
@@ -44,5 +46,7 @@ fn volume_bytes(volume: &Volume) -> usize {
     let ancestry = volume.ancestry.as_ref().map_or(0, |_| ANCESTRY_BYTES);
     let snapshots = volume.snapshots.encoded_bytes();
     let rewrites = if volume.rewrites == Rewrites::default() { 0 } else { REWRITES_BYTES };
-    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + ancestry + snapshots + rewrites
+    let changes = if volume.changes == Changes::default() { 0 } else { CHANGES_BYTES };
+    let parts = ancestry + snapshots + rewrites + changes;
+    VOLUME_BYTES + volume.name.len() + leases.sum::<usize>() + parts
 }

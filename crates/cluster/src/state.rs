@@ -6,6 +6,7 @@ use ballast_block::{
     ClusterId, GroupId, Level, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId,
 };
 
+use crate::changes;
 use crate::command::{Command, PoolStart};
 use crate::error::Refusal;
 use crate::leases::are_sound;
@@ -156,6 +157,7 @@ impl ClusterState {
             Command::CloneVolume(it) => self.clone_volume(it),
             Command::RollbackVolume(it) => rewrites::roll_back(self, &it),
             Command::FlattenVolume(it) => rewrites::flatten(self, &it),
+            Command::ChangeReplicas(it) => changes::apply::apply(self, it),
         };
         match outcome {
             Ok(Outcome { reply, changed }) => {
@@ -280,11 +282,23 @@ impl ClusterState {
         self.replicas.get(&replica)
     }
 
-    /// The replicas of a volume group, by id; empty if there is no such group.
+    /// The replicas of a volume group that count, by id; empty if there is no such group.
     pub fn replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
         let volume = self.volume_of_group(group_id);
         let ids = volume.map(|volume| volume.replicas.as_slice()).unwrap_or_default();
         ids.iter().map(|id| &self.replicas[id])
+    }
+
+    /// The replicas that count, and then those that join. Any of them may have data, or lead.
+    pub fn members_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
+        let joining = self.volume_of_group(group_id).map(Volume::joining).unwrap_or_default();
+        self.replicas_of(group_id).chain(joining.iter().map(|id| &self.replicas[id]))
+    }
+
+    /// Like [`Self::members_of`], and then the dropped replicas that their pools still hold.
+    pub fn all_replicas_of(&self, group_id: GroupId) -> impl Iterator<Item = &Replica> {
+        let ids = self.volume_of_group(group_id).into_iter().flat_map(Volume::all_replicas);
+        ids.map(|id| &self.replicas[&id])
     }
 
     /// The replicas on a node, by id. The node reconciles its pools with this list.

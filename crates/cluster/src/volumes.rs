@@ -2,6 +2,7 @@
 
 use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId, SnapshotId, VolumeId};
 
+use crate::changes::{self, Changes};
 use crate::command::CreateVolume;
 use crate::error::{Leased, Refusal};
 use crate::placement;
@@ -39,16 +40,7 @@ impl ClusterState {
     ) -> Volume {
         let group_id = GroupId(self.next_group);
         self.next_group += 1;
-        let mut replicas = Vec::with_capacity(places.len());
-        for (node, pool) in places {
-            let id = ReplicaId(self.next_replica);
-            self.next_replica += 1;
-            // Only a clone is ever placed on a lost pool.
-            let is_lost = self.pools[&pool].state == PoolState::Lost;
-            let state = if is_lost { ReplicaState::Lost } else { ReplicaState::Creating };
-            self.replicas.insert(id, Replica { id, group_id, node, pool, state });
-            replicas.push(id);
-        }
+        let replicas = places.iter().map(|&(_, pool)| self.add_replica(group_id, pool)).collect();
         let volume = Volume {
             id: command.volume,
             name: command.name,
@@ -69,11 +61,23 @@ impl ClusterState {
             headless: false,
             ancestry,
             rewrites: Rewrites::default(),
+            changes: Changes::default(),
         };
         self.names.insert(volume.name.clone(), volume.id);
         self.volume_groups.insert(group_id, volume.id);
         self.volumes.insert(volume.id, volume.clone());
         volume
+    }
+
+    /// Makes the record of a new replica. The caller lists it in its volume.
+    pub(crate) fn add_replica(&mut self, group_id: GroupId, pool: PoolId) -> ReplicaId {
+        let (id, node) = (ReplicaId(self.next_replica), self.pools[&pool].node);
+        self.next_replica += 1;
+        // Only a clone is ever placed on a lost pool.
+        let is_lost = self.pools[&pool].state == PoolState::Lost;
+        let state = if is_lost { ReplicaState::Lost } else { ReplicaState::Creating };
+        self.replicas.insert(id, Replica { id, group_id, node, pool, state });
+        id
     }
 
     pub(crate) fn replica_ready(&mut self, id: ReplicaId) -> Result<Outcome, Refusal> {
@@ -95,10 +99,15 @@ impl ClusterState {
     /// happened to the replicas since.
     pub(crate) fn group_formed(&mut self, group_id: GroupId) -> Result<Outcome, Refusal> {
         let id = *self.volume_groups.get(&group_id).ok_or(Refusal::UnknownGroup { group_id })?;
+        let base = self.volumes[&id].held().and_then(|held| self.snapshot(held));
+        let base_bytes = base.map(|(_, base)| base.data_bytes);
         let volume = self.volumes.get_mut(&id).expect("groups and volumes agree");
         let changed = volume.phase == VolumePhase::Creating && !volume.awaits_cut();
         if changed {
             volume.phase = VolumePhase::Ready;
+            if let Some(bytes) = base_bytes.filter(|_| volume.changes.widening) {
+                volume.ask_to_flatten(false, bytes);
+            }
         }
         Ok(Outcome::done(changed))
     }
@@ -177,6 +186,7 @@ impl ClusterState {
         }
         volume.phase = VolumePhase::Deleting;
         volume.rewrites.abandon();
+        changes::apply::note_deleted(volume);
         for replica in &volume.replicas {
             let replica = self.replicas.get_mut(replica).expect("volumes and replicas agree");
             replica.state = match replica.state {
@@ -218,9 +228,10 @@ impl ClusterState {
         }
     }
 
-    /// Drops the record of a deleted volume once all its pools have confirmed. Below
-    /// [`Feature::OwnWrites`], a clone holds its base until then.
+    /// Drops the record of a dropped replica once its pool has confirmed, and that of a deleted
+    /// volume once all have. Below [`Feature::OwnWrites`], a clone holds its base until then.
     pub(crate) fn drop_if_removed(&mut self, group_id: GroupId) {
+        changes::apply::delete_removed(self, group_id);
         let removed = |replica: &Replica| replica.state == ReplicaState::Removed;
         let Some(volume) = self.volume_of_group(group_id) else { return };
         if volume.phase != VolumePhase::Deleting || !self.replicas_of(group_id).all(removed) {

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 
 use prost::{Enumeration, Message, Oneof};
 
+use crate::changes::wire::{ChangeCommand, ChangesRecord};
 use crate::records;
 use crate::snapshots::wire as snapshots;
 
@@ -15,7 +16,7 @@ pub struct CommandRecord {
     pub min_reader: u32,
     #[prost(
         oneof = "CommandKind",
-        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40"
+        tags = "16, 17, 18, 19, 20, 21, 22, 23, 24, 25, 26, 27, 28, 29, 30, 31, 32, 33, 34, 35, 36, 37, 38, 39, 40, 41"
     )]
     pub kind: Option<CommandKind>,
 }
@@ -72,6 +73,8 @@ pub enum CommandKind {
     RollbackVolume(snapshots::RollbackVolume),
     #[prost(message, tag = "40")]
     FlattenVolume(snapshots::FlattenVolume),
+    #[prost(message, tag = "41")]
+    ChangeReplicas(ChangeCommand),
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -375,6 +378,8 @@ pub struct VolumeRecord {
     pub ancestry: Option<Box<snapshots::AncestryRecord>>,
     #[prost(message, optional, boxed, tag = "19")]
     pub rewrites: Option<Box<snapshots::RewritesRecord>>,
+    #[prost(message, optional, boxed, tag = "20")]
+    pub changes: Option<Box<ChangesRecord>>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -527,6 +532,10 @@ numbers!(SnapshotPhaseNumber for crate::snapshots::SnapshotPhase {
 numbers!(RollbackPhaseNumber for crate::snapshots::RollbackPhase {
     Running = 1, Done = 2, Abandoned = 3,
 });
+numbers!(StageNumber for crate::changes::Stage {
+    Filling = 1, MovingClones = 2, Switching = 3, Cancelled = 4,
+});
+numbers!(CauseNumber for crate::changes::Cause { Asked = 1, PoolLost = 2, NoSpace = 3 });
 numbers!(ListingNumber for crate::snapshots::Listing { Listed = 1, Hidden = 2, Deleted = 3 });
 
 impl From<records::PoolSpace> for SpaceRecord {

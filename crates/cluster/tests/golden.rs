@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::changes;
 use crate::common::snapshots::{
     all_taken, asked, clone_of, cut, delete, delete_volume, end_rewrite, flatten, read,
     ready_clone, ready_snapshot, rollback, snapshot_of, volume, with_rewrites, with_volume,
@@ -13,6 +14,7 @@ use crate::common::{
 };
 use ballast_block::checksum::crc32;
 use ballast_block::{Epoch, GroupId, Level, NodeId, ReplicaId, Sequence, SnapshotId};
+use ballast_cluster::changes::Step;
 use ballast_cluster::{
     AcquireLease, CloneVolume, ClusterState, Command, CommandError, CreateSnapshot, CutReport,
     LeaseMode, NodeBooted, PoolStart, PoolState, READER_VERSION, Refusal, RefusalCode, Reply,
@@ -38,6 +40,7 @@ const STATE: &str = include_str!("golden/state-v1.txt");
 const STATE_3: &str = include_str!("golden/state-v3.txt");
 const STATE_4: &str = include_str!("golden/state-v4.txt");
 const STATE_6: &str = include_str!("golden/state-v6.txt");
+const CHANGES_11: &str = include_str!("golden/changes-v11.txt");
 const STATE_7: &str = include_str!("golden/state-v7.txt");
 const STATE_10: &str = include_str!("golden/state-v10.txt");
 const STATE_11: &str = include_str!("golden/state-v11.txt");
@@ -320,6 +323,29 @@ fn state_v11() {
     let golden: String = STATE_11.lines().collect();
     assert_eq!(golden, hex(&state.encode()));
     assert_eq!(ClusterState::decode(&unhex(&golden)), Ok(state));
+}
+
+#[test]
+fn changes_v11() {
+    let mut state = with_rewrites(5);
+    changes::begin(&mut state, 1, changes::to(3, 4));
+    changes::switch(&mut state, 1);
+    let begin = Step::Begin { add: vec![pool_id(5)], drop: vec![ReplicaId(1000)], bytes: 7 };
+    let mut commands = vec![state.find_volume("data").unwrap().change_command(begin)];
+    let steps: [fn(&ClusterState) -> Command; 3] = [
+        |it| changes::approval(it, 1, 2),
+        |it| changes::members(it, 1, 3, false),
+        |it| changes::cancel(it, 1),
+    ];
+    state.apply(commands[0].clone());
+    for step in steps {
+        commands.push(step(&state));
+        changes::take(&mut state, step);
+    }
+    let (of_commands, of_state) = CHANGES_11.trim().split_once("\n\n").unwrap();
+    compare_commands(of_commands, commands);
+    assert_eq!(of_state, hex(&state.encode()));
+    assert_eq!(ClusterState::decode(&unhex(of_state)), Ok(state));
 }
 
 #[test]

@@ -2,6 +2,7 @@
 //!
 //! They form one binary, because each further one would build and link the tested code again.
 
+mod changes;
 mod clones;
 mod common;
 mod golden;

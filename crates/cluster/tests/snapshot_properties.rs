@@ -1,9 +1,10 @@
-//! Random histories of snapshots and clones, against a model of the volumes' groups whose reports
-//! arrive late, twice or never.
+//! Random histories of snapshots, clones and their moves, against a model of the volumes' groups
+//! whose reports arrive late, twice or never.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use ballast_block::{Level, Sequence, SnapshotId, VolumeId};
+use ballast_block::{Level, NodeId, Sequence, SnapshotId, VolumeId};
+use ballast_cluster::changes::{self, Stage, Wish, plan, plan_for_clone};
 use ballast_cluster::{
     CloneVolume, ClusterState, Command, CutReport, NodeBooted, PoolState, ReplicaState, Reply,
     RewritesApplied, RollbackVolume, SnapshotPhase, SnapshotsApplied, Source, Volume, VolumePhase,
@@ -11,6 +12,7 @@ use ballast_cluster::{
 use proptest::prelude::*;
 use proptest::sample::Index;
 
+use crate::changes::{all_well, approval, cancel, members};
 use crate::common::snapshots::{
     clone_of, cut, delete, flatten, read, rise, rollback, snapshot_of, with_volume,
 };
@@ -41,6 +43,12 @@ enum Step {
     Flatten,
     EndRewrite,
     Rise,
+    /// These too: an administrator asks for other replicas, or cancels that.
+    Wish,
+    Cancel,
+    /// A leader takes the next step of its change, or gives its approval back.
+    Advance,
+    GiveBack,
 }
 
 fn step() -> impl Strategy<Value = Step> {
@@ -66,6 +74,10 @@ fn step() -> impl Strategy<Value = Step> {
         (Flatten, 4),
         (EndRewrite, 5),
         (Rise, 2),
+        (Wish, 6),
+        (Cancel, 1),
+        (Advance, 12),
+        (GiveBack, 1),
     ];
     let steps = weights.into_iter().flat_map(|(step, weight)| std::iter::repeat_n(step, weight));
     prop::sample::select(steps.collect::<Vec<_>>())
@@ -119,6 +131,7 @@ impl World {
             }
         }
         for volume in self.state.volumes().filter(|it| it.phase == VolumePhase::Ready) {
+            assert!(volume.replicas.len() <= volume.replica_count as usize, "{volume:?}");
             let mut cuts = self.groups.get(&volume.id).into_iter().flat_map(|it| it.cuts.keys());
             assert!(cuts.all(|id| volume.snapshots.get(*id).is_some()), "nobody would delete it");
             let Some(group) = self.groups.get(&volume.id) else { continue };
@@ -169,7 +182,7 @@ impl World {
     }
 
     fn reconcile(&mut self, volume: &Volume) {
-        let replicas: Vec<_> = self.state.replicas_of(volume.group_id).copied().collect();
+        let replicas: Vec<_> = self.state.all_replicas_of(volume.group_id).copied().collect();
         for ballast_cluster::Replica { id: replica, state, .. } in replicas {
             match state {
                 ReplicaState::Creating if !volume.awaits_cut() => {
@@ -204,7 +217,7 @@ impl World {
     fn command(&self, step: Step, volume: &Volume, pick: Index) -> Option<Command> {
         let snapshots: Vec<SnapshotId> = self.state.snapshots().map(|(_, it)| it.id).collect();
         let snapshot = (!snapshots.is_empty()).then(|| *pick.get(&snapshots));
-        let replicas = self.number.is_multiple_of(4).then_some(1);
+        let replicas = [Some(1), None, None, None, Some(3), None][usize::from(self.number % 6)];
         let clone = |source| CloneVolume { replicas, ..clone_of(source, self.number) };
         Some(match step {
             Step::Snapshot => snapshot_of(volume.id, &format!("s-{}", self.number % 8)),
@@ -220,6 +233,14 @@ impl World {
                 Command::RollbackVolume(RollbackVolume { volume: owner.id, ..plain })
             }
             Step::Flatten => flatten(volume.id.as_bytes()[0]),
+            Step::Wish if self.state.level() >= Level(6) => {
+                let from = NodeId(u32::from(self.number % 5) + 1);
+                let counts = [1, 3, 5].map(Wish::Count);
+                let wish = counts.get(usize::from(self.number % 7)).copied();
+                let wish = wish.unwrap_or(Wish::Move { from, to: None });
+                plan(&self.state, volume, wish, &all_well()).ok()??
+            }
+            Step::Cancel | Step::Advance | Step::GiveBack => self.step_of_change(step, pick)?,
             Step::Read => read(snapshot?, "h"),
             Step::DeleteSnapshot => delete(snapshot?),
             Step::DeleteVolume => Command::DeleteVolume { volume: volume.id },
@@ -233,6 +254,26 @@ impl World {
                 Command::ReplicasLeft { group_id: volume.group_id, members }
             }
             _ => return None,
+        })
+    }
+
+    fn step_of_change(&self, step: Step, pick: Index) -> Option<Command> {
+        let state = &self.state;
+        let open: Vec<&Volume> = state.volumes().filter(|it| it.change().is_some()).collect();
+        let volume = *(!open.is_empty()).then(|| pick.get(&open))?;
+        let id = volume.id.as_bytes()[0];
+        Some(match (step, volume.change()?.stage) {
+            (Step::Cancel, _) => cancel(state, id),
+            (Step::GiveBack, _) => members(state, id, 1, false),
+            (_, Stage::Filling) => approval(state, id, 1),
+            (_, Stage::MovingClones) => {
+                plan_for_clone(state, volume).unwrap_or(approval(state, id, 1))
+            }
+            (_, Stage::Switching) => members(state, id, 1, true),
+            (_, Stage::Cancelled) => {
+                let (voters, learners) = (volume.replicas.iter().copied().collect(), [].into());
+                volume.change_command(changes::Step::Report { term: 1, index: 7, voters, learners })
+            }
         })
     }
 
@@ -298,7 +339,7 @@ proptest! {
 
     #[test]
     fn bases_stay_while_needed_and_nothing_stays_after(
-        steps in prop::collection::vec((step(), any::<Index>()), 1..120),
+        steps in prop::collection::vec((step(), any::<Index>()), 1..200),
         nodes in prop::sample::select(vec![3, 5]),
     ) {
         let (groups, reports, ever_cut) = Default::default();

@@ -67,6 +67,17 @@ pub enum PlantedBug {
     CopyOverHost,
     /// Snapshots from before a flatten no longer read the base.
     OlderSnapshotsFlattened,
+    /// A leader switches to new replicas without the cluster group's approval.
+    SwitchUnapproved,
+    /// A leader switches to new replicas that have not caught up.
+    SwitchBeforeFilled,
+    /// A leader chooses members by a copy of the cluster's state from before the last switch
+    /// (hazard **stale-switch**).
+    MembersByOldState,
+    /// A replica that leaves is freed as soon as the switch is approved (hazard **early-free**).
+    DropBeforeReport,
+    /// A node whose replica has moved away refuses NVMe paths, also a host's last one.
+    PathNeedsReplica,
     /// A fenced NVMe path attaches again, and runs its writes under the new generation.
     PathReopened,
     /// A slow NVMe command is answered with a path error, and goes on.

@@ -385,6 +385,7 @@ fn reply_of(error: &OpenExportError) -> u32 {
         | OpenExportError::SnapshotNotReady(_)
         | OpenExportError::SnapshotNotLeased(_)
         | OpenExportError::RollingBack
+        | OpenExportError::BeingCopied
         | OpenExportError::NoQuorum { .. }
         | OpenExportError::NotServedHere { .. }
         | OpenExportError::TooManyConnections { .. } => option_reply::ERR_POLICY,

@@ -121,7 +121,11 @@ impl Group {
 
     /// Waits briefly for the set of caught-up members to satisfy `enough`, and returns whether it
     /// did. Only answers to requests sent at `since` or later count.
-    async fn hears(&self, since: Instant, enough: impl Fn(&BTreeSet<ReplicaId>) -> bool) -> bool {
+    pub async fn hears(
+        &self,
+        since: Instant,
+        enough: impl Fn(&BTreeSet<ReplicaId>) -> bool,
+    ) -> bool {
         let asked = self.env().now();
         self.inner.used.set(asked);
         self.wake();

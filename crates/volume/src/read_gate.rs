@@ -145,6 +145,10 @@ impl ReadGate {
         }
         let now = self.env.now();
         let configs = metrics.membership_config.membership().get_joint_config();
+        // A replica that was elected to commit its own removal hands over without telling the gate.
+        if !configs.iter().any(|voters| voters.contains(&metrics.id)) {
+            return GateState::NotLeader(None);
+        }
         let followed = self.acks.quorum(self.replica.id(), term, configs, now);
         let applied_term = self.replica.applied().map(|id| term_of(&id));
         Leading { term, shut_in: self.shut_in.get(), applied_term, followed }.gate(now, self.lease)

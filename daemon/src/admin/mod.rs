@@ -9,6 +9,7 @@ mod change;
 mod errors;
 mod leases;
 mod pools;
+mod replicas;
 mod service;
 mod snapshots;
 mod status;

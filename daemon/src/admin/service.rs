@@ -16,8 +16,8 @@ use super::access::Access;
 use super::change::Change;
 use super::errors::{self, node_unknown, volume_unknown};
 use super::status::{Onsets, Standstills, status};
-use super::status_report::{StatusReport, find_node};
-use super::{leases, pools, snapshots, verify, volumes};
+use super::status_report::StatusReport;
+use super::{leases, pools, replicas, snapshots, verify, volumes};
 use crate::shard::{Shard, ShardEnded};
 
 /// How often, and how long, a request to replace a pool waits for elections to end.
@@ -147,29 +147,6 @@ fn source_volume<'a>(state: &'a ClusterState, source: &Source) -> Option<&'a Vol
     }
 }
 
-fn list_replicas(
-    status_report: &StatusReport,
-    request: &api::ListReplicasRequest,
-) -> Result<api::ListReplicasResponse, Status> {
-    let node = match request.node.as_str() {
-        "" => None,
-        name => Some(find_node(status_report, name)?),
-    };
-    let group_id = match request.volume.as_str() {
-        "" => None,
-        name => {
-            let volume = status_report.state.find_any_volume(name);
-            Some(volume.ok_or_else(|| volume_unknown(name))?.group_id)
-        }
-    };
-    let wanted = status_report.state.replicas().filter(|replica| {
-        node.is_none_or(|node| node == replica.node)
-            && group_id.is_none_or(|group_id| group_id == replica.group_id)
-    });
-    let replicas = wanted.map(|replica| status_report.replica(replica)).collect();
-    Ok(api::ListReplicasResponse { replicas })
-}
-
 #[tonic::async_trait]
 impl Admin for Service {
     async fn create_volume(
@@ -221,9 +198,9 @@ impl Admin for Service {
             node.admin().find_any_volume(&asked).await
         };
         let found = self.ask(find).await?;
-        let Volume { id, group_id, .. } = found.map_err(errors::status)?;
-        let status_report = self.status_report_of(Cover::Group(group_id)).await?;
-        let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == id);
+        let found = found.map_err(errors::status)?;
+        let status_report = self.status_report_of(replicas::cover_of(&found)).await?;
+        let volume = status_report.state.find_any_volume(&name).filter(|it| it.id == found.id);
         let volume = volume.ok_or_else(|| volume_unknown(&name))?;
         Ok(Response::new(api::GetVolumeResponse {
             volume: Some(status_report.volume(volume)),
@@ -305,6 +282,23 @@ impl Admin for Service {
         };
         let begun = begun.await;
         change.came_to_if(begun, |it| it.flattening).map(Response::new)
+    }
+
+    async fn change_replicas(
+        &self,
+        request: Request<api::ChangeReplicasRequest>,
+    ) -> Result<Response<api::ChangeReplicasResponse>, Status> {
+        let (what, of) = replicas::in_words(request.get_ref());
+        let (mut change, request) = (Change::asked(&request, what, &of), request.into_inner());
+        let begun = async {
+            let (volume, shard) = self.any_volume_at(&request.volume).await?;
+            change.name(&volume);
+            let percent = self.access.overcommit_percent;
+            let begin = move |node| replicas::change(node, volume, request, percent);
+            shard.ask(begin).await.map_err(unavailable)?
+        };
+        let begun = begun.await;
+        change.came_to_if(begun, |it| it.changing).map(Response::new)
     }
 
     async fn create_snapshot(
@@ -487,7 +481,7 @@ impl Admin for Service {
         request: Request<api::ListReplicasRequest>,
     ) -> Result<Response<api::ListReplicasResponse>, Status> {
         self.check_has_joined().await?;
-        list_replicas(&self.status_report().await?, request.get_ref()).map(Response::new)
+        replicas::list(&self.status_report().await?, request.get_ref()).map(Response::new)
     }
 
     async fn list_nodes(

@@ -1,6 +1,8 @@
 //! A status report: what this node knows of the cluster at one moment, converted to the
 //! administration interface's types.
 
+mod changes;
+
 use std::collections::BTreeMap;
 use std::ops::{Deref, DerefMut};
 use std::time::Duration;
@@ -107,7 +109,7 @@ impl StatusReport {
 
     /// A volume.
     pub fn volume(&self, volume: &Volume) -> api::Volume {
-        let phase = match volume.phase {
+        let phase = match volume.phase_for_users() {
             VolumePhase::Creating => api::VolumePhase::Creating,
             VolumePhase::Ready if volume.headless => api::VolumePhase::Deleting,
             VolumePhase::Ready => api::VolumePhase::Ready,
@@ -141,6 +143,8 @@ impl StatusReport {
             rollback: api_rollback(volume),
             flattening: volume.rewrites.flatten.is_some(),
             progress: self.leader(volume.group_id).and_then(|(_, it)| api_progress(volume, it)),
+            change: self.change(volume),
+            change_cancelled: volume.changes.cancelled.map(|it| it.to_string()).unwrap_or_default(),
         }
     }
 
@@ -170,9 +174,9 @@ impl StatusReport {
         writers.map(|it| api::Writer { node: it.node, epoch: it.epoch }).collect()
     }
 
-    /// A volume's replicas.
+    /// A volume's replicas, with those that join.
     pub fn replicas_of(&self, volume: &Volume) -> Vec<api::Replica> {
-        self.state.replicas_of(volume.group_id).map(|replica| self.replica(replica)).collect()
+        self.state.members_of(volume.group_id).map(|replica| self.replica(replica)).collect()
     }
 
     /// A replica.
@@ -180,6 +184,9 @@ impl StatusReport {
         let volume = self.state.volume_of_group(replica.group_id);
         let state = match replica.state {
             ReplicaState::Creating => api::ReplicaState::Creating,
+            ReplicaState::Ready if volume.is_some_and(|it| it.joining().contains(&replica.id)) => {
+                api::ReplicaState::Filling
+            }
             ReplicaState::Ready => api::ReplicaState::Ready,
             ReplicaState::Lost => api::ReplicaState::Lost,
             ReplicaState::Removing => api::ReplicaState::Removing,

@@ -238,7 +238,7 @@ pub fn list(
     let key = |volume: &Volume| (volume.name.clone(), volume.id.to_string());
     let mut volumes: Vec<&Volume> =
         status_report.state.volumes().filter(|it| !it.headless).collect();
-    volumes.sort_by_key(|volume| key(volume));
+    volumes.sort_by_cached_key(|volume| key(volume));
     if !request.page_token.is_empty() {
         let (name, id) = request.page_token.split_once('/').ok_or_else(|| {
             let token = &request.page_token;

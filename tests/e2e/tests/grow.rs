@@ -30,19 +30,6 @@ fn grow(plain: &mut Plain, before: usize, after: usize) {
     assert!((1..=after).all(|node| listed.contains(&format!("host-{node}"))), "{listed}");
 }
 
-/// Copies volume `old` to `new`, following the guide.
-fn copy(plain: &Plain, old: &str, new: &str) {
-    let mut guide = Section::of("grow", "Giving a volume more replicas");
-    let mut shell = Shell::new(&plain.scratch, &format!("localhost:{}", plain.ports(1).grpc));
-    shell.replace(" old ", &format!(" {old} ")).replace(" new ", &format!(" {new} "));
-    for example in ["OLD-URI", "NEW-URI"] {
-        let printed = shell.run(&guide.take());
-        let uri = printed.split([' ', '\n', '\'']).find(|word| word.starts_with("nbd://"));
-        shell.replace(example, &format!("'{}'", uri.unwrap_or_else(|| panic!("{printed}"))));
-    }
-    shell.follow(&mut guide, 3);
-}
-
 #[test]
 fn a_cluster_grows_from_one_node_to_three_and_five() {
     let mut plain = Plain::running("grow", 1);
@@ -52,17 +39,16 @@ fn a_cluster_grows_from_one_node_to_three_and_five() {
     grow(&mut plain, 1, 3);
     plain.io(2, "first", "read -P 1 0 1M");
     plain.create(3, "second", "3");
-    copy(&plain, "first", "second");
-    plain.io(3, "second", "read -P 1 0 1M");
+    plain.say(2, "volume set first --replicas 3 --wait");
     plain.io(3, "second", "write -P 2 0 1M");
 
     grow(&mut plain, 3, 5);
     plain.create(5, "third", "5");
     plain.io(4, "third", "write -P 3 0 1M");
-    for node in [2, 4] {
+    for node in [1, 4] {
         plain.kill(node);
     }
-    for (volume, pattern) in [("second", 2), ("third", 3)] {
+    for (volume, pattern) in [("first", 1), ("second", 2), ("third", 3)] {
         plain.io(5, volume, &format!("read -P {pattern} 0 1M"));
     }
 }

@@ -27,6 +27,7 @@ mod leases;
 mod long;
 mod map;
 mod memory;
+mod moves;
 mod multi_conn;
 mod network;
 mod nvme;

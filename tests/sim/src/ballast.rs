@@ -5,6 +5,7 @@ mod audit;
 mod bounds;
 mod copies;
 mod digest;
+mod members;
 mod never_forgets;
 mod observe;
 mod pages;

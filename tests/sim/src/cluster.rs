@@ -12,6 +12,7 @@
 //!   [`Ending`].
 
 mod endings;
+mod mover;
 mod report;
 mod small_pool;
 
@@ -23,6 +24,7 @@ use ballast_block::NodeId;
 use ballast_block::geometry::BLOCK_SIZE_U64;
 
 pub use self::endings::Ending;
+use self::mover::Mover;
 pub use self::report::{Failure, Report};
 use crate::ballast::{Act, Ballast, ReplicaContents};
 use crate::claim::{Claim, USED_BLOCKS};
@@ -157,6 +159,8 @@ impl Cluster {
         let supervising = nemesis.clone();
         tokio::task::spawn_local(async move { supervising.supervise().await });
         self.world.net().set_flips(&self.world, &self.nodes, self.plan.flip_rate);
+        let expects_rot = self.plan.faults.include_rot() && self.ballast.survives_rot();
+        let mover = self.plan.moves.then(|| Mover::start(&self.ballast, &self.world, expects_rot));
         self.safety(&nemesis, reach).await?;
         let away = if self.claims.is_empty() { nemesis.away() } else { None };
         self.set_gone(away, true);
@@ -164,8 +168,13 @@ impl Cluster {
         self.world.net().set_flips(&self.world, &[], 0);
         let (rotten, whole) = (nemesis.rotten(), nemesis.whole());
         self.unharmed.set(rotten.is_none() && whole.is_none());
+        self.until("the last change is asked for", || mover.as_ref().is_none_or(|it| it.stop()))
+            .await?;
         self.liveness().await?;
         self.until("what the nemesis has begun ends", || nemesis.is_idle()).await?;
+        if let Some(mover) = mover {
+            self.restore_replicas(&mover, rotten).await?;
+        }
         self.add_claim_readers();
         self.hosts
             .borrow_mut()
@@ -191,6 +200,20 @@ impl Cluster {
             None => {
                 let admitted = self.ballast.admitted_copy(&self.world).await;
                 admitted.map_or(Ok(()), |what| Err(Failure::Forgets(what)))
+            }
+        }
+    }
+
+    /// Gives every volume its first number of replicas again, which the later phases rely on.
+    async fn restore_replicas(&self, mover: &Mover, rotten: Option<NodeId>) -> Result<(), Failure> {
+        let (ballast, world) = (&self.ballast, &self.world);
+        let (count, end) = (ballast.volumes()[0].replicas, world.now_ms() + self.plan.liveness_ms);
+        loop {
+            let other = mover.restore(count, rotten).await;
+            match ballast.unsettled_replicas(world, rotten).or(other) {
+                None => return Ok(()),
+                Some(left) if world.now_ms() >= end => return Err(Failure::Replicas(left)),
+                Some(_) => world.sleep_ms(500).await,
             }
         }
     }

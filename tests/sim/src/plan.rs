@@ -67,6 +67,8 @@ pub struct Plan {
     pub mix: Mix,
     /// What is done with snapshots and clones.
     pub history: HistoryPlan,
+    /// Whether replicas move, and change in number.
+    pub moves: bool,
     /// What goes wrong.
     pub faults: Faults,
     /// Pieces of data between nodes in which a bit flips, per million.
@@ -130,6 +132,7 @@ impl Plan {
         Self {
             nodes: ballast.nodes().count() as u32,
             planted: None,
+            moves: false,
             knobs: knobs::of(seed),
             writers,
             readers,
@@ -159,6 +162,15 @@ impl Plan {
     pub fn fill_pools(&mut self) {
         let mix = &mut self.mix;
         (mix.request_blocks_max, mix.read_rate, mix.zero_rate) = (64, 200_000, 20_000);
+    }
+
+    /// Has an administrator change replicas. In most runs no disk rots, so that volumes may have
+    /// one replica for a while; and no node stays down, since it may have that one.
+    pub fn move_replicas(&mut self, seed: u64) {
+        (self.moves, self.loses_one) = (true, false);
+        if Rng::named(seed, "moves without rot", 0).chance(600_000) {
+            self.faults.leave_out_rot();
+        }
     }
 
     /// Makes the writers NVMe hosts. Those need leases, have whole blocks, and repeat requests.

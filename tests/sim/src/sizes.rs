@@ -141,6 +141,24 @@ impl Sizes {
         Self { pool_bytes: 96 << 20, volume_blocks: OVERFULL_BLOCKS, replicas: self.nodes, ..self }
     }
 
+    /// With nodes and space to move replicas to, and the feature level for it.
+    pub fn with_room_to_move(self) -> Self {
+        let (nodes, replicas) = if self.replicas == 1 { (3, 1) } else { (5, 3) };
+        let volume_blocks = match self.volume_blocks {
+            OVERFULL_BLOCKS => Self::default().volume_blocks,
+            fitting => fitting,
+        };
+        let pool_bytes = self.pool_bytes.max(256 << 20);
+        Self {
+            nodes,
+            replicas,
+            volume_blocks,
+            pool_bytes,
+            level_after_ms: LEVEL_AT_ONCE_MS,
+            ..self
+        }
+    }
+
     /// With snapshots or without. They need a feature level that rises.
     pub fn with_snapshots(self, snapshots: bool) -> Self {
         let level_after_ms = match self.level_after_ms {

@@ -23,6 +23,8 @@ pub struct Order<'a> {
     pub nvme: bool,
     /// Whether the hosts write more than the pools hold.
     pub full: bool,
+    /// Whether replicas move, and change in number.
+    pub moves: bool,
     /// The faults go on until these marks are reached; the run fails if they never are.
     pub reach: &'a [Mark],
     /// Print every event to standard error.
@@ -43,6 +45,9 @@ impl Order<'_> {
         if self.full {
             sizes = sizes.overfull();
         }
+        if self.moves {
+            sizes = sizes.with_room_to_move();
+        }
         let ballast = Ballast::new(self.seed, sizes);
         let mut plan = Plan::of(self.seed, self.steps, &ballast);
         if self.nvme {
@@ -50,6 +55,9 @@ impl Order<'_> {
         }
         if self.full {
             plan.fill_pools();
+        }
+        if self.moves {
+            plan.move_replicas(self.seed);
         }
         (self.adjust)(&mut plan);
         simulate(ballast, self.seed, plan, self.reach, self.verbose)

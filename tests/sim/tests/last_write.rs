@@ -12,6 +12,7 @@ use ballast_sim::oracle::Outcome;
 use ballast_sim::oracle::stamp::written_by;
 use ballast_sim::scene::{Scene, ScriptHost, play};
 
+use crate::moves::move_replica;
 use crate::tier::seeds;
 
 const N1: NodeId = NodeId(1);
@@ -110,6 +111,25 @@ fn a_follower_that_lacks_its_last_payload_goes_on_under_the_same_leader() {
     for seed in seeds(SEEDS) {
         play(seed, Sizes::default(), None, a_follower_restarts);
     }
+}
+
+#[test]
+fn a_replica_in_doubt_asks_the_members_that_came_while_it_was_away() {
+    play(0, Sizes { nodes: 5, ..Sizes::default() }, None, async |scene: Scene| {
+        let writer = writer_at_2(&scene).await;
+        let before = image(&scene, N2);
+        writer.must_write(LAST).await;
+        let has_it = || payload(&scene, N2, &before).len() == LAST.count as usize;
+        scene.until("node 2 has the write", has_it).await;
+        lose_power(&scene, &[N2]);
+        rot(&scene, N2, &before);
+        move_replica(&scene, N1, NodeId(4)).await;
+        move_replica(&scene, N3, NodeId(5)).await;
+        lose_power(&scene, &[N1, N3]);
+        scene.start_node(N2);
+        scene.until("it joins its group", || scene.ballast.member(N2, 0).is_some()).await;
+        scene.end().await;
+    });
 }
 
 /// All nodes lose power during a write. Each keeps the header but not the payload.

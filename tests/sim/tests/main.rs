@@ -22,6 +22,7 @@ mod leases;
 mod level;
 mod many;
 mod moments;
+mod moves;
 mod neighbours;
 mod nvme;
 mod nvme_device;

@@ -39,6 +39,11 @@ fn nvme_seeds_0_to_1() {
     passes("--nvme --seeds=0..2");
 }
 
+#[test]
+fn seeds_0_to_1_with_moves() {
+    passes("--moves --seeds=0..2");
+}
+
 mod long {
     use crate::program::{passes, simulate};
 

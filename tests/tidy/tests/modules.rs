@@ -42,7 +42,7 @@ const STORE: Floors = &[
 const ADMIN: Floors = &[
     &["service"],
     &["pools", "snapshots"],
-    &["leases", "verify", "volumes"],
+    &["leases", "replicas", "verify", "volumes"],
     &["status"],
     &["status_report"],
     &["access", "ancestry", "change", "errors"],

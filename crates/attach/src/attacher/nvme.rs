@@ -184,8 +184,13 @@ impl NvmeAttacher {
             let mut stale = self.of_lease(attachment);
             let is_sure = are_all && wanted.len() == attachment.addresses.len();
             if is_sure && stale.iter().any(Controller::is_live) {
+                // A node whose replica has moved away still serves, by forwarding. Its path goes
+                // only when all that take its place are connected.
+                let is_live = |at| stale.iter().any(|it| it.address == Some(at) && it.is_live());
+                let are_replaced = !wanted.is_empty() && wanted.iter().copied().all(is_live);
                 stale.retain(|it| {
-                    !it.is_live() && it.address.is_some_and(|at| !wanted.contains(&at))
+                    (are_replaced || !it.is_live())
+                        && it.address.is_some_and(|at| !wanted.contains(&at))
                 });
                 delete(stale);
             }

@@ -220,6 +220,10 @@ impl Asking {
 
     /// A human-readable reason why a volume is still being created.
     async fn missing(&self, volume: &api::Volume) -> String {
+        if volume.flattening || volume.change.is_some() {
+            return "it is being copied, to have more replicas than its source; try again"
+                .to_owned();
+        }
         let list = |client: Client| async move { client.list_nodes(Default::default()).await };
         let (nodes, replicas) = match (self.ask(list).await, self.volume(&volume.id).await) {
             (Ok(answer), Ok((_, replicas))) => (answer.nodes, replicas),

@@ -104,7 +104,9 @@ impl Observation {
 
     /// A volume's health.
     pub fn health(&self, volume: &Volume) -> VolumeHealth {
-        if volume.phase != VolumePhase::Ready || !self.reports.contains_key(&volume.shard) {
+        if volume.phase_for_users() != VolumePhase::Ready
+            || !self.reports.contains_key(&volume.shard)
+        {
             return VolumeHealth::Unknown;
         }
         if self.leader(volume.group_id).is_none() || self.needs_stalled_voter(volume) {

@@ -5,7 +5,7 @@
 //! checked when the command is applied (`crates/cluster/src/abandon.rs`), so only one of two
 //! concurrent commands passes.
 
-use ballast_block::{GroupId, NodeId, PoolId, ShardId};
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId, ShardId};
 use thiserror::Error;
 
 use super::Observation;
@@ -142,7 +142,8 @@ impl Observation {
     /// [`Objection`]; [`Objection::NotKnown`] only if no group is known to need the pool.
     pub fn check_can_be_missed(&self, pool: &Pool) -> Result<(), Objection> {
         let &Pool { id: pool, node, shard, .. } = pool;
-        let mut not_known = None;
+        let moved = self.state.volumes().find(|volume| self.may_have_moved_to(volume, pool));
+        let mut not_known = moved.map(|volume| format!("volume {:?}", handle(volume)));
         for volume in self.volumes_on(pool) {
             let (left, all) = (self.in_sync_without(volume, pool), self.counted(volume).count());
             if left * 2 > all {
@@ -161,6 +162,16 @@ impl Observation {
             not_known = Some("the cluster group".to_owned());
         }
         not_known.map_or(Ok(()), |group| Err(Objection::NotKnown { pool, group }))
+    }
+
+    /// Whether the volume's leader names a voter that may be on `pool`, and does not count in this
+    /// copy of the state yet.
+    fn may_have_moved_to(&self, volume: &Volume, pool: PoolId) -> bool {
+        let voters = self.leader(volume.group_id).into_iter().flat_map(|(_, it)| &it.voters);
+        voters.map(|&id| ReplicaId(id)).any(|id| match self.state.replica(id) {
+            Some(known) => known.pool == pool && volume.joining().contains(&id),
+            None => !self.state.has_given_out(id),
+        })
     }
 
     fn check_is_no_last_copy(&self, pool: &Pool) -> Result<(), Objection> {

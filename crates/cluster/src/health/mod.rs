@@ -16,7 +16,9 @@ use ballast_block::{GroupId, NodeId, ReplicaId, ShardId};
 
 pub use self::groups::VolumeHealth;
 pub use self::guards::{Objection, handle};
-pub use self::provisioning::{Overcommitted, Provisioning, check_growth, check_new};
+pub use self::provisioning::{
+    Overcommitted, Provisioning, check_growth, check_new, check_replicas,
+};
 pub use self::reports::{
     NodeReportV1, RebuildV1, ReplicaReportV1, RewriteReportV1, Role, StallV1, WriterV1,
 };

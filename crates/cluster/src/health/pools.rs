@@ -1,7 +1,7 @@
 //! The state and the space of pools, by their nodes' reports or else by the cluster's records.
 
 use super::{NodeReportV1, Observation};
-use crate::{Pool, PoolState, ReplicaState};
+use crate::{Pool, PoolState, Replica, ReplicaState};
 
 impl Observation {
     /// A pool's state, from its node's live report or else as last recorded.
@@ -21,11 +21,18 @@ impl Observation {
         self.live_pool(pool).map_or(pool.space.used_bytes, |report| report.pool_used)
     }
 
-    /// Bytes that the volumes with a replica on a pool hold, with their snapshots.
-    pub fn needed_bytes(&self, pool: &Pool) -> u64 {
+    /// The replicas that a pool must hold: not those that join or were dropped in a change.
+    pub fn needed_on(&self, pool: &Pool) -> impl Iterator<Item = &Replica> {
+        let counts = |it: &&Replica| {
+            self.state.volume_of_group(it.group_id).is_some_and(|of| of.replicas.contains(&it.id))
+        };
         let on_pool = self.state.replicas_on(pool.node).filter(|replica| replica.pool == pool.id);
-        let kept = on_pool.filter(|replica| replica.state != ReplicaState::Removed);
-        let volumes = kept.filter_map(|replica| self.state.volume_of_group(replica.group_id));
+        on_pool.filter(|replica| replica.state != ReplicaState::Removed).filter(counts)
+    }
+
+    /// Bytes that the volumes of those replicas hold, with their snapshots.
+    pub fn needed_bytes(&self, pool: &Pool) -> u64 {
+        let volumes = self.needed_on(pool).filter_map(|it| self.state.volume_of_group(it.group_id));
         let counted = volumes.filter_map(|volume| self.measured_by(volume));
         counted.map(|it| it.used_bytes.unwrap_or(0) + it.history_bytes).sum()
     }

@@ -3,7 +3,8 @@
 use ballast_block::show::show_size;
 use thiserror::Error;
 
-use crate::{ClusterState, PoolState};
+use crate::changes::source_of;
+use crate::{ClusterState, PoolState, Volume};
 
 /// A request would provision more than the limit allows.
 #[derive(Clone, Copy, Debug, Error, PartialEq, Eq)]
@@ -31,7 +32,7 @@ impl Provisioning {
     /// The totals for this cluster state.
     pub fn of(state: &ClusterState) -> Self {
         let volumes = state.volumes().filter(|volume| volume.is_live());
-        let provisioned = volumes.map(|it| times(it.size_bytes, it.replica_count));
+        let provisioned = volumes.map(|it| times(it.size_bytes, it.replica_count_max()));
         let pools = state.pools().filter(|pool| pool.state != PoolState::Lost);
         Self {
             provisioned: provisioned.fold(0, u64::saturating_add),
@@ -78,7 +79,25 @@ pub fn check_growth(
     let Some(volume) = state.find_volume(volume) else { return Ok(()) };
     match bytes.saturating_sub(volume.size_bytes) {
         0 => Ok(()),
-        more => check(state, percent, times(more, volume.replica_count)),
+        more => check(state, percent, times(more, volume.replica_count_max())),
+    }
+}
+
+/// Whether a volume may have that many replicas. A clone needs its sources to have as many.
+///
+/// # Errors
+/// [`Overcommitted`].
+pub fn check_replicas(
+    state: &ClusterState,
+    percent: Option<u64>,
+    volume: &Volume,
+    count: u32,
+) -> Result<(), Overcommitted> {
+    let chain = std::iter::successors(Some(volume), |it| source_of(state, it));
+    let more = |it: &Volume| times(it.size_bytes, count.saturating_sub(it.replica_count_max()));
+    match chain.filter(|it| it.is_live()).map(more).fold(0, u64::saturating_add) {
+        0 => Ok(()),
+        more => check(state, percent, more),
     }
 }
 

@@ -94,7 +94,7 @@ impl ClusterState {
                 VolumePhase::Deleting => true,
             },
         };
-        let mut serving = self.replicas_of(volume.group_id).filter(|it| it.state.may_serve());
+        let mut serving = self.members_of(volume.group_id).filter(|it| it.state.may_serve());
         fits && serving.all(|replica| self.has_base_on(volume, replica.pool))
     }
 }

@@ -13,9 +13,10 @@ use super::{
     Ancestry, Base, CloneVolume, Snapshot, SnapshotPhase, SnapshotRefusal, Source, Start,
     check_fill,
 };
+use crate::changes::{check_places, offered, width};
 use crate::command::CreateVolume;
 use crate::error::Refusal;
-use crate::limits::BASES_MAX;
+use crate::limits::{BASES_MAX, REWRITE_POOL_PERCENT_MAX};
 use crate::placement;
 use crate::records::{PoolState, Replica, ReplicaState, Volume, VolumePhase};
 use crate::state::{ClusterState, Outcome, Reply};
@@ -44,6 +45,11 @@ impl ClusterState {
         let parent = &self.volumes[&snapshot.volume];
         let source = command.source;
         let create = as_creation(command, parent, &snapshot)?;
+        if create.replicas > parent.replica_count && !self.level.has(Feature::ReplicaChanges) {
+            let (name, asked, source_replicas) =
+                (create.name, create.replicas, parent.replica_count);
+            return Err(SnapshotRefusal::CloneTooWide { name, asked, source_replicas }.into());
+        }
         self.check_id_is_free(create.volume)?;
         let start = start_from(parent, &snapshot);
         let depth = match &start {
@@ -55,10 +61,17 @@ impl ClusterState {
         if depth > most {
             return Err(SnapshotRefusal::CloneTooDeep { name: create.name, most }.into());
         }
-        let (shard, places) = match &start {
-            Start::Awaited(_) => self.choose_beside(parent, &create)?,
-            Start::Blank | Start::Flattened(_) => placement::choose(self, &create)?,
-            Start::Based(base) => self.choose_beside(&self.volumes[&base.volume], &create)?,
+        let beside = match &start {
+            Start::Awaited(_) => Some(parent),
+            Start::Blank | Start::Flattened(_) => None,
+            Start::Based(base) => Some(&self.volumes[&base.volume]),
+        };
+        let narrower = beside.filter(|source| width(source) < create.replicas);
+        narrower.map_or(Ok(()), |source| self.check_widening(source, &snapshot, &create))?;
+        let widening = narrower.is_some();
+        let (shard, places) = match beside {
+            Some(source) => self.choose_beside(source, &create)?,
+            None => placement::choose(self, &create)?,
         };
         let source_name = if snapshot.is_listed() { &snapshot.name } else { &parent.name }.clone();
         if !snapshot.is_listed() {
@@ -66,8 +79,27 @@ impl ClusterState {
         }
         self.hold(&start);
         let ancestry = Ancestry { source, source_name, asked_bytes: create.size_bytes, start };
-        let volume = self.add_volume(create, shard, places, Some(ancestry));
-        Ok(Outcome { reply: Reply::Volume(volume), changed: true })
+        let id = self.add_volume(create, shard, places, Some(ancestry)).id;
+        let volume = self.volumes.get_mut(&id).expect("it was added");
+        volume.changes.widening = widening;
+        Ok(Outcome { reply: Reply::Volume(volume.clone()), changed: true })
+    }
+
+    /// A clone with more replicas than `source` begins beside it, is flattened there, and then gets
+    /// the others. Refuses if there are too few nodes for those, or no room for the copy.
+    fn check_widening(
+        &self,
+        source: &Volume,
+        snapshot: &Snapshot,
+        create: &CreateVolume,
+    ) -> Result<(), Refusal> {
+        placement::choose(self, create)?;
+        let more = (create.replicas - width(source)) as usize;
+        check_places(self, (&create.name, source), more, snapshot.data_bytes)?;
+        let remedy = "a clone with more replicas than its source is copied there first; free space, or \
+                      give the source as many (`ballastctl volume set --replicas`)";
+        let copy = (snapshot.data_bytes, REWRITE_POOL_PERCENT_MAX);
+        Ok(source.check_room(self, copy, &create.absent, remedy)?)
     }
 
     /// Chooses among the pools of `parent`'s replicas, the best first. If lost pools are needed,
@@ -77,7 +109,7 @@ impl ClusterState {
         parent: &Volume,
         create: &CreateVolume,
     ) -> Result<(ShardId, Vec<(NodeId, PoolId)>), SnapshotRefusal> {
-        let (name, wanted) = (|| create.name.clone(), create.replicas);
+        let (name, wanted) = (|| create.name.clone(), create.replicas.min(width(parent)));
         let counts = placement::replicas_per_pool(self);
         let fill = |replica: &Replica| check_fill(parent, &self.pools[&replica.pool]);
         let check = |replica: &Replica| {
@@ -90,7 +122,7 @@ impl ClusterState {
             }
             Ok(())
         };
-        let mut beside: Vec<&Replica> = self.replicas_of(parent.group_id).collect();
+        let mut beside = offered(self, parent);
         beside.sort_by_cached_key(|replica| {
             let pool = &self.pools[&replica.pool];
             let is_away = pool.state != PoolState::Ok || create.absent.contains(&replica.node);
@@ -119,7 +151,7 @@ impl ClusterState {
     pub(crate) fn has_base_on(&self, volume: &Volume, pool: PoolId) -> bool {
         let Some(held) = volume.held() else { return true };
         let Some((parent, _)) = self.snapshot(held) else { return false };
-        self.replicas_of(parent.group_id).any(|it| it.pool == pool && it.state.may_serve())
+        self.members_of(parent.group_id).any(|it| it.pool == pool && it.state.may_serve())
     }
 
     fn hold(&mut self, start: &Start) {
@@ -189,7 +221,7 @@ fn as_creation(
     snapshot: &Snapshot,
 ) -> Result<CreateVolume, Refusal> {
     let CloneVolume { volume, name, created_at_ms, preferred, absent, .. } = command;
-    let (source_bytes, source_replicas) = (snapshot.size_bytes, parent.replica_count);
+    let (source_bytes, source_replicas) = (snapshot.size_bytes, width(parent));
     let size_bytes = command.size_bytes.unwrap_or(source_bytes);
     let replicas = command.replicas.unwrap_or(source_replicas);
     if snapshot.phase == SnapshotPhase::Lost {
@@ -202,10 +234,6 @@ fn as_creation(
     let create =
         CreateVolume { volume, name, size_bytes, replicas, created_at_ms, preferred, absent };
     check_create_volume(&create)?;
-    if replicas > source_replicas {
-        let (name, asked) = (create.name, replicas);
-        return Err(SnapshotRefusal::CloneTooWide { name, asked, source_replicas }.into());
-    }
     Ok(create)
 }
 

@@ -117,6 +117,10 @@ impl ClusterState {
         let volume = self.usable(id)?;
         let name = || volume.name.clone();
         volume.check_not_rolling_back()?;
+        if volume.changes.widening {
+            // One from before the end of its flatten would tie it to its source's pools.
+            return Err(Refusal::VolumeNotReady { name: name() });
+        }
         if volume.snapshots.len() >= VOLUME_SNAPSHOTS_MAX {
             return Err(SnapshotRefusal::TooMany { volume: name() }.into());
         }

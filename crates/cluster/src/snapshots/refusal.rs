@@ -91,7 +91,9 @@ pub enum SnapshotRefusal {
     /// See the message.
     #[error(
         "clone {name:?} can't have {asked} replicas: each lies beside one of its source, which has \
-         {source_replicas}; ask for that many at most"
+         {source_replicas}; ask for that many at most, or raise the cluster to feature {} \
+         (`ballastctl cluster level`)",
+        Feature::ReplicaChanges.since()
     )]
     CloneTooWide { name: String, asked: u32, source_replicas: u32 },
     /// See the message.

@@ -138,7 +138,7 @@ impl Volume {
     }
 
     /// Asks the group for a flatten, under a number that it has not seen.
-    fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
+    pub(crate) fn ask_to_flatten(&mut self, skip_damaged: bool, adds_bytes: u64) {
         self.snapshot_revision += 1;
         let number = self.snapshot_revision;
         self.rewrites.flatten = Some(Flatten { number, skip_damaged, adds_bytes });

@@ -5,6 +5,7 @@ mod error;
 mod leasing;
 mod level;
 mod metrics;
+mod replicas;
 mod rewrites;
 mod snapshots;
 mod verify;

@@ -85,11 +85,11 @@ impl Admin {
         end: Instant,
     ) -> Result<Volume, AdminError> {
         let is_over = |state: &ClusterState| {
-            state.volume(new.id).is_none_or(|volume| volume.phase == VolumePhase::Ready)
+            state.volume(new.id).is_none_or(|it| it.phase_for_users() == VolumePhase::Ready)
         };
         self.cluster.until(&self.env, end.since(self.env.now()), is_over).await;
         match self.cluster_state().volume(new.id).filter(|volume| !volume.headless) {
-            Some(volume) if volume.phase == VolumePhase::Ready => Ok(volume.clone()),
+            Some(volume) if volume.phase_for_users() == VolumePhase::Ready => Ok(volume.clone()),
             Some(_) => Err(AdminError::NotReady(new.name.clone())),
             None => Err(AdminError::VolumeUnknown(new.name.clone())),
         }

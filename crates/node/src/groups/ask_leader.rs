@@ -78,7 +78,7 @@ impl Groups {
     pub(crate) fn leader_candidates(&self, group_id: GroupId) -> Candidates {
         let believed = self.group(group_id).and_then(|group| group.leader_node());
         let members =
-            self.cluster.state().replicas_of(group_id).map(|replica| replica.node).collect();
+            self.cluster.state().members_of(group_id).map(|replica| replica.node).collect();
         Candidates { believed, members }
     }
 }

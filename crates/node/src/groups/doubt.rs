@@ -67,7 +67,12 @@ async fn verdict_on(groups: &Groups, replica: &Replica, id: LogId) -> Verdict {
     let own = replica.id();
     let (mut voters, mut heard) = (0, 0);
     let mut committed = false;
-    for (to, (node, votes)) in replica.members() {
+    // The volume may have moved away from most of the members that this log names.
+    let mut members = replica.members();
+    for newer in groups.cluster.state().replicas_of(replica.group_id()) {
+        members.entry(newer.id).or_insert((newer.node, false));
+    }
+    for (to, (node, votes)) in members {
         voters += usize::from(votes);
         let told = match to == own {
             true => Ok(Told::Nothing),

@@ -62,7 +62,7 @@ fn who_may_have_it(groups: &Groups, group_id: GroupId) -> Option<BTreeSet<(NodeI
     let mut all = BTreeSet::from_iter(groups.other_members(&groups.group(group_id)?));
     let state = groups.cluster.state();
     state.volume_of_group(group_id).filter(|_| state.level().has(Feature::LostPages))?;
-    all.extend(state.replicas_of(group_id).map(|it| (it.node, it.id)));
+    all.extend(state.members_of(group_id).map(|it| (it.node, it.id)));
     all.retain(|&(node, id)| {
         node != groups.config.node && !groups.is_abandoned(group_id, node, id)
     });

@@ -4,87 +4,153 @@
 //! replacement joins as a learner, catches up like any follower that is far behind, and becomes a
 //! voter in the same change that removes the old replica. If a group led elsewhere has the wrong
 //! members, this node probes its leader, which hands over if it is cut off from the cluster group.
-//! Never creates or drops a replica: `reconcile` does.
+//! Repairs and the steps of `crates/node/src/groups/changes.rs` run in this one task, so neither
+//! acts on what the other is about to outdate. Never creates or drops a replica: `reconcile` does.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
-use ballast_cluster::{Command, Replica, ReplicaState, Reply, VolumePhase};
-use ballast_env::clock::timeout;
-use ballast_raft_store::types::Member;
+use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Reply, Volume, VolumePhase};
+use ballast_env::clock::{Instant, timeout};
+use ballast_env::planted::PlantedBug;
+use ballast_raft_store::types::{Member, Membership};
 use ballast_volume::group::Group;
-use openraft::ChangeMembers;
+use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
+use super::changes::{Changer, cancel_if_full};
+use super::leading::Leading;
 
-/// Paces the steps of a change. A round visits only the groups on the agenda.
+/// Paces the steps of a repair. A round visits only the groups on the agenda.
 const ROUND: Duration = Duration::from_secs(1);
 
-/// How long a round waits for a change of members. One that takes longer stays in the log, and a
-/// later round finishes it: a group without a majority must not stop the repairs of the others.
-const CHANGE_MAX: Duration = Duration::from_secs(3);
+/// The pace while a volume here changes its replicas. A joint membership needs two majorities, so
+/// the leader that takes it over must not keep it for long.
+const CHANGE_ROUND: Duration = Duration::from_millis(100);
 
-/// Rounds between a follower's probes of its leader, while their group has the wrong members.
-const ASK_ROUNDS: u32 = 5;
+/// How long a round waits for one step. An entry that takes longer stays in the log, and a later
+/// round goes on from it: a group without a majority must not stop the repairs of the others.
+const STEP_MAX: Duration = Duration::from_secs(3);
+
+/// Time between a follower's probes of its leader, while their group has the wrong members.
+const PROBE_INTERVAL: Duration = Duration::from_secs(4);
 
 impl Groups {
     pub(crate) async fn run_membership(self: Rc<Self>) {
-        let mut unsettled = BTreeMap::new();
+        let mut probes = BTreeMap::new();
         loop {
-            let env = &self.env;
-            if self.refusal().is_none() {
-                round(&self, &mut unsettled).await;
-            }
-            env.sleep(ROUND).await;
+            let is_changing = self.refusal().is_none() && round(&self, &mut probes).await;
+            self.env.sleep(if is_changing { CHANGE_ROUND } else { ROUND }).await;
         }
     }
 }
 
-/// `unsettled` counts, for each group led elsewhere, the consecutive rounds with the wrong members.
-async fn round(groups: &Groups, unsettled: &mut BTreeMap<GroupId, u32>) {
+/// `probes` has the time of the next probe, for each group that is led elsewhere and has the wrong
+/// members. Returns whether a volume with a member here is changing its replicas.
+async fn round(groups: &Groups, probes: &mut BTreeMap<GroupId, Instant>) -> bool {
+    let env = &groups.env;
     if let Some(group) = groups.cluster.group() {
-        timeout(&groups.env, CHANGE_MAX, settle(group, wanted_of_cluster(groups, group))).await;
+        timeout(env, STEP_MAX, lead_cluster(groups, group)).await;
     }
-    let volume_groups = groups.take_due(&groups.member_agenda);
-    let mut before = std::mem::take(unsettled);
-    for member in volume_groups {
-        let group = member.group();
-        let id = group.replica().group_id();
-        if may_need_change(groups, group) {
+    let (mut before, mut is_changing) = (std::mem::take(probes), false);
+    for member in groups.take_due(&groups.member_agenda) {
+        let (group, id) = (member.group(), member.group().replica().group_id());
+        let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
+        is_changing |= work.is_changing;
+        if work.is_unsettled || work.lacks_replica {
             groups.member_agenda.keep(id);
         }
-        if group.leading_term().is_some() && tell_who_is_left(groups, group).await {
-            continue;
-        }
-        let Some(wanted) = wanted_of_volume(groups, group) else { continue };
         if group.leading_term().is_some() {
-            timeout(&groups.env, CHANGE_MAX, settle(group, wanted)).await;
-        } else if is_unsettled(group, &wanted) {
-            let rounds = before.remove(&id).unwrap_or(0) + 1;
-            unsettled.insert(id, rounds);
-            if rounds.is_multiple_of(ASK_ROUNDS)
-                && let Some(leader) = group.leader_node()
-            {
+            if !tell_who_is_left(groups, group).await && work.is_unsettled {
+                timeout(env, STEP_MAX, lead_volume(groups, &member)).await;
+            }
+        } else if work.is_unsettled {
+            timeout(env, STEP_MAX, cancel_if_full(groups, &member)).await;
+            let due = before.remove(&id).unwrap_or(env.now().after(PROBE_INTERVAL));
+            if env.now() < due {
+                probes.insert(id, due);
+            } else if let Some(leader) = group.leader_node() {
                 groups.probe_leader(leader, id).await;
             }
         }
     }
+    is_changing
 }
 
-/// Whether the group must be visited again even if no event names it. Its next step may wait for a
-/// learner to catch up, for a probe, or for a pool to appear or gain space.
-fn may_need_change(groups: &Groups, group: &Group) -> bool {
-    let group_id = group.replica().group_id();
-    let lacks_replica = {
-        let state = groups.cluster.state();
-        let Some(volume) = state.volume_of_group(group_id) else { return false };
-        let left = state.replicas_of(group_id).filter(|it| it.state != ReplicaState::Lost).count();
-        left < volume.replicas.len().max(volume.replica_count as usize)
+/// Why a volume's group must be visited again even if no event names it. Its next step may wait for
+/// a learner to catch up, for a probe, or for a pool to appear or gain space.
+struct Work {
+    is_changing: bool,
+    /// Its leader has members to change.
+    is_unsettled: bool,
+    lacks_replica: bool,
+}
+
+impl Work {
+    fn of(state: &ClusterState, group: &Group) -> Option<Self> {
+        let (volume, members) =
+            (state.volume_of_group(group.replica().group_id())?, members_of(group));
+        let left = state.replicas_of(volume.group_id).filter(|it| it.state != ReplicaState::Lost);
+        let lacks_replica = left.count() < volume.replicas.len().max(volume.replica_count as usize);
+        let is_changing = volume.change().is_some();
+        let is_unsettled = is_changing
+            || volume.changes.widening
+            || wanted_of_volume(state, volume, &members).is_some_and(|it| !members.are(&it))
+            || !dropped_learners(state, volume, &members).is_empty();
+        Some(Self { is_changing, is_unsettled, lacks_replica })
+    }
+}
+
+async fn lead_cluster(groups: &Groups, group: &Group) {
+    if members_of(group).are(&wanted_of_cluster(groups, group)) {
+        return;
+    }
+    match Leading::confirm(group).await {
+        Some(leading) if leading.is_joint() => leading.leave_joint().await,
+        Some(leading) => repair(&leading, wanted_of_cluster(groups, group)).await,
+        None => {}
+    }
+}
+
+/// Takes one step with the members of a volume that is led here.
+async fn lead_volume(groups: &Groups, member: &VolumeGroup) {
+    let Some(leading) = &Leading::confirm(member.group()).await else { return };
+    if leading.is_joint() {
+        return leading.leave_joint().await;
+    }
+    let state = &groups.cluster.state().clone();
+    let Some(volume) = state.volume_of_group(member.group().replica().group_id()) else { return };
+    // An older copy of the state may list replicas that have left, and are being deleted (hazard
+    // **stale-switch**).
+    if volume.lease_revision < member.state().leases().revision()
+        && !groups.env.is_planted(PlantedBug::MembersByOldState)
+    {
+        return;
+    }
+    let changer = Changer { groups, member, leading, state, volume };
+    if changer.step().await {
+        return;
+    }
+    let members = Members::of(leading.membership());
+    let dropped = dropped_learners(state, volume, &members);
+    if !dropped.is_empty() {
+        leading.remove_learners(dropped).await;
+    } else if let Some(wanted) = wanted_of_volume(state, volume, &members) {
+        repair(leading, wanted).await;
+    }
+}
+
+/// The learners of a volume that the cluster has dropped or replaced. That is final, so an old copy
+/// of the state can't be wrong about it.
+fn dropped_learners(state: &ClusterState, volume: &Volume, members: &Members) -> BTreeSet<u64> {
+    let is_dropped = |&id: &u64| {
+        let is_kept = state.members_of(volume.group_id).any(|it| it.id.0 == id);
+        !members.voters.contains(&id) && state.has_given_out(ReplicaId(id)) && !is_kept
     };
-    lacks_replica || wanted_of_volume(groups, group).is_some_and(|it| !members_of(group).are(&it))
+    members.known.keys().copied().filter(is_dropped).collect()
 }
 
 /// After a recovery a group may have fewer members than its volume needs. Reports the survivors to
@@ -141,17 +207,18 @@ fn wanted_of_cluster(groups: &Groups, group: &Group) -> BTreeMap<u64, Member> {
     founders.collect()
 }
 
-fn wanted_of_volume(groups: &Groups, group: &Group) -> Option<BTreeMap<u64, Member>> {
-    let state = groups.cluster.state();
-    let group_id = group.replica().group_id();
-    let volume = state.volume_of_group(group_id)?;
+fn wanted_of_volume(
+    state: &ClusterState,
+    volume: &Volume,
+    members: &Members,
+) -> Option<BTreeMap<u64, Member>> {
     if volume.phase != VolumePhase::Ready {
         return None;
     }
-    let all = state.replicas_of(group_id);
+    let all = state.replicas_of(volume.group_id);
     // A replica that does not exist yet can't catch up, so leave it out. But if the group was
     // formed without it, it is already a member.
-    let voters = members_of(group).voters;
+    let voters = &members.voters;
     let is_member = |replica: &&Replica| match replica.state {
         ReplicaState::Creating => voters.contains(&replica.id.0),
         state => matches!(state, ReplicaState::Ready | ReplicaState::Lost),
@@ -165,17 +232,23 @@ fn wanted_of_volume(groups: &Groups, group: &Group) -> Option<BTreeMap<u64, Memb
     (only_grows || wanted.len() == volume.replicas.len()).then_some(wanted)
 }
 
-/// The members of a group as its leader has them.
+/// The members of a group.
 struct Members {
     voters: BTreeSet<u64>,
     known: BTreeMap<u64, Member>,
-    /// The members that are caught up, except for entries in flight (`ballast_volume::in_sync`).
-    caught_up: BTreeSet<ReplicaId>,
     /// A membership change is in progress.
     is_joint: bool,
 }
 
 impl Members {
+    fn of(membership: &Membership) -> Self {
+        Self {
+            voters: membership.voter_ids().collect(),
+            known: membership.nodes().map(|(&id, &member)| (id, member)).collect(),
+            is_joint: membership.get_joint_config().len() > 1,
+        }
+    }
+
     /// Whether a leader has nothing to change.
     fn are(&self, wanted: &BTreeMap<u64, Member>) -> bool {
         !self.is_joint
@@ -185,22 +258,7 @@ impl Members {
 }
 
 fn members_of(group: &Group) -> Members {
-    let caught_up = group.caught_up();
-    let metrics = group.raft().metrics();
-    let metrics = metrics.borrow_watched();
-    let membership = metrics.membership_config.membership();
-    Members {
-        voters: membership.voter_ids().collect(),
-        known: membership.nodes().map(|(&id, &member)| (id, member)).collect(),
-        caught_up,
-        is_joint: membership.get_joint_config().len() > 1,
-    }
-}
-
-/// Whether the group's voters differ from `wanted`, unless `wanted` is out of date.
-fn is_unsettled(group: &Group, wanted: &BTreeMap<u64, Member>) -> bool {
-    let Members { voters, known, .. } = members_of(group);
-    !is_outdated(wanted, &known) && !voters.iter().eq(wanted.keys())
+    Members::of(group.raft().metrics().borrow_watched().membership_config.membership())
 }
 
 /// Whether this node's cluster state is stale. A node's replica ids only increase, so it is stale
@@ -218,43 +276,20 @@ fn lost_learners(voters: &BTreeSet<u64>, known: &BTreeMap<u64, Member>) -> BTree
     learners.filter(|(id, member)| is_replaced(**id, member.node)).map(|(id, _)| *id).collect()
 }
 
-/// Moves the membership one step towards `wanted`, if this node leads the group.
-async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
-    if group.leading_term().is_none() {
+/// Moves a membership that is not joint one step towards `wanted`.
+async fn repair(leading: &Leading<'_>, wanted: BTreeMap<u64, Member>) {
+    let Members { voters, known, .. } = Members::of(leading.membership());
+    if is_outdated(&wanted, &known) {
         return;
     }
-    let members = members_of(group);
-    if members.are(&wanted) || is_outdated(&wanted, &members.known) {
-        return;
-    }
-    let Members { voters, known, caught_up, is_joint } = members;
-    let lost_learners = lost_learners(&voters, &known);
-    // The group may be asleep, and must be awake to change its members.
-    if group.wake_and_pass_gate().await.is_err() {
-        return;
-    }
-    let group_id = group.replica().group_id();
-    if is_joint {
-        // The leader that began this change has checked it, so finish it instead of reverting it.
-        let finish = ChangeMembers::AddVoterIds(BTreeSet::new());
-        if let Err(error) = group.raft().change_membership(finish, false).await {
-            tracing::warn!(family = %group_id, %error, "can't finish the membership change; retrying");
-        }
-        return;
-    }
+    let (group_id, caught_up) = (leading.group.replica().group_id(), leading.group.caught_up());
     if let Some((&next, &member)) = wanted.iter().find(|(id, _)| !known.contains_key(id)) {
         tracing::warn!(family = %group_id, replica = next, "a replacement joins as a learner");
-        if let Err(error) = group.raft().add_learner(next, member, false).await {
-            tracing::warn!(family = %group_id, replica = next, %error, "can't add the replacement as a learner; retrying");
-        }
-        return;
+        return leading.add_learners(BTreeMap::from([(next, member)])).await;
     }
+    let lost_learners = lost_learners(&voters, &known);
     if !lost_learners.is_empty() {
-        let change = ChangeMembers::RemoveNodes(lost_learners);
-        if let Err(error) = group.raft().change_membership(change, false).await {
-            tracing::warn!(family = %group_id, %error, "can't remove lost learners; retrying");
-        }
-        return;
+        return leading.remove_learners(lost_learners).await;
     }
     // A lost replica stays a voter until its replacement has caught up; it only affects the size of
     // a majority. A group of one (after a recovery) passes through two on its way to three. A
@@ -271,15 +306,7 @@ async fn settle(group: &Group, wanted: BTreeMap<u64, Member>) {
         .collect();
     // Remove a lost replica without a successor on its node only once another can take its place.
     let shrinks = target.len() < wanted.len().min(voters.len());
-    if shrinks || target == voters {
-        return;
-    }
-    match group.raft().change_membership(target.clone(), false).await {
-        Ok(_) => {
-            tracing::warn!(family = %group_id, before = ?voters, after = ?target, "replaced lost replicas")
-        }
-        Err(error) => {
-            tracing::warn!(family = %group_id, %error, "can't change the group's members; retrying")
-        }
+    if !shrinks && target != voters && leading.set_voters(target.clone()).await {
+        tracing::warn!(family = %group_id, before = ?voters, after = ?target, "replaced lost replicas");
     }
 }

@@ -9,6 +9,7 @@ mod attach;
 mod attach_messages;
 mod birth;
 mod catch_up;
+mod changes;
 mod content;
 mod doubt;
 mod fetch;
@@ -16,6 +17,7 @@ mod flattening;
 mod forgotten;
 mod forming;
 mod leadership;
+mod leading;
 mod leases;
 pub(crate) mod lost_everywhere;
 mod members;
@@ -231,7 +233,7 @@ impl Groups {
     pub(crate) fn other_nodes(&self, group: &Group) -> Vec<NodeId> {
         let recorded: Vec<NodeId> = match group.replica().group_id() {
             GroupId::CLUSTER => self.cluster.members().ids().collect(),
-            group_id => self.cluster.state().replicas_of(group_id).map(|it| it.node).collect(),
+            group_id => self.cluster.state().members_of(group_id).map(|it| it.node).collect(),
         };
         let named = self.other_members(group).into_iter().map(|(node, _)| node);
         let mut seen = BTreeSet::from([self.config.node]);

@@ -10,8 +10,10 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{GroupId, PoolId, SnapshotId};
+use ballast_cluster::changes::has_majority;
 use ballast_cluster::{ClusterState, Command, Replica, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::{Instant, timeout};
+use ballast_env::planted::PlantedBug;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::agenda::{Agenda, Due};
@@ -85,7 +87,10 @@ async fn start_existing(groups: &Rc<Groups>) {
         let (known, alone) = {
             let state = groups.cluster.state();
             let known = state.replica(replica.id()).map(|replica| replica.state);
-            (known, state.replicas_of(group_id).count() < 2)
+            // The log decides too: this may be a copy from just before the volume got more
+            // replicas.
+            let votes_alone = replica.last_membership().voter_ids().eq([replica.id().0]);
+            (known, votes_alone || state.replicas_of(group_id).count() < 2)
         };
         if known == Some(ReplicaState::Ready) && !alone {
             groups.start_group(replica.clone()).await;
@@ -141,12 +146,12 @@ fn due_replicas(groups: &Groups, agenda: &Agenda) -> Vec<(Replica, Option<Volume
     agenda.set_full_pass_every(ROUND_MAX * u32::try_from(rounds).expect("a pool has few replicas"));
     let own = match agenda.take(&state, groups.env.now()) {
         Due::Only(ids) => {
-            let mut some: Vec<_> = ids.iter().flat_map(|&id| state.replicas_of(id)).collect();
+            let mut some: Vec<_> = ids.iter().flat_map(|&id| state.all_replicas_of(id)).collect();
             some.sort_by_key(|replica| replica.id);
             own_replicas(&state, some.into_iter(), pool, |it, of| is_in_line(groups, it, of))
         }
         Due::All => {
-            warn_of_strays(groups, &state);
+            set_strays_aside(groups, &state);
             let replaced = groups_with_predecessors(groups);
             let is_done = |replica: &Replica, volume: &Volume| {
                 !replaced.contains(&replica.group_id) && is_in_line(groups, replica, volume)
@@ -169,8 +174,14 @@ async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
             (ReplicaState::Creating, Some(volume)) if !volume.awaits_cut() => {
                 create(groups, &replica, &volume, &mut awaited).await
             }
+            (ReplicaState::Ready, Some(volume)) if is_planted_drop(groups, &replica, &volume) => {
+                remove(groups, &replica).await
+            }
             (ReplicaState::Ready, Some(volume)) => {
                 reconcile_replica(groups, &replica, &volume).await
+            }
+            (ReplicaState::Removing, Some(volume)) if may_be_last_copy(groups, &volume) => {
+                stop_lost(groups, &replica).await
             }
             (ReplicaState::Removing, _) => remove(groups, &replica).await,
             (ReplicaState::Lost, _) => stop_lost(groups, &replica).await,
@@ -180,16 +191,35 @@ async fn round(groups: &Rc<Groups>, agenda: &Agenda) {
     report_pool(groups).await;
 }
 
-/// Names the replicas of volumes that the cluster no longer has: the disk has lost their removal,
-/// or a recovery their volume. They stay, because no data is freed for the mere lack of a record.
-fn warn_of_strays(groups: &Groups, state: &ClusterState) {
+/// Whether a volume has lost most of its replicas since it dropped the one here. That one is out of
+/// date, but an export of it may be all that is left.
+fn may_be_last_copy(groups: &Groups, volume: &Volume) -> bool {
+    volume.phase == VolumePhase::Ready && !has_majority(&groups.cluster.state(), volume)
+}
+
+fn is_planted_drop(groups: &Groups, replica: &Replica, volume: &Volume) -> bool {
+    groups.env.is_planted(PlantedBug::DropBeforeReport)
+        && volume.is_switching()
+        && volume.leaving().contains(&replica.id)
+}
+
+/// Stops and names the replicas that the cluster no longer has: the disk has lost their removal, or
+/// a recovery their record. They stay, because no data is freed for the mere lack of a record.
+fn set_strays_aside(groups: &Groups, state: &ClusterState) {
     for replica in groups.pool.replicas() {
         let (id, group_id) = (replica.id(), replica.group_id());
-        let is_known = group_id == GroupId::CLUSTER || state.volume_of_group(group_id).is_some();
-        if !is_known && state.has_given_out(id) && groups.logged_as_inactive.borrow_mut().insert(id)
-        {
+        // A successor frees the replica that it replaces.
+        let is_known = group_id == GroupId::CLUSTER
+            || state.all_replicas_of(group_id).any(|it| it.pool == groups.pool.id());
+        if is_known || !state.has_given_out(id) {
+            continue;
+        }
+        if let Some(member) = groups.volume_groups.borrow_mut().remove(&group_id) {
+            groups.env.spawn(async move { member.stop().await });
+        }
+        if groups.logged_as_inactive.borrow_mut().insert(id) {
             tracing::warn!(replica = %id, volume = %replica.descriptor().volume,
-                "the pool keeps a replica of a volume that the cluster no longer has: only \
+                "the pool keeps a replica that the cluster no longer has: only \
                 `ballastctl pool replace` frees its space");
         }
     }
@@ -311,11 +341,11 @@ async fn update_led_group(groups: &Rc<Groups>, volume: &Volume) {
     }
 }
 
-/// Stops a lost replica, which must no longer vote or acknowledge. Its data is kept for inspection.
+/// Stops a replica that must no longer vote or acknowledge. Its data is kept for inspection.
 async fn stop_lost(groups: &Rc<Groups>, replica: &Replica) {
     let member = groups.volume_groups.borrow_mut().remove(&replica.group_id);
     if let Some(member) = member {
-        tracing::error!(replica = %replica.id, "stopping a replica that the cluster has declared lost");
+        tracing::error!(replica = %replica.id, "stopping a replica that the cluster has declared lost or dropped");
         member.stop().await;
     }
 }

@@ -5,7 +5,6 @@
 //! without that replica is committed. Until then the group may still need that copy (hazard
 //! **early-free**).
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use ballast_block::{GroupId, NodeId, ReplicaId};
@@ -15,10 +14,10 @@ use ballast_env::clock::timeout;
 use ballast_env::planted::PlantedBug;
 use ballast_raft_store::replica::Replica as Stored;
 use ballast_volume::group::Group;
-use openraft::ChangeMembers;
 use prost::Message;
 
 use super::Groups;
+use super::leading::Leading;
 use super::{Cover, ReplicaReportV1};
 use crate::peers::calls::{Call, Callee, FlagV1, Tag};
 use crate::peers::connection::{PeerError, UNKNOWN_CALL};
@@ -51,8 +50,7 @@ impl Groups {
         let Some(group) = self.group(group_id) else { return FlagV1 { flag: false } };
         let mut flag = group.has_majority_without(ReplicaId(ask.replica)).await;
         if flag && ask.remove {
-            let change = ChangeMembers::RemoveVoters(BTreeSet::from([ask.replica]));
-            timeout(&self.env, RETIRE_MAX, group.raft().change_membership(change, false)).await;
+            timeout(&self.env, RETIRE_MAX, remove_voter(&group, ask.replica)).await;
             let applied = group.replica().membership();
             flag = applied.log_id().is_some() && applied.voter_ids().all(|id| id != ask.replica);
         }
@@ -68,6 +66,18 @@ impl Groups {
             return;
         }
         ask(self, group_id, replica, "its vote may be lost").await;
+    }
+}
+
+/// Leaves a joint membership to the loop that completes it.
+async fn remove_voter(group: &Group, replica: u64) {
+    if let Some(leading) = Leading::confirm(group).await
+        && !leading.is_joint()
+        && leading.voters().contains(&ReplicaId(replica))
+    {
+        leading
+            .set_voters(leading.membership().voter_ids().filter(|&id| id != replica).collect())
+            .await;
     }
 }
 

@@ -131,7 +131,7 @@ impl Groups {
         self.changing.borrow_mut().remove(&group_id);
     }
 
-    /// Stops the member of a deleted volume and drops its replica.
+    /// Stops a member that has left its group, or whose volume is deleted, and drops its replica.
     ///
     /// # Errors
     /// The pool's error, as text.

@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use ballast_block::{NodeId, ShardId};
-use ballast_cluster::{ReplicaState, Volume, VolumePhase};
+use ballast_cluster::{ClusterState, ReplicaState, Volume, VolumePhase};
 use ballast_env::clock::timeout;
 use ballast_nbd::{Access, ExportInfo, ListExportsError, OpenExport, OpenExportError, Purpose};
 
@@ -58,7 +58,8 @@ impl Exports<'_> {
             return Err(ListExportsError::ShuttingDown);
         }
         let state = self.hosts.cluster.state();
-        let ready = state.volumes().filter(|it| it.phase == VolumePhase::Ready && !it.headless);
+        let ready =
+            state.volumes().filter(|it| it.phase_for_users() == VolumePhase::Ready && !it.headless);
         Ok(ready.map(|volume| volume.name.clone()).collect())
     }
 
@@ -189,6 +190,12 @@ impl Exports<'_> {
             return Ok(Opened { info, attached: Attached::No });
         }
         self.check_shard(&volume)?;
+        // Another node may have called it ready a moment ago.
+        let is_copied =
+            |it: &ClusterState| it.volume(volume.id).is_none_or(|it| !it.changes.widening);
+        if !self.hosts.cluster.until(&self.hosts.env, COPY_LAG_MAX, is_copied).await {
+            return Err(OpenExportError::BeingCopied);
+        }
         let epoch = open.name.lease;
         if epoch.is_none() && self.hosts.config.leases == LeasePolicy::Required {
             return Err(OpenExportError::LeaseNeeded);

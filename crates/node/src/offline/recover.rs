@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use ballast_block::checksum::crc32;
 use ballast_block::{Feature, GroupId, NodeId, PoolId, ReplicaId, ShardId};
-use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, VolumePhase};
+use ballast_cluster::{ClusterState, Command, Pool, PoolState, ReplicaState, Volume, VolumePhase};
 use ballast_env::Env;
 use ballast_raft_store::entry::Command as LogCommand;
 use ballast_raft_store::pool::{CheckpointError, OpenPoolError, PoolFailure};
@@ -192,7 +192,7 @@ impl Facts {
         match self.state.replica(id) {
             Some(known) => {
                 let pool = self.state.pool(known.pool);
-                known.state != ReplicaState::Lost && pool.is_some_and(|pool| !self.is_lost(pool))
+                known.state.may_serve() && pool.is_some_and(|pool| !self.is_lost(pool))
             }
             None if of_cluster.is_some() => !self.lost_shard(member.node, shard),
             None => !self.state.has_given_out(id) && !self.lost_shard(member.node, shard),
@@ -226,6 +226,35 @@ impl Facts {
                 Fate::Recovered(BTreeMap::from([(own, member)]))
             }
             fate => fate,
+        }
+    }
+
+    /// The fate of a volume whose log here ends at `last`. Around a switch, the survivors' logs may
+    /// name the old voters, the new ones or both, so the cluster's state decides. Were only one of
+    /// them recovered, its log would win against a longer one.
+    fn fate_of_volume(&self, volume: &Volume, replica: &Replica, last: (u64, u64)) -> Fate {
+        let (members, by_log) = (replica.last_membership(), self.fate_of(volume.shard, replica));
+        let voters: BTreeSet<ReplicaId> = members.voter_ids().map(ReplicaId).collect();
+        let is_behind = last < volume.changes.switched_at;
+        let mut halves = vec![BTreeSet::from_iter(volume.replicas.iter().copied())];
+        if volume.is_switching() || volume.joining().iter().any(|id| voters.contains(id)) {
+            halves.push(volume.replicas_after());
+        } else if !is_behind {
+            return by_log;
+        }
+        let all = self.state.members_of(volume.group_id);
+        let mut left: BTreeMap<_, _> = all.map(|it| (it.id, Member { node: it.node })).collect();
+        left.retain(|id, it| {
+            halves.iter().any(|half| half.contains(id)) && self.is_left(volume.shard, *id, it)
+        });
+        let has_majority = |half: &BTreeSet<ReplicaId>| {
+            half.iter().filter(|id| left.contains_key(id)).count() * 2 > half.len()
+        };
+        let can_elect = is_behind || by_log == Fate::HasMajority;
+        let is_recovered = !is_behind && left.keys().eq(&voters);
+        match can_elect && (is_recovered || halves.iter().all(has_majority)) {
+            true => Fate::HasMajority,
+            false => Fate::Recovered(left),
         }
     }
 }
@@ -362,7 +391,7 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
         return None;
     }
     let members = replica.last_membership();
-    let fate = match facts.fate_of(volume.shard, replica) {
+    let fate = match facts.fate_of_volume(volume, replica, last_entry(replica).await) {
         Fate::Recovered(left) if !left.contains_key(&replica.id()) => {
             Fate::Unfit("it was still being made: it is no member yet".to_owned())
         }
@@ -377,16 +406,19 @@ async fn volume_group(facts: &Facts, shard: usize, replica: &Replica) -> Option<
 }
 
 /// A deleted volume's name may be another's by now.
-fn label(volume: &ballast_cluster::Volume) -> String {
+fn label(volume: &Volume) -> String {
     format!("{}{}", volume.name, if volume.headless { " (deleted)" } else { "" })
 }
 
 async fn group(shard: usize, replica: &Replica, name: String, voters: usize, fate: Fate) -> Group {
+    let (group_id, last) = (replica.group_id(), last_entry(replica).await);
+    Group { group_id, name, replica: replica.id(), last, voters, fate, shard }
+}
+
+/// As term and index.
+async fn last_entry(replica: &Replica) -> (u64, u64) {
     let last = replica.log().get_log_state().await.ok().and_then(|state| state.last_log_id);
-    let last = last.max(replica.applied());
-    let part = |id: LogId| (id.leader_id.term, id.index);
-    let (group_id, replica) = (replica.group_id(), replica.id());
-    Group { group_id, name, replica, last: last.map_or((0, 0), part), voters, fate, shard }
+    last.max(replica.applied()).map_or((0, 0), |id: LogId| (id.leader_id.term, id.index))
 }
 
 /// Why a replica can't serve alone, if so: no peer is left to supply what it lacks.
@@ -412,17 +444,20 @@ fn others(facts: &Facts, groups: &[Group]) -> (Vec<(String, String)>, Vec<(Strin
         if groups.iter().any(|group| group.group_id == volume.group_id) {
             continue;
         }
-        let replicas = || facts.state.replicas_of(volume.group_id);
         let is_left = |it: &&ballast_cluster::Replica| {
             let pool = facts.state.pool(it.pool);
             it.state != ReplicaState::Lost && pool.is_some_and(|pool| !facts.is_lost(pool))
         };
-        let left: Vec<NodeId> = replicas().filter(is_left).map(|it| it.node).collect();
+        let may_vote = |it: &&ballast_cluster::Replica| {
+            volume.is_switching() || volume.replicas.contains(&it.id)
+        };
+        let voters = facts.state.members_of(volume.group_id).filter(may_vote);
+        let left: Vec<NodeId> = voters.filter(is_left).map(|it| it.node).collect();
         let names = left.iter().filter_map(|&node| facts.state.node(node));
         let names: Vec<String> = names.map(|node| node.name.clone()).collect();
         match left.len() {
             0 => gone.push((label(volume), volume.id.to_string())),
-            left if left * 2 <= replicas().count() => elsewhere.push((label(volume), names)),
+            left if left * 2 <= volume.replicas.len() => elsewhere.push((label(volume), names)),
             _ => {}
         }
     }

@@ -3,7 +3,8 @@
 use ballast_api::v1 as api;
 use ballast_block::show::{show_seconds, show_size};
 use ballast_block::{Feature, Level};
-use ballast_node::cluster::health::Provisioning;
+use ballast_node::cluster::Volume;
+use ballast_node::cluster::health::{Provisioning, handle};
 
 use super::reason;
 use crate::admin::status_report::StatusReport;
@@ -39,8 +40,24 @@ pub fn all(status_report: &StatusReport) -> Vec<api::HealthReason> {
         );
         notes.push(reason(api::ClusterHealth::Ok, "thin-provisioned", "", message));
     }
+    notes.extend(status_report.state.volumes().filter_map(|it| changing(status_report, it)));
     super::snapshots::notes(status_report, &mut notes);
     notes
+}
+
+/// Notes a volume whose replicas change, or that is copied because it is to have more than its
+/// source.
+fn changing(status_report: &StatusReport, volume: &Volume) -> Option<api::HealthReason> {
+    let (progress, is_blocked) = match status_report.change(volume) {
+        Some(change) => (change.progress, change.blocked),
+        None if !volume.changes.widening => return None,
+        None if volume.held().is_some() => ("it is first copied from its source".to_owned(), false),
+        None => ("too few nodes with space answer: start or add some".to_owned(), true),
+    };
+    let (name, code) =
+        (handle(volume), if is_blocked { "change-blocked" } else { "replicas-changing" });
+    let message = format!("the replicas of volume {name} are changing: {progress}");
+    Some(reason(api::ClusterHealth::Ok, code, &name, message))
 }
 
 /// Notes that the cluster does not use all that this program can do.
@@ -51,6 +68,7 @@ fn level(status_report: &StatusReport) -> Option<api::HealthReason> {
         (Feature::Snapshots, "snapshots"),
         (Feature::Clones, "clones"),
         (Feature::OwnWrites, "rollback and flatten"),
+        (Feature::ReplicaChanges, "moves of replicas"),
     ];
     let lacking = features.iter().filter(|(feature, _)| !level.has(*feature));
     let lacking: Vec<&str> = lacking.map(|(_, name)| *name).collect();

@@ -133,7 +133,7 @@ pub fn pool(status_report: &StatusReport, pool: &Pool, reasons: &mut Vec<api::He
 
 /// Describes a pool that can't hold the replicas that are to be rebuilt on it.
 pub fn too_small(status_report: &StatusReport, pool: &Pool) -> Option<String> {
-    let mut replicas = status_report.state.replicas_on(pool.node).filter(|it| it.pool == pool.id);
+    let mut replicas = status_report.needed_on(pool);
     let is_unfilled = |it: &Replica| {
         let Some(live) = status_report.report(it) else { return false };
         live.cramped || live.role() == Role::Learner || status_report.rebuild(it).is_some()

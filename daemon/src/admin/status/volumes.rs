@@ -70,6 +70,7 @@ fn degraded(status_report: &StatusReport, volume: &Volume) -> String {
             _ if status_report.report(replica).is_some_and(|it| it.base_missing) => {
                 "waits for the replica of its source there".to_owned()
             }
+            _ if volume.is_switching() => "does not count while the volume switches to other replicas".to_owned(),
             _ if volume.replicas.len() == 1 => "is the only copy, and is not whole: see its node's log".to_owned(),
             (None, Some(_)) => "is behind, and catches up by itself".to_owned(),
         };
@@ -91,6 +92,9 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
     let all: Vec<&Replica> = status_report.counted(volume).collect();
     let lost = all.iter().filter(|it| it.state == ReplicaState::Lost).count();
     let name = &handle(volume);
+    if volume.is_switching() {
+        return unavailable_in_switch(status_report, volume);
+    }
     if lost == all.len() {
         let what = if volume.headless { "its snapshots and clones" } else { "the volume" };
         return format!(
@@ -141,6 +145,21 @@ fn unavailable(status_report: &StatusReport, volume: &Volume) -> String {
             away.join(" and ")
         ),
     }
+}
+
+/// A switch needs a majority of the old replicas and one of the new.
+fn unavailable_in_switch(status_report: &StatusReport, volume: &Volume) -> String {
+    let members = status_report.state.members_of(volume.group_id);
+    let away = members.filter(|it| status_report.report(it).is_none());
+    let away: Vec<&str> = away.map(|it| status_report.name_of(it.node)).collect();
+    let remedy = match away.is_empty() {
+        true => "one is being chosen, which takes some seconds".to_owned(),
+        false => format!("start {}, or see docs/guide/recover.md", away.join(" and ")),
+    };
+    let name = handle(volume);
+    format!(
+        "volume {name} has no leader while it switches to other replicas, and hosts wait: {remedy}"
+    )
 }
 
 /// Why a volume's replicas can't form a majority although all of them answer.

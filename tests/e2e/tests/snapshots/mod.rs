@@ -2,7 +2,7 @@
 
 mod clones;
 mod guide;
-mod image;
+pub mod image;
 mod reading;
 mod rewrites;
 

@@ -125,12 +125,22 @@ fn goes_on(host: &Host) {
 }
 
 #[test]
-fn the_kernel_fails_over_from_a_killed_node_under_fio_without_an_error() {
+fn fio_sees_no_error_when_a_node_is_killed_or_replicas_move() {
     let mut host = Host::start("vm-nvme-killed", 16);
     under_fio(&mut host, "killed", |host, open| {
         host.cluster.kill(open);
         goes_on(host);
         host.cluster.restart(open);
+    });
+    under_fio(&mut host, "moved", |host, open| {
+        let moves = (0..3).map(|step| (open + step - 1) % 3 + 1);
+        let moves = moves.map(|from| format!("move demo --from {from} --to {}", from % 3 + 1));
+        let set = |count| [format!("set demo --replicas {count}")];
+        host.cluster.wait_in_sync("demo");
+        for change in set(1).into_iter().chain(moves).chain(set(3)) {
+            crate::snapshots::ctl(&host.cluster, &format!("volume {change} --wait"));
+            goes_on(host);
+        }
     });
     host.end().assert_replicas_are_equal();
 }

@@ -11,6 +11,7 @@ use ballast_node::node::Node;
 use ballast_raft_store::replica::{Health, Replica};
 use ballast_raft_store::types::{LogId, StoredMembership};
 
+use super::members::wrong_voter;
 use super::{Ballast, volume_name};
 use crate::coverage::{Coverage, Mark};
 use crate::world::World;
@@ -56,8 +57,11 @@ impl Watcher {
             }
         }
         for node in nodes {
-            let freed = self.freed_early(&node, ballast.0.sizes.volumes, world.coverage());
-            if let Some(broken) = freed.or_else(|| self.cleared_early(&node, world.coverage())) {
+            let broken = self
+                .freed_early(&node, ballast.0.sizes.volumes, world.coverage())
+                .or_else(|| wrong_voter(&node, |id| Some(&self.groups.get(&id)?.members)))
+                .or_else(|| self.cleared_early(&node, world.coverage()));
+            if let Some(broken) = broken {
                 return Err(broken);
             }
         }

@@ -69,6 +69,9 @@ struct RunOptions {
     /// Hosts write more than the pools hold.
     #[arg(long, conflicts_with = "nvme")]
     full: bool,
+    /// Replicas move and change in number, and disks are replaced meanwhile.
+    #[arg(long, conflicts_with = "full")]
+    moves: bool,
     /// Go on with the faults until these have happened, and fail if they never do.
     #[arg(long, value_enum, value_delimiter = ',')]
     reach: Vec<Mark>,
@@ -131,6 +134,11 @@ const PLANTS: &[(&str, Plant)] = &[
     ("new-blocks-stay", Plant::Bug(PlantedBug::NewBlocksStay)),
     ("copy-over-host", Plant::Bug(PlantedBug::CopyOverHost)),
     ("older-snapshots-flattened", Plant::Bug(PlantedBug::OlderSnapshotsFlattened)),
+    ("switch-unapproved", Plant::Bug(PlantedBug::SwitchUnapproved)),
+    ("switch-before-filled", Plant::Bug(PlantedBug::SwitchBeforeFilled)),
+    ("members-by-old-state", Plant::Bug(PlantedBug::MembersByOldState)),
+    ("drop-before-report", Plant::Bug(PlantedBug::DropBeforeReport)),
+    ("path-needs-replica", Plant::Bug(PlantedBug::PathNeedsReplica)),
     ("path-reopened", Plant::Bug(PlantedBug::PathReopened)),
     ("path-error-after-start", Plant::Bug(PlantedBug::PathErrorAfterStart)),
     ("nobody-polls", Plant::Bug(PlantedBug::NobodyPolls)),
@@ -185,6 +193,7 @@ impl RunOptions {
         arguments.extend(self.readers.map(|readers| format!("--readers={readers}")));
         arguments.extend(self.nvme.then(|| "--nvme".to_owned()));
         arguments.extend(self.full.then(|| "--full".to_owned()));
+        arguments.extend(self.moves.then(|| "--moves".to_owned()));
         arguments.extend(self.reach.iter().map(|mark| format!("--reach={}", name_of(*mark))));
         arguments.extend(self.flips.map(|rate| format!("--flips={rate}")));
         arguments.extend(self.ending.map(|ending| format!("--ending={}", name_of(ending))));
@@ -234,8 +243,9 @@ fn one(seed: u64, options: &Options) -> ExitCode {
     // thread's random state, which would change the run.
     let run = std::thread::spawn(move || {
         let adjust = |plan: &mut Plan| of_run.adjust(plan);
-        let RunOptions { steps, claims, snapshots, nvme, full, ref reach, .. } = of_run;
-        Order { seed, steps, claims, snapshots, nvme, full, reach, verbose, adjust: &adjust }.run()
+        let RunOptions { steps, claims, snapshots, nvme, full, moves, ref reach, .. } = of_run;
+        Order { seed, steps, claims, snapshots, nvme, full, moves, reach, verbose, adjust: &adjust }
+            .run()
     });
     let failure = match run.join() {
         Ok(report) => {

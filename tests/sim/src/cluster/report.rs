@@ -42,6 +42,9 @@ pub enum Failure {
     /// The replicas' snapshots or clones differ, or the count of live blocks is wrong.
     #[error("snapshots and clones: {0}")]
     History(String),
+    /// The replicas are not those that were asked for, or a pool has data without an owner.
+    #[error("changes of replicas: {0}")]
+    Replicas(String),
     /// An export of a last copy is wrong, or running its node has made less recoverable.
     #[error("last copy: {0}")]
     LastCopy(String),

@@ -64,7 +64,7 @@ impl History {
         &self,
         source: &Source,
         taken: Option<&Rc<Taken>>,
-        more: u64,
+        (more, replicas): (u64, Option<u32>),
     ) -> Result<Rc<Source>, AdminError> {
         let index = self.next_name();
         let of = taken.map_or_else(|| volume_name(source.index), |taken| taken.name.clone());
@@ -77,7 +77,7 @@ impl History {
                     None => CloneSource::Volume(source.id.to_string()),
                 },
                 size_bytes: (more > 0).then_some(source.bytes + more),
-                replicas: None,
+                replicas,
                 preferred: Vec::new(),
             };
             async move { node.admin().clone_volume(ask, READY_MAX).await }

@@ -170,7 +170,27 @@ impl History {
         taken: &Rc<Taken>,
         more: u64,
     ) -> Result<Rc<Source>, AdminError> {
-        let clone = self.ask_for_clone(&taken.source, Some(taken), more).await?;
+        self.clone_with(taken, (more, None)).await
+    }
+
+    /// Makes a clone of a snapshot with that many replicas.
+    ///
+    /// # Errors
+    /// The refusal.
+    pub async fn restore(
+        self: &Rc<Self>,
+        taken: &Rc<Taken>,
+        replicas: u32,
+    ) -> Result<Rc<Source>, AdminError> {
+        self.clone_with(taken, (0, Some(replicas))).await
+    }
+
+    async fn clone_with(
+        self: &Rc<Self>,
+        taken: &Rc<Taken>,
+        shape: (u64, Option<u32>),
+    ) -> Result<Rc<Source>, AdminError> {
+        let clone = self.ask_for_clone(&taken.source, Some(taken), shape).await?;
         if !taken.is_known.get() {
             self.learn_from_clone(&clone, &taken.source, taken.number).await;
         }
@@ -187,7 +207,7 @@ impl History {
         more: u64,
     ) -> Result<Rc<Source>, AdminError> {
         let began = self.oracle.snapshot_begins();
-        let clone = self.ask_for_clone(source, None, more).await?;
+        let clone = self.ask_for_clone(source, None, (more, None)).await?;
         let number = self.oracle.snapshot_made(source.index as u64, began);
         self.learn_from_clone(&clone, source, number).await;
         Ok(self.begin_clone(clone, number))

@@ -162,6 +162,18 @@ impl Faults {
         }
     }
 
+    /// Whether the disk of one node may be damaged.
+    pub fn include_rot(&self) -> bool {
+        let mut on = kinds().zip(&self.weights).filter(|(_, weight)| self.happen() && **weight > 0);
+        on.any(|(fault, _)| matches!(fault, Fault::Rot | Fault::ReadErrors))
+    }
+
+    /// Damages no disk.
+    pub fn leave_out_rot(&mut self) {
+        let all = kinds().zip(&mut self.weights);
+        all.filter(|(it, _)| matches!(it, Fault::Rot | Fault::ReadErrors)).for_each(|it| *it.1 = 0);
+    }
+
     /// Whether any fault is enabled.
     pub fn happen(&self) -> bool {
         self.every_ms > 0 && self.weights.iter().any(|weight| *weight > 0)

@@ -175,6 +175,10 @@ pub enum VolumeCommand {
     Rollback(crate::rewrites::Rollback),
     /// Copy into a clone what it reads from its source, so that the source's space can be freed
     Flatten(crate::rewrites::Flatten),
+    /// Change how many replicas a volume has
+    Set(crate::replicas::Set),
+    /// Move one of a volume's replicas to another node
+    Move(crate::replicas::Move),
     /// Make a node's replica the leader of a volume
     MoveLeader {
         /// Name or id
@@ -326,7 +330,7 @@ pub struct CreateVolume {
     )]
     pub size: Option<u64>,
     /// Number of copies, on different nodes: 1, 3 or 5 [default: 3; a clone has as many as its
-    /// source, or fewer]
+    /// source, and with more it is a full copy]
     #[arg(long)]
     pub replicas: Option<u32>,
     /// Start with the contents of this snapshot, by name or id

@@ -114,6 +114,7 @@ async fn watch(client: &Client, volume: &str, seen: &mut Seen) -> Result<v1::Vol
                 if !is_awaited(&volume) {
                     return Ok(volume);
                 }
+                seen.is_copied = volume.flattening || volume.change.is_some();
                 seen.replicas = Some(answer.replicas);
             }
             Err(status) if status.code() == Code::Unavailable => {
@@ -136,6 +137,7 @@ struct Seen {
     nodes: BTreeMap<u32, v1::Node>,
     /// The error of the last failed poll, if any.
     trouble: String,
+    is_copied: bool,
 }
 
 impl Seen {
@@ -145,6 +147,9 @@ impl Seen {
             let trouble = if self.trouble.is_empty() { "no answer" } else { &self.trouble };
             return format!("what nobody could say ({trouble})");
         };
+        if self.is_copied {
+            return "a full copy, because it is to have more replicas than its source".to_owned();
+        }
         let to_be_made = replicas.iter().filter(|it| it.state() == v1::ReplicaState::Creating);
         let places: Vec<String> = to_be_made.map(|it| self.place(it.node)).collect();
         match places.as_slice() {

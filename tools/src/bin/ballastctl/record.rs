@@ -7,6 +7,7 @@ use ballast_api::v1;
 use serde::Serialize;
 
 use crate::leases::Lease;
+use crate::replicas::Change;
 use crate::rewrites::{LastRollback, Progress};
 
 /// A volume.
@@ -36,6 +37,10 @@ pub struct Volume {
     pub flattening: bool,
     /// Of the rollback that is running, or else of the flatten.
     pub progress: Option<Progress>,
+    /// The change of its replicas that is under way.
+    pub change: Option<Change>,
+    /// Why that change, or else the last one, was cancelled.
+    pub change_cancelled: Option<String>,
 }
 
 /// What a clone was made from. The snapshot is `null` if a volume was named.
@@ -302,6 +307,8 @@ impl From<v1::Volume> for Volume {
             rollback: it.rollback.map(LastRollback::from),
             flattening: it.flattening,
             progress: it.progress.map(Progress::from),
+            change: it.change.map(Change::from),
+            change_cancelled: known(it.change_cancelled),
         }
     }
 }
@@ -344,6 +351,7 @@ impl From<v1::Replica> for Replica {
             v1::ReplicaState::Lost => "lost",
             v1::ReplicaState::Removing => "removing",
             v1::ReplicaState::Removed => "removed",
+            v1::ReplicaState::Filling => "filling",
         };
         let role = match it.role() {
             v1::ReplicaRole::Unspecified => "unknown",

@@ -344,6 +344,7 @@ fn volume_fields(volume: &Volume) -> String {
         shown.push(("Shared", or_dash(volume.shared_bytes.map(show_size))));
     }
     shown.extend(crate::rewrites::fields_of(volume));
+    shown.extend(crate::replicas::field_of(volume));
     fields(&shown)
 }
 

@@ -4,7 +4,6 @@
 //! The cluster does the work. Ending this program ends only the wait, and the same command resumes
 //! it.
 
-use std::io::{self, IsTerminal, Write};
 use std::time::{Duration, Instant};
 
 use ballast_api::{Client, v1};
@@ -16,6 +15,7 @@ use tonic::Code;
 
 use crate::cli::Cli;
 use crate::confirm;
+use crate::line::Line;
 use crate::names::some_names;
 use crate::record::Volume;
 use crate::render::Answer;
@@ -235,7 +235,7 @@ async fn watch(
     is_over: impl Fn(&v1::Volume) -> bool,
 ) -> Result<v1::Volume, Failure> {
     let (mut pause, mut best, mut moved_at) = (POLL_MIN, (0, 0), Instant::now());
-    let line = Line(io::stderr().is_terminal());
+    let line = Line::new();
     loop {
         let volume = match get(cli, client, id, false).await {
             Ok(volume) if is_over(&volume) => return Ok(volume),
@@ -266,24 +266,6 @@ async fn watch(
         }
         tokio::time::sleep(pause).await;
         pause = POLL_MAX.min(pause * 2);
-    }
-}
-
-/// A line on standard error, if that is a terminal. It is cleared when dropped.
-struct Line(bool);
-
-impl Line {
-    fn show(&self, text: &str) {
-        if self.0 {
-            // The work goes on even if its progress can't be shown.
-            let _ = write!(io::stderr(), "\r\x1b[K{text}");
-        }
-    }
-}
-
-impl Drop for Line {
-    fn drop(&mut self) {
-        self.show("");
     }
 }
 

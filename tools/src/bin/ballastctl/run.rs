@@ -14,7 +14,7 @@ use crate::confirm::{self, confirm_delete};
 use crate::kinds::{self, Named};
 use crate::render::Answer;
 use crate::snapshots::{self, SnapshotCommand};
-use crate::{create, find, leases, names, record, rewrites, verify};
+use crate::{create, find, leases, names, record, replicas, rewrites, verify};
 
 /// Why a command failed.
 #[derive(Debug, Error)]
@@ -60,6 +60,9 @@ pub enum Failure {
     /// A rollback or a flatten was not confirmed, or has not ended.
     #[error(transparent)]
     Rewrite(#[from] rewrites::RewriteFailure),
+    /// A volume's replicas were not changed, or not yet.
+    #[error(transparent)]
+    Change(#[from] replicas::ChangeFailure),
     /// Replacing a pool needs confirmation, but there is no terminal.
     #[error("the pool of {0} was not abandoned: there is no terminal to ask on; give --yes")]
     NobodyToAskForPool(String),
@@ -257,6 +260,8 @@ async fn volume(
         }
         VolumeCommand::Rollback(it) => rewrites::roll_back(cli, client, it).await,
         VolumeCommand::Flatten(it) => rewrites::flatten(cli, client, it).await,
+        VolumeCommand::Set(it) => replicas::set(cli, client, it).await,
+        VolumeCommand::Move(it) => replicas::relocate(cli, client, it).await,
         VolumeCommand::MoveLeader { volume, node } => {
             let request = v1::MoveLeaderRequest { volume: volume.clone(), node: node.clone() };
             let leader_node = client.move_leader(request).await?.leader_node;

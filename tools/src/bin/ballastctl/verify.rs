@@ -1,7 +1,6 @@
 //! `ballastctl volume verify` and `snapshot verify`: verifies piece by piece, and shows progress.
 
 use std::collections::BTreeMap;
-use std::io::{self, IsTerminal, Write};
 use std::time::Instant;
 
 use ballast_api::{Client, v1};
@@ -10,6 +9,7 @@ use serde::Serialize;
 
 use crate::cli::Cli;
 use crate::kinds::Named;
+use crate::line::Line;
 use crate::names::node_name;
 use crate::render::Answer;
 use crate::run::{Failure, show_named};
@@ -91,10 +91,10 @@ impl Verified {
 }
 
 /// Verifies a volume or a snapshot from its start to its end.
-pub async fn run(cli: &Cli, client: &Client, named: Named<'_>) -> Result<String, Failure> {
+pub async fn whole(cli: &Cli, client: &Client, named: Named<'_>) -> Result<Verified, Failure> {
     let mut verified = Verified::default();
     let mut from_bytes = 0;
-    let mut progress = Progress::new();
+    let line = Line::new();
     loop {
         let client = client.clone().with_deadline(Instant::now() + cli.timeout);
         let piece = match named {
@@ -113,12 +113,16 @@ pub async fn run(cli: &Cli, client: &Client, named: Named<'_>) -> Result<String,
         let percent = piece.percent.map_or(by_bytes, u128::from);
         verified.take(piece);
         if next <= from_bytes {
-            break;
+            return Ok(verified);
         }
         from_bytes = next;
-        progress.show(percent);
+        line.show(&format!("verified {}%", percent.min(100)));
     }
-    drop(progress);
+}
+
+/// Like [`whole`]; returns what to print.
+pub async fn run(cli: &Cli, client: &Client, named: Named<'_>) -> Result<String, Failure> {
+    let verified = whole(cli, client, named).await?;
     let answer = show_named(cli, client, &verified).await;
     let what = match named {
         Named::Volume(name) => format!("volume {name:?}"),
@@ -127,30 +131,6 @@ pub async fn run(cli: &Cli, client: &Client, named: Named<'_>) -> Result<String,
     match verified.ok {
         true => Ok(answer),
         false => Err(Failure::NotWell { what, answer }),
-    }
-}
-
-/// A line on standard error, if that is a terminal.
-struct Progress(bool);
-
-impl Progress {
-    fn new() -> Self {
-        Self(io::stderr().is_terminal())
-    }
-
-    fn show(&mut self, percent: u128) {
-        if self.0 {
-            // Progress is optional: ignore a closed standard error.
-            let _ = write!(io::stderr(), "\rverified {}%", percent.min(100));
-        }
-    }
-}
-
-impl Drop for Progress {
-    fn drop(&mut self) {
-        if self.0 {
-            let _ = write!(io::stderr(), "\r\x1b[K");
-        }
     }
 }
 

@@ -7,6 +7,7 @@ use std::rc::Rc;
 
 use ballast_block::{GroupId, NodeId};
 use ballast_cluster::{ClusterState, Lease, ReplicaState, Volume, VolumePhase};
+use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::names::{Subsystem, host_nqn};
 use ballast_nvme_tcp::{Connect, ConnectError, Controller, Identity};
 
@@ -33,16 +34,17 @@ pub(super) fn find(
         (None, Some(epoch)) if Some(epoch) <= volume.last_epoch => Err(ConnectError::LeaseOver),
         (None, Some(_)) => Err(unheard),
         (None, None) if !volume.leases.is_empty() => Err(ConnectError::LeaseNeeded),
-        _ if volume.phase != VolumePhase::Ready => {
+        _ if volume.phase_for_users() != VolumePhase::Ready => {
             Err(ConnectError::NotNow("the volume is not ready"))
         }
         _ => Ok((volume, lease)),
     }
 }
 
-/// The nodes that take a host's paths to a volume.
+/// The nodes that a host should have paths to: those that have a replica of the volume, or get one.
+/// Any other node forwards, so that a move never takes a host's last path.
 pub(super) fn serving_nodes(state: &ClusterState, group_id: GroupId) -> Vec<NodeId> {
-    let ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
+    let ready = state.members_of(group_id).filter(|it| it.state == ReplicaState::Ready);
     let mut nodes: Vec<NodeId> = ready.map(|replica| replica.node).collect();
     nodes.sort_unstable();
     nodes.dedup();
@@ -72,7 +74,9 @@ fn target(hosts: &Hosts, subsystem: Subsystem, host: &str) -> Result<Target, Con
     if volume.shard != hosts.shard {
         return Err(ConnectError::NotNow("the volume's pool does not serve on this node"));
     }
-    if !serving_nodes(&state, volume.group_id).contains(&hosts.config.node) {
+    if hosts.env.is_planted(PlantedBug::PathNeedsReplica)
+        && !serving_nodes(&state, volume.group_id).contains(&hosts.config.node)
+    {
         return Err(ConnectError::NotNow("this node has no replica of the volume"));
     }
     let read_only = lease.is_some_and(|lease| lease.read_only);

@@ -48,8 +48,6 @@ pub(super) enum Ending {
     Unanswerable,
     #[error("the lease has ended, or the volume is deleted")]
     LeaseOver,
-    #[error("this node has no replica any more")]
-    ReplicaGone,
     #[error("this node does not reach a majority of the replicas")]
     CutOff,
     #[error("this node stops")]

@@ -20,6 +20,10 @@ use crate::peers::leader_search::Backoff;
 /// The head start of the leader's node: if its path opens, the lead need not move.
 const HEAD_START: Duration = Duration::from_millis(50);
 
+/// The head start of the nodes whose replicas vote: any other forwards every command. It outlasts
+/// an election.
+const VOTERS_HEAD_START: Duration = Duration::from_secs(2);
+
 /// After this long without a leader the volume has lost its majority, and is asked less often.
 const ELECTION_MAX: Duration = Duration::from_secs(5);
 const OUTAGE_PAUSE: Duration = Duration::from_millis(500);
@@ -114,7 +118,9 @@ async fn is_wanted(hosts: &Hosts, association: &Association) -> bool {
             return false;
         }
         if !leads(hosts, association) {
-            hosts.env.sleep(HEAD_START).await;
+            let votes =
+                hosts.groups.group(target.group_id).is_some_and(|it| it.replica().is_voter());
+            hosts.env.sleep(if votes { HEAD_START } else { VOTERS_HEAD_START }).await;
         }
     }
     association.until(|it| it.activity.has_io_queue()).await;

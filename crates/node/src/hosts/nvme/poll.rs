@@ -4,16 +4,16 @@
 //! Ending a path is always safe, because the host repeats its commands under a newer generation.
 //! But it is not free, so a node that has stood still ends none before it has read its sockets.
 
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
-use ballast_block::GroupId;
+use ballast_block::{GroupId, NodeId};
+use ballast_cluster::ReplicaState;
 use ballast_env::clock::Instant;
 use ballast_env::planted::PlantedBug;
 use ballast_nvme_tcp::{ConnectError, Controller};
 
-use super::admission::{find, serving_nodes};
+use super::admission::find;
 use super::association::{Association, Ending};
 use crate::hosts::Hosts;
 use crate::limits::NVME_HANDSHAKE_SECONDS_MAX;
@@ -36,13 +36,8 @@ const GRACE: Duration = Duration::from_secs(1);
 /// wait for its own timeout of 30 s, although another path is open. Links end after 2.5 s.
 const CUT_OFF_MAX: Duration = Duration::from_secs(3);
 
-/// How long a node without a replica keeps its paths. One that replaces its replica lacks it
-/// briefly.
-const WITHOUT_REPLICA_MAX: Duration = Duration::from_secs(30);
-
 impl Hosts {
     pub(crate) async fn run_paths(self: Rc<Self>) {
-        let mut without_replica = BTreeMap::new();
         for round in 0_u64.. {
             while self.nvme.living.borrow().is_empty() {
                 self.nvme.added.notified().await;
@@ -66,9 +61,6 @@ impl Hosts {
                 }
                 check_volume(&self, association);
             }
-            if round.is_multiple_of(POLL_ROUNDS) {
-                without_replica = check_replicas(&self, &all, &without_replica);
-            }
         }
     }
 }
@@ -89,7 +81,9 @@ fn check_times(hosts: &Hosts, association: &Association, now: Instant) {
 
 /// On a cluster that is merely overloaded the links are up, and no path ends.
 fn reaches_majority(hosts: &Hosts, group_id: GroupId) -> bool {
-    let nodes = serving_nodes(&hosts.cluster.state(), group_id);
+    let state = hosts.cluster.state();
+    let ready = state.replicas_of(group_id).filter(|it| it.state == ReplicaState::Ready);
+    let nodes: Vec<NodeId> = ready.map(|replica| replica.node).collect();
     let is_reached = |&&node: &&_| node == hosts.config.node || hosts.links.peer(node).is_some();
     2 * nodes.iter().filter(is_reached).count() > nodes.len()
 }
@@ -114,24 +108,4 @@ fn check_volume(hosts: &Hosts, association: &Association) {
             association.tell(Controller::announce_namespace);
         }
     }
-}
-
-/// Returns the volumes that have paths but no replica here, and since when.
-fn check_replicas(
-    hosts: &Hosts,
-    all: &[Rc<Association>],
-    before: &BTreeMap<GroupId, Instant>,
-) -> BTreeMap<GroupId, Instant> {
-    let (mut without, now) = (BTreeMap::new(), hosts.env.now());
-    for association in all {
-        let group_id = association.target.group_id;
-        if !serving_nodes(&hosts.cluster.state(), group_id).contains(&hosts.config.node) {
-            let since = before.get(&group_id).copied().unwrap_or(now);
-            without.insert(group_id, since);
-            if now.since(since) >= WITHOUT_REPLICA_MAX {
-                association.end(hosts, Ending::ReplicaGone);
-            }
-        }
-    }
-    without
 }

@@ -5,8 +5,9 @@ use std::time::{Duration, Instant};
 use ballast_api::v1 as api;
 use ballast_block::{ClusterId, Level, NodeId, PoolId, ShardId, VolumeId};
 use ballast_env::network::Address;
+use ballast_node::cluster::changes::Step;
 use ballast_node::cluster::{
-    ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, RegisterNode, Reply,
+    ClusterState, Command, CreateVolume, NodeBooted, PoolSpace, PoolStart, RegisterNode, Reply,
 };
 use ballast_node::cluster_group::Members;
 use ballast_node::config::Founder;
@@ -169,6 +170,29 @@ fn a_pool_that_is_too_small_says_what_it_holds_and_needs() {
         &["the pool of n3 holds 44 MiB and its replicas need 100 MiB"],
         &["pool-full"],
     );
+}
+
+#[test]
+fn a_move_to_a_full_pool_is_blocked_and_nobody_is_told_to_replace_that() {
+    let mut report = well(1);
+    let start = PoolStart { boot_counter: 1, incarnation: 1 };
+    let starts = report.state.pools().map(|pool| (pool.id, start)).collect();
+    report.state.apply(Command::RaiseLevel { to: Level::NEWEST, starts });
+    let db = report.state.find_volume("db").unwrap().clone();
+    let (add, drop) = (vec![PoolId::from_bytes([3; 16])], db.replicas.clone());
+    let begin = db.change_command(Step::Begin { add, drop, bytes: 0 });
+    let Reply::Volume(db) = report.state.apply(begin) else { panic!("it is refused") };
+    let (group_id, new) = (db.group_id.0, db.joining()[0].0);
+    let joining = ReplicaReportV1 { group_id, replica: new, ..Default::default() };
+    node(&mut report, 3).replicas.push(joining);
+    let notes = |report: &StatusReport| format!("{:?}", status(report).notes);
+    assert!(notes(&report).contains("replicas-changing"));
+    replica(&mut report, 3).cramped = true;
+    replica(&mut report, 1).used_bytes = Some(100 * MIB);
+    assert!(
+        ["change-blocked", "the pool of n3 is full"].iter().all(|it| notes(&report).contains(it))
+    );
+    assert_says(&report, &[], &["pool replace"]);
 }
 
 #[test]

@@ -217,3 +217,32 @@ fn a_host_without_an_nbd_client_serves_volumes_by_nvme() {
     host.finish(&used);
     host.end();
 }
+
+#[test]
+fn the_paths_follow_an_only_replica_that_moves() {
+    let host = by_nvme("vm-nvme-moved");
+    let used = host.create("data", 64, mounted(Mode::SingleNodeWriter, "ext4"));
+    host.stage(&used).expect("it is staged");
+    let target = host.publish(&used, "pod").expect("it is published");
+    let (writer, id) = (Writer::start(&host, &target), used.volume.volume_id.as_str());
+    let has_only_path_to = |node: u32| {
+        let address = host.cluster.node(node).nvme;
+        let port = format!("trsvcid={}", address.rsplit(':').next().unwrap());
+        until_true("one path, to the replica", 150, || {
+            let paths = host.run("cat /sys/class/nvme/*/address || true");
+            paths.lines().count() == 1 && paths.contains(&port)
+        });
+        writer.goes_on();
+    };
+    host.cluster.ballastctl(1, &["volume", "set", id, "--replicas", "1", "--wait"]);
+    let old = host.cluster.leader(id);
+    has_only_path_to(old);
+    let new = old % 3 + 1;
+    let (from, to) = (old.to_string(), new.to_string());
+    host.cluster.ballastctl(1, &["volume", "move", id, "--from", &from, "--to", &to, "--wait"]);
+    has_only_path_to(new);
+    writer.stop("moving its only replica");
+    host.unpublish(&used, "pod").expect("it is unpublished");
+    host.finish(&used);
+    host.end();
+}

@@ -1,0 +1,187 @@
+//! Changes of a volume's replicas: a move to another node, or another number of them.
+//!
+//! The cluster group opens and closes a change, and the volume's leader carries it out
+//! (docs/internals/replica-changes.md). [`Volume::replicas`] has only the replicas that count: a
+//! new one enters that list, and an old one leaves it, when the leader has reported the switch.
+//! This file has the records and the command.
+
+pub(crate) mod apply;
+mod clones;
+mod plan;
+mod refusal;
+pub(crate) mod wire;
+
+use std::collections::BTreeSet;
+
+use ballast_block::{PoolId, ReplicaId, VolumeId};
+
+pub use self::apply::check_cancel;
+pub use self::clones::{clones_in_the_way, has_majority, source_of};
+pub(crate) use self::clones::{offered, offers_base, width};
+pub(crate) use self::plan::check_places;
+pub use self::plan::{Observed, Wish, plan, plan_for_clone};
+pub use self::refusal::{ChangeRefusal, Obstacle};
+use crate::command::Command;
+use crate::records::Volume;
+
+/// What a volume keeps about changes of its replicas.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// Raised by every step of every change. A command names the revision that its sender saw, so
+    /// one that is late or repeated does nothing.
+    pub revision: u64,
+    /// The change that is under way.
+    pub open: Option<Box<Change>>,
+    /// Replicas that have left the group, until their pools confirm that the data is gone.
+    pub dropped: Vec<ReplicaId>,
+    /// Why the open change, or else the last one, was cancelled.
+    pub cancelled: Option<Cause>,
+    /// It is a new clone that is to have more replicas than its source. It is flattened first.
+    pub widening: bool,
+    /// A term and an index of the volume's log. A replica whose log ends before them may not know
+    /// of the last switch, so a recovery must not go by the voters that it names.
+    pub switched_at: (u64, u64),
+}
+
+/// One change of a volume's replicas.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The new replicas. They count for nothing yet.
+    pub add: Vec<ReplicaId>,
+    /// The replicas that leave. They count until the change is closed.
+    pub drop: Vec<ReplicaId>,
+    /// The volume's [`Volume::replica_count`] afterwards.
+    pub replica_count: u32,
+    /// About how much each new replica takes on its pool, with the clones that follow it.
+    pub bytes: u64,
+    /// How far it has come.
+    pub stage: Stage,
+    /// The newest term of the volume's group whose leader has taken a step.
+    pub term: u64,
+}
+
+/// How far a change has come.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stage {
+    /// The new replicas catch up.
+    Filling,
+    /// They have caught up, and clones still rest on the replicas that leave.
+    MovingClones,
+    /// A leader may change the voters, or has done so. Only its report tells which.
+    Switching,
+    /// The voters stay as they are, and the leader removes the new replicas from the group.
+    Cancelled,
+}
+
+/// Why a change was cancelled.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Cause {
+    /// An administrator asked for it.
+    Asked,
+    /// A replica that it needs was lost with its pool.
+    PoolLost,
+    /// The pool of a new replica has no space for it.
+    NoSpace,
+}
+
+impl std::fmt::Display for Cause {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(match self {
+            Cause::Asked => "an administrator asked for that",
+            Cause::PoolLost => "a pool that it needed was lost",
+            Cause::NoSpace => "the new replica's pool had no space for it",
+        })
+    }
+}
+
+/// See [`Command::ChangeReplicas`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ChangeReplicas {
+    /// The volume.
+    pub volume: VolumeId,
+    /// The [`Changes::revision`] that the sender saw.
+    pub seen_revision: u64,
+    /// What is to happen.
+    pub step: Step,
+}
+
+/// One step of a change.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Open a change. It exchanges one replica, or only adds, or only drops.
+    Begin {
+        /// The pools of the new replicas.
+        add: Vec<PoolId>,
+        /// See [`Change::drop`].
+        drop: Vec<ReplicaId>,
+        /// See [`Change::bytes`].
+        bytes: u64,
+    },
+    /// Keep the replicas as they are.
+    Cancel(Cause),
+    /// The volume's leader asks whether it may switch. It may if the reply is
+    /// [`Stage::Switching`], once, and in that term.
+    Approve {
+        /// The term in which it leads.
+        term: u64,
+        /// The voters that it would switch to.
+        voters: BTreeSet<ReplicaId>,
+    },
+    /// The volume's leader tells its committed membership, which is not joint. It has committed an
+    /// entry of its term, and will use no approval that it got before.
+    Report {
+        /// The term in which it leads.
+        term: u64,
+        /// The index of the membership in its log.
+        index: u64,
+        /// The voters.
+        voters: BTreeSet<ReplicaId>,
+        /// The other members.
+        learners: BTreeSet<ReplicaId>,
+    },
+}
+
+impl Volume {
+    /// The change of its replicas that is under way.
+    pub fn change(&self) -> Option<&Change> {
+        self.changes.open.as_deref()
+    }
+
+    /// The new replicas of the open change.
+    pub fn joining(&self) -> &[ReplicaId] {
+        self.change().map_or(&[], |change| &change.add)
+    }
+
+    /// The replicas that the open change takes away, unless it is cancelled.
+    pub fn leaving(&self) -> &[ReplicaId] {
+        self.change().filter(|it| it.stage != Stage::Cancelled).map_or(&[], |change| &change.drop)
+    }
+
+    /// Whether the cluster can't tell who votes: the replicas before the open change, those after
+    /// it, or both.
+    pub fn is_switching(&self) -> bool {
+        self.change().is_some_and(|change| change.stage == Stage::Switching)
+    }
+
+    /// The replicas that count once the open change is done.
+    pub fn replicas_after(&self) -> BTreeSet<ReplicaId> {
+        let all = self.replicas.iter().chain(self.joining());
+        all.filter(|id| !self.leaving().contains(id)).copied().collect()
+    }
+
+    /// The most replicas that it is to have, however its open change ends.
+    pub fn replica_count_max(&self) -> u32 {
+        self.change().map_or(0, |change| change.replica_count).max(self.replica_count)
+    }
+
+    /// Every replica that has a record: those that count, that join, and that are dropped.
+    pub fn all_replicas(&self) -> impl Iterator<Item = ReplicaId> {
+        self.replicas.iter().chain(self.joining()).chain(&self.changes.dropped).copied()
+    }
+
+    /// The command for the next step, by this copy of the volume.
+    pub fn change_command(&self, step: Step) -> Command {
+        let seen_revision = self.changes.revision;
+        Command::ChangeReplicas(ChangeReplicas { volume: self.id, seen_revision, step })
+    }
+}

@@ -1,0 +1,340 @@
+//! Turns a wish into the first step of a change, and says which changes may begin. Changes nothing.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use ballast_block::limits::POOL_REPLICAS_MAX;
+use ballast_block::{GroupId, NodeId, PoolId, ReplicaId};
+
+use super::clones::{
+    clones_in_the_way, clones_of, has_majority, moving_with, offered, offers_base, source_of,
+};
+use super::{ChangeRefusal, Obstacle, Stage, Step};
+use crate::command::Command;
+use crate::error::Refusal;
+use crate::limits::{CLONES_MOVING_MAX, MOVE_POOL_PERCENT_MAX};
+use crate::placement;
+use crate::records::{Pool, PoolState, Replica, ReplicaState, Volume, VolumePhase};
+use crate::state::ClusterState;
+
+/// What an administrator wants of a volume's replicas.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Wish {
+    /// That many: 1, 3 or 5.
+    Count(u32),
+    /// One of them on another node.
+    Move {
+        /// The node that has it.
+        from: NodeId,
+        /// The node that gets it; `None` = the best.
+        to: Option<NodeId>,
+    },
+}
+
+/// What a plan needs to know beyond the cluster's state.
+#[derive(Clone, Debug, Default)]
+pub struct Observed {
+    /// The nodes that don't answer. They get no replica.
+    pub absent: Vec<NodeId>,
+    /// The nodes whose replicas are in sync, those that are best kept first.
+    pub in_sync: Vec<NodeId>,
+    /// What the volume and its clones each hold, with their snapshots.
+    pub bytes: BTreeMap<GroupId, u64>,
+}
+
+impl Observed {
+    fn bytes_of(&self, groups: impl IntoIterator<Item = GroupId>) -> u64 {
+        groups.into_iter().filter_map(|id| self.bytes.get(&id)).sum()
+    }
+}
+
+/// The command that begins the change. `None` if the wish is fulfilled, or on its way.
+///
+/// # Errors
+/// [`Refusal`].
+pub fn plan(
+    state: &ClusterState,
+    volume: &Volume,
+    wish: Wish,
+    observed: &Observed,
+) -> Result<Option<Command>, Refusal> {
+    if is_granted(state, volume, wish) {
+        return Ok(None);
+    }
+    check_is_changeable(state, volume)?;
+    let bytes = observed.bytes_of(match wish {
+        Wish::Move { from, .. } => moving_with(state, volume, from),
+        Wish::Count(_) => vec![volume.group_id],
+    });
+    let (add, drop) = match wish {
+        Wish::Move { from, to } => {
+            let Some(old) = state.replicas_of(volume.group_id).find(|it| it.node == from) else {
+                let (volume, node) = (volume.name.clone(), name_of(state, from));
+                return Err(ChangeRefusal::NoReplicaThere { volume, node }.into());
+            };
+            (choose(state, volume, (1, bytes), to, observed)?, vec![old.id])
+        }
+        Wish::Count(count) => {
+            check_count(volume, count)?;
+            match (count as usize).checked_sub(volume.replicas.len()) {
+                Some(more) => (choose(state, volume, (more, bytes), None, observed)?, Vec::new()),
+                None => (Vec::new(), surplus(state, volume, count, observed)?),
+            }
+        }
+    };
+    check_begin(state, volume, &add, &drop)?;
+    check_clones_can_follow(state, volume, (&add, &drop), observed)?;
+    Ok(Some(volume.change_command(Step::Begin { add, drop, bytes })))
+}
+
+/// Checks the clones on the replicas that leave, because a change can't be cancelled once one of
+/// them follows. Without a new replica, they may all go to any one of those that stay.
+fn check_clones_can_follow(
+    state: &ClusterState,
+    volume: &Volume,
+    (add, drop): (&[PoolId], &[ReplicaId]),
+    observed: &Observed,
+) -> Result<(), ChangeRefusal> {
+    let moving = drop.iter().flat_map(|id| moving_with(state, volume, state.replicas[id].node));
+    let moving: BTreeSet<GroupId> = moving.filter(|&id| id != volume.group_id).collect();
+    let answers = |it: &&Replica| it.state.may_serve() && !observed.absent.contains(&it.node);
+    for clone in moving.iter().filter_map(|&id| state.volume_of_group(id)) {
+        let answering = state.replicas_of(clone.group_id).filter(answers).count();
+        if has_majority(state, clone) && answering * 2 <= clone.replicas.len() {
+            let (volume, clone) = (volume.name.clone(), clone.name.clone());
+            return Err(ChangeRefusal::CloneIsDown { volume, clone });
+        }
+    }
+    let staying = state.replicas_of(volume.group_id).filter(|it| !drop.contains(&it.id));
+    for stays in staying.filter(|_| add.is_empty()) {
+        let may_come = |id: &GroupId| state.members_of(*id).all(|it| it.node != stays.node);
+        let coming: Vec<GroupId> = moving.iter().copied().filter(may_come).collect();
+        if !coming.is_empty()
+            && let Err(obstacle) =
+                check_room(state, &state.pools[&stays.pool], observed.bytes_of(coming))
+        {
+            let (volume, node) = (volume.name.clone(), name_of(state, stays.node));
+            return Err(ChangeRefusal::NoRoomForClones { volume, node, obstacle });
+        }
+    }
+    Ok(())
+}
+
+/// The command that moves the next clone off the replicas that leave `source`, if one may begin.
+/// The source's plan has counted its space.
+pub fn plan_for_clone(state: &ClusterState, source: &Volume) -> Option<Command> {
+    let clones = clones_in_the_way(state, source);
+    if clones.iter().filter(|(clone, _)| clone.change().is_some()).count() >= CLONES_MOVING_MAX {
+        return None;
+    }
+    let to = source.joining().first().map(|id| state.replicas[id].node);
+    clones.into_iter().find_map(|(clone, replica)| {
+        let try_to =
+            |to| plan(state, clone, Wish::Move { from: replica.node, to }, &Observed::default());
+        // A clone with fewer replicas than its source may have one on the new pool already.
+        try_to(to).or_else(|_| try_to(None)).ok()?
+    })
+}
+
+fn is_granted(state: &ClusterState, volume: &Volume, wish: Wish) -> bool {
+    let has = |ids: &[ReplicaId], node| ids.iter().any(|id| state.replicas[id].node == node);
+    match (volume.change(), wish) {
+        (Some(change), _) if change.stage == Stage::Cancelled => false,
+        (Some(change), Wish::Count(count)) => {
+            change.replica_count == count && volume.replicas_after().len() == count as usize
+        }
+        (Some(change), Wish::Move { from, to }) => {
+            has(&change.drop, from) && to.map_or(!change.add.is_empty(), |to| has(&change.add, to))
+        }
+        (None, Wish::Count(count)) => {
+            volume.replica_count == count && volume.replicas.len() == count as usize
+        }
+        (None, Wish::Move { from, to }) => {
+            !has(&volume.replicas, from) && to.is_some_and(|to| has(&volume.replicas, to))
+        }
+    }
+}
+
+fn name_of(state: &ClusterState, node: NodeId) -> String {
+    state.node(node).map_or_else(|| node.to_string(), |node| node.name.clone())
+}
+
+/// The replicas to drop, so that the best `count` stay.
+fn surplus(
+    state: &ClusterState,
+    volume: &Volume,
+    count: u32,
+    observed: &Observed,
+) -> Result<Vec<ReplicaId>, ChangeRefusal> {
+    let mut all: Vec<&Replica> = state.replicas_of(volume.group_id).collect();
+    let in_sync = all.iter().filter(|it| observed.in_sync.contains(&it.node)).count();
+    if in_sync < count as usize {
+        return Err(ChangeRefusal::TooFewInSync { volume: volume.name.clone(), count, in_sync });
+    }
+    all.sort_by_key(|replica| placement::place_among(&observed.in_sync, replica.node));
+    Ok(all[count as usize..].iter().map(|replica| replica.id).collect())
+}
+
+/// The best pools for `wanted` new replicas of `bytes` each, on the node `only` if one is named.
+fn choose(
+    state: &ClusterState,
+    volume: &Volume,
+    (wanted, bytes): (usize, u64),
+    only: Option<NodeId>,
+    observed: &Observed,
+) -> Result<Vec<PoolId>, ChangeRefusal> {
+    let counts = placement::replicas_per_pool(state);
+    let examine = |node: NodeId| {
+        let pool = working_pool(state, node, volume)?;
+        check_pool(state, volume, pool, &counts)?;
+        if observed.absent.contains(&node) {
+            return Err(Obstacle::Absent);
+        }
+        check_room(state, pool, bytes)?;
+        placement::rank(pool, counts.get(&pool.id).copied().unwrap_or(0)).ok_or(Obstacle::Crowded)
+    };
+    let (mut ranks, mut obstacles) = (Vec::new(), Vec::new());
+    for node in state.nodes().filter(|node| only.is_none_or(|only| only == node.id)) {
+        match examine(node.id) {
+            Ok(rank) => ranks.push(rank),
+            Err(Obstacle::HasReplica) if only.is_none() => {}
+            Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
+        }
+    }
+    if ranks.len() < wanted {
+        let (volume, found) = (volume.name.clone(), ranks.len());
+        return Err(ChangeRefusal::NoPlace { volume, wanted, found, obstacles });
+    }
+    ranks.sort_unstable();
+    Ok(ranks[..wanted].iter().map(|&(.., pool)| pool).collect())
+}
+
+/// Whether a clone that begins beside `source` will find pools for `wanted` more replicas of
+/// `bytes` each. They must be of the source's shard.
+pub(crate) fn check_places(
+    state: &ClusterState,
+    (clone, source): (&str, &Volume),
+    wanted: usize,
+    bytes: u64,
+) -> Result<(), ChangeRefusal> {
+    let beside = offered(state, source);
+    let (mut found, mut obstacles) = (0, Vec::new());
+    for node in state.nodes().filter(|node| beside.iter().all(|it| it.node != node.id)) {
+        match working_pool(state, node.id, source).and_then(|pool| check_room(state, pool, bytes)) {
+            Ok(()) => found += 1,
+            Err(obstacle) => obstacles.push((node.name.clone(), obstacle)),
+        }
+    }
+    if found < wanted {
+        return Err(ChangeRefusal::NoPlace { volume: clone.to_owned(), wanted, found, obstacles });
+    }
+    Ok(())
+}
+
+fn working_pool<'a>(
+    state: &'a ClusterState,
+    node: NodeId,
+    volume: &Volume,
+) -> Result<&'a Pool, Obstacle> {
+    let pool = state.pools_of(node, volume.shard).find(|it| it.state == PoolState::Ok);
+    pool.ok_or(Obstacle::NoPool(volume.shard))
+}
+
+fn check_room(state: &ClusterState, pool: &Pool, needs_bytes: u64) -> Result<(), Obstacle> {
+    let room_bytes = room(state, pool);
+    if needs_bytes > room_bytes || pool.space.free_bytes() == 0 {
+        return Err(Obstacle::NoRoom { needs_bytes, room_bytes });
+    }
+    Ok(())
+}
+
+/// The bytes that a pool can take beyond the changes that are open. What those have copied so far
+/// counts twice.
+fn room(state: &ClusterState, pool: &Pool) -> u64 {
+    let changes = state.volumes().filter_map(Volume::change);
+    let coming = changes.filter(|it| it.add.iter().any(|id| state.replicas[id].pool == pool.id));
+    let taken = coming.map(|it| it.bytes).fold(pool.space.used_bytes, u64::saturating_add);
+    (pool.space.capacity_bytes / 100 * MOVE_POOL_PERCENT_MAX).saturating_sub(taken)
+}
+
+fn check_pool(
+    state: &ClusterState,
+    volume: &Volume,
+    pool: &Pool,
+    counts: &BTreeMap<PoolId, usize>,
+) -> Result<(), Obstacle> {
+    match state.all_replicas_of(volume.group_id).find(|it| it.node == pool.node) {
+        Some(old) if old.state == ReplicaState::Removing => return Err(Obstacle::StillRemoving),
+        Some(_) => return Err(Obstacle::HasReplica),
+        None => {}
+    }
+    if pool.state != PoolState::Ok || pool.shard != volume.shard {
+        return Err(Obstacle::NoPool(volume.shard));
+    }
+    if counts.get(&pool.id).is_some_and(|&count| count >= POOL_REPLICAS_MAX) {
+        return Err(Obstacle::Crowded);
+    }
+    match source_of(state, volume).filter(|_| !offers_base(state, volume, pool.id)) {
+        Some(source) => Err(Obstacle::NoBase(source.name.clone())),
+        None => Ok(()),
+    }
+}
+
+fn check_count(volume: &Volume, replicas: u32) -> Result<(), Refusal> {
+    match replicas {
+        1 | 3 | 5 => Ok(()),
+        _ => Err(Refusal::ReplicaCountInvalid { name: volume.name.clone(), replicas }),
+    }
+}
+
+fn check_is_changeable(state: &ClusterState, volume: &Volume) -> Result<(), Refusal> {
+    let name = volume.name.clone();
+    match volume.phase {
+        VolumePhase::Creating => Err(Refusal::VolumeNotReady { name }),
+        VolumePhase::Deleting => Err(Refusal::VolumeBeingDeleted { name }),
+        _ if volume.change().is_some() => Err(ChangeRefusal::Busy { volume: name }.into()),
+        _ if !has_majority(state, volume) => Err(ChangeRefusal::NoMajority { volume: name }.into()),
+        VolumePhase::Ready => Ok(()),
+    }
+}
+
+/// Whether that change may begin. Returns how many replicas the volume is to have afterwards.
+pub(super) fn check_begin(
+    state: &ClusterState,
+    volume: &Volume,
+    add: &[PoolId],
+    drop: &[ReplicaId],
+) -> Result<u32, Refusal> {
+    check_is_changeable(state, volume)?;
+    let (name, counts) = (|| volume.name.clone(), placement::replicas_per_pool(state));
+    let mut nodes = BTreeSet::new();
+    for &pool in add {
+        let pool = state.pool(pool).ok_or(Refusal::UnknownPool { pool })?;
+        nodes.insert(pool.node);
+        check_pool(state, volume, pool, &counts).map_err(|obstacle| {
+            let obstacles = vec![(name_of(state, pool.node), obstacle)];
+            ChangeRefusal::NoPlace { volume: name(), wanted: 1, found: 0, obstacles }
+        })?;
+    }
+    let stay: Vec<&Replica> =
+        state.replicas_of(volume.group_id).filter(|it| !drop.contains(&it.id)).collect();
+    let is_move = (add.len(), drop.len()) == (1, 1);
+    let are_distinct = nodes.len() == add.len() && stay.len() + drop.len() == volume.replicas.len();
+    let keeps_lost = stay.iter().any(|it| it.state == ReplicaState::Lost);
+    if !are_distinct || !(is_move || drop.is_empty() || add.is_empty() && !keeps_lost) {
+        // A repair or a lost pool has come between the plan and this.
+        return Err(ChangeRefusal::MovedOn { volume: name() }.into());
+    }
+    if is_move {
+        return Ok(volume.replica_count);
+    }
+    let count = (stay.len() + add.len()) as u32;
+    check_count(volume, count)?;
+    let is_wider = |it: &&Volume| add.is_empty() && it.replica_count_max() > count;
+    match clones_of(state, volume).into_iter().find(is_wider) {
+        Some(it) => {
+            let (clone, has) = (it.name.clone(), it.replica_count_max());
+            Err(ChangeRefusal::CloneIsWider { volume: name(), count, clone, has }.into())
+        }
+        None => Ok(count),
+    }
+}

@@ -1,0 +1,183 @@
+//! Changes of replicas as protobuf, in commands and in the state. Frozen like `crate::wire`.
+
+use ballast_block::{PoolId, ReplicaId, VolumeId};
+use prost::{Message, Oneof};
+
+use super::{Cause, Change, ChangeReplicas, Changes, Step};
+use crate::codec::{StateProblem, id_bytes};
+use crate::wire::{CauseNumber, StageNumber};
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangeCommand {
+    #[prost(bytes = "vec", tag = "1")]
+    volume: Vec<u8>,
+    #[prost(uint64, tag = "2")]
+    seen_revision: u64,
+    #[prost(oneof = "StepKind", tags = "3, 4, 5, 6")]
+    step: Option<StepKind>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+enum StepKind {
+    #[prost(message, tag = "3")]
+    Begin(Begin),
+    #[prost(enumeration = "CauseNumber", tag = "4")]
+    Cancel(i32),
+    #[prost(message, tag = "5")]
+    Approve(Members),
+    #[prost(message, tag = "6")]
+    Report(Members),
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Begin {
+    #[prost(bytes = "vec", repeated, tag = "1")]
+    add: Vec<Vec<u8>>,
+    #[prost(uint64, repeated, tag = "2")]
+    drop: Vec<u64>,
+    #[prost(uint64, tag = "3")]
+    bytes: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct Members {
+    #[prost(uint64, tag = "1")]
+    term: u64,
+    #[prost(uint64, repeated, tag = "2")]
+    voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "3")]
+    learners: Vec<u64>,
+    #[prost(uint64, tag = "4")]
+    index: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ChangesRecord {
+    #[prost(uint64, tag = "1")]
+    revision: u64,
+    #[prost(message, optional, tag = "2")]
+    open: Option<ChangeRecord>,
+    #[prost(uint64, repeated, tag = "3")]
+    dropped: Vec<u64>,
+    #[prost(enumeration = "CauseNumber", optional, tag = "4")]
+    cancelled: Option<i32>,
+    #[prost(bool, tag = "5")]
+    widening: bool,
+    #[prost(uint64, tag = "6")]
+    switched_term: u64,
+    #[prost(uint64, tag = "7")]
+    switched_index: u64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ChangeRecord {
+    #[prost(uint64, repeated, tag = "1")]
+    add: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    drop: Vec<u64>,
+    #[prost(uint32, tag = "3")]
+    replica_count: u32,
+    #[prost(uint64, tag = "4")]
+    bytes: u64,
+    #[prost(enumeration = "StageNumber", tag = "5")]
+    stage: i32,
+    #[prost(uint64, tag = "6")]
+    term: u64,
+}
+
+fn numbers<'a>(ids: impl IntoIterator<Item = &'a ReplicaId>) -> Vec<u64> {
+    ids.into_iter().map(|id| id.0).collect()
+}
+
+fn ids<C: FromIterator<ReplicaId>>(numbers: &[u64]) -> C {
+    numbers.iter().copied().map(ReplicaId).collect()
+}
+
+fn cause(number: i32) -> Result<Cause, StateProblem> {
+    Ok(CauseNumber::try_from(number).unwrap_or_default().try_into()?)
+}
+
+impl From<ChangeReplicas> for ChangeCommand {
+    fn from(it: ChangeReplicas) -> Self {
+        let step = match it.step {
+            Step::Begin { add, drop, bytes } => {
+                let add = add.iter().map(|pool| pool.as_bytes().to_vec()).collect();
+                StepKind::Begin(Begin { add, drop: numbers(&drop), bytes })
+            }
+            Step::Cancel(cause) => StepKind::Cancel(CauseNumber::from(cause).into()),
+            Step::Approve { term, voters } => {
+                StepKind::Approve(Members { term, voters: numbers(&voters), ..Members::default() })
+            }
+            Step::Report { term, index, voters, learners } => {
+                let (voters, learners) = (numbers(&voters), numbers(&learners));
+                StepKind::Report(Members { term, index, voters, learners })
+            }
+        };
+        let volume = it.volume.as_bytes().to_vec();
+        Self { volume, seen_revision: it.seen_revision, step: Some(step) }
+    }
+}
+
+impl TryFrom<ChangeCommand> for ChangeReplicas {
+    type Error = StateProblem;
+
+    fn try_from(it: ChangeCommand) -> Result<Self, StateProblem> {
+        let step = match it.step.ok_or(StateProblem::UnknownNumber)? {
+            StepKind::Begin(Begin { add, drop, bytes }) => {
+                let add = add.iter().map(|pool| id_bytes(pool).map(PoolId::from_bytes));
+                Step::Begin { add: add.collect::<Result<_, _>>()?, drop: ids(&drop), bytes }
+            }
+            StepKind::Cancel(number) => Step::Cancel(cause(number)?),
+            StepKind::Approve(it) => Step::Approve { term: it.term, voters: ids(&it.voters) },
+            StepKind::Report(Members { term, index, voters, learners }) => {
+                Step::Report { term, index, voters: ids(&voters), learners: ids(&learners) }
+            }
+        };
+        let volume = VolumeId::from_bytes(id_bytes(&it.volume)?);
+        Ok(Self { volume, seen_revision: it.seen_revision, step })
+    }
+}
+
+impl ChangesRecord {
+    /// `None` for a volume that never had a change, whose record older versions can then write too.
+    pub fn of(changes: &Changes) -> Option<Box<Self>> {
+        let open = changes.open.as_ref().map(|it| ChangeRecord {
+            add: numbers(&it.add),
+            drop: numbers(&it.drop),
+            replica_count: it.replica_count,
+            bytes: it.bytes,
+            stage: StageNumber::from(it.stage).into(),
+            term: it.term,
+        });
+        let record = Self {
+            revision: changes.revision,
+            open,
+            dropped: numbers(&changes.dropped),
+            cancelled: changes.cancelled.map(|cause| CauseNumber::from(cause).into()),
+            widening: changes.widening,
+            switched_term: changes.switched_at.0,
+            switched_index: changes.switched_at.1,
+        };
+        (record != Self::default()).then(|| Box::new(record))
+    }
+}
+
+impl TryFrom<ChangesRecord> for Changes {
+    type Error = StateProblem;
+
+    fn try_from(record: ChangesRecord) -> Result<Self, StateProblem> {
+        let open = |it: ChangeRecord| -> Result<_, StateProblem> {
+            let ChangeRecord { replica_count, bytes, term, .. } = it;
+            let (add, drop, stage) = (ids(&it.add), ids(&it.drop), it.stage().try_into()?);
+            Ok(Box::new(Change { add, drop, replica_count, bytes, stage, term }))
+        };
+        Ok(Self {
+            revision: record.revision,
+            open: record.open.map(open).transpose()?,
+            dropped: ids(&record.dropped),
+            cancelled: record.cancelled.map(cause).transpose()?,
+            widening: record.widening,
+            switched_at: (record.switched_term, record.switched_index),
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Begins and cancels changes of a volume's replicas. The volume's leader does the rest.
+
+use std::time::Duration;
+
+use ballast_block::{Feature, NodeId, VolumeId};
+use ballast_cluster::changes::{self, Cause, Observed, Step, Wish};
+use ballast_cluster::health::Observation;
+use ballast_cluster::{ClusterState, Command, Refusal, RefusalCode, Volume};
+
+use super::Admin;
+use super::error::AdminError;
+use crate::groups::Cover;
+
+/// How often a request is planned anew because the volume's leader has taken a step meanwhile. A
+/// change has only a few steps.
+const PLANS_MAX: u32 = 8;
+
+/// Longest wait for running nodes to delete dropped replicas, which takes them one write.
+const DELETION_MAX: Duration = Duration::from_secs(2);
+
+impl Admin {
+    /// Begins to give a volume the replicas of `wish`, unless it has them or is getting them, and
+    /// returns it. If a clone lacks its base for that, `with_source` changes the nearest source
+    /// that can be changed, and returns that one. Call it on the volume's shard.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn change_replicas(
+        &self,
+        volume: VolumeId,
+        wish: Wish,
+        with_source: bool,
+    ) -> Result<Volume, AdminError> {
+        self.need(Feature::ReplicaChanges, "changes of replicas").await?;
+        let plan = async |volume: Volume| {
+            // A node can take a new replica only when it has deleted that of the last change.
+            let is_deleted = |state: &ClusterState| {
+                let all = state.volumes().flat_map(|it| &it.changes.dropped);
+                !all.filter_map(|&id| state.replica(id)).any(|it| self.is_linked(it.node))
+            };
+            self.cluster.until(&self.env, DELETION_MAX, is_deleted).await;
+            let is_alone = volume.held().is_none() && volume.snapshots.is_empty();
+            let cover = if is_alone { Cover::Group(volume.group_id) } else { Cover::All };
+            let reports = self.reports_on(cover).await;
+            let mut seen = self.observation();
+            seen.add(volume.shard, reports);
+            plan_up(&seen, volume.id, wish, with_source)
+        };
+        self.take_step(volume, plan).await
+    }
+
+    /// Cancels the change of a volume's replicas, if it has one, and returns the volume.
+    ///
+    /// # Errors
+    /// [`AdminError`].
+    pub async fn cancel_change(&self, volume: VolumeId) -> Result<Volume, AdminError> {
+        let plan = async |volume: Volume| {
+            let cancel = volume.change().map(|_| volume.change_command(Step::Cancel(Cause::Asked)));
+            Ok((volume, cancel))
+        };
+        self.take_step(volume, plan).await
+    }
+
+    /// Proposes the command that `plan` makes from the latest state, if it makes one.
+    async fn take_step(
+        &self,
+        id: VolumeId,
+        plan: impl AsyncFn(Volume) -> Result<(Volume, Option<Command>), Refusal>,
+    ) -> Result<Volume, AdminError> {
+        self.hear_all().await?;
+        let mut plans = 1;
+        loop {
+            let known = self.cluster_state().volume(id).cloned();
+            let (volume, command) =
+                plan(known.ok_or(Refusal::UnknownVolume { volume: id })?).await?;
+            let Some(command) = command else { return Ok(volume) };
+            match self.propose_about_volume(&command).await {
+                Err(AdminError::Refused(it))
+                    if it.code() == RefusalCode::Aborted && plans < PLANS_MAX =>
+                {
+                    plans += 1
+                }
+                answer => return answer,
+            }
+        }
+    }
+}
+
+/// Plans for the volume, or else `with_source` for the nearest source that is in the way.
+fn plan_up(
+    seen: &Observation,
+    id: VolumeId,
+    wish: Wish,
+    with_source: bool,
+) -> Result<(Volume, Option<Command>), Refusal> {
+    let volume = seen.state.volume(id).ok_or(Refusal::UnknownVolume { volume: id })?;
+    let planned = changes::plan(&seen.state, volume, wish, &observed(seen, volume));
+    // A source that has enough replicas is not what is missing, and must not lose any.
+    let would_help = |source: &&Volume| match wish {
+        Wish::Count(count) => source.replica_count < count,
+        Wish::Move { from, .. } => seen.counted(source).any(|it| it.node == from),
+    };
+    match (planned, changes::source_of(&seen.state, volume).filter(would_help)) {
+        (Err(Refusal::Change(it)), Some(source)) if with_source && it.needs_source() => {
+            plan_up(seen, source.id, wish, with_source)
+        }
+        (planned, _) => Ok((volume.clone(), planned?)),
+    }
+}
+
+fn observed(seen: &Observation, volume: &Volume) -> Observed {
+    let nodes = seen.state.nodes().map(|node| node.id);
+    let absent = nodes.filter(|&node| seen.reports_of(node).next().is_none()).collect();
+    // Keeping the writer's replica saves its host a hop, and the leader's a change of leader.
+    let leader = seen.leader(volume.group_id);
+    let rank = |node: &NodeId| leader.map(|(at, it)| (node.0 != it.writer_node, *node != at));
+    let good = seen.counted(volume).filter(|replica| seen.is_good(replica));
+    let mut in_sync: Vec<NodeId> = good.map(|replica| replica.node).collect();
+    in_sync.sort_by_key(rank);
+    let held = |it: &Volume| {
+        let report = seen.measured_by(it)?;
+        Some((it.group_id, report.used_bytes? + report.history_bytes))
+    };
+    Observed { absent, in_sync, bytes: seen.state.volumes().filter_map(held).collect() }
+}

@@ -1,0 +1,110 @@
+//! The administrator who changes replicas in a random run: moves them, changes their number,
+//! cancels changes, and replaces the disks that the cluster says it can do without.
+
+use std::cell::Cell;
+use std::rc::Rc;
+
+use ballast_block::NodeId;
+use ballast_cluster::changes::Wish;
+use ballast_cluster::{ClusterState, Volume, VolumePhase};
+use ballast_node::node::Node;
+
+use crate::ballast::Ballast;
+use crate::rng::Rng;
+use crate::world::World;
+
+/// Mean pause between two requests, in milliseconds. A small change takes about as long.
+const PAUSE_MS: u64 = 500;
+
+/// Changes replicas at random.
+pub(super) struct Mover {
+    ballast: Ballast,
+    world: World,
+    rng: Rng,
+    /// A disk may rot, so every volume keeps three replicas and no other disk is lost.
+    expects_rot: bool,
+    stopping: Cell<bool>,
+    has_finished: Cell<bool>,
+}
+
+impl Mover {
+    pub(super) fn start(ballast: &Ballast, world: &World, expects_rot: bool) -> Rc<Self> {
+        let (ballast, world, rng) = (ballast.clone(), world.clone(), world.rng("mover", 0));
+        let (stopping, has_finished) = Default::default();
+        let mover = Rc::new(Self { ballast, world, rng, expects_rot, stopping, has_finished });
+        tokio::task::spawn_local(mover.clone().work());
+        mover
+    }
+
+    /// Makes no new request, and returns whether the last one has ended.
+    pub(super) fn stop(&self) -> bool {
+        self.stopping.set(true);
+        self.has_finished.get()
+    }
+
+    /// Takes a step towards `count` replicas of every volume. A change that needs the `rotten` node
+    /// is cancelled: that node may never serve again. Names a volume that was not there yet.
+    pub(super) async fn restore(&self, count: u32, rotten: Option<NodeId>) -> Option<String> {
+        let state = self.ballast.newest_state(&self.world)?;
+        let ready = || state.volumes().filter(|volume| volume.phase == VolumePhase::Ready);
+        for volume in ready() {
+            let is_gone =
+                |node| Some(node) == rotten && !self.ballast.serves(node, volume.shard.0 as usize);
+            let mut after = volume.replicas_after().into_iter().filter_map(|id| state.replica(id));
+            match volume.change() {
+                Some(_) if after.any(|replica| is_gone(replica.node)) => {
+                    self.ask(volume, None).await
+                }
+                None if volume.replica_count != count => {
+                    self.ask(volume, Some(Wish::Count(count))).await
+                }
+                _ => {}
+            }
+        }
+        let other = ready().find(|it| it.replica_count != count || it.change().is_some())?;
+        Some(format!("{} has {} replicas", other.name, other.replica_count))
+    }
+
+    async fn work(self: Rc<Self>) {
+        while !self.stopping.get() {
+            if let Some(state) = self.ballast.newest_state(&self.world) {
+                self.act(&state).await;
+            }
+            self.world.sleep_ms(self.rng.below(2 * PAUSE_MS)).await;
+        }
+        self.has_finished.set(true);
+    }
+
+    async fn act(&self, state: &ClusterState) {
+        let volumes: Vec<&Volume> = state.volumes().collect();
+        if volumes.is_empty() {
+            return;
+        }
+        let volume = *self.rng.pick(&volumes);
+        let nodes: Vec<NodeId> = state.members_of(volume.group_id).map(|it| it.node).collect();
+        let counts: &[u32] = if self.expects_rot { &[3, 3, 5] } else { &[1, 3, 3, 5] };
+        match self.rng.below(20) {
+            0 if !self.expects_rot && self.ballast.survives_rot() => {
+                let nth = volume.shard.0 as usize;
+                self.ballast.replace_disk(&self.world, *self.rng.pick(&nodes), nth).await;
+            }
+            0..3 => self.ask(volume, None).await,
+            3..9 => self.ask(volume, Some(Wish::Count(*self.rng.pick(counts)))).await,
+            _ => {
+                self.ask(volume, Some(Wish::Move { from: *self.rng.pick(&nodes), to: None })).await
+            }
+        }
+    }
+
+    /// Asks once; `None` cancels. A refusal is no failure.
+    async fn ask(&self, volume: &Volume, wish: Option<Wish>) {
+        let (id, through) = (volume.id, self.ballast.any_node(&self.rng));
+        let call = async move |node: Node| match wish {
+            Some(wish) => node.admin().change_replicas(id, wish, true).await,
+            None => node.admin().cancel_change(id).await,
+        };
+        let answer = self.ballast.call(&self.world, through, volume.shard, call).await;
+        let answer = answer.map(|it| it.map(|it| (it.name, it.replicas, it.changes)));
+        self.world.note(format!("{} is asked for {wish:?}: {answer:?}", volume.name));
+    }
+}

@@ -1,0 +1,288 @@
+//! `ballastctl volume set` and `volume move`: their command lines, their requests, and the wait for
+//! their end.
+//!
+//! The cluster does the work. Ending this program ends only the wait, and the same command resumes
+//! it.
+
+use std::time::{Duration, Instant};
+
+use ballast_api::v1::change_replicas_request::Wish;
+use ballast_api::{Client, v1};
+use clap::Args;
+use serde::Serialize;
+use thiserror::Error;
+use tonic::Code;
+
+use crate::cli::Cli;
+use crate::kinds::Named;
+use crate::line::Line;
+use crate::names::node_name;
+use crate::record::{Volume, VolumeDetail};
+use crate::render::Answer;
+use crate::run::{Failure, show_named};
+use crate::verify;
+
+/// The pause between two polls of the volume.
+const POLL: Duration = Duration::from_millis(200);
+
+const SET_HELP: &str = "\
+Hosts go on meanwhile. New replicas go to the nodes with the most free space. Before their number
+falls, the volume is verified, so that those which stay have no damage; the writer's stays.
+
+Example:
+  ballastctl volume set db --replicas 3 --wait";
+
+const MOVE_HELP: &str = "\
+Hosts go on meanwhile. The old replica is deleted only after the new one has taken its place.
+Snapshots move with it, and so do the volume's clones on that node.
+
+Examples:
+  ballastctl volume move db --from node-a --to node-e --wait
+  ballastctl volume move db --cancel";
+
+/// `ballastctl volume set ...`
+#[derive(Debug, Args)]
+#[command(after_help = SET_HELP)]
+pub struct Set {
+    /// Name or id
+    pub volume: String,
+    /// How many replicas it is to have: 1, 3 or 5
+    #[arg(long, value_name = "COUNT")]
+    replicas: u32,
+    /// For a clone: first give its sources as many, and wait for that
+    #[arg(long)]
+    with_source: bool,
+    /// Drop replicas without verifying the volume first
+    #[arg(long)]
+    no_verify: bool,
+    /// Wait until it is done, or has been blocked for --timeout
+    #[arg(long)]
+    wait: bool,
+}
+
+/// `ballastctl volume move ...`
+#[derive(Debug, Args)]
+#[command(after_help = MOVE_HELP)]
+pub struct Move {
+    /// Name or id
+    pub volume: String,
+    /// The node that has the replica, by name or number; it need not run
+    #[arg(long, value_name = "NODE", required_unless_present = "cancel")]
+    from: Option<String>,
+    /// The node that gets it; without this, the one with the most free space
+    #[arg(long, value_name = "NODE", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    to: Option<String>,
+    /// For a clone: move its source there, which takes all its clones on that node along
+    #[arg(long)]
+    with_source: bool,
+    /// End the move or the change of count that is under way, and keep the replicas
+    #[arg(long, conflicts_with_all = ["from", "to", "with_source"])]
+    cancel: bool,
+    /// Wait until it is done, or has been blocked for --timeout
+    #[arg(long)]
+    wait: bool,
+}
+
+/// Why a volume does not have the replicas that were asked for.
+#[derive(Debug, Error)]
+#[allow(missing_docs, reason = "the messages say it, and the fields are what they name")]
+pub enum ChangeFailure {
+    #[error(
+        "volume {0:?} keeps its replicas, because they differ or have damage that can't be repaired \
+         now: see `ballastctl volume verify`, or give --no-verify to drop some all the same"
+    )]
+    NotSound(String),
+    #[error("volume {volume:?} keeps its replicas: the change was cancelled, because {why}")]
+    Cancelled { volume: String, why: String },
+    #[error(
+        "the change of volume {volume:?} has been blocked for {seconds} s: {why}. It goes on by \
+         itself; until clones follow, `ballastctl volume move --cancel` ends it"
+    )]
+    Blocked { volume: String, seconds: u64, why: String },
+}
+
+/// A change of a volume's replicas that is under way.
+#[derive(Debug, Serialize)]
+pub struct Change {
+    stage: &'static str,
+    joining_nodes: Vec<u32>,
+    leaving_nodes: Vec<u32>,
+    /// How many the volume is to have afterwards.
+    replicas: u32,
+    progress: String,
+    blocked: bool,
+}
+
+/// `ballastctl volume set` and `volume move`.
+#[derive(Debug, Serialize)]
+struct Changed(VolumeDetail);
+
+/// Changes the number of replicas; returns what to print.
+pub async fn set(cli: &Cli, client: &Client, it: &Set) -> Result<String, Failure> {
+    let before = get(cli, client, &it.volume).await?.volume;
+    let falls = matches!(it.replicas, 1 | 3) && it.replicas < before.replicas;
+    if falls && before.change.is_none() && !it.no_verify {
+        // A replica that leaves may have the only good copy of a block. Verifying repairs that.
+        let found = verify::whole(cli, client, Named::Volume(&before.id)).await?;
+        if !found.unmended.is_empty() || !found.differing.is_empty() {
+            return Err(ChangeFailure::NotSound(before.name).into());
+        }
+    }
+    loop {
+        let begun = ask(cli, client, &before.id, Wish::Count(it.replicas), it.with_source).await?;
+        let is_source = begun.volume_id != before.id;
+        let after = follow(cli, client, &begun, it.wait || is_source).await?;
+        if !is_source {
+            return Ok(show_named(cli, client, &Changed(after)).await);
+        }
+    }
+}
+
+/// Moves a replica, or cancels a change; returns what to print.
+pub async fn relocate(cli: &Cli, client: &Client, it: &Move) -> Result<String, Failure> {
+    let after = match it.from.clone() {
+        Some(from_node) => {
+            let to_node = it.to.clone().unwrap_or_default();
+            let wish = Wish::Move(v1::ReplicaMove { from_node, to_node });
+            let begun = ask(cli, client, &it.volume, wish, it.with_source).await?;
+            follow(cli, client, &begun, it.wait).await?
+        }
+        None => {
+            let begun = ask(cli, client, &it.volume, Wish::Cancel(true), false).await?;
+            watch(cli, client, &begun.volume_id, it.wait).await?
+        }
+    };
+    Ok(show_named(cli, client, &Changed(after)).await)
+}
+
+/// Each call has the whole time-out, because a change takes as long as it takes.
+fn afresh(cli: &Cli, client: &Client) -> Client {
+    client.clone().with_deadline(Instant::now() + cli.timeout)
+}
+
+async fn ask(
+    cli: &Cli,
+    client: &Client,
+    volume: &str,
+    wish: Wish,
+    with_source: bool,
+) -> Result<v1::ChangeReplicasResponse, Failure> {
+    let request =
+        v1::ChangeReplicasRequest { volume: volume.into(), wish: Some(wish), with_source };
+    Ok(afresh(cli, client).change_replicas(request).await?)
+}
+
+/// The volume as the cluster group has it now.
+async fn get(cli: &Cli, client: &Client, volume: &str) -> Result<VolumeDetail, Failure> {
+    read(cli, client, v1::GetVolumeRequest { volume: volume.to_owned(), fresh: true }).await
+}
+
+async fn read(
+    cli: &Cli,
+    client: &Client,
+    it: v1::GetVolumeRequest,
+) -> Result<VolumeDetail, Failure> {
+    let answer = afresh(cli, client).get_volume(it).await?;
+    let volume = answer.volume.ok_or(Failure::AnswerIncomplete("volume"))?;
+    Ok(VolumeDetail::new(volume, answer.replicas, answer.writers))
+}
+
+/// Like [`watch`], and fails if the change that has `begun` is cancelled.
+async fn follow(
+    cli: &Cli,
+    client: &Client,
+    begun: &v1::ChangeReplicasResponse,
+    waits: bool,
+) -> Result<VolumeDetail, Failure> {
+    let after = watch(cli, client, &begun.volume_id, waits).await?;
+    match after.volume.change_cancelled.clone().filter(|_| begun.changing) {
+        Some(why) => Err(ChangeFailure::Cancelled { volume: after.volume.name, why }.into()),
+        None => Ok(after),
+    }
+}
+
+/// The volume; if it `waits`, once its change has ended. Shows the progress on a terminal.
+async fn watch(cli: &Cli, client: &Client, id: &str, waits: bool) -> Result<VolumeDetail, Failure> {
+    let (line, mut moved_at) = (Line::new(), Instant::now());
+    let mut seen = get(cli, client, id).await?;
+    while let Some(change) = seen.volume.change.as_ref().filter(|_| waits) {
+        line.show(&change.progress);
+        if moved_at.elapsed() >= cli.timeout && change.blocked {
+            let (why, seconds) = (change.progress.clone(), cli.timeout.as_secs());
+            return Err(ChangeFailure::Blocked { volume: seen.volume.name, seconds, why }.into());
+        }
+        tokio::time::sleep(POLL).await;
+        let copy = v1::GetVolumeRequest { volume: id.to_owned(), fresh: false };
+        let polled = match read(cli, client, copy).await {
+            // The node that answers now may not have heard of the change yet.
+            Ok(it) if it.volume.change.is_none() => get(cli, client, id).await,
+            polled => polled,
+        };
+        seen = match polled {
+            Err(Failure::Refused(it))
+                if it.code() == Code::Unavailable && moved_at.elapsed() < cli.timeout =>
+            {
+                continue;
+            }
+            polled => polled?,
+        };
+        if seen.volume.change.as_ref().is_some_and(|change| !change.blocked) {
+            moved_at = Instant::now();
+        }
+    }
+    Ok(seen)
+}
+
+impl From<v1::ReplicaChange> for Change {
+    fn from(it: v1::ReplicaChange) -> Self {
+        let stage = match it.stage() {
+            v1::ChangeStage::Unspecified => "unknown",
+            v1::ChangeStage::Filling => "filling",
+            v1::ChangeStage::MovingClones => "moving-clones",
+            v1::ChangeStage::Switching => "switching",
+            v1::ChangeStage::Cancelled => "cancelled",
+        };
+        let v1::ReplicaChange { joining_nodes, leaving_nodes, replicas, progress, blocked, .. } =
+            it;
+        Self { stage, joining_nodes, leaving_nodes, replicas, progress, blocked }
+    }
+}
+
+fn names(nodes: &[u32]) -> String {
+    nodes.iter().map(|&node| node_name(node)).collect::<Vec<_>>().join(", ")
+}
+
+impl Change {
+    fn text(&self) -> String {
+        let (from, to) = (names(&self.leaving_nodes), names(&self.joining_nodes));
+        match (from.is_empty(), to.is_empty()) {
+            _ if self.stage == "cancelled" => "keeping its replicas".to_owned(),
+            (false, false) => format!("moving a replica from {from} to {to}"),
+            (true, _) => format!("adding replicas on {to}"),
+            (_, true) => format!("dropping its replicas on {from}"),
+        }
+    }
+}
+
+/// The line of `volume show` about a change of replicas.
+pub fn field_of(volume: &Volume) -> Option<(&'static str, String)> {
+    let cancelled = volume.change_cancelled.as_ref().map(|why| format!("cancelled, because {why}"));
+    let open = volume.change.as_ref().map(|it| format!("{}; {}", it.text(), it.progress));
+    Some(("Change", cancelled.or(open)?))
+}
+
+impl Answer for Changed {
+    fn text(&self) -> String {
+        let VolumeDetail { volume, replicas, .. } = &self.0;
+        // A deleted source has given up its name.
+        let name = if volume.phase == "deleting" { &volume.id } else { &volume.name };
+        let mut nodes: Vec<u32> = replicas.iter().map(|replica| replica.node).collect();
+        nodes.sort_unstable();
+        match &volume.change {
+            Some(it) => {
+                format!("volume {name} is {}: see `ballastctl volume show {name}`\n", it.text())
+            }
+            None => format!("volume {name} is on {}\n", names(&nodes)),
+        }
+    }
+}
