@@ -115,7 +115,8 @@ fn a_follower_that_lacks_its_last_payload_goes_on_under_the_same_leader() {
 
 #[test]
 fn a_replica_in_doubt_asks_the_members_that_came_while_it_was_away() {
-    play(0, Sizes { nodes: 5, ..Sizes::default() }, None, async |scene: Scene| {
+    let sizes = Sizes { nodes: 5, ..Sizes::default() }.with_snapshots(true);
+    play(0, sizes, None, async |scene: Scene| {
         let writer = writer_at_2(&scene).await;
         let before = image(&scene, N2);
         writer.must_write(LAST).await;

@@ -231,7 +231,7 @@ fn a_lost_pool_cancels_a_move_to_it() {
 
 #[test]
 fn a_pool_that_fills_up_cancels_a_move_to_it_and_gets_its_space_back() {
-    let sizes = Sizes { nodes: 5, replicas: 1, volumes: 2, ..small_pools() };
+    let sizes = Sizes { nodes: 5, replicas: 1, volumes: 2, ..small_pools() }.with_snapshots(true);
     play(0, sizes, None, async |scene: Scene| {
         scene.select(1);
         if nodes(&scene) != [4] {

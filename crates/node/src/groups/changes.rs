@@ -14,7 +14,10 @@ use ballast_raft_store::types::Member;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::leading::Leading;
+use super::report::REPORT_MAX;
+use super::report_messages::{Cover, ReportAskV1};
 use super::{Groups, leases};
+use crate::peers::calls::Callee;
 
 /// A volume's leader whose membership is not joint, with a copy of the cluster's state that has
 /// every approval that its log has used.
@@ -99,10 +102,28 @@ impl Changer<'_> {
             && group.hears(self.groups.env.now(), is_safe).await
     }
 
+    /// Whether a new replica's pool says that it is full. A copy may use the pool's reserve, as a
+    /// repair does, but a change must not keep that.
+    async fn has_filled_a_pool(&self) -> bool {
+        let ask = ReportAskV1::from(Cover::Group(self.volume.group_id));
+        for new in self.volume.joining().iter().filter_map(|&id| self.state.replica(id)) {
+            let report = self.groups.links.ask(Callee::node(new.node), &ask, REPORT_MAX).await;
+            if report.is_ok_and(|it| it.pool_free == 0) {
+                return true;
+            }
+        }
+        false
+    }
+
     async fn switch(&self) {
         let after = self.volume.replicas_after();
         if self.groups.env.is_planted(PlantedBug::SwitchUnapproved) {
             return self.leading.enter_joint(&after).await;
+        }
+        if changes::check_cancel(self.state, self.volume).is_ok() && self.has_filled_a_pool().await
+        {
+            propose(self.groups, self.volume.change_command(Step::Cancel(Cause::NoSpace))).await;
+            return;
         }
         let ask = Step::Approve { term: self.leading.term, voters: after.clone() };
         if let Some(answer) = propose(self.groups, self.volume.change_command(ask)).await
