@@ -28,7 +28,6 @@ pub(crate) mod unused_maps;
 use std::path::Path;
 use std::rc::Rc;
 
-use ballast_block::geometry::BLOCK_SIZE_U64;
 use ballast_block::{Level, PoolId, ReplicaId};
 use ballast_env::Env;
 use ballast_env::spawn::OwnedTask;
@@ -267,12 +266,6 @@ impl Pool {
     /// Current space usage.
     pub fn space(&self) -> Space {
         self.shared().space()
-    }
-
-    /// The live data that resyncs may still add, in bytes.
-    pub fn space_for_resyncs(&self) -> u64 {
-        let shared = self.shared();
-        shared.budget.most_blocks.saturating_sub(shared.settled_live()) * BLOCK_SIZE_U64
     }
 
     /// The space that leaders may currently count on.

@@ -254,11 +254,6 @@ impl Shared {
         self.settled_live() >= self.budget.aside_blocks
     }
 
-    /// Whether live data exceeds even what peers may have admitted, so that nothing may be added.
-    pub fn is_overfull(&self) -> bool {
-        self.settled_live() >= self.budget.most_blocks
-    }
-
     /// Whether live data has reached the pool's capacity.
     pub fn is_full(&self) -> bool {
         let capacity = self.budget.capacity_blocks;

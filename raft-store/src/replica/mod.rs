@@ -129,9 +129,20 @@ impl Replica {
         self.inner.resync.is_out_of_space(self.inner.progress())
     }
 
-    /// Whether the pool has more live data than leaders may have admitted to it.
-    pub fn is_pool_overfull(&self) -> bool {
-        self.inner.shared.is_overfull()
+    /// The live data that the replica may still add to catch up, in bytes. One that its group needs
+    /// may go beyond the pool's capacity, as far as leaders may have admitted writes there.
+    pub fn space_to_catch_up(&self) -> u64 {
+        let shared = &self.inner.shared;
+        let most = match self.inner.resync.is_optional() && !self.is_voter() {
+            true => shared.budget.capacity_blocks,
+            false => shared.budget.most_blocks,
+        };
+        most.saturating_sub(shared.settled_live()) * BLOCK_SIZE_U64
+    }
+
+    /// Says whether the group has all its copies without this replica. Not stored.
+    pub fn set_optional(&self, is_optional: bool) {
+        self.inner.resync.set_optional(is_optional);
     }
 
     /// Notes that the pool is too small for the resync that the replica needs.

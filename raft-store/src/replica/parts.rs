@@ -121,6 +121,7 @@ pub(crate) struct IncomingResync {
     begun: Cell<u64>,
     in_place_upto: Cell<Option<Sequence>>,
     out_of_space_at: Cell<Option<u64>>,
+    is_optional: Cell<bool>,
 }
 
 impl IncomingResync {
@@ -170,6 +171,15 @@ impl IncomingResync {
 
     pub fn note_map_replaced(&self) {
         self.in_place_upto.set(None);
+    }
+
+    /// Whether the group has all its copies without this replica.
+    pub fn is_optional(&self) -> bool {
+        self.is_optional.get()
+    }
+
+    pub fn set_optional(&self, is_optional: bool) {
+        self.is_optional.set(is_optional);
     }
 
     /// `progress` is the index after the last applied entry.

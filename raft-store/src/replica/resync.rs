@@ -245,7 +245,7 @@ impl Resync {
             true => match self.lacks(sequence, range).await? {
                 Lacks::Nothing => return Ok(None),
                 Lacks::Version => true,
-                Lacks::Block => !shared.is_overfull(),
+                Lacks::Block => self.replica.space_to_catch_up() > 0,
             },
             false => !shared.is_crowded(),
         };

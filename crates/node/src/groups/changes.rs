@@ -10,14 +10,12 @@ use ballast_block::ReplicaId;
 use ballast_cluster::changes::{self, Cause, Change, Observed, Stage, Step, Wish};
 use ballast_cluster::{ClusterState, Command, ReplicaState, Reply, Volume};
 use ballast_env::planted::PlantedBug;
+use ballast_raft_store::replica::Replica;
 use ballast_raft_store::types::Member;
 use ballast_volume::volume_group::VolumeGroup;
 
 use super::leading::Leading;
-use super::report::REPORT_MAX;
-use super::report_messages::{Cover, ReportAskV1};
 use super::{Groups, leases};
-use crate::peers::calls::Callee;
 
 /// A volume's leader whose membership is not joint, with a copy of the cluster's state that has
 /// every approval that its log has used.
@@ -102,28 +100,10 @@ impl Changer<'_> {
             && group.hears(self.groups.env.now(), is_safe).await
     }
 
-    /// Whether a new replica's pool says that it is full. A copy may use the pool's reserve, as a
-    /// repair does, but a change must not keep that.
-    async fn has_filled_a_pool(&self) -> bool {
-        let ask = ReportAskV1::from(Cover::Group(self.volume.group_id));
-        for new in self.volume.joining().iter().filter_map(|&id| self.state.replica(id)) {
-            let report = self.groups.links.ask(Callee::node(new.node), &ask, REPORT_MAX).await;
-            if report.is_ok_and(|it| it.pool_free == 0) {
-                return true;
-            }
-        }
-        false
-    }
-
     async fn switch(&self) {
         let after = self.volume.replicas_after();
         if self.groups.env.is_planted(PlantedBug::SwitchUnapproved) {
             return self.leading.enter_joint(&after).await;
-        }
-        if changes::check_cancel(self.state, self.volume).is_ok() && self.has_filled_a_pool().await
-        {
-            propose(self.groups, self.volume.change_command(Step::Cancel(Cause::NoSpace))).await;
-            return;
         }
         let ask = Step::Approve { term: self.leading.term, voters: after.clone() };
         if let Some(answer) = propose(self.groups, self.volume.change_command(ask)).await
@@ -158,6 +138,13 @@ impl Changer<'_> {
             Ok(None) | Err(_) => false,
         }
     }
+}
+
+/// Keeps a new replica within its pool's capacity, until it may have got a vote. The space beyond
+/// is for repairs.
+pub(super) fn limit_space(state: &ClusterState, own: &Replica) {
+    let is_joining = |it: &Volume| it.joining().contains(&own.id()) && !it.is_switching();
+    own.set_optional(state.volume_of_group(own.group_id()).is_some_and(is_joining));
 }
 
 /// On a new replica: cancels its change if its pool has no space for it.

@@ -21,7 +21,7 @@ use ballast_volume::volume_group::VolumeGroup;
 use openraft::async_runtime::WatchReceiver;
 
 use super::Groups;
-use super::changes::{Changer, cancel_if_full};
+use super::changes::{Changer, cancel_if_full, limit_space};
 use super::leading::Leading;
 
 /// Paces the steps of a repair. A round visits only the groups on the agenda.
@@ -59,6 +59,7 @@ async fn round(groups: &Groups, probes: &mut BTreeMap<GroupId, Instant>) -> bool
     for member in groups.take_due(&groups.member_agenda) {
         let (group, id) = (member.group(), member.group().replica().group_id());
         let Some(work) = Work::of(&groups.cluster.state(), group) else { continue };
+        limit_space(&groups.cluster.state(), group.replica());
         is_changing |= work.is_changing;
         if work.is_unsettled || work.lacks_replica {
             groups.member_agenda.keep(id);

@@ -160,7 +160,10 @@ fn accept_from(group: &Group, request: &AppendEntriesRequest<TypeConfig>) -> Res
     let replica = group.replica();
     let is_write =
         |entry: &Entry| matches!(&entry.payload, EntryPayload::Normal(it) if it.changes_map());
-    if request.entries.iter().any(is_write) && replica.is_pool_overfull() && !replica.is_voter() {
+    if request.entries.iter().any(is_write)
+        && replica.space_to_catch_up() == 0
+        && !replica.is_voter()
+    {
         replica.note_no_space_for_resync();
         return Err(refused("its pool is too full for it to catch up"));
     }

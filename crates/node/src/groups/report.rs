@@ -18,7 +18,7 @@ use super::report_messages::{Cover, ReportAskV1, rewrite_report};
 use crate::peers::calls::Callee;
 
 /// Longest wait for a peer's report: an administrator waits for it.
-pub(super) const REPORT_MAX: Duration = Duration::from_secs(1);
+const REPORT_MAX: Duration = Duration::from_secs(1);
 
 /// Above this many groups, counting their leaders takes longer than the rest of a short report.
 const MANY_GROUPS: usize = 256;

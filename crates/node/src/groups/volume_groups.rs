@@ -9,7 +9,7 @@ use ballast_volume::volume_group::{NodeServices, Reservation, SpaceRequest, Volu
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::watch;
 
-use super::{Groups, doubt, lost_everywhere};
+use super::{Groups, changes, doubt, lost_everywhere};
 use crate::context::checkpoint_of;
 use crate::peers::raft_net::RaftNet;
 use crate::space::{Space, SpaceClaim};
@@ -103,6 +103,7 @@ impl Groups {
         if !self.changing.borrow_mut().insert(group_id) {
             return;
         }
+        changes::limit_space(&self.cluster.state(), &replica);
         let net = RaftNet::new(&self.links, &self.transfers, replica.clone());
         let services =
             Rc::new(Services { groups: Rc::downgrade(self), space: self.space.clone(), group_id });

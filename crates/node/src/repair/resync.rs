@@ -111,8 +111,7 @@ impl Repair {
             return Some(Share::default());
         }
         let own = replica.used_bytes_max() + replica.history_bytes();
-        self.awaited
-            .take(held_bytes.unwrap_or(0).saturating_sub(own), self.pool.space_for_resyncs())
+        self.awaited.take(held_bytes.unwrap_or(0).saturating_sub(own), replica.space_to_catch_up())
     }
 }
 
