@@ -73,6 +73,20 @@ impl Island {
         nft(&format!("table inet {} {{\n{chains}}}\n", self.table));
     }
 
+    /// Starts dropping the packets above `bytes` that enter the group, as a switch port with a
+    /// small MTU does.
+    ///
+    /// # Panics
+    /// When the packet filter refuses.
+    pub fn drop_above(&self, bytes: u32) {
+        self.heal();
+        nft(&format!(
+            "table inet {} {{\nchain input {{ type filter hook input priority 0; \
+             meta length > {bytes} socket cgroupv2 level 1 \"{}\" counter drop; }}\n}}\n",
+            self.table, self.path
+        ));
+    }
+
     /// Starts dropping packets that enter or leave the group. Its processes still reach each other,
     /// and the group's own servers on `ports_within`.
     ///

@@ -43,7 +43,25 @@ fn a_leader_cut_off_both_ways_is_replaced() {
 }
 
 mod long {
+    use ballast_e2e::cluster::MIB;
+
     use super::*;
+    use crate::snapshots::image::Image;
+
+    #[test]
+    fn a_follower_that_gets_only_small_packets_is_called_stalled() {
+        let mut cluster = Cluster::with("small-packets", &Options::volume(16));
+        cluster.move_to_island(3);
+        cluster.move_leader("demo", 1);
+        cluster.island(3).drop_above(1500);
+        Image::blank("demo", 16).write(&cluster, 1, 0, 16 * MIB);
+        cluster.wait_for_reason("rebuild-stalled", "demo");
+        let status = cluster.ballastctl(1, &["status"]);
+        assert!(status.contains("(MTU)") && !status.contains("s left"), "{status}");
+        cluster.island(3).heal();
+        cluster.wait_in_sync("demo");
+        cluster.assert_replicas_are_equal();
+    }
 
     #[test]
     fn a_follower_cut_off_both_ways_catches_up() {
